@@ -35,7 +35,7 @@ class _Taught(TypedDict, total=False):
     progress: Annotated[bool, "False hides the progress line, and the advice after a slow loop."]
     star: Annotated[bool, "Unpack each item into arguments, as `starmap` does."]
     threads: Annotated[bool, "Run the calls on `n_jobs` threads of this process: for calls that wait."]
-    share_values: Annotated[bool, "Give the calls their arguments without copies. They must not change them."]
+    share_values: Annotated[bool, "Give the calls their arguments without copies. Threads get your own objects."]
     retries: Annotated[int, "How often a failed call is tried again."]
     backoff: Annotated[float, "Seconds before the first retry. Each further one waits twice as long."]
     jitter: Annotated[float, "Make each of these delays longer by a random share, up to this."]

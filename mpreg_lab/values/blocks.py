@@ -62,6 +62,16 @@ class Block(msgspec.Struct, frozen=True, array_like=True):
     kind: BlockKind = BlockKind.PLAIN
 
 
+class Original(Payload):
+    """An object of the caller that calls may change. It never moves, because they would then change a copy."""
+
+    __slots__ = ()
+
+    @property
+    def memory_bytes(self) -> int:
+        return 0  # Moving it would free nothing.
+
+
 class InBlock(msgspec.Struct, frozen=True, array_like=True):
     """The arguments of one call, which only its node may unpickle.
 
@@ -303,7 +313,7 @@ def size_of(block: Block) -> int:
 
 
 def _block(calls: FlatArguments, packer: Packer) -> Block | None:
-    if _are_constants(calls.values):
+    if are_constants(calls.values):
         return block_of(calls)
     if is_plain(calls.values):
         # One pickle for each item, so that items never share a list or a dict on their node.
@@ -314,7 +324,7 @@ def _block(calls: FlatArguments, packer: Packer) -> Block | None:
     return packer.block(list(calls))
 
 
-def _are_constants(values: Sequence[Any]) -> bool:
+def are_constants(values: Sequence[Any]) -> bool:
     """Whether all values are numbers, texts, or tuples of these."""
     if type(values) is range:
         return True

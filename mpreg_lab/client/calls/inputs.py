@@ -8,7 +8,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from mpreg_lab.client.calls.futures import CallFuture, futures_in
-from mpreg_lab.values.blocks import LARGEST_BYTES
+from mpreg_lab.client.calls.shared_inputs import FIRST_ITEMS, SharedItems
+from mpreg_lab.values.blocks import LARGEST_BYTES, MOST_ITEMS, Block, BlockKind, Original
 from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.copies.copying import IMMUTABLE, SubmittedMemo, copied
 from mpreg_lab.values.copies.sizes import estimated_bytes
@@ -32,7 +33,7 @@ _EMPTY: tuple[Iterable[Any], ...] = [], (), range(0), set(), {}, {}.values(), {}
 _ITERATORS = frozenset(type(iter(container)) for container in _EMPTY)
 
 
-def steady(iterables: Sequence[Iterable[Any]], *, is_pickled: bool) -> list[Iterable[Any]]:
+def steady(iterables: Sequence[Iterable[Any]], *, is_pickled: bool, shared_ahead: int = 0) -> list[Iterable[Any]]:
     """Return iterables whose items do not change when later ones are read.
 
     A generator can yield one list again and again, and change it in between. So can a loader with a length, and tqdm
@@ -40,12 +41,21 @@ def steady(iterables: Sequence[Iterable[Any]], *, is_pickled: bool) -> list[Iter
 
     Args:
         is_pickled: Whether the nodes are in other processes.
+        shared_ahead: With `share_values`, the argument `ahead` of SharedItems. 0: the loop does not have that option.
     """
-    return [items if _holds_its_items(items) else _Copies(is_pickled).of(iter(items)) for items in iterables]
+    found: list[Iterable[Any]] = []
+    for items in iterables:
+        if _holds_its_items(items):
+            found.append(items)
+        elif shared_ahead:
+            found.append(SharedItems(iter(items), _Copies(is_pickled).copy, shared_ahead))
+        else:
+            found.append(_Copies(is_pickled).of(iter(items)))
+    return found
 
 
 def read_arguments(
-    iterables: Sequence[Iterable[Any]], *, is_pickled: bool, keeps_first: bool
+    iterables: Sequence[Iterable[Any]], *, is_pickled: bool, keeps_first: bool, shares_values: bool = False
 ) -> tuple[FlatArguments, Exception | None]:
     """Return the arguments of all calls. Raises WorkflowError if the iterables may be endless.
 
@@ -56,22 +66,29 @@ def read_arguments(
     most = most_mapped(iterables)
     if width == 1 and type(whole := iterables[0]) is range:
         return FlatArguments(whole, 1), None  # A list would have an object for each number.
-    steady_iterables = steady(iterables, is_pickled=is_pickled)
+    steady_iterables = steady(iterables, is_pickled=is_pickled, shared_ahead=FIRST_ITEMS if shares_values else 0)
     if width == 1:
         found: Iterable[Any] = steady_iterables[0]
     else:
         found = itertools.chain.from_iterable(zip(*steady_iterables, strict=False))
     values: list[Any] = []
+    failure = None
     try:
         values += itertools.islice(found, most * width + 1)
     except Exception as error:
         if not keeps_first or not values or isinstance(error, MemoryError):
             raise
-        return FlatArguments(values, width), error
+        failure = error
     if len(values) > most * width:
         values.clear()  # The traceback keeps this frame.
         raise too_many_calls(most)
-    return FlatArguments(values, width), None
+    try:
+        for items in steady_iterables:
+            if type(items) is SharedItems:
+                items.warn_of_changes()
+        return FlatArguments(values, width), failure
+    finally:
+        del failure  # Its traceback refers to this frame.
 
 
 def unpacked(items: Sequence[Any], first: int) -> list[FlatArguments]:
@@ -119,6 +136,19 @@ def snapshot_of(items: list[tuple[Any, ...]], *, is_pickled: bool) -> Payload | 
     return Payload(copied(items, SubmittedMemo()))
 
 
+def blocks_of_originals(calls: FlatArguments) -> list[Block] | None:
+    """Return blocks that have the caller's objects themselves, for nodes in its process. None: see `snapshot_of`."""
+    values = list(calls.values)
+    if find((values,), (CallFuture, Ref)):
+        return None
+    try:
+        check_serialisable(values)
+    except CannotTravelError:
+        return None
+    parts = [list(calls[start : start + MOST_ITEMS]) for start in range(0, len(calls), MOST_ITEMS)]
+    return [Block(len(part), Original(part), BlockKind.OBJECTS) for part in parts]
+
+
 def _holds_its_items(items: Iterable[Any]) -> bool:
     if type(items) is zip or type(items) is enumerate:
         sources: Any = items.__reduce__()[1]  # Those of `enumerate` end with its count.
@@ -139,13 +169,13 @@ class _Copies:
 
     def of(self, items: Iterator[Any]) -> Iterator[Any]:
         for item in items:
-            yield item if type(item) in IMMUTABLE else self._copy(item)
+            yield item if type(item) in IMMUTABLE else self.copy(item)
 
-    def _copy(self, value: Any) -> Any:
+    def copy(self, value: Any) -> Any:
         if type(value) in IMMUTABLE or type(value) is CallFuture:
             return value
         if type(value) is tuple and len(value) <= _FEW_ITEMS:  # Such as `(table, i)`.
-            return tuple(map(self._copy, value))
+            return tuple(map(self.copy, value))
         if futures_in((value,)):
             return value.copy() if type(value) in (list, dict, set) else value
         if (known := self._last.get(id(value))) is not None:

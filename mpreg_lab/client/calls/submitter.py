@@ -35,7 +35,7 @@ from mpreg_lab.loop_thread import LoopThread, uninterrupted
 from mpreg_lab.protocol.messages import Each, NewSteps, OfLoop, SharedArgument
 from mpreg_lab.step_context import has_seed, is_in_step
 from mpreg_lab.types import FunctionName, StepName
-from mpreg_lab.values.blocks import Block, TableBlocks, blocks_of, blocks_of_parts
+from mpreg_lab.values.blocks import Block, Original, TableBlocks, are_constants, blocks_of, blocks_of_parts
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.copies.copying import SubmittedMemo, copied_arguments, is_handle_class
 from mpreg_lab.values.items import FlatArguments
@@ -55,6 +55,7 @@ from mpreg_lab.workflow.steps.wrappers import contents_of, name_of
 
 from .call_runs import FuturesRun
 from .futures import CallFuture, futures_in
+from .inputs import blocks_of_originals
 from .item_packer import ItemPacker
 
 T = TypeVar("T")
@@ -357,8 +358,11 @@ class Submitter:
         sent = (
             with_sent_functions(replace(plan, workflow=Workflow(steps)), objects).workflow.steps if objects else steps
         )
-        memo = None if waits or self.aio._share_values else SubmittedMemo()
-        arguments, shared = shared_arguments(sent, memo, run.queue.unique, self.aio._may_share)
+        if self._passes_originals(loop):
+            arguments, shared = _with_originals(sent, run.queue.unique)
+        else:
+            memo = None if waits or self.aio._share_values else SubmittedMemo()
+            arguments, shared = shared_arguments(sent, memo, run.queue.unique, self.aio._may_share)
         if loop is not None and sent[-1].function == SENT_FUNCTION and type(function := arguments[-1][0][0]) is Ref:
             loop = replace(loop, function=function.step)
         payloads = tuple(map(Payload, arguments))
@@ -415,7 +419,13 @@ class Submitter:
             return session.sends_bytes
         return functions.by_code or (session.is_connected and session.sends_bytes)
 
-    def pack_items(self, step: Step, calls: FlatArguments | TableBlocks) -> PackedItems | None:
+    def _passes_originals(self, loop: OfLoop | None) -> bool:
+        """Whether the calls of a loop receive the objects of the caller themselves."""
+        return loop is not None and loop.shares_values and not self.pickles_arguments()
+
+    def pack_items(
+        self, step: Step, calls: FlatArguments | TableBlocks, loop: OfLoop | None = None
+    ) -> PackedItems | None:
         """Pack the arguments of the calls of a loop as they are now. None: each call needs a row of its own.
 
         Args:
@@ -445,6 +455,9 @@ class Submitter:
         if isinstance(calls, TableBlocks):
             send_classes()
             blocks = blocks_of_parts(calls, is_pickled=is_pickled)
+        elif self._passes_originals(loop) and not are_constants(calls.values):
+            send_classes()
+            blocks = blocks_of_originals(calls)
         else:
             blocks = blocks_of(calls, packer)
         if blocks is None:
@@ -467,10 +480,11 @@ class Submitter:
         step = items.step
         objects = self._prepare((step,), uses_earlier=False, doing="map()")
         sent = with_sent_functions(_unchecked_plan(step), objects).workflow.steps[0] if objects else step
-        is_original = loop is not None and loop.shares_values and not self.pickles_arguments()
-        memo = None if is_original else SubmittedMemo()
         # As the argument of two steps, the function is sent only once.
-        shared = shared_arguments((sent, sent), memo, run.queue.unique, self._may_share_function)[1]
+        if self._passes_originals(loop):
+            shared = _with_originals((sent, sent), run.queue.unique)[1]
+        else:
+            shared = shared_arguments((sent, sent), SubmittedMemo(), run.queue.unique, self._may_share_function)[1]
         if len(shared) != len(sent.args):
             return None
         self._capture((sent,), [argument.value for argument in shared])
@@ -560,6 +574,14 @@ def with_keys(options: Mapping[str, Any], function: str | Callable[..., Any]) ->
     name = function if isinstance(function, str) else name_of(function)
     keys = {f"{main}_key": options.get(f"{main}_key") or name for main in ("limit", "rate") if options.get(main)}
     return {**options, **keys}
+
+
+def _with_originals(
+    steps: Sequence[Step], unique: Callable[[str], StepName]
+) -> tuple[list[tuple[Any, Any]], tuple[SharedArgument, ...]]:
+    """Same as `shared_arguments`, without copies and without shared memory."""
+    arguments, shared = shared_arguments(steps, None, unique, lambda _: False)
+    return arguments, tuple([replace(argument, value=Original(argument.value.value())) for argument in shared])
 
 
 def _unchecked_plan(step: Step) -> Plan:

@@ -27,6 +27,7 @@ from mpreg_lab.client.calls.advice import advise
 from mpreg_lab.client.calls.futures import futures_in
 from mpreg_lab.client.calls.inputs import read_arguments, steady, unpacked
 from mpreg_lab.client.calls.progress import Progress
+from mpreg_lab.client.calls.shared_inputs import FIRST_ITEMS
 from mpreg_lab.client.calls.submitter import Submitter, with_futures_as_references, with_keys
 from mpreg_lab.client.history import keep_failure
 from mpreg_lab.client.runs.failed_items import results_note, set_note
@@ -56,6 +57,7 @@ from mpreg_lab.workflow.steps.notices import NOTICE_MARK
 from mpreg_lab.workflow.steps.step_options import RAISE, SKIP
 from mpreg_lab.workflow.steps.wrappers import name_of, user_function
 
+from .cookie_watch import CookieWatch
 from .finished import finished_results
 from .loop_runs import LoopRuns, is_own
 from .settings import DEFAULT_SETTINGS, LoopSettings
@@ -75,6 +77,8 @@ _RANGE_BYTES = 32 << 20
 _BUSY_SHARE = 0.2
 """A process that computes for more than this share of a loop's time has little to gain from more threads."""
 _LOADED_AT_ONCE = 1024
+_WATCHED_ITEMS = 4
+"""On threads, a warning says so if one of the first calls changes its copy of an argument."""
 _GO_ON_IN_ONE_LINE = (
     "to get the results of the other items: parallel_map(..., return_exceptions=True), or on_error=None"
 )
@@ -234,7 +238,8 @@ class Mapping:
         self._size = length_of_shortest(iterables) if self._max_failures else None
         self._open_run = client.open_run()
         self.progress = Progress(settings.desc or self._name, grows=buffersize is not None, is_shown=settings.progress)
-        self._of_loop = OfLoop(settings.share_values)
+        is_watched = settings.threads and not settings.share_values
+        self._of_loop = OfLoop(settings.share_values, watched=_WATCHED_ITEMS if is_watched else 0)
         if self._open_run is None:  # Otherwise, later steps may need the results on their nodes.
             # With a store, the run keeps the results that were yielded.
             range_bytes = _RANGE_BYTES if client.aio.runs.stored is None else 0
@@ -257,25 +262,32 @@ class Mapping:
         """Why no more calls could be added. It is raised after the results before it."""
         self._finalizer: weakref.finalize[..., MapResults] | None = None
         self._iterables = iterables
+        self._cookies: CookieWatch | None = None
 
     def start(self) -> MapResults:
         """Add all calls, or as many as the buffer has room for."""
         iterables, self._iterables = self._iterables, []
         try:
+            if self._client.with_cache(self._options).get("cache"):
+                self._watch_cookies()
             is_pickled = self._client.pickles_arguments()
+            shares_values = self._settings.share_values
             if self._buffered is None or isinstance(iterables, TableBlocks):
                 calls: FlatArguments | TableBlocks
                 if isinstance(iterables, TableBlocks):
                     calls = iterables
                 else:
                     # `Executor.map` raises the exception of an iterable at once, and its callers expect that there.
-                    calls, self._error = read_arguments(iterables, is_pickled=is_pickled, keeps_first=self._waits)
+                    calls, self._error = read_arguments(
+                        iterables, is_pickled=is_pickled, keeps_first=self._waits, shares_values=shares_values
+                    )
                 before_s = runtime.process_time()
                 self._add(calls)
                 self._packed_s = runtime.process_time() - before_s
                 self.close()
             else:
-                self._unread = zip(*steady(iterables, is_pickled=is_pickled), strict=False)
+                ahead = min(FIRST_ITEMS, self._buffered) if shares_values else 0
+                self._unread = zip(*steady(iterables, is_pickled=is_pickled, shared_ahead=ahead), strict=False)
                 self._read(self._buffered)
         except BaseException:
             self.cancel()
@@ -286,6 +298,11 @@ class Mapping:
             self._finalizer = weakref.finalize(results, self.owner.call_soon, self.close)
             self._finalizer.atexit = False
         return results
+
+    def _watch_cookies(self) -> None:
+        function = self._function
+        called = self.owner.function(FunctionName(function)) if isinstance(function, str) else function
+        self._cookies = CookieWatch(called, waits=self._waits)
 
     def results(self) -> Generator[Any, None, None]:
         """Yield the results in order, and print the output of their calls. At the end, cancel the remaining calls."""
@@ -328,6 +345,8 @@ class Mapping:
                 raise self._error
         finally:
             self._unread = self._error = None
+            if self._cookies is not None:
+                self._cookies.end()
             for run in self._watched:
                 run.on_failure.remove(self._on_failure)
             if self._ranges:
@@ -461,7 +480,7 @@ class Mapping:
             return False  # It may be a function of an MPREG server, which takes no blocks.
         with noting_generators(self._notes):
             function = self._client.offered(self._function)
-        packed = self._client.pack_items(self._step(function), calls)
+        packed = self._client.pack_items(self._step(function), calls, self._of_loop)
         if packed is None:
             return False
         # Objects are shown and debugged as the caller has them. Their copies may be made for another process.

@@ -36,9 +36,9 @@ from mpreg_lab.store import (
 )
 from mpreg_lab.store.range_results import ELSEWHERE, RESULTS, pack_results
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.values.blocks import Block, BlockKind, items_in
+from mpreg_lab.values.blocks import Block, BlockKind, Original, items_in
 from mpreg_lab.values.comparing.hashing import new_hash
-from mpreg_lab.values.copies.copying import Memo, copied, copied_arguments
+from mpreg_lab.values.copies.copying import Memo, SubmittedMemo, copied, copied_arguments
 from mpreg_lab.values.copies.handles import may_name_files, packing_for
 from mpreg_lab.values.items import payload_of
 from mpreg_lab.values.payload import CannotTravelError, Packed, Payload, Separate, is_plain
@@ -247,11 +247,17 @@ class _ItemsToSave:
 
     def __init__(self, items: Items) -> None:
         self._items = items
+        self._copies: list[Block] = []
+        """The blocks as they are now, if they have the objects of the caller. The calls may change these."""
+        if type(items.blocks.blocks[0].value) is Original:
+            values = copied([block.value.value() for block in items.blocks.blocks], SubmittedMemo())
+            self._copies = [Block(len(value), Payload(value), BlockKind.OBJECTS) for value in values]
         self._step = _snapshot(Workflow((items.step,))).steps[0]
 
     def __reduce__(self) -> tuple[Any, ...]:
         names = self._items.names
-        blocks = [(block.count, block.kind.value, _saved_block(block)) for block in _whole_blocks(self._items)]
+        whole = self._copies or _whole_blocks(self._items)
+        blocks = [(block.count, block.kind.value, _saved_block(block)) for block in whole]
         return SavedItems, (self._step, names.line, names.positions.start, tuple(blocks))
 
 

@@ -24,7 +24,7 @@ from mpreg_lab.errors import RemoteError
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.copies.copying import IMMUTABLE, Memo, copied, copied_arguments, copied_result, has_other_holders
 from mpreg_lab.values.copies.differences import check_arguments, received
-from mpreg_lab.values.payload import Payload
+from mpreg_lab.values.payload import Payload, add_note
 from mpreg_lab.values.unpickling import Packed
 from mpreg_lab.workflow import chunks
 from mpreg_lab.workflow.model import follow, substitute
@@ -32,6 +32,7 @@ from mpreg_lab.workflow.record import Failure
 from mpreg_lab.workflow.steps.blocks import AFTER, without_waits
 from mpreg_lab.workflow.steps.wrappers import WRAPPER_CODE, user_function
 
+from .foreign_clients import remedy_for
 from .guards import Copies, Guards
 from .interrupt import interruptible
 
@@ -50,6 +51,7 @@ class Invocation(msgspec.Struct):
     Attributes:
         variables: The context variables of the function. None, only for `invoke_async`: those of the current task.
         share: Whether the result is returned without a copy.
+        check: Is called with the result, in the context of the step.
     """
 
     run: RunId
@@ -59,6 +61,7 @@ class Invocation(msgspec.Struct):
     share: bool = False
     copies: Copies = "none"
     capture: Capture | None = None
+    check: Callable[[Any], None] | None = None
 
 
 def arguments_of(args: tuple[Any, ...], kwargs: Any, result_of: Callable[[StepName], Any] | None) -> Arguments:
@@ -111,6 +114,8 @@ def invoke(
         guards.end()
         check_arguments(called, how.run, how.step)
         _check(guards, variables)
+    if how.check is not None:
+        _check_result(how, value)
     del arguments, args, kwargs, called, guards  # Otherwise, `copied_result` would copy a result that is an argument.
     if how.share or type(value) in IMMUTABLE:
         return value
@@ -156,6 +161,8 @@ async def invoke_async(
         guards.end()
         check_arguments(function, how.run, how.step)
         _check(guards, variables)
+    if how.check is not None:
+        _check_result(how, value)
     del arguments, args, kwargs  # as in `invoke`
     if how.share or type(value) in IMMUTABLE:
         return value
@@ -167,6 +174,12 @@ def _check(guards: Guards, variables: Context | None) -> None:
     for check in (guards.after_each, guards.after_last):
         if check is not None and variables is not None:  # Only nodes have copies, and they pass variables.
             variables.run(check)
+
+
+def _check_result(how: Invocation, value: Any) -> None:
+    check, how.check = how.check, None  # It refers to the arguments.
+    if check is not None and how.variables is not None:
+        how.variables.run(check, value)
 
 
 def is_of_function(error: BaseException) -> bool:
@@ -198,6 +211,8 @@ def reportable(error: BaseException, files: Collection[str]) -> tuple[Exception,
         frames = frames.tb_next
     # `error.__setattr__` would fail for a frozen dataclass.
     BaseException.__setattr__(error, "__traceback__", frames)
+    if remedy := remedy_for(error):
+        add_note(error, remedy)
     description = failure(error)
     return error if isinstance(error, Exception) else _replacement(error), description
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import os
 import sys
-from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from pathlib import PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
@@ -72,6 +72,7 @@ class FileWatch:
         outputs: The paths that an equal call has written.
         are_current: Whether the variables still have the values in `parts`. Calls with the same parts then read them
             only once.
+        named: Returns what an argument names.
     """
 
     def __init__(
@@ -84,9 +85,10 @@ class FileWatch:
         outputs: Collection[str] = (),
         *,
         are_current: bool = False,
+        named: Callable[[Any], Named] = Named,
     ) -> None:
         # Only texts are kept, because a further reference to an argument would cause a copy if it is returned.
-        self._arguments = [Named(value) for value in (*args, *kwargs.values())]
+        self._arguments = [named(value) for value in (*args, *kwargs.values())]
         self._ledger = Ledger(functools.partial(_writer, parts, self._arguments), outputs)
         self._given = {os.fspath(value) for value in (*args, *kwargs.values()) if isinstance(value, (str, PurePath))}
         self._parts, self._declared = parts, declared

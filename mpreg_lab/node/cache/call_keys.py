@@ -40,11 +40,13 @@ from mpreg_lab.workflow.steps.blocks import AFTER, ALIASES
 from mpreg_lab.workflow.steps.text import whole
 
 from .key_parts import key_argument, key_parts, name_of, parameter_names
+from .shared_arguments import SharedArguments
 from .unchanged_parts import UnchangedParts
 
 _VERSION = "keys 3"
 """Part of each key. Results under the keys of other versions are never used."""
 _SENT = "the sent function"
+_CREATE_IT = "Create it in the function, or in a helper with @per_node, or with @per_thread for a database connection"
 _MOST_VARIABLES = 10_000
 _LONGEST_TEXT_BYTES = 10_000
 _MOST_READINGS = 64
@@ -91,6 +93,7 @@ class _Reading:
     prepared: _Prepared | None = None
     """That of the latest call."""
     lock: runtime.RLock = field(default_factory=runtime.RLock)
+    arguments: SharedArguments = field(default_factory=SharedArguments)
 
 
 _Slot = tuple[bytes, int, str]
@@ -361,13 +364,25 @@ def key_of(
     return CallKey(RunId(f"{run}/{caching.batch}"), function, found, values, apart, described, is_guess=is_guess)
 
 
+def shared_arguments_of(run: RunId, batch: int) -> SharedArguments:
+    """Return what is known about the arguments of the calls of a loop that were submitted together."""
+    return _reading(RunId(f"{run}/{batch}"), ()).arguments
+
+
 def read_arguments(
-    call: Call, function: Callable[..., Any], results: Mapping[StepName, Payload], *, shared: bool, narrows: bool = True
+    call: Call,
+    function: Callable[..., Any],
+    results: Mapping[StepName, Payload],
+    *,
+    shared: bool,
+    narrows: bool = True,
+    of_loop: SharedArguments | None = None,
 ) -> ReadArguments:
     """Read the arguments of a call for its key. Results among them are not loaded if they have their fingerprints.
 
     Args:
         narrows: False: a group counts with the labels of all groups, as in the keys of 0.4.0.
+        of_loop: None: each argument is read.
     """
     args, kwargs = call.arguments.value()
     is_narrowed = False
@@ -397,9 +412,9 @@ def read_arguments(
             value = result.value() if result.packed_bytes < _LONGEST_TEXT_BYTES else None
         else:
             value = given
-            if call.refers:
+            if call.refers and (name == _SENT or call.loop is None or not call.loop.are_items):
                 value = substitute(given, functools.partial(_stand_in, results, inputs, shared=shared))
-            known = found[name] = fingerprint(value, gives_up=True)
+            known = found[name] = fingerprint(value, gives_up=True) if of_loop is None else of_loop.fingerprint(value)
             if inputs:
                 found[name] = known._replace(libraries=known.libraries.union(*[each.libraries for _, each in inputs]))
         values.append(value)
@@ -542,5 +557,5 @@ def _not_comparable(part: Part) -> str:
         return f"{part.name} can use {unknown}"
     name = part.name if part.owner is None or part.attribute == DEFAULTS else repr(part.name)
     is_argument = part.owner is None and part.name.startswith("argument")
-    advice = "Pass what it is made from" if is_argument else "Create it in the function, or in a helper with @per_node"
+    advice = "Pass what it is made from" if is_argument else _CREATE_IT
     return f"{name} cannot be compared, because of a value of type {unknown}. {advice}"

@@ -11,6 +11,7 @@ from types import MappingProxyType
 import msgspec
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.calling.foreign_clients import remedy_in
 from mpreg_lab.engine.calling.stacks import TimeoutStacks, stack_text
 from mpreg_lab.engine.driver import Driver
 from mpreg_lab.engine.memory import Memory
@@ -63,9 +64,10 @@ from mpreg_lab.workflow.scheduling.events import (
 )
 from mpreg_lab.workflow.scheduling.failures import failure_of, retry_advice
 from mpreg_lab.workflow.scheduling.ready import Demand
-from mpreg_lab.workflow.scheduling.retries import LONGEST_DELAY_S, notice_of_delay
+from mpreg_lab.workflow.scheduling.retries import LONGEST_DELAY_S, is_retried, notice_of_delay
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 from mpreg_lab.workflow.scheduling.throttles import RunPermits, Throttles
+from mpreg_lab.workflow.steps.step_options import RAISE
 
 from .appends import AppendQueue
 from .run_batches import most_in_batch
@@ -330,8 +332,8 @@ class EntryRun:
     @property
     def demands(self) -> Collection[Demand]:
         """The requirements of the steps that wait for a free slot."""
-        # At its `n_jobs`, a run must not make others wait behind it. Its scheduler goes on by itself.
-        return () if self._scheduler.has_all_jobs else self._scheduler.demands.keys()
+        # At its `n_jobs` or in a pause, a run must not make others wait behind it. Its scheduler goes on by itself.
+        return self._scheduler.open_demands
 
     def use_slots(self, demand: Demand, most: int) -> bool:
         """Place up to `most` steps that wait for a slot. Return False if all nodes that can run them are busy."""
@@ -440,8 +442,8 @@ class EntryRun:
                         events.append(returned)
                 elif (event := self._calls.event(node, outcome, now_s)) is not None:
                     events.append(event)
-                    if type(event) is Raised and event.retry_after_s:
-                        self._warn_of_delay(event)
+                    if type(event) is Raised:
+                        self._warn_of_failure(event)
         return events
 
     def is_of(self, submit: Submit) -> bool:
@@ -488,6 +490,18 @@ class EntryRun:
         if (subject or text) not in self._notices:
             self._notices += (subject or text,)
             self._publish(text)
+
+    def _warn_of_failure(self, event: Raised) -> None:
+        if event.retry_after_s:
+            self._warn_of_delay(event)
+        remedy = remedy_in(event.failure.traceback)
+        if not remedy or not self._scheduler.attempts.is_current(event.key, event.attempt):
+            return
+        step, type_name = self._rows.steps[event.key], event.failure.type_name
+        has_retry = event.attempt <= step.retries and is_retried(step, type_name, event.kinds, event.retry_after_s)
+        if step.on_error != RAISE and not has_retry:
+            text = f"on_error hides a {type_name} of step {step.name!r} that is not the fault of its item: {remedy}"
+            self.warn(text, remedy)
 
     def _warn_of_delay(self, event: Raised) -> None:
         step, asked_s = self._rows.steps[event.key], event.retry_after_s or 0.0

@@ -19,17 +19,25 @@ from mpreg_lab.engine.calling.invoke import Arguments
 from mpreg_lab.engine.figures import painter
 from mpreg_lab.engine.output import Printed
 from mpreg_lab.engine.tracking import FileWatch, file_changes
+from mpreg_lab.engine.tracking.named import Named
 from mpreg_lab.errors import MpregError, NotCachedError
 from mpreg_lab.node.cache.cache import Answer, Cache
 from mpreg_lab.node.cache.cached_results import loading_for, pack_result, unpack_result
-from mpreg_lab.node.cache.call_keys import CallKey, NotComparableError, ReadArguments, key_of, read_arguments
+from mpreg_lab.node.cache.call_keys import (
+    CallKey,
+    NotComparableError,
+    ReadArguments,
+    key_of,
+    read_arguments,
+    shared_arguments_of,
+)
 from mpreg_lab.node.cache.draws import key_of_draw
 from mpreg_lab.protocol.file_states import FileState, Observed, unescaped
 from mpreg_lab.protocol.lookups import Lookup
 from mpreg_lab.protocol.messages import Caching, Call, Claim, Claimed
 from mpreg_lab.step_context import release_slot
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.values.comparing.http_clients import WITH_CERTIFICATES
+from mpreg_lab.values.comparing.http_clients import WITH_CERTIFICATES, counting_all_cookies, were_cookies_left_out
 from mpreg_lab.values.inspection.lazy_attributes import keeping_lazy_attributes, were_left_out
 from mpreg_lab.values.inspection.libraries import version_of
 from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
@@ -148,7 +156,9 @@ class CachedCall:
         self._function, self._settings, self._shared = function, settings, shared
         self._incomparable = ""
         read = None if job.ahead is None else job.ahead.take_arguments(call)
-        read = read or read_arguments(call, function, values, shared=shared)
+        self._of_loop = shared_arguments_of(job.run, self._caching.batch) if shared and call.loop is not None else None
+        read = read or read_arguments(call, function, values, shared=shared, of_loop=self._of_loop)
+        self._read = None if self._of_loop is None else read
         self._is_narrowed = read.is_narrowed
         try:
             self._key = self._key_of(job.run, call, read)
@@ -167,7 +177,7 @@ class CachedCall:
 
     def _guess(self, later: Call) -> tuple[ReadArguments, CallKey]:
         """Return the key that a later call of the batch will probably have."""
-        read = read_arguments(later, self._function, self._values, shared=self._shared)
+        read = read_arguments(later, self._function, self._values, shared=self._shared, of_loop=self._of_loop)
         return read, self._key_of(self._job.run, later, read, is_guess=True)
 
     # --- before the function is called ---
@@ -261,7 +271,7 @@ class CachedCall:
     def _earlier_key(self) -> str:
         """Return the key that an earlier release gave the call. Empty: it is the same.
 
-        For 0.4.0, the unused labels of a group count. For 0.2.0, lazy attributes do.
+        For 0.5.0, all cookies count. For 0.4.0, the unused labels of a group count. For 0.2.0, lazy attributes do.
         """
         if self._key is None or self._key.key != self._cache_key:
             return ""
@@ -269,12 +279,22 @@ class CachedCall:
             read = read_arguments(self._call, self._function, self._values, shared=self._shared, narrows=False)
             with suppress(NotComparableError):
                 return self._key_of(self._job.run, self._call, read).key
+        if were_cookies_left_out():
+            with counting_all_cookies(), suppress(NotComparableError):
+                key = self._key_of(RunId(f"{self._job.run}/0.5.0"), self._call, self._read_with_cookies()).key
+                if key != self._cache_key:
+                    return key
         if not were_left_out():
             return ""
         with keeping_lazy_attributes(), suppress(NotComparableError):
             key = self._key_of(RunId(f"{self._job.run}/0.2.0"), self._call).key
             return "" if key == self._cache_key else key
         return ""
+
+    def _read_with_cookies(self) -> ReadArguments:
+        run = RunId(f"{self._job.run}/0.5.0")
+        of_loop = None if self._of_loop is None else shared_arguments_of(run, self._caching.batch)
+        return read_arguments(self._call, self._function, self._values, shared=self._shared, of_loop=of_loop)
 
     def _draws(self) -> bool:
         return bool(self._caching.fan_out) and self._key is not None and not self._key.is_pending
@@ -348,7 +368,9 @@ class CachedCall:
                 args = () if _only_lists(args[0]) else args[type(args[0]) is FunctionType :]
             run = self._job.run, self._caching.batch
             files = self._caching.files
-            self._watch = FileWatch(self._key.parts, args, kwargs, files, run, self._outputs, are_current=True)
+            named = Named if self._of_loop is None else self._of_loop.named
+            parts = self._key.parts
+            self._watch = FileWatch(parts, args, kwargs, files, run, self._outputs, are_current=True, named=named)
             self._key.begin()
             variables.run(self._watch.start)
         self._began_s = runtime.monotonic()
@@ -363,7 +385,7 @@ class CachedCall:
             return
         ran_s = runtime.monotonic() - self._began_s
         self._watch.stop()
-        changed = self._key.end()
+        changed = self._key.end() or self._changed_argument()
         seen, made = self._watch.result(self._key.filled, self._key.reused), result.fingerprint()
         libraries = {name: version_of(name) for name in made.libraries}
         self._about = _About(runtime.time(), ran_s, made.digest.hex(), libraries, seen.files, seen.untracked)
@@ -385,6 +407,16 @@ class CachedCall:
             is_first = _first_to_say(self._job.run, _CERTIFICATES).pop("first", False)
             if is_first:
                 self._job.printed.add_notice(_CERTIFICATES)
+
+    def _changed_argument(self) -> str:
+        """Return why the result is not cached if the call has changed an object of the caller. A hit would not."""
+        read, self._read = self._read, None
+        if read is None or self._of_loop is None:
+            return ""
+        changes = list(map(self._of_loop.has_changed, read.values, read.found.values()))
+        if self._job.pack or not any(changes):
+            return ""
+        return "the call has changed an argument or `self`, which a cached result would not do. Return what you need"
 
     def end(self) -> None:
         """Stop observing, whatever the outcome."""

@@ -42,6 +42,7 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.node.cache.cache import Cache
 from mpreg_lab.node.functions import Function
+from mpreg_lab.node.loops.changed_arguments import Called, watch_changes
 from mpreg_lab.node.loops.copy_costs import costs_of, notice_of_copies
 from mpreg_lab.node.loops.latest_loop import LatestLoop
 from mpreg_lab.node.loops.loaded_blocks import LoadedBlocks
@@ -362,6 +363,8 @@ class Caller:
                 if type(call.arguments) is WithRepeats:
                     args = call.arguments.repeated.values
                 printed.add_notice(notice_of_copies(called, args))
+        if call.loop is not None and call.key < call.loop.watched and not self.shares(call):
+            how.check = _watch_changes(job, call, function, arguments[0])
         if call.discards:
             self._discard_inputs(job, call)
         if call.shortened:
@@ -493,6 +496,17 @@ class Caller:
     def _usage(self, job: Job, began_s: float, ran_s: float) -> Usage:
         """Return the processor time and the memory of a step that has just ended, if its function is not async."""
         return Usage() if job.meter is None else job.meter.usage(ran_s, alone=self.was_alone(began_s))
+
+
+def _watch_changes(job: Job, call: Call, function: Function, args: Sequence[Any]) -> Callable[[Any], None] | None:
+    def called(values: Sequence[Any]) -> Called:
+        return (values[0], values[1:]) if call.function == SENT_FUNCTION else (function, values)
+
+    def source() -> Called:
+        results = job.values if call.refers else None
+        return called(call.arguments.arguments(results, True)[0])
+
+    return watch_changes(job.run, called(args), source, with_bound=call.key == 0)
 
 
 def _inline_bytes(call: Call) -> int:

@@ -462,7 +462,10 @@ class Executor:
                 self._typical_s.get(found[0].function, 0.0) for job in tuple(self._jobs) if (found := job.current)
             ]
             if not self._idle_ticks * TICK_S / 2 < min(usual_s, default=0.0) < ONE_AHEAD_S:
-                self._hand_back()
+                # Only to the entry nodes of which other calls are running.
+                busy = {job.origin for job in self._started_jobs() if job.since_s is not None}
+                self._hand_back(lambda job: job.origin in busy)
+                self._flush()
         return 0 < advancing == len(jobs)
 
     # --- calls ---
@@ -546,10 +549,26 @@ class Executor:
         job.told = False
         job.since_s = None
         self._outbox.append((job, outcome, runtime.monotonic()))
-        if type(outcome) is CallFailed and type(job.calls) is BatchCalls and job.calls.batch.ends_at_failure:
-            self._split(job, job.calls)
+        if type(outcome) is CallFailed:
+            # A batch of joblib must stay whole, and its loop ends with the failure.
+            if outcome.retry_after_s and not (type(job.calls) is BatchCalls and job.calls.batch.stays_whole):
+                self._pause(job)
+            if type(job.calls) is BatchCalls and job.calls.batch.ends_at_failure:
+                self._split(job, job.calls)
         job.position += 1
         return type(outcome) is CallReturned and outcome.key not in job.dropped
+
+    def _pause(self, failed: Job) -> None:
+        """Hand back the calls like this one that have not begun, as the entry node may let them wait for a service."""
+        function = failed.function
+
+        with self._lock:
+            for job in tuple(self._jobs):
+                calls = job.calls
+                if job.run == failed.run and type(calls) is BatchCalls and calls.function == function:
+                    self._split(job, calls)
+            self._hand_back(lambda job: job.run == failed.run and job.function == function)
+            self.report_ended()
 
     def _put_small(self, job: Job, calls: BatchCalls, outcome: CallReturned | CallFailed) -> bool:
         """Report a plain success together with the others of its batch. Return False if it is none."""
@@ -606,12 +625,11 @@ class Executor:
         for (run, report), outcomes in found.items():
             (report or self._report)(run, outcomes)
 
-    def _hand_back(self) -> None:
-        """Return waiting jobs to the entry nodes that sent them, if other calls of the same entry nodes are running."""
-        busy = {job.origin for job in self._started_jobs() if job.since_s is not None}
+    def _hand_back(self, matches: Callable[[Job], bool]) -> None:
+        """Return the waiting jobs for which the function returns True to the entry nodes that sent them."""
         kept: list[Job] = []
         while (job := self._next_waiting()) is not None:
-            if job.position or job.origin is None or job.origin not in busy:
+            if job.position or job.origin is None or not matches(job):
                 kept.append(job)
                 continue
             if type(job.calls) is BatchCalls:
@@ -620,7 +638,6 @@ class Executor:
                 first = job.calls[0]
                 self._outbox.append((job, CallHandedBack(first.key, first.attempt, job.number), runtime.monotonic()))
         self._waiting.extend(kept)
-        self._flush()
 
 
 def _is_batch(job: Job) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 import msgspec
 
 from mpreg_lab.view.formats.style import clip, duration, line
@@ -50,13 +52,21 @@ class Counts(msgspec.Struct, frozen=True):
 
 
 def progress_line(
-    name: str, counts: Counts, waited_s: float, ended_before: int, *, can_grow: bool, stuck: str = ""
+    name: str,
+    counts: Counts,
+    waited_s: float,
+    ended_before: int,
+    *,
+    can_grow: bool,
+    stuck: str = "",
+    paused_s: float = 0.0,
 ) -> ProgressLine:
     """Describe some calls.
 
     Args:
         waited_s: The time since the wait began.
         ended_before: The number of calls that had ended by then. They do not count for the rate.
+        paused_s: The time left of a pause that a service has asked for.
     """
     total = None if can_grow else counts.ended + counts.left
     status = RunStatus.CANCELLED if counts.cancelled else RunStatus.DONE
@@ -66,7 +76,10 @@ def progress_line(
         headline += f" ({counts.cached:,} cached)"
     headline += "".join(f", {n:,} {word}" for word in ("failed", "cancelled") if (n := getattr(counts, word)))
     pace = [f"{waited_s:.1f} s" if waited_s < 59.95 else duration(waited_s)]
-    if not stuck and waited_s > 0 and (per_s := (counts.done + counts.failed - ended_before) / waited_s) > 0:
+    if paused_s > 0 and counts.left:
+        left = f"{math.ceil(paused_s)} s" if paused_s < 59 else duration(paused_s)
+        pace.append(f"paused for {left}, as the service asks")
+    elif not stuck and waited_s > 0 and (per_s := (counts.done + counts.failed - ended_before) / waited_s) > 0:
         pace.append(f"{per_s:,.{int(per_s < 100)}f} per s" if per_s >= 1 else f"one per {duration(1 / per_s)}")
         if total is not None and (left_s := round(counts.left / per_s)):
             pace.append(f"~{left_s} s left" if left_s < 60 else f"~{duration(left_s)} left")

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from heapq import heappop, heappush
 from itertools import compress, count
 
-from mpreg_lab.types import NodeName
+from mpreg_lab.types import FunctionName, NodeName
 from mpreg_lab.workflow.columns import read
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.record import StepTable
@@ -36,11 +36,13 @@ class Deadlines:
     Attributes:
         is_used: Whether a timer was ever set. Until then, the scheduler saves its calls for each step.
         patience: When a step stops waiting for a suitable node, by its key and its latest attempt.
+        pauses: Until when no step of a function is sent, because a service has asked for that.
     """
 
     def __init__(self, steps: Sequence[Step], table: StepTable, attempts: Attempts) -> None:
         self.is_used = False
         self.patience: dict[tuple[int, int], float] = {}
+        self.pauses: dict[FunctionName, float] = {}
         self._steps = steps
         self._table = table
         self._attempts = attempts
@@ -69,6 +71,11 @@ class Deadlines:
         self.is_used = True
         heappush(self._timers, (due_s, key, self._attempts.number[key], False))
 
+    def pause(self, function: FunctionName, until_s: float) -> None:
+        """Begin a pause, or make it longer."""
+        self.is_used = True
+        self.pauses[function] = max(until_s, self.pauses.get(function, until_s))
+
     def wait_for_node(self, key: int, now_s: float) -> bool:
         """Return whether the step may wait for a suitable node. If so, set a timer to place it again."""
         wait_for_s = self._steps[key].wait_for_s
@@ -88,8 +95,17 @@ class Deadlines:
             heappop(self._timers)
         due_s = self._timers[0][0] if self._timers else None
         if self._batch_timers and (due_s is None or self._batch_timers[0][0] < due_s):
-            return self._batch_timers[0][0]
+            due_s = self._batch_timers[0][0]
+        if self.pauses:
+            return min(math.inf if due_s is None else due_s, *self.pauses.values())
         return due_s
+
+    def end_pauses(self, now_s: float) -> bool:
+        """Remove the pauses that are over. Return whether there were any."""
+        ended = [function for function, until_s in self.pauses.items() if until_s <= now_s]
+        for function in ended:
+            del self.pauses[function]
+        return bool(ended)
 
     def take_due(self, now_s: float) -> Iterator[tuple[int, bool]]:
         """Yield the key of each timer that is due, and whether it is a timeout.

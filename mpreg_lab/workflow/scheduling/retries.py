@@ -10,7 +10,8 @@ from typing import Any
 
 from mpreg_lab import errors
 from mpreg_lab.workflow.model import Step
-from mpreg_lab.workflow.steps.step_options import class_name
+from mpreg_lab.workflow.steps.names import line_of
+from mpreg_lab.workflow.steps.step_options import RAISE, class_name
 
 QUIET_DELAY_S = 60.0
 """If an exception asks for a longer delay, there is a warning."""
@@ -57,18 +58,29 @@ def delay_s(step: Step, attempt: int, asked_s: float | None, chance: float) -> f
     return max(backoff_s, asked_s or 0.0) * (1 + step.jitter * chance)
 
 
+def pauses_loop(step: Step, attempt: int, type_name: str, kinds: Sequence[str], asked_s: float | None) -> bool:
+    """Return whether the other items wait for the delay that an item asks for. They do if its loop goes on."""
+    if not asked_s or asked_s > LONGEST_DELAY_S or line_of(step.name) == step.name:
+        return False
+    return step.on_error != RAISE or (attempt <= step.retries and is_retried(step, type_name, kinds))
+
+
 def notice_of_delay(step: Step, attempt: int, type_name: str, kinds: Sequence[str], asked_s: float | None) -> str:
-    """Return the warning about a long delay that an exception asks for. Empty if there is none, or no retry anyway."""
-    if asked_s is None or asked_s <= QUIET_DELAY_S or attempt > step.retries or not is_retried(step, type_name, kinds):
+    """Return the warning about a long delay that an exception asks for. Empty if there is none, or nothing waits."""
+    if asked_s is None or asked_s <= QUIET_DELAY_S:
+        return ""
+    is_loop_paused = pauses_loop(step, attempt, type_name, kinds, asked_s)
+    if not is_loop_paused and (attempt > step.retries or not is_retried(step, type_name, kinds)):
         return ""
     asks = f"step {step.name!r} has raised {type_name}, whose Retry-After asks for a delay of {asked_s:,.0f} s"
     if asked_s > LONGEST_DELAY_S:
         return f"{asks}. That is more than the maximum of one day, so the step is not retried. Run it again later"
-    return f"{asks}. Its retry waits that long. To go on at another time, cancel the run and run it again"
+    waiting = "Its loop" if is_loop_paused else "Its retry"
+    return f"{asks}. {waiting} waits that long. To go on at another time, cancel the run and run it again"
 
 
 def asked_delay_s(error: BaseException, now: float) -> float | None:
-    """Return the delay that an exception or its cause asks for, in `retry_after` or in the header Retry-After.
+    """Return the delay that an exception or its cause asks for, in `retry_after`, Retry-After or retry-after-ms.
 
     Args:
         now: Seconds since 1970, as the header can be a date.
@@ -86,7 +98,10 @@ def asked_delay_s(error: BaseException, now: float) -> float | None:
 
 
 def _header(headers: Any) -> Any:
-    return next(value for name, value in headers.items() if name.lower() == "retry-after")
+    by_name = {name.lower(): value for name, value in headers.items()}
+    with suppress(KeyError, ValueError):
+        return float(by_name["retry-after-ms"]) / 1000  # It is more exact, if a service sends both.
+    return by_name["retry-after"]
 
 
 def _seconds(value: Any, now: float) -> float:

@@ -15,7 +15,8 @@ The items of a loop wait, are sent, return and are handed back as ranges. Nothin
 it fails, prints, or takes long.
 
 A step with a limit or a rate waits in its queue until `throttles.py` allows it, and is never part of a chain. If a step
-with `on_error` fails, its dependents go on with its fallback: see `fallbacks.py`.
+with `on_error` fails, its dependents go on with its fallback: see `fallbacks.py`. If an item of a loop asks for a
+delay, as with Retry-After, the steps of its function stay in their queues until that has passed.
 
 An open run begins without steps. `Added` appends rows, and the run ends when it is `Closed` and all rows have ended.
 
@@ -84,7 +85,7 @@ from .fallbacks import OUR_FAULT, LeftOutError
 from .placer import BatchPlacer, Placer
 from .ready import KEY_MASK, Demand, Queue, ReadySteps
 from .results import Results
-from .retries import is_retried
+from .retries import is_retried, pauses_loop
 from .rows import GrowingRows, Rows
 from .throttles import RunPermits, Throttle, Throttles, throttle_of
 
@@ -200,9 +201,13 @@ class RunScheduler:
         return self._ready_steps.queues
 
     @property
-    def has_all_jobs(self) -> bool:
-        """Whether `n_jobs` allows no further step now."""
-        return self.attempts.jobs is not None and self.attempts.jobs.is_reached()
+    def open_demands(self) -> Collection[Demand]:
+        """The demands that a free slot would serve now. The others wait for `n_jobs`, or for the end of a pause."""
+        if self.attempts.jobs is not None and self.attempts.jobs.is_reached():
+            return ()
+        if pauses := self._deadlines.pauses:
+            return [demand for demand in self._ready_steps.queues if demand[0] not in pauses]
+        return self._ready_steps.queues.keys()
 
     @property
     def due_s(self) -> float | None:
@@ -513,6 +518,8 @@ class RunScheduler:
         if is_left_out:
             self._leave_out(key, self.rows.keys[StepName(event.failure.message)], event.now_s)
             return
+        if event.retry_after_s:
+            self._pause(step, event, event.retry_after_s)
         if event.attempt <= step.retries and is_retried(
             step, event.failure.type_name, event.kinds, event.retry_after_s
         ):
@@ -527,6 +534,11 @@ class RunScheduler:
             self._fail_with(None, key, event.error, event.failure, event.now_s)
         else:
             self._fail(key, event.error, event.failure, event.now_s)
+
+    def _pause(self, step: Step, event: Raised, asked_s: float) -> None:
+        if pauses_loop(step, event.attempt, event.failure.type_name, event.kinds, asked_s):
+            self._deadlines.pause(step.function, event.now_s + asked_s)
+            self.record.paused_until_s = max(self._deadlines.pauses.values())
 
     def _lost(self, event: Lost) -> None:
         self.results.lost |= event.results
@@ -573,6 +585,9 @@ class RunScheduler:
         return True
 
     def _tick(self, event: Tick) -> None:
+        if self._deadlines.pauses and self._deadlines.end_pauses(event.now_s):
+            # No Freed event comes for them, because no node has refused them.
+            self._place_waiting(set(self._ready_steps.queues), sys.maxsize, event.now_s)
         looked_at: set[NodeName] = set()
         for key, is_timeout in self._deadlines.take_due(event.now_s):
             if is_timeout:
@@ -801,6 +816,8 @@ class RunScheduler:
         if self.results.lost and self._compute_inputs_again(key, now_s):
             return True
         step = self._steps[key]
+        if self._deadlines.pauses and step.function in self._deadlines.pauses:
+            return False
         near = {}
         for need in self.rows.needs[key]:
             if (holder := self.attempts.node[need]) is not None:

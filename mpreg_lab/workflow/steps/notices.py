@@ -24,6 +24,7 @@ class NoticeKind(StrEnum):
     """What a notice is about."""
 
     CHANGED_VARIABLE = "changed variable"
+    CHANGED_ARGUMENT = "changed argument"
     REPEATED_DRAWS = "repeated draws"
     COMPARED_COPY = "compared copy"
     SHARED_VALUE = "shared value"

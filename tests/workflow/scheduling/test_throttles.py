@@ -52,6 +52,8 @@ def test_the_delay_that_an_exception_asks_for_is_found():
         (HTTPError("http://127.0.0.1", 429, "", headers, None), 7),
         (error(response=SimpleNamespace(headers={"Retry-After": "Thu, 01 Jan 1970 00:02:00 GMT"})), 20),
         (wrapped, 3),
+        (error(headers={"Retry-After": "1", "Retry-After-Ms": "250"}), 0.25),
+        (error(headers={"Retry-After": "1", "retry-after-ms": "soon"}), 1),
         (error(retry_after=-1), 0),
         (error(retry_after=math.inf), None),
         (error(response=None, headers={"Retry-After": "soon"}), None),

@@ -1,0 +1,98 @@
+"""Warns if a call on threads changes its copy of an item or of `self`. ThreadPoolExecutor would change the original."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import lru_cache
+from types import FunctionType, MethodType
+from typing import Any
+
+from mpreg_lab.node.cache.key_parts import parameter_names
+from mpreg_lab.values.comparing.lasting import LastingFingerprints
+from mpreg_lab.values.copies.copying import IMMUTABLE
+from mpreg_lab.values.copies.reducers import CopyWarning, is_generator_class
+from mpreg_lab.values.copies.step_warnings import warn_of_step
+from mpreg_lab.workflow.steps.notices import NoticeKind
+from mpreg_lab.workflow.steps.wrappers import contents_of, layers_of, name_of, user_function
+
+Called = tuple[Any, Sequence[Any]]
+"""A function, and the arguments of an item."""
+
+
+def watch_changes(
+    run: str, copy: Called, source: Callable[[], Called], *, with_bound: bool
+) -> Callable[[Any], None] | None:
+    """Return the check for the result of a call. None: the call has nothing that it could change.
+
+    Args:
+        copy: What the call receives.
+        source: Returns what that was copied from.
+        with_bound: Whether to watch the values that the function binds, which are the same for all items.
+    """
+    read = LastingFingerprints()
+    watched = {
+        place: (name, value, read(value).digest)
+        for place, (name, value) in enumerate(_named_values(*copy, with_bound=with_bound))
+        if _can_change(value)
+    }
+    if not watched:
+        return None
+
+    def check(result: Any) -> None:
+        for place, (name, value, before) in watched.items():
+            if _is_returned(value, result) or read(value).digest == before:
+                continue
+            # What cannot be copied, such as a queue, is shared. Its changes are not lost.
+            originals = _named_values(*source(), with_bound=with_bound)
+            if place < len(originals) and read(originals[place][1]).digest == before:
+                if _first_warning(run).pop("is_due", False):
+                    _warn(copy[0], name)
+                return
+
+    return check
+
+
+def _named_values(function: Any, args: Sequence[Any], *, with_bound: bool) -> list[tuple[str, Any]]:
+    names = parameter_names(function, len(args))
+    if type(function) is MethodType:
+        names = parameter_names(function.__func__, len(args) + 1)[1:]
+    found = [(f"its {name}", value) for name, value in zip(names, args, strict=True)]
+    for layer in layers_of(function) if with_bound else ():
+        if type(layer) is MethodType:
+            found.append(("`self`", layer.__self__))
+        elif contents := contents_of(layer):
+            found += [(f"the {type(value).__name__} that is bound to it", value) for value in contents[1:]]
+        else:
+            found.append(("`self`", layer))
+    return found
+
+
+def _can_change(value: Any) -> bool:
+    kind = type(value)
+    # Random generators have a warning of their own.
+    return kind not in IMMUTABLE and kind is not FunctionType and not is_generator_class(kind)
+
+
+def _is_returned(value: Any, result: Any) -> bool:
+    if value is result:
+        return True
+    parts = result.values() if type(result) is dict else result
+    return type(result) in (tuple, list, dict) and any(value is part for part in parts)
+
+
+@lru_cache(64)
+def _first_warning(_run: str) -> dict[str, bool]:
+    """Return a dict from which only one call of a run can take an item."""
+    return {"is_due": True}
+
+
+def _warn(function: Any, changed: str) -> None:
+    name = name_of(function)
+    warn_of_step(
+        NoticeKind.CHANGED_ARGUMENT,
+        (name,),
+        f"{name}() has changed {changed}, but each call has a copy, so your object stays as it was. To change the "
+        "object itself, give the loop share_values=True. Or return what you need",
+        CopyWarning,
+        user_function(function),
+    )

@@ -1,0 +1,207 @@
+"""On threads, calls change the caller's objects with `share_values=True`, or a warning says that they have not."""
+
+import queue
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from functools import partial
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from mpreg_lab import LocalCluster
+from mpreg_lab.client.calls.shared_inputs import FIRST_ITEMS
+from mpreg_lab.values.copies.reducers import CopyWarning
+from mpreg_lab.values.shared_memory import SHARED_BYTES
+
+reads = []
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with LocalCluster(1) as started:
+        yield started
+
+
+@pytest.fixture
+def sharing(cluster):
+    return cluster.options(threads=True, n_jobs=3, share_values=True)
+
+
+@pytest.fixture
+def copying(cluster):
+    return cluster.options(threads=True, n_jobs=3)
+
+
+def mark(record):
+    record["done"] = True
+
+
+async def mark_async(record):
+    record["done"] = True
+
+
+@dataclass
+class Collector:
+    seen: list = field(default_factory=list)
+    sums: np.ndarray = field(default_factory=lambda: np.zeros(1))
+
+    def add(self, number):
+        self.seen.append(number)
+        self.sums[0] = 1
+
+    __call__ = add
+
+
+class Catalogue:
+    """It counts how often it is read as a whole."""
+
+    def __init__(self):
+        self.prices = {number: [number] for number in range(3000)}
+
+    def __reduce__(self):
+        reads.append(1)
+        return Catalogue, (), vars(self)
+
+
+def price(catalogue, number):
+    return catalogue.prices[number][0]
+
+
+def test_calls_get_the_items_themselves_from_any_iterable(sharing):
+    for function in (mark, mark_async):
+        for given, how in ((list, {}), (iter, {}), (lambda each: (x for x in each), {}), (tuple, {"chunksize": 50})):
+            for buffer in ({}, {"buffersize": 1}, {"buffersize": 8}):
+                records = [{"number": number} for number in range(40)]
+
+                list(sharing.map(function, given(records), **how, **buffer))
+
+                assert all("done" in record for record in records), (function, given, buffer)
+
+
+def test_large_items_and_a_large_self_are_changed_in_place(sharing):
+    arrays = [np.zeros(SHARED_BYTES // 8 + 1) for _ in range(2)]
+    collector = Collector(sums=np.zeros(SHARED_BYTES // 8 + 1))
+
+    list(sharing.map(lambda array: array.fill(1), arrays * 2))
+    list(sharing.map(collector.add, range(30)))
+
+    assert [array[-1] for array in arrays] == [1, 1]
+    assert (sorted(collector.seen), collector.sums[0]) == (list(range(30)), 1)
+
+
+def test_items_beside_a_future_are_changed_too(sharing, copying):
+    records = [{}, {}]
+    future: Future = copying.submit(abs, -1)
+
+    list(sharing.map(lambda record, value: record.update(value=value), records, [future, 2]))
+
+    assert records == [{"value": 1}, {"value": 2}]
+
+
+def test_a_store_saves_the_items_as_they_were_before_the_calls(tmp_path):
+    records = [{"number": number} for number in range(5)]
+    with LocalCluster(1, store=tmp_path) as cluster:
+        list(cluster.options(threads=True, share_values=True).map(mark, records))
+
+    assert all("done" in record for record in records)
+    with LocalCluster(1, store=tmp_path) as cluster:
+        assert cluster.runs[-1].workflow.steps[0].args[-1] == {"number": 0}
+
+
+def test_a_call_that_changes_its_item_is_not_cached(sharing, capsys):
+    for _ in range(2):
+        records = [{"number": number} for number in range(5)]
+        list(sharing.options(cache=True).map(mark, records))
+        assert all("done" in record for record in records)
+
+    assert capsys.readouterr().out.count("not cached: the call has changed an argument") == 2
+
+
+def test_without_the_option_one_warning_names_the_lost_change(copying):
+    collector = Collector()
+    for function, items, changed in (
+        (mark, [{"number": number} for number in range(20)], "argument `record`"),
+        (mark_async, [{}], "argument `record`"),
+        (collector.add, range(20), "`self`"),
+        (collector, range(20), "`self`"),
+        (partial(list.append, []), range(20), "the list"),
+    ):
+        with pytest.warns(CopyWarning, match=f"{changed}.*share_values=True") as warned:
+            list(copying.map(function, items))
+        assert len(warned) == 1
+    with pytest.warns(CopyWarning, match="`self`"):
+        copying.apply(pd.Series([1, 2]), collector.add)
+    assert collector.seen == []
+
+
+def test_changes_that_are_not_lost_cause_no_warning(cluster, copying):
+    def returned(record):
+        mark(record)
+        return record
+
+    answers = queue.Queue()
+
+    assert list(copying.map(returned, [{}])) == [{"done": True}]
+    list(copying.map(answers.put, range(3)))
+    list(cluster.map(mark, [{}]))
+    assert answers.qsize() == 3
+
+
+def test_a_shared_value_is_not_read_for_each_item(cluster, sharing):
+    def count_reads(loop, count):
+        reads.clear()
+        assert list(loop(Catalogue(), range(count))) == list(range(count))
+        return len(reads)
+
+    cached = sharing.options(cache=True)
+    for loop in (
+        lambda value, numbers: cached.map(partial(price, value), numbers),
+        lambda value, numbers: cached.map(price, [value] * len(numbers), numbers),
+        lambda value, numbers: cached.options(star=True).map(price, ((value, number) for number in numbers)),
+        lambda value, numbers: sharing.map(
+            lambda item: price(**item), ({"catalogue": value, "number": n} for n in numbers)
+        ),
+    ):
+        assert count_reads(loop, 100) < 30
+
+
+def test_a_change_of_a_shared_value_between_two_loops_outdates_the_results(sharing):
+    catalogue = Catalogue()
+    loop = partial(sharing.options(cache=True).map, partial(price, catalogue), [7, 8])
+    list(loop())
+
+    catalogue.prices[8][0] = 0
+
+    assert list(loop()) == [7, 0]
+
+
+def test_a_generator_may_fill_one_buffer_again_and_again(sharing):
+    def batches(first_change):
+        buffer = [0]
+        for number in range(10):
+            if number >= first_change:
+                buffer[0] = number
+            yield {"buffer": buffer}
+
+    def first(batch):
+        return batch["buffer"][0]
+
+    expected = list(map(first, batches(FIRST_ITEMS - 1)))
+
+    assert list(sharing.map(first, batches(FIRST_ITEMS - 1))) == expected
+    assert list(sharing.map(first, batches(FIRST_ITEMS - 1), buffersize=5)) == expected
+    with pytest.warns(CopyWarning, match="changed a value after yielding it"):
+        list(sharing.map(first, batches(FIRST_ITEMS)))
+
+
+def test_the_exception_of_a_generator_follows_the_items_before_it(sharing):
+    def failing():
+        yield {}
+        raise KeyError
+
+    results = sharing.map(len, failing(), buffersize=5)
+
+    assert next(results) == 0
+    with pytest.raises(KeyError):
+        next(results)
