@@ -28,6 +28,7 @@ changes_object = _names(
 )
 """Methods that change their object even if their result is used."""
 fits = _names("(partial_)?fit fit_(transform|predict)")
+refits = _names("fit(_transform|_predict|_resample)?")
 clones_model = _names("clone cross_val(idate|_score|_predict) (learning|validation)_curve (Grid|Randomized)SearchCV")
 plain_parameter = _names("(.*__)?(alpha|C|gamma|degree|l1_ratio|learning_rate|(n|max|min)_[a-z_]+)")
 """Parameters of models that hold no other model and no generator."""
@@ -49,6 +50,7 @@ returns_part = _names(
     detach to cpu cuda train eval (partial_)?fit set_(params|output) .*parameters memoryview find(_?all)?
     getroot select_one cell create_sheet add_(paragraph|table|row|heading)"""
 )
+takes_part = _names("get setdefault values items")
 makes_view = _names(
     "as(any)?array atleast_.d reshape ravel view squeeze transpose swapaxes moveaxis expand_dims flip(lr|ud)? diagonal"
     " ([hv]|array_)?split"
@@ -79,6 +81,15 @@ has_local_items = _names("scandir finditer")
 connects = _names("connect cursor create_engine")
 plain_attribute = _names("shape size ndim dtypes? name")
 indexer = _names("i?loc i?at flat")
+
+takes_long = _names("fit(_transform|_predict|_resample)? cross_val.* (learning|validation)_curve sleep urlopen post")
+is_cheap_method = _names(
+    """append(left)? extend insert add update setdefault pop get keys values items copy index count format join
+    [lr]?split(lines)? [lr]?strip lower upper title replace (starts|ends)with is(digit|alpha|space) zfill [lr]just
+    write(rows?|lines)? flush item set_(description|postfix)(_str)? strftime"""
+)
+sends = _names("post patch delete request send.* upload.* download.* fetch.* create.* publish.* invoke.*")
+"""Methods with which clients call a service."""
 
 prints = _names("p?print.* display.* info summary help")
 added_by_tqdm = _names("progress_(apply(map)?|map|aggregate|transform)")
@@ -130,6 +141,11 @@ is_familiar = _names(
 is_known = _names("matplotlib numpy pandas polars scipy seaborn sklearn statsmodels torch")
 """The packages that are libraries even if they are installed as editable ones, as the user's own can be."""
 of_estimators = _names(r"sklearn(\..*)?")
+of_network = _names(r"(requests|httpx|urllib\.request|subprocess)\..*")
+of_cheap = _names(
+    r"""builtins\.(?!sum|sorted|map|filter|pow).* math\..* (os\.|posix|nt)path\..* datetime\..* pathlib\..*
+    time\.(time|perf_counter|monotonic) IPython\..*display.* tqdm\..* itertools\..*"""
+)
 of_streams = _names(r"sys\.std(out|err)(\..*)?")
 of_numbers = _names("numpy")
 of_tables = _names(r"(numpy|pandas)\..*")

@@ -1,0 +1,206 @@
+"""Finds what the notebook can do ahead of the work: random draws, counters, and lookups in what the loop changes.
+
+All of it must be undone if the loop ends early. So these statements may only assign variables, and draw from generators
+whose state can be saved.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Callable, Collection, Sequence
+from typing import NamedTuple
+
+from mpreg_lab.cells.reading.liveness import header_of, jumps_in, statements_in
+from mpreg_lab.cells.reading.objects import defines
+from mpreg_lab.cells.reading.scopes import Definition, free_names
+from mpreg_lab.cells.reading.touches import Cost, Touches, evaluated_parts, variable_in
+from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.values.copies.copying import IMMUTABLE
+
+from . import kinds
+from .variables import LoopVariables
+
+Simple = ast.Assign | ast.AugAssign | ast.Expr
+
+
+def replace_part(node: ast.AST, old: ast.AST, new: ast.AST) -> None:
+    """Put another node in the place of a direct part of a node."""
+    for name, value in ast.iter_fields(node):
+        if value is old:
+            setattr(node, name, ast.copy_location(new, old))
+        elif isinstance(value, list):
+            value[:] = [ast.copy_location(new, old) if part is old else part for part in value]
+
+
+# --- lookups ---
+
+
+class Lookups(NamedTuple):
+    """A body in which some lookups are replaced by names, and the lookups by these names."""
+
+    body: list[ast.stmt]
+    expressions: dict[str, ast.expr]
+
+
+def with_lookups(variables: LoopVariables) -> Lookups:
+    """Take the lookups such as `table.loc[i, "x"]` out of the work, if the loop changes other parts of `table`.
+
+    Whether it really changes only other parts is checked later: each lookup is repeated in its iteration's turn.
+    """
+    body = copied_tree(list(variables.body))
+    namespace = variables.circumstances.namespace
+    containers = variables.changed - variables.given - variables.assigned
+    containers = {
+        name for name in containers if name in namespace and not defines(type(namespace[name]), "__missing__")
+    }
+    containers -= _shifted(body)
+    names: dict[str, str] = {}
+    expressions: dict[str, ast.expr] = {}
+
+    def is_lookup(node: ast.AST) -> bool:
+        if not isinstance(node, ast.Subscript) or not isinstance(node.ctx, ast.Load):
+            return False
+        container = variable_in(node)
+        others = {name.id for name in free_names(node)} - {container}
+        is_known = others.isdisjoint(variables.assigned | variables.changed | variables.carried.keys())
+        is_free = variables.reader.cost_of(node) is Cost.NONE
+        return container in containers and is_known and is_free and not others.isdisjoint(variables.given)
+
+    def lift(node: ast.AST, *, feeds_work: bool) -> None:
+        feeds_work |= isinstance(node, ast.Call) and variables.reader.cost_of(_without_arguments(node)) > Cost.NONE
+        for part in evaluated_parts(node):
+            if feeds_work and is_lookup(part):
+                assert isinstance(part, ast.expr)
+                name = names.setdefault(ast.dump(part), f"<{ast.unparse(part)}>")
+                expressions[name] = part
+                replace_part(node, part, ast.Name(name, ast.Load()))
+            else:
+                lift(part, feeds_work=feeds_work)
+
+    for statement in statements_in(body):
+        if isinstance(statement, ast.For | ast.While):  # Its later lines come before its earlier ones too.
+            containers -= variables.changed_by(variables.touches(statement))
+        touches = variables.touches(*header_of(statement))
+        touches.fits.clear()
+        is_temporary = isinstance(statement, ast.Assign) and not touches.changes
+        lift(statement, feeds_work=is_temporary or isinstance(statement, ast.If))
+        containers -= variables.changed_by(touches)
+    return Lookups(body, expressions)
+
+
+def _without_arguments(call: ast.Call) -> ast.Call:
+    return ast.Call(call.func, [], [])
+
+
+def _shifted(body: Sequence[ast.stmt]) -> set[str]:
+    """Return the containers with an index such as `i + 1`, through which iterations usually depend on each other."""
+    found = set()
+    for node in (node for statement in body for node in ast.walk(statement)):
+        for part in ast.walk(node.slice) if isinstance(node, ast.Subscript) else ():
+            match part:
+                case ast.BinOp(right=ast.Constant(int())) | ast.Slice(upper=ast.Name()) | ast.Slice(lower=ast.Name()):
+                    found.add(variable_in(node))
+    return found
+
+
+# --- statements ---
+
+
+class Ahead(NamedTuple):
+    """A body in which draws have statements of their own, and those of its statements that run ahead."""
+
+    body: list[ast.stmt]
+    statements: list[ast.stmt]
+
+
+def with_statements_ahead(variables: LoopVariables, read: Callable[[list[ast.stmt]], LoopVariables]) -> Ahead:
+    """Choose the statements that run ahead.
+
+    Args:
+        read: Returns the variables of another version of the body.
+    """
+    generators = set(variables.generators)
+    while True:
+        body = _with_own_draws(variables, generators)
+        separated = read(body)
+        chosen = _chosen(separated)
+        others = [statement for statement in body if statement not in chosen]
+        # A generator that the other stages use too must give its numbers in their order.
+        shared = generators & separated.touches(*others).reads
+        if not shared:
+            return Ahead(body, chosen)
+        generators -= shared
+
+
+def _with_own_draws(variables: LoopVariables, generators: Collection[str]) -> list[ast.stmt]:
+    """Return a body in which `f(rng.choice(n))` is two statements."""
+    body: list[ast.stmt] = []
+
+    def lift(node: ast.AST) -> None:
+        for part in evaluated_parts(node):
+            lift(part)
+            if isinstance(part, ast.Call) and not variables.touches(part).reads.isdisjoint(generators):
+                name = f"<draw {len(body)}>"
+                draw = ast.Assign([ast.Name(name, ast.Store())], part)
+                body.append(ast.fix_missing_locations(ast.copy_location(draw, part)))
+                replace_part(node, part, ast.Name(name, ast.Load()))
+
+    for statement in copied_tree(list(variables.body)):
+        if isinstance(statement, Simple | ast.If | ast.For):
+            lift(statement)
+        body.append(statement)
+    return body
+
+
+def _chosen(variables: LoopVariables) -> list[ast.stmt]:
+    touches = {statement: variables.touches(statement) for statement in variables.body}
+    chosen = []
+    for statement in variables.body:
+        if any(jumps_in([statement])):
+            break
+        if _can_be_undone(statement, touches[statement], variables):
+            chosen.append(statement)
+    while True:
+        others = variables.touches(*(statement for statement in variables.body if statement not in chosen))
+        foreign = others.assigns | others.rebinds | others.changes | others.fits | variables.changed_by(others)
+        foreign |= others.reads & variables.generators
+        kept = [each for each in chosen if foreign.isdisjoint(touches[each].reads | touches[each].assigns)]
+        if kept == chosen:
+            break
+        chosen = kept
+    # Only those that carry something are worth it, with those that they need.
+    names = set(variables.carried)
+    needed: list[ast.stmt] = []
+    while new := [each for each in chosen if each not in needed and _provides(touches[each], names, variables)]:
+        needed += new
+        names.update(name for each in new for name in touches[each].reads | touches[each].assigns)
+    return [statement for statement in chosen if statement in needed]
+
+
+def _provides(touches: Touches, names: set[str], variables: LoopVariables) -> bool:
+    return not (touches.assigns.isdisjoint(names) and touches.reads.isdisjoint(variables.generators))
+
+
+def _can_be_undone(statement: ast.stmt, touches: Touches, variables: LoopVariables) -> bool:
+    if not isinstance(statement, ast.Assign | ast.AugAssign):
+        return False
+    if any(isinstance(node, Definition | ast.GeneratorExp) for node in ast.walk(statement)):
+        return False
+    if touches.changes - variables.generators or touches.fits or touches.rebinds:
+        return False
+    # Functions find their variables in the notebook, where those of later iterations do not exist yet.
+    if any(map(variables.is_inside, touches.in_functions | touches.in_methods)):
+        return False
+    if (touches.reads & variables.carried.keys()) - variables.generators - variables.assigned:
+        return False
+    if not touches.reads.isdisjoint(variables.generators):
+        return all(name.startswith("<") for name in touches.assigns)
+    if isinstance(statement, ast.AugAssign):
+        value = variables.circumstances.namespace.get(variable_in(statement.target))
+        is_scalar = kinds.package_of(value) in ("numpy", "pandas") and not hasattr(value, "__len__")
+        if value is None or not (type(value) in IMMUTABLE or is_scalar):
+            return False  # It may change its object in place.
+    if touches.cost is Cost.SOME and not touches.assigns.isdisjoint(variables.carried):
+        # `day += timedelta(1)` is a counter, but `total += f(x)` has the work.
+        return not any(map(variables.is_inside, touches.reads - touches.assigns))
+    return touches.cost < Cost.HEAVY

@@ -1,0 +1,79 @@
+"""The kinds of value that decide where a statement can run."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterator
+from typing import Any
+
+from mpreg_lab.cells.reading.objects import defines, is_array
+from mpreg_lab.values.copies.reducers import is_generator_class
+from mpreg_lab.values.inspection.libraries import module_of
+from mpreg_lab.workflow.steps.attributes import attribute_of
+from mpreg_lab.workflow.steps.blocks import is_local, parts_in
+
+_OF_THE_NOTEBOOK = ("_csv", "csv", "sqlite3", "tqdm", "ipywidgets", "plotly", "bokeh", "IPython", "mpreg_lab")
+"""Objects of these packages are of no use on other threads either."""
+_FORGETFUL = ("sklearn", "imblearn", "xgboost", "lightgbm")
+"""The packages whose `fit` starts from nothing, unless a model has `warm_start`."""
+
+
+def package_of(value: Any) -> str:
+    """Return the package that defines the class of a value."""
+    return module_of(type(value)).partition(".")[0]
+
+
+def is_generator(value: Any) -> bool:
+    """Whether a value is a random generator."""
+    return is_generator_class(type(value))
+
+
+def is_table(value: Any) -> bool:
+    """Whether a value is a DataFrame or a Series."""
+    return package_of(value) == "pandas" and type(value).__name__ in ("DataFrame", "Series")
+
+
+def is_client(value: Any) -> bool:
+    """Whether a value is the client of a service, which changes with each request."""
+    return package_of(value) in ("requests", "httpx", "urllib3", "aiohttp") or is_local(value)
+
+
+def is_figure(value: Any) -> bool:
+    """Whether a value is a figure, a part of one, or a list, dict or array of these."""
+    kind = type(value)
+    if is_array(value):
+        return value.dtype.kind == "O" and value.size > 0 and is_figure(value.flat[0])
+    if kind in (list, tuple, dict):
+        return any(defines(type(part), "get_figure") for part in parts_in(value)[:1])
+    return defines(kind, "get_figure") or defines(kind, "savefig")
+
+
+def stays_in_notebook(value: Any, *, on_threads: bool) -> bool:
+    """Whether the statements that use a value must run in the notebook, in order."""
+    kind = type(value)
+    if issubclass(kind, io.IOBase) or defines(kind, "__next__") or package_of(value) in _OF_THE_NOTEBOOK:
+        return True
+    return not on_threads and is_local(value)
+
+
+def forgets_fits(model: Any) -> bool:
+    """Whether a value is a model whose next fit does not depend on the earlier ones."""
+    parts = list(_parameters_in(model, set()))
+    if not defines(type(model), "fit") or any(map(is_generator, parts)):
+        return False
+    models = [part for part in parts if defines(type(part), "fit")]
+    return all(package_of(part) in _FORGETFUL and not attribute_of(part, "warm_start") for part in models)
+
+
+def _parameters_in(value: Any, seen: set[int]) -> Iterator[Any]:
+    if id(value) in seen:
+        return
+    seen.add(id(value))
+    yield value
+    if type(value) in (list, tuple, dict):
+        inner = list(value.values() if type(value) is dict else value)
+    else:
+        attributes = attribute_of(value, "__dict__", {}) if package_of(value) in _FORGETFUL else {}
+        inner = [part for name, part in attributes.items() if name == name.strip("_")]
+    for part in inner:
+        yield from _parameters_in(part, seen)
