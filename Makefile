@@ -114,8 +114,9 @@ hunt: $(READY)
 		--seeds $(or $(SEEDS),1000) $(if $(FIRST),--first $(FIRST)) $(if $(PROCESSES),--processes $(PROCESSES)))
 
 # Generated programs, compared with plain Python: `make oracle SEEDS=5000`, `make oracle SEED=123`.
+# With LOOPS=1, they are cells with %%mpreg_parallel.
 oracle: $(READY)
-	$(RUN) tests.oracle.search $(if $(DASK),--dask) $(if $(CELLS),--cells) $(if $(SEED),$(ONE_SEED),\
+	$(RUN) tests.oracle.$(if $(LOOPS),loops,search) $(if $(DASK),--dask) $(if $(CELLS),--cells) $(if $(SEED),$(ONE_SEED),\
 		--seeds $(or $(SEEDS),1000) $(if $(FIRST),--first $(FIRST)) $(if $(PROCESSES),--processes $(PROCESSES)))
 
 # The tests of CPython's executors and of joblib, on clusters. CPYTHON is a Python 3.13 with its package `test`, which
@@ -225,10 +226,11 @@ lite: $(READY) $(NODE_READY)
 # Measures mpreg_lab and other projects for about 40 minutes and writes the figures into docs/measurements.md and the README.
 # Nothing else should run on the machine.
 # `make bench LOADS="shuffle pairs"` only measures these loads with large data, and prints their figures.
-# `make bench ONLY=unchanged` only runs one part: everyday, loops, speed, memory, unchanged or limits.
-ONLY ?= $(if $(LOADS),memory,everyday loops speed memory unchanged limits)
+# `make bench ONLY=unchanged` only runs one part: cells, everyday, loops, speed, memory, unchanged or limits.
+ONLY ?= $(if $(LOADS),memory,cells everyday loops speed memory unchanged limits)
 bench: $(READY)
-	$(if $(filter-out everyday loops speed memory unchanged limits,$(ONLY)),$(error ONLY must be everyday, loops, speed, memory, unchanged or limits))
+	$(if $(filter-out cells everyday loops speed memory unchanged limits,$(ONLY)),$(error ONLY must be cells, everyday, loops, speed, memory, unchanged or limits))
+	$(if $(filter cells,$(ONLY)),$(RUN) benchmarks.cells)
 	$(if $(filter everyday,$(ONLY)),$(RUN) benchmarks.everyday)
 	$(if $(filter loops,$(ONLY)),$(RUN) benchmarks.loops)
 	$(if $(filter speed,$(ONLY)),$(RUN) benchmarks.speed)

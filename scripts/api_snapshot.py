@@ -181,6 +181,7 @@ def commands() -> Snapshot:
     """Describe the magics, their settings, the options of steps and the command line."""
     from mpreg_lab.notebook.commands import COMMANDS, FAULTS
     from mpreg_lab.notebook.magics import FUNCTIONS, WORKFLOW, MpregMagics
+    from mpreg_lab.notebook.parallel.magic import PARALLEL
     from mpreg_lab.notebook.settings import SETTINGS
     from mpreg_lab.workflow.steps.step_options import (
         LOOP_OPTIONS,
@@ -193,7 +194,7 @@ def commands() -> Snapshot:
     snapshot: Snapshot = {}
     for kind, prefix in (("line", "%"), ("cell", "%%")):
         snapshot |= {prefix + name: {"kind": "command"} for name in MpregMagics.magics[kind]}
-    for command in (WORKFLOW, FUNCTIONS, *COMMANDS.values(), *FAULTS.values()):
+    for command in (WORKFLOW, PARALLEL, FUNCTIONS, *COMMANDS.values(), *FAULTS.values()):
         arguments = [
             (each.flags, each.nargs if each.placeholder else "0", each.default, each.choices)
             for each in command.arguments

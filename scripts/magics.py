@@ -12,6 +12,7 @@ from mpreg_lab.client.keywords import KEYWORDS
 from mpreg_lab.notebook.command_line import Command
 from mpreg_lab.notebook.commands import COMMANDS
 from mpreg_lab.notebook.magics import FUNCTIONS, WORKFLOW
+from mpreg_lab.notebook.parallel.magic import PARALLEL
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, signature
 
 DOCS = Path(__file__).parents[1] / "docs"
@@ -95,6 +96,7 @@ _PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "options": _step_options,
     "keywords": _keywords,
     "workflow": lambda: _command(WORKFLOW),
+    "parallel": lambda: _command(PARALLEL),
     "functions": lambda: _command(FUNCTIONS),
     "commands": _commands,
 }

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 T = TypeVar("T")
+M = TypeVar("M", bound=MapCalls)
 Item = TypeVar("Item")
 
 
@@ -236,6 +237,9 @@ class CallOptions(Executor, Generic[Result]):
         self, function: str | Callable[..., Any], items: Sequence[Iterable[Any]] | TableBlocks, **how: Any
     ) -> MapResults:
         """Start a loop. The keywords are those of its Mapping."""
+        return self._mapping(MapCalls, function, items, **how).start()
+
+    def _mapping(self, kind: Callable[..., M], function: str | Callable[..., Any], items: Any, **how: Any) -> M:
         with checking_arguments():
             if self._options.get("seed_position") is not None:
                 raise TypeError("seed_position= would give all items the same numbers. Use it with submit()")
@@ -246,7 +250,7 @@ class CallOptions(Executor, Generic[Result]):
             options = self._with_jobs_as_limit(jobs)
             jobs = None
         settings = self._settings._replace(n_jobs=jobs)
-        return MapCalls(submitter, function, items, options=options, settings=settings, **how).start()
+        return kind(submitter, function, items, options=options, settings=settings, **how)
 
     def _place(self, function: str | Callable[..., Any]) -> _Place:
         self._check()

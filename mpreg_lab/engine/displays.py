@@ -30,6 +30,9 @@ _WIDGET = "application/vnd.jupyter.widget-view+json"
 def display(*values: Any, raw: bool = False, metadata: Mapping[str, Any] | None = None, **_: object) -> None:
     """Take the place of `display` in node processes. Only the first values of a run are more than text."""
     printed = current_output()
+    if printed is not None and printed.recorder is not None:
+        printed.recorder.display(values, {"raw": raw, "metadata": metadata})
+        return
     for value in values:
         is_figure = hasattr(type(value), "savefig") and hasattr(type(value), "get_children")
         if printed is not None and is_figure:
@@ -64,6 +67,9 @@ def displays_in_output() -> Iterator[None]:
 def _add(forms: Mapping[str, Any], metadata: Mapping[str, Any] | None, key: str) -> bool:
     """Add a value to the output of the current step. Return False if it has no place there."""
     printed = current_output()
+    if printed is not None and printed.recorder is not None:
+        printed.recorder.display((dict(forms),), {"raw": True, "metadata": metadata})
+        return True
     if printed is None or _WIDGET in forms or printed.figures.has_cleared or not printed.figures.may_display():
         return False
     rich = dict(forms)

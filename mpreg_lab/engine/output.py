@@ -54,12 +54,15 @@ class Printed:
         "_writes",
         "is_logged",
         "place",
+        "recorder",
         "step",
     )
 
     def __init__(self) -> None:
         self.step = object()
         self.place: Any = None
+        self.recorder: Any = None
+        """While the step runs iterations of a cell: what takes their figures and displayed values instead."""
         self.is_logged = False
         """Whether a subprocess has printed, whose output is also in the log of the node."""
         self._parts: list[str] = []
@@ -88,6 +91,9 @@ class Printed:
 
     def show_figures(self) -> None:
         """Close the open figures, and give them their place in the output. Their images do not count for the limit."""
+        if self.recorder is not None:
+            self.recorder.show_figures()
+            return
         for line in self.figures.close():
             self.figures.shown.append(line)
             self.write(figure_mark(""))

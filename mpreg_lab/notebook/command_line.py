@@ -60,6 +60,16 @@ def whole(text: str) -> int:
     return int(_number(text, lambda value: text.isdecimal(), "a whole number, 0 or more"))
 
 
+def signed(text: str) -> int:
+    """A whole number, which can be negative."""
+    return int(_number(text, lambda value: text.removeprefix("-").isdecimal(), "a whole number"))
+
+
+def number_above_zero(text: str) -> float:
+    """A number, more than 0."""
+    return _number(text, lambda value: 0 < value < float("inf"), "a number above 0")
+
+
 def names(text: str) -> list[str]:
     """Names, separated by commas."""
     return [name.strip() for name in text.split(",") if name.strip()]

@@ -698,6 +698,7 @@ def overview() -> str:
     return "\n".join(
         [
             "%%mpreg_workflow   runs the workflow in its cell",
+            "%%mpreg_parallel   runs the slow loops of its cell in parallel",
             "%%mpreg_functions  registers the functions in its cell",
             "%mpreg COMMAND     runs one of these commands:",
             "",

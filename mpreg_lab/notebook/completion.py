@@ -32,6 +32,7 @@ from .clusters import Notebook, members
 from .command_line import Command, Parameter, names
 from .commands import COMMANDS
 from .magics import FUNCTIONS, WORKFLOW
+from .parallel.magic import PARALLEL
 from .settings import SETTINGS
 
 if TYPE_CHECKING:
@@ -505,7 +506,7 @@ def _sections(sections: Mapping[str, str]) -> str:
 
 _PRIORITY = 1000.0
 _MAGIC_LINE = re.compile(r"(%%\w+|\s*(?:[^\W\d]\w*\s*=\s*)?%mpreg) (.*)")
-_CELLS = {magic.magic: magic for magic in (WORKFLOW, FUNCTIONS)} | {"%%mpreg": WORKFLOW}
+_CELLS = {magic.magic: magic for magic in (WORKFLOW, PARALLEL, FUNCTIONS)} | {"%%mpreg": WORKFLOW}
 
 
 class _Exclusive(list[SimpleCompletion]):

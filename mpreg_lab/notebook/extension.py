@@ -24,7 +24,10 @@ from .run_display import forget_outputs, release_views, release_with_cell
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionInfo, ExecutionResult, InteractiveShell
 
-_MAGICS = (("cell", "mpreg_workflow"), ("cell", "mpreg"), ("cell", "mpreg_functions"), ("line", "mpreg"))
+_MAGICS = (
+    *(("cell", "mpreg_workflow"), ("cell", "mpreg"), ("cell", "mpreg_parallel"), ("cell", "mpreg_functions")),
+    ("line", "mpreg"),
+)
 _CELLS = tuple(f"%%{name}" for kind, name in _MAGICS if kind == "cell")
 
 _installed: dict[InteractiveShell, ExitStack] = {}
@@ -34,6 +37,7 @@ _installed: dict[InteractiveShell, ExitStack] = {}
 def load(shell: InteractiveShell) -> None:
     """Register the magic commands, completion and help, and the hook that stops replaced clusters. Idempotent."""
     from .magics import MpregMagics
+    from .parallel.magic import Transformers
 
     shell.register_magics(MpregMagics)
     if shell in _installed:
@@ -43,6 +47,7 @@ def load(shell: InteractiveShell) -> None:
         undo.callback(shell.magics_manager.magics[kind].pop, name, None)
     shell.input_transformers_cleanup.append(_give_body)
     undo.callback(shell.input_transformers_cleanup.remove, _give_body)
+    Transformers(shell).install(undo)
     if IPython.version_info >= (8, 6):
         from .completion import Hints
 

@@ -1,4 +1,4 @@
-"""The magics %%mpreg_workflow, %%mpreg_functions and %mpreg. All they do can also be done in Python."""
+"""The magics of the extension, and the cells of %%mpreg_workflow and %%mpreg_functions."""
 
 from __future__ import annotations
 
@@ -53,6 +53,7 @@ from .command_line import PARAMETERS, Command, in_columns, typed_line
 from .commands import command, overview
 from .earlier_runs import UsedResults, hint_for, names_of_cell
 from .errors import displayed_as, error_lines, interrupt_lines
+from .parallel.magic import PARALLEL, run_as_magic
 from .run_display import WorkflowPreview, shown_if_slow, watch
 
 if TYPE_CHECKING:
@@ -478,6 +479,11 @@ class MpregMagics(Magics):
             return _run(WORKFLOW, line, WorkflowCell(self._notebook(cell), cell))
 
     @cell_magic
+    def mpreg_parallel(self, line: str, cell: str) -> None:
+        with _without_traceback():
+            run_as_magic(self._shell, line, cell)
+
+    @cell_magic
     def mpreg_functions(self, line: str, cell: str) -> None:
         with _without_traceback():
             _run(FUNCTIONS, line, FunctionsCell(self._notebook(cell), cell, self._shell))
@@ -540,5 +546,6 @@ def _without_traceback() -> Iterator[None]:
 
 # IPython shows these texts for `%%mpreg_workflow?`.
 MpregMagics.mpreg_workflow.__doc__ = WORKFLOW.help()
+MpregMagics.mpreg_parallel.__doc__ = PARALLEL.help()
 MpregMagics.mpreg_functions.__doc__ = FUNCTIONS.help()
 MpregMagics.mpreg.__doc__ = overview()

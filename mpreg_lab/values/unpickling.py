@@ -34,15 +34,15 @@ def loads(packed: Packed, copy: Callable[[Any], Any] = writable) -> Any:
     return _EarlierUnpickler(io.BytesIO(head), buffers=buffers and copy(buffers)).load()
 
 
-def load_with(data: bytes, objects: Sequence[Any]) -> Any:
+def load_with(data: bytes, objects: Sequence[Any], buffers: Sequence[Any] = ()) -> Any:
     """Unpickle a value whose persistent ids are the positions of these objects, or names such as "module:Class"."""
-    from pkgutil import resolve_name  # Only steps in the workers of Dask need it.
+    from pkgutil import resolve_name  # Most values are loaded without it.
 
     class Unpickler(pickle.Unpickler):
         def persistent_load(self, place: int | str) -> Any:
             return resolve_name(place) if isinstance(place, str) else objects[place]
 
-    return Unpickler(io.BytesIO(data)).load()
+    return Unpickler(io.BytesIO(data), buffers=buffers).load()
 
 
 class _EarlierUnpickler(pickle.Unpickler):

@@ -57,7 +57,7 @@ INNER_LEVELS = {
     "cells": ("*", "reading", "workflows", "loops"),
     "values": ("inspection", "*", "copies", "comparing", "packing", "payload items blocks adapters"),
     "view": ("formats", "summaries", "drawing", "reports", "*"),
-    "engine": ("*", "settings", "set_ups", "calling", "per_node driver inline"),
+    "engine": ("*", "settings", "set_ups", "calling", "iterations per_node driver inline"),
     "client": (
         *("*", "runs", "session stored_runs history aio watch"),
         *("calls", "cache", "loop", "keywords options verbs sync"),

@@ -51,6 +51,9 @@ MAY_NAME = {
     "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
     # Below the adapters too. They have tables of public names, for reading cells.
     *("cells.reading.conventions", "cells.reading.seeds", "cells.reading.objects", "workflow.steps.blocks"),
+    # They recognize the public classes and the global generators that decide how a loop is divided and checked.
+    *("cells.reading.touches", "cells.loops.ahead", "cells.loops.kinds"),
+    *(f"engine.iterations.{module}" for module in ("packet", "places", "seeding", "trace")),
 }
 PATCHED = {"matplotlib._pylab_helpers"}
 """The private modules in the tables of patches."""

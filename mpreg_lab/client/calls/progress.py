@@ -96,12 +96,17 @@ class Progress:
 
     def line(self) -> ProgressLine:
         """Return the progress now. Can be called from any thread."""
-        runs, counts = self._state
+        runs = self._state[0]
+        counts, can_grow = self._summary()
         began_s, ended_before = self._began or (runtime.monotonic(), 0)
-        can_grow = self._grows and any(run.queue.is_open for run in runs)
-        counts = sum(map(_counts, runs), counts)
         waited_s = max(0.0, (runtime.monotonic() if runs else self._ended_s) - began_s)
         return progress_line(self.name, counts, waited_s, ended_before, can_grow=can_grow, stuck=self._stuck.text(runs))
+
+    def _summary(self) -> tuple[Counts, bool]:
+        """Return the counts of all calls, and whether more may follow."""
+        runs, counts = self._state
+        can_grow = self._grows and any(run.queue.is_open for run in runs)
+        return sum(map(_counts, runs), counts), can_grow
 
     def stack(self) -> str:
         """Return the call that has been running for the longest time, with its stack. Empty: none is running."""
@@ -135,7 +140,7 @@ class Progress:
         now_s = runtime.monotonic()
         end_s = None if timeout_s is None else now_s + timeout_s
         if self._began is None:
-            self._began = now_s, sum(map(_counts, self._state[0]), self._state[1]).ended
+            self._began = now_s, self._summary()[0].ended
         if (quiet_s := self._began[0] + MOMENT_S - now_s) > 0:
             if wait(work, ended, _left_s(end_s, quiet_s)):
                 if not self._grows and self.is_idle:

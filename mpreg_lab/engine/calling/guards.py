@@ -19,6 +19,9 @@ Copies = Literal["none", "sent", "all", "announced"]
 """Which variables of a function are copies of the program's. "sent": the node has the modules of the program.
 "announced": all, and the notebook has warned of the generators among them when it first sent the function."""
 
+CHECKS_ITSELF = "_mpreg_checks_itself"
+"""The attribute that marks such a function as `is_checked` finds."""
+
 
 class Guards:
     """Warns where calls of a function on this thread differ from plain Python. `end` must follow in any case.
@@ -43,6 +46,10 @@ class Guards:
         known = known_of(function)
         self.after_each: Callable[[], None] | None = None
         self.after_last: Callable[[], None] | None = None
+        if is_checked(function):
+            self._seeding = None
+            self._release = use_connections(function, known)
+            return
         if copies in ("all", "announced") or (copies == "sent" and _is_copy(user_function(function))):
             self.after_each = watch_draws(function, known, run, is_announced=copies == "announced")
             self.after_last = watch_variables(function, known, run, step, only_sent=copies == "sent")
@@ -61,6 +68,11 @@ class Guards:
             end_seeding(self._seeding)
         if self._release is not None:
             self._release()
+
+
+def is_checked(function: Any) -> bool:
+    """Whether a function finds its own changes, and its caller acts on them: see `engine/iterations`."""
+    return type(function) is FunctionType and CHECKS_ITSELF in function.__dict__
 
 
 def _is_copy(function: Any) -> bool:

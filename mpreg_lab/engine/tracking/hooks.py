@@ -11,8 +11,8 @@ import glob
 import os
 import re
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from types import CodeType, FrameType
 from typing import Any, NamedTuple
@@ -28,6 +28,8 @@ from mpreg_lab.values.inspection.libraries import is_library
 from .ledger import NETWORK, SUBPROCESS, Ledger
 
 _current: ContextVar[Ledger | None] = ContextVar("mpreg_ledger", default=None)
+
+_also: ContextVar[Ledger | None] = ContextVar("mpreg_second_ledger", default=None)
 
 _is_reporting = ContextVar("mpreg_is_reporting", default=False)
 _OF_THREAD = "_mpreg_ledger"
@@ -106,9 +108,25 @@ def end(ledger: Ledger) -> None:
             _open.remove(ledger)
 
 
+@contextmanager
+def also_reporting_to(ledger: Ledger) -> Iterator[None]:
+    """Let a ledger receive the operations of the current context, beside the ledger of the call if there is one."""
+    with _lock:
+        _install()
+        _open.append(ledger)
+    token = _also.set(ledger)
+    try:
+        yield
+    finally:
+        _also.reset(token)
+        end(ledger)
+
+
 def report(handler: Handler, frame: FrameType | None, *args: Any) -> None:
     """Pass an operation to the ledger of the current call, if there is one."""
     ledgers = () if _is_reporting.get() else current_ledgers()
+    if (second := _also.get()) is not None and second not in ledgers and not _is_reporting.get():
+        ledgers += (second,)
     if not ledgers or (origin := _origin(frame)) is None:
         return
     token = _is_reporting.set(True)

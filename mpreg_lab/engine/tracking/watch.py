@@ -34,7 +34,7 @@ _OBSERVED = frozenset(
 )
 """The packages whose use of files is seen, except for the functions in _UNSEEN."""
 _UNSEEN = frozenset(("read_hdf", "to_hdf", "HDFStore", "open_input_file", "open_input_stream", "get_file_info"))
-_patches = Patches(hooks.PATCHES | native.PATCHES | duckdb.PATCHES)
+patches = Patches(hooks.PATCHES | native.PATCHES | duckdb.PATCHES)
 
 
 class _OfCode:
@@ -128,14 +128,14 @@ class FileWatch:
                 ledger.untracked["a database that its query attaches"] = None
         for function in {each: None for named in (*self._arguments, *of_code.named) for each in named.memoized}:
             self._memoized.append(Memoized(function, ledger, self._run))
-        _patches.hold(ledger)
+        patches.hold(ledger)
         hooks.begin(ledger)
 
     def stop(self) -> None:
         """Stop observing. It can be called repeatedly, and in any context."""
         hooks.end(self._ledger)
-        if _patches.is_held_by(self._ledger):
-            _patches.release(self._ledger)
+        if patches.is_held_by(self._ledger):
+            patches.release(self._ledger)
         for each in self._memoized:
             each.end()
 

@@ -1,0 +1,34 @@
+"""A `map` for a caller in this package that reads its items ahead and counts its progress itself."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+from mpreg_lab.client.calls.progress import Progress
+from mpreg_lab.client.calls.submitter import Submitter
+
+from .mapping import Mapping
+
+
+class Stream(Mapping):
+    """The calls of a `map` with a buffer that can grow. The function is sent as it is now, for all items."""
+
+    def __init__(
+        self,
+        client: Submitter,
+        function: Callable[..., Any],
+        iterables: Sequence[Iterable[Any]],
+        *,
+        progress: Progress,
+        **how: Any,
+    ) -> None:
+        # Otherwise, all its variables would be read again for each item that is added.
+        super().__init__(client, client.offered(function), iterables, **how)
+        self.progress = progress
+        self._refill = 1
+
+    def widen(self) -> None:
+        """Make room for one more item in the buffer."""
+        if self._unread is not None:
+            self._read_next()

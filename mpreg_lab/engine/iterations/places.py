@@ -1,0 +1,193 @@
+"""Finds the objects of the notebook again in a result, so that `best = model` gives the model and not a copy of it."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
+from types import SimpleNamespace
+from typing import Any, NamedTuple
+
+from mpreg_lab.values.comparing.snapshots import LEAVES
+from mpreg_lab.values.inspection.libraries import imported, is_library, module_of
+
+Step = tuple[str, Any]
+"""How to get from an object to a part of it: "item", "attribute", "key", "value" or "cell", with an argument."""
+Path = tuple[Step, ...]
+
+
+def is_constant(value: Any) -> bool:
+    """Whether a value can neither change nor be told from its copy."""
+    kind = type(value)
+    if kind in LEAVES:
+        return True
+    if kind is tuple:
+        return all(map(is_constant, value))
+    numpy = imported("numpy")
+    return numpy is not None and isinstance(value, numpy.number | numpy.bool_ | numpy.str_ | numpy.datetime64)
+
+
+def is_model(value: Any) -> bool:
+    """Whether a value can be fitted, and consists of its attributes."""
+    kind: Any = type(value)
+    if not callable(getattr(kind, "fit", None)) or hasattr(kind, "parameters") or isinstance(value, type):
+        return False
+    is_plain = kind.__reduce_ex__ is object.__reduce_ex__ and kind.__reduce__ is object.__reduce__
+    return is_plain and type(getattr(value, "__dict__", None)) is dict
+
+
+def follow(root: Any, path: Path) -> Any:
+    """Return the part of an object to which a path leads."""
+    for how, argument in path:
+        if how == "item":
+            root = dict.__getitem__(root, argument) if isinstance(root, dict) else root[argument]
+        elif how == "attribute":
+            root = vars(root)[argument]
+        elif how == "cell":
+            root = root.flat[argument]
+        else:
+            root = next(islice(root if how == "key" else root.values(), argument, None))
+    return root
+
+
+def _parts_of(value: Any) -> Iterable[tuple[Step, Any]] | None:
+    """Return the parts of a value that have the same place in each copy of it. None: it cannot be taken apart."""
+    kind = type(value)
+    if issubclass(kind, list | tuple | deque):
+        if LEAVES.issuperset(map(type, value)):
+            return ()
+        return [(("item", position), part) for position, part in enumerate(value)]
+    if issubclass(kind, dict):
+        return () if LEAVES.issuperset(map(type, (*value, *value.values()))) else list(_entries(value))
+    if kind.__name__ == "ndarray" and value.dtype.kind == "O":
+        return [(("cell", position), part) for position, part in enumerate(value.flat)]
+    # The attributes of other objects of libraries can differ between copies, and so can those of caches.
+    is_own = not is_library(module_of(kind)) and not isinstance(value, type)
+    if is_own or kind is SimpleNamespace or is_model(value) or hasattr(kind, "named_parameters"):
+        attributes = getattr(value, "__dict__", None)
+        if type(attributes) is dict:
+            return [(("attribute", name), part) for name, part in attributes.items() if not _is_lazy(kind, name)]
+    return None
+
+
+def _is_lazy(kind: type, name: str) -> bool:
+    return hasattr(type(getattr(kind, name, None)), "__get__")
+
+
+def _entries(value: dict[Any, Any]) -> Iterator[tuple[Step, Any]]:
+    for position, (key, part) in enumerate(value.items()):
+        if type(key) in (str, int):
+            yield ("item", key), part
+        else:
+            yield ("key", position), key
+            yield ("value", position), part
+
+
+class _Place(NamedTuple):
+    value: Any
+    parent: _Place | None
+    step: Step
+    is_in_model: bool
+
+
+class Places:
+    """The objects in some variables, each with its path from the dict of these variables.
+
+    Attributes:
+        wholes: The objects that were taken apart, each with whether it is a model or a part of one.
+        leaves: The other objects.
+    """
+
+    def __init__(self, variables: Mapping[Any, Any]) -> None:
+        self._places: dict[int, _Place] = {}
+        self._arrays: dict[int, list[Any]] = {}
+        """By the address of each array and of its base, which is the base of its views too."""
+        self.wholes: list[tuple[Any, bool]] = []
+        self.leaves: list[Any] = []
+        todo = deque(_Place(value, None, ("item", name), False) for name, value in variables.items())
+        while todo:
+            place = todo.popleft()
+            value = place.value
+            if id(value) in self._places or is_constant(value):
+                continue
+            self._places[id(value)] = place
+            parts = _parts_of(value)
+            if parts is None:
+                self._add_leaf(value)
+                continue
+            is_in_model = place.is_in_model or is_model(value)
+            self.wholes.append((value, is_in_model))
+            todo += [_Place(part, place, step, is_in_model) for step, part in parts if type(part) not in LEAVES]
+
+    def _add_leaf(self, value: Any) -> None:
+        self.leaves.append(value)
+        if type(value).__name__ == "ndarray" and value.flags.forc:
+            self._arrays.setdefault(id(value), []).append(value)
+            if value.base is not None:
+                self._arrays.setdefault(id(value.base), []).append(value)
+
+    def objects(self) -> list[Any]:
+        """Return all objects that have a path."""
+        return [place.value for place in self._places.values()]
+
+    def path_of(self, value: Any) -> Path | None:
+        """Return the path of an object. None: it is not in the variables."""
+        place = self._places.get(id(value))
+        if place is None:
+            return None
+        steps = []
+        while place is not None:
+            steps.append(place.step)
+            place = place.parent
+        return tuple(reversed(steps))
+
+    def array_around(self, view: Any) -> tuple[Any, int] | None:
+        """Return the array of which another one is a view, and the offset of that view in bytes."""
+        if view.base is None or view.dtype.hasobject or not view.size:
+            return None
+        for whole in self._arrays.get(id(view.base), ()):
+            offset = view.__array_interface__["data"][0] - whole.__array_interface__["data"][0]
+            extents = [(length - 1) * stride for length, stride in zip(view.shape, view.strides, strict=True)]
+            first = offset + sum(min(0, extent) for extent in extents)
+            last = offset + sum(max(0, extent) for extent in extents)
+            if first >= 0 and last + view.itemsize <= whole.nbytes:
+                return whole, offset
+        return None
+
+
+def shallow_state(value: Any) -> Any:
+    """Return a new list or dict with the direct parts of one of `Places.wholes`."""
+    if isinstance(value, dict):
+        return dict(value)
+    if isinstance(value, list | tuple | deque):
+        return list(value)
+    if type(value).__name__ == "ndarray":
+        return list(value.flat)
+    state = value.__getstate__() if is_model(value) else None
+    return dict(state if type(state) is dict else vars(value))
+
+
+def is_same_state(first: Any, second: Any) -> bool:
+    """Whether two results of `shallow_state` have the same objects."""
+    if len(first) != len(second):
+        return False
+    if type(first) is dict:
+        first, second = [*first, *first.values()], [*second, *second.values()]
+    return all(one is other for one, other in zip(first, second, strict=True))
+
+
+def set_state(value: Any, state: Any) -> None:
+    """Give a model, or a part of one, what `shallow_state` has returned for its copy."""
+    if isinstance(value, dict):
+        value.clear()
+        value.update(state)
+    elif isinstance(value, list | deque):
+        value.clear()
+        value.extend(state)
+    elif type(value).__name__ == "ndarray":
+        for position, part in enumerate(state):
+            value.flat[position] = part
+    else:
+        vars(value).clear()
+        restore = getattr(value, "__setstate__", None) if is_model(value) else None
+        (restore or vars(value).update)(dict(state))

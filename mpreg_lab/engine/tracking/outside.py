@@ -1,0 +1,135 @@
+"""Notes what an iteration does outside of its process, to tell whether it depends on others and can be repeated."""
+
+from __future__ import annotations
+
+import glob
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import NamedTuple
+
+from mpreg_lab.protocol.file_states import Aspect
+
+from . import hooks
+from .ledger import NETWORK, SUBPROCESS, Ledger, Writing
+from .watch import patches
+
+Stamp = tuple[int, int] | None
+
+
+class Outside(NamedTuple):
+    """What an iteration has done. Paths are absolute.
+
+    Attributes:
+        read: The files that it has read or looked for, as they were then.
+        listed: The folders that it has listed.
+        rereads: Whether it has read a file that it had written.
+        lasting: What must not happen twice, such as "used the network". Empty: nothing.
+    """
+
+    read: dict[str, Stamp]
+    listed: set[str]
+    written: set[str]
+    rereads: bool
+    lasting: str
+
+
+def stamp_of(path: str) -> Stamp:
+    """Return something that changes with a file. None: there is no file."""
+    try:
+        status = os.stat(path)
+    except (OSError, ValueError):
+        return None
+    return None if os.path.isdir(path) else (status.st_mtime_ns, status.st_size)
+
+
+class OutsideLedger(Ledger):
+    """Receives the operations that a ledger of the cache does, but only notes their paths."""
+
+    def __init__(self) -> None:
+        super().__init__(str)
+        self._read: dict[str, Stamp] = {}
+        self._listed: set[str] = set()
+        self._written: set[str] = set()
+        self._rereads = False
+        self._lasting = ""
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Receive the operations of the current context. The ledger of a cached call still gets them too."""
+        patches.hold(self)
+        try:
+            with hooks.also_reporting_to(self):
+                yield
+        finally:
+            patches.release(self)
+
+    def take(self) -> Outside | None:
+        """Return what has happened since the last call. None: nothing."""
+        if not (self._read or self._listed or self._written or self.untracked):
+            return None
+        used = [f"used {what}" for what in (NETWORK, SUBPROCESS) if what in self.untracked]
+        taken = Outside(self._read, self._listed, self._written, self._rereads, used[0] if used else self._lasting)
+        self._read = {}
+        self._listed = set()
+        self._written = set()
+        self._rereads = False
+        self._lasting = ""
+        self.untracked.clear()
+        return taken
+
+    def read(self, path: str, *, own: bool = False) -> None:
+        name = self._path(path, own=own)
+        if name in self._written:
+            self._rereads = True
+        elif name:
+            self._read.setdefault(name, stamp_of(name))
+
+    def read_all(self, path: str, *, own: bool = False) -> None:
+        if "://" in path:
+            self.untracked[NETWORK] = None
+        elif glob.has_magic(path) or os.path.isdir(path):
+            self.look(path, "matches" if glob.has_magic(path) else "names", own=own)
+        else:
+            self.read(path, own=own)
+
+    def use(self, path: str) -> None:
+        self.read_all(path, own=True)
+
+    def connect(self, path: str) -> None:
+        self._lasting = self._lasting or f"opened the database {path}"
+        self.read(path, own=True)
+
+    def look(self, path: str, aspect: Aspect, *, own: bool = False) -> tuple[str, ...]:
+        if aspect in ("names", "matches", "all matches"):
+            name = self._path(path, own=own)
+            self._listed.add(name if aspect == "names" else os.path.dirname(name))
+        elif own and not os.path.isdir(path):
+            self.read(path, own=True)
+        return ()
+
+    def write(self, path: str, what: Writing = "content", *, own: bool = False) -> None:
+        name = self._path(path, own=own)
+        if not name or name in self._written:
+            return
+        is_file = stamp_of(name) is not None
+        if what == "kind" and not is_file:  # Each iteration may make the same folder.
+            return
+        if what == "log" or what == "kind" or self._read.get(name) is not None:
+            self._lasting = self._lasting or f"changed the file {path}"
+        self._written.add(name)
+
+    def move(self, source: str, target: str) -> None:
+        self.write(source, "kind", own=True)
+        self.write(target, own=True)
+
+    def name(self, *_: object, **__: object) -> None:
+        """Do nothing: a path that is only named does not count."""
+
+    def lose_sight(self) -> None:
+        """Do nothing, for the same reason."""
+
+    def _path(self, path: str, *, own: bool) -> str:
+        """Return the absolute path. Empty for files that hold no data of the user."""
+        name = self._name(path, own=own)
+        return "" if name is None else self._absolute(name)

@@ -1,0 +1,127 @@
+"""`%%mpreg_parallel --dry-run`: the stage of each line of the loops of a cell, without running any of it."""
+
+from __future__ import annotations
+
+import ast
+import random
+import sys
+from collections.abc import Iterator
+from types import CodeType, FunctionType
+from typing import Any
+
+from mpreg_lab.cells.loops.division import Reason, Stage, divide, lines_in
+from mpreg_lab.cells.loops.rewriting import ADD, WrittenLoop, rewrite
+from mpreg_lab.cells.loops.variables import Circumstances
+from mpreg_lab.cells.reading import conventions
+from mpreg_lab.cells.reading.liveness import bound_by
+from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.cells.reading.seeds import seeded_before
+from mpreg_lab.cells.reading.touches import TouchReader
+from mpreg_lab.parsing import parse_module
+
+from . import messages
+from .options import CellOptions
+from .preparation import why_in_order
+
+_LEGEND = "before and after: in order, in the notebook. work: in parallel, if the loop is slow and passes its checks."
+_WIDEST = 50
+
+
+def describe(source: str, filename: str, home: dict[str, Any], options: CellOptions) -> str:
+    """Return the report on a cell, whose magics IPython has translated. Its text must be in `linecache`."""
+    loops: list[WrittenLoop] = []
+
+    def register(loop: WrittenLoop) -> int:
+        loops.append(loop)
+        return 0
+
+    rewrite(parse_module(source, filename), register)
+    if not loops:
+        return "The cell has no loop outside of functions, so it runs as it does without the magic."
+    statements = parse_module(source, filename).body
+    texts = source.split("\n")
+    report = []
+    for loop in sorted(loops, key=lambda loop: loop.node.lineno):
+        namespace = dict(home)
+        for statement in statements:
+            if statement.lineno < loop.node.lineno:
+                _pretend(statement, namespace, filename)
+        report += [*_report(loop, namespace, home, options, texts), ""]
+    return "\n".join([*report, _LEGEND])
+
+
+def _pretend(statement: ast.stmt, namespace: dict[str, Any], filename: str) -> None:
+    """Give the variables of a statement values of the kind that it would assign, as far as its text shows that."""
+    match statement:
+        case ast.FunctionDef(name):
+            module = compile(ast.Module([statement], []), filename, "exec")
+            code = next(each for each in module.co_consts if isinstance(each, CodeType) and each.co_name == name)
+            namespace[name] = FunctionType(code, namespace)
+        case ast.Import(names):
+            for alias in names:
+                module_name = alias.name if alias.asname else alias.name.partition(".")[0]
+                namespace[alias.asname or module_name] = sys.modules.get(module_name) or type(sys)(module_name)
+        case ast.ImportFrom(module_name, names) if module_name in sys.modules:
+            known = vars(sys.modules[module_name])
+            namespace |= {alias.asname or alias.name: known[alias.name] for alias in names if alias.name in known}
+        case ast.Assign([ast.Name(name)], ast.List() | ast.Dict() as value):
+            namespace[name] = [] if isinstance(value, ast.List) else {}
+        case ast.Assign([ast.Name(name)], ast.Constant(value)):
+            namespace[name] = value
+        case ast.Assign([ast.Name(name)], ast.Call(function)):
+            called = ast.unparse(function).rpartition(".")[2]
+            if called in ("default_rng", "RandomState", "Random", "Generator"):
+                namespace[name] = random.Random()
+            elif conventions.is_local(called) or conventions.is_iterator(called):
+                namespace[name] = iter(())
+            elif name not in namespace and _is_of_sklearn(function, namespace):
+                kind = eval(ast.unparse(function), namespace)  # noqa: S307  # It is a dotted name.
+                namespace[name] = object.__new__(kind)
+
+
+def _is_of_sklearn(function: ast.expr, namespace: dict[str, Any]) -> bool:
+    first, *attributes = ast.unparse(function).split(".")
+    value = namespace.get(first)
+    for attribute in attributes:
+        value = getattr(value, "__dict__", {}).get(attribute)
+    return isinstance(value, type) and value.__module__.startswith("sklearn.")
+
+
+def _report(
+    loop: WrittenLoop, namespace: dict[str, Any], home: dict[str, Any], options: CellOptions, texts: list[str]
+) -> Iterator[str]:
+    # The functions of earlier cells have the real variables, and those of this cell the pretended ones.
+    for name, value in list(namespace.items()):
+        if type(value) is FunctionType and value.__globals__ is home:
+            namespace[name] = FunctionType(value.__code__, namespace, name, value.__defaults__, value.__closure__)
+    seeded = () if options.seed is not None else seeded_before(home)
+    node = loop.node
+    if loop.obstacle is not None:
+        yield _in_order(loop, loop.obstacle)
+        return
+    if loop.kind == "method":
+        touches = TouchReader(namespace, namespace, []).of(node.args[0])
+        shared = sorted((touches.changes | touches.rebinds) & {*touches.reads, *(n.id for n in free_names(node))})
+        reason = Reason(0, f"changes {shared[0]!r}", shared[0]) if shared else None
+        yield _in_order(loop, reason) if reason else f"{loop.title}: parallel, if it is a method of pandas"
+        return
+    variables = namespace if loop.kind == "for" else {**namespace, ADD: []}
+    has_own_items = ast.unparse(node.iter).endswith(".iterrows()") or ".groupby(" in ast.unparse(node.iter)
+    circumstances = Circumstances(variables, namespace, seeded, {}, options.runs_here(home), has_own_items)
+    division = divide(node.body, bound_by(node.target), circumstances)
+    reason = why_in_order(division)
+    yield f"{loop.title}: parallel" if reason is None else _in_order(loop, reason)
+    rows: dict[int, tuple[list[str], str]] = {}
+    for line in lines_in(division.lines) if loop.kind == "for" else ():
+        stages, cause = rows.get(line.node.lineno, ([], ""))
+        stages += [Stage.WORK] * bool(line.hoisted) + [line.stage]
+        rows[line.node.lineno] = stages, cause or ("" if line.reason is None else line.reason.text)
+    width = min(_WIDEST, max((len(texts[number - 1]) for number in rows), default=0))
+    for number, (stages, cause) in sorted(rows.items()):
+        names = ", ".join(stage for stage in Stage if stage in stages)
+        yield f"{number:>4}  {names:<19} {texts[number - 1]:<{width}}  {cause and '# ' + cause}".rstrip()
+
+
+def _in_order(loop: WrittenLoop, reason: Reason) -> str:
+    subject = "it" if reason.line in (0, loop.node.lineno) else f"line {reason.line}"
+    return f"{loop.title}: in order, because {subject} {reason.text}. {messages.remedy_for(reason)}".rstrip()

@@ -1,0 +1,111 @@
+"""The items of one execution of a loop: their number, their progress bars, and what they come from."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain, repeat
+from operator import itemgetter
+from typing import Any
+
+from mpreg_lab.cells.loops import kinds
+from mpreg_lab.cells.reading.scopes import free_names
+
+_SEQUENCES = (list, tuple, range)
+_PURE_FUNCTIONS = ("enumerate", "zip", "range", "len", "reversed", "list", "sorted", "product", "arange", "linspace")
+_PURE_METHODS = ("items", "keys", "values", "iterrows", "itertuples", "unique", "tolist", "groupby")
+
+
+class Sources:
+    """What the header of a loop has shown of its items.
+
+    Attributes:
+        lengths: The length of each iterable. None: it has none.
+        are_own: Whether the items are the rows or groups of a table, which are made for the loop.
+    """
+
+    def __init__(self) -> None:
+        self.lengths: list[int | None] = []
+        self.are_own = False
+        self._bars: list[tuple[Any, Any]] = []
+        self._ticks: list[Any] = []
+        self._is_open = [True]
+
+    @property
+    def total(self) -> int | None:
+        """The number of items, if it is known."""
+        return min((length for length in self.lengths if length is not None), default=None)
+
+    def add(self, items: Any) -> Any:
+        """Note an iterable, and return what the loop reads instead. A progress bar must count finished items."""
+        if kinds.package_of(items) == "tqdm" and getattr(items, "iterable", None) is not None:
+            bar, items = items, items.iterable
+            self._bars.append((bar, items))
+            bar.iterable = iter(self._is_open.__len__, 0)
+            self._ticks.append(iter(bar))
+            self.lengths.append(bar.total if type(bar.total) is int else None)
+        package = kinds.package_of(items)
+        is_iterrows = getattr(getattr(items, "gi_code", None), "co_qualname", "") == "DataFrame.iterrows"
+        self.are_own |= (package == "pandas" and type(items).__name__.endswith("GroupBy")) or is_iterrows
+        # The `__len__` of other classes can do anything.
+        if package in ("builtins", "collections", "numpy", "pandas", "torch") and hasattr(type(items), "__len__"):
+            self.lengths.append(_length_of(items))
+        return items
+
+    def add_table(self, table: Any, *, has_own_rows: bool) -> None:
+        """Note the table whose rows are the items."""
+        if kinds.is_table(table):
+            self.lengths.append(len(table))
+            self.are_own |= has_own_rows
+
+    def counted(self, items: Iterable[Any]) -> Iterable[Any]:
+        """Return some items, each of which moves the progress bars on."""
+        return map(itemgetter(0), zip(items, *self._ticks, strict=False)) if self._ticks else items
+
+    def count(self, number: int) -> None:
+        """Begin so many further items."""
+        if self._ticks:
+            for _ in self.counted(repeat(None, number)):
+                pass
+
+    def close(self, *, is_complete: bool) -> None:
+        """End the progress bars."""
+        self._is_open.clear()
+        for ticks in self._ticks:
+            if is_complete:
+                next(ticks, None)
+            ticks.close()
+        for bar, items in self._bars:
+            bar.iterable = items
+
+
+def _length_of(items: Any) -> int | None:
+    try:
+        return len(items)
+    except (TypeError, OverflowError):
+        return None
+
+
+def iterator_of(items: Iterable[Any]) -> Iterator[Any]:
+    """Return an iterator that calls `__iter__` once, and stays at its end. Some iterators begin again there."""
+    return iter(items) if type(items) in _SEQUENCES else chain(items)
+
+
+def repeatable(items: ast.expr, namespace: Mapping[str, Any]) -> ast.expr | None:
+    """Return an expression that gives the same items again, without a progress bar. None: there may be none."""
+    match items:
+        case ast.Call(function, [inner, *_]) if ast.unparse(function).endswith("tqdm"):
+            return repeatable(inner, namespace)
+        case ast.Call(ast.Name("enumerate" | "zip") as function, arguments, keywords):
+            inner_parts = [repeatable(argument, namespace) for argument in arguments]
+            parts = [part for part in inner_parts if part is not None]
+            return ast.copy_location(ast.Call(function, parts, keywords), items) if parts == inner_parts else None
+    for node in ast.walk(items):
+        if isinstance(node, ast.Call):
+            name = getattr(node.func, "attr", None) or getattr(node.func, "id", "")
+            if name not in _PURE_FUNCTIONS and name not in _PURE_METHODS:
+                return None
+        elif isinstance(node, ast.NamedExpr | ast.Await | ast.GeneratorExp):
+            return None
+    values = [namespace.get(name.id) for name in free_names(items)]
+    return None if any(kinds.stays_in_notebook(value, on_threads=True) for value in values) else items

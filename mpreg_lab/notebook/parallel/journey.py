@@ -1,0 +1,393 @@
+"""Sends the iterations of a loop to a cluster, and replays them in order as they return."""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections import deque
+from collections.abc import Iterator, Mapping
+from concurrent.futures import CancelledError
+from types import FunctionType
+from typing import Any, cast
+
+from mpreg_lab import runtime
+from mpreg_lab.cells.loops.division import Reason
+from mpreg_lab.cells.loops.stages import PLAN, compile_replay
+from mpreg_lab.cells.reading.touches import Cost
+from mpreg_lab.client.loop.mapping import MapResults
+from mpreg_lab.client.loop.stream import Stream
+from mpreg_lab.client.runs.failed_items import ResultsNote
+from mpreg_lab.engine.displays import displays_in_output
+from mpreg_lab.engine.iterations.packet import Packet, PacketNote, unpack
+from mpreg_lab.engine.iterations.trace import Trace
+from mpreg_lab.engine.iterations.work import Task
+from mpreg_lab.errors import (
+    ClusterStoppedError,
+    NodeLostError,
+    StepTimeoutError,
+    UnserialisableResultError,
+)
+from mpreg_lab.values.copies.sizes import estimated_bytes
+from mpreg_lab.values.packing.error_pickling import add_note, message_of, notes_of
+from mpreg_lab.workflow.steps.blocks import Missing
+
+from . import messages
+from .conflicts import Conflict, Conflicts
+from .preparation import Prepared, reason_of
+from .progress import LoopProgress
+from .reading import Iteration, Reader
+from .replay import Player
+
+_TASK_S = 0.1
+"""How long a task of brief iterations should take. Sending and checking it takes a few milliseconds."""
+_FIRST_TASK_S = 0.01
+_LONGEST_TASK_S = 5.0
+_TASK_BYTES = 2 << 20
+_AHEAD_BYTES = 64 << 20
+"""The limit for the results that wait for their turn."""
+TASKS_PER_SLOT = 16
+"""How many tasks run ahead at most, so that one slow iteration does not leave the other slots idle."""
+_JUDGED_AFTER_S = 0.3
+_CHECK_REST = 50
+"""The variables in the notebook are compared again after this multiple of the time that it takes."""
+_END_THE_LOOP = (StepTimeoutError, NodeLostError, CancelledError, ClusterStoppedError)
+"""Other errors of a step without a packet mean that its work could not begin."""
+TOO_BRIEF = Reason(0, "has iterations that take less time than sending them", "brief")
+
+
+class Journey:
+    """The iterations of one execution of a loop that travel. Call `close` in any case.
+
+    Args:
+        iteration_s: How long an iteration has taken in the notebook. None: it is not known.
+
+    Attributes:
+        waiting: The iterations that have been read, but not replayed.
+        reason: Why the rest of the loop runs in the notebook. None: there is no rest.
+        is_explained: Whether the user has been told so.
+        learned: What the next execution of the loop should know from the start.
+    """
+
+    def __init__(self, prepared: Prepared, reader: Reader, progress: LoopProgress, iteration_s: float | None) -> None:
+        self._prepared = prepared
+        self.reader = reader
+        self.is_closed = False
+        self._progress = progress
+        self._line = prepared.origin.line
+        self._namespace = cast("dict[str, Any]", prepared.circumstances.namespace)
+        self._home = cast("dict[str, Any]", prepared.circumstances.home)
+        self._conflicts = Conflicts(prepared)
+        replay = FunctionType(compile_replay(prepared.division, prepared.origin), self._namespace)
+        self._player = Player(replay, prepared.function.__globals__[PLAN].certain)
+        self.waiting: deque[Iteration] = deque()
+        self.reason: Reason | None = None
+        self.is_explained = False
+        self.learned: Reason | None = None
+        self._tasks: deque[int] = deque()
+        """The number of iterations in each task that has not returned."""
+        self._returned: deque[tuple[Trace, Any]] = deque()
+        self._results: MapResults[Packet] | None = None
+        self._has_failed = False
+        self._has_warned = False
+        self._lasting = "its work runs on threads" if prepared.circumstances.on_threads else ""
+        self._slots = prepared.options.slots(self._home)
+        self._is_one_by_one = bool(prepared.options.for_each_item)
+        self._size = 1 if iteration_s is None else max(1, int(_FIRST_TASK_S / max(iteration_s, 1e-6)))
+        self._ahead = self._slots * (TASKS_PER_SLOT if self._size == 1 else 2)
+        self._unread = None if progress.total is None else progress.total - progress.before
+        self.work_s = 0.0
+        self._measured = 0
+        self._other_s = 0.0
+        self._replay_s = 0.0
+        self._began_s = runtime.monotonic()
+        self._own_began_s = 0.0
+        self._next_check_s = 0.0
+        self._unchecked = 0
+        self._displays = displays_in_output()
+        self._displays.__enter__()
+
+    # --- sending ---
+
+    def _start(self) -> MapResults[Packet]:
+        executor = self._prepared.options.executor(self._home)
+        self._slots = self._prepared.options.slots(self._home)
+        self._is_one_by_one |= executor._client.submitter.caches
+        how = {"buffersize": self._ahead, "progress": self._progress}
+        self._stream = executor._mapping(Stream, self._prepared.function, [self._read_tasks()], **how)
+        return self._stream.start()
+
+    def _read_tasks(self) -> Iterator[Task]:
+        following = self._read()
+        while following is not None:
+            inputs = [following]
+            size = self._size_of_next(following)
+            # Only the next iteration shows whether this one is the last.
+            while (following := self._read()) is not None and len(inputs) < size:
+                inputs.append(following)
+            if self.reason is not None:  # The notebook runs the rest.
+                following = None
+            self._tasks.append(len(inputs))
+            # The cache must not tell the last iteration from the others.
+            yield Task(inputs, wants_temporaries=following is None or self._is_one_by_one)
+
+    def _read(self) -> dict[str, Any] | None:
+        """Read an iteration, and return its inputs. None: no further one travels."""
+        reader = self.reader
+        iteration = reader.read()
+        if iteration is None:
+            if reader.has_ended and reader.error is None:
+                self._progress.total = self._progress.before + self._progress.replayed + len(self.waiting)
+            return None
+        self.waiting.append(iteration)
+        if self._unread is not None:
+            self._unread -= 1
+        return iteration.sent
+
+    def _size_of_next(self, inputs: dict[str, Any]) -> int:
+        if self._is_one_by_one or self._size == 1:
+            return 1
+        size = min(self._size, _TASK_BYTES // max(1, estimated_bytes(list(inputs.values()))))
+        # Towards the end, tasks shrink so that all slots end together.
+        return size if self._unread is None else min(size, math.ceil(self._unread / (2 * self._slots)))
+
+    def _measure(self, packet: Packet, count: int) -> None:
+        """Choose the size and the number of the next tasks, and whether there are any."""
+        if not self._measured:  # The first task has waited for the cluster, and for imports.
+            self._began_s = runtime.monotonic()
+            self._own_began_s = runtime.thread_time()
+        elif self._progress.steps > self._slots:
+            self._other_s += packet.other_s
+        self._measured += count
+        self.work_s += packet.work_s
+        size_bytes = 1 if packet.traces is None else packet.traces.size_bytes
+        wanted_s = min(max(_TASK_S, 10 * packet.other_s), _LONGEST_TASK_S)
+        by_time = wanted_s * count / max(packet.work_s, 1e-6)
+        self._size = max(1, int(min(by_time, _TASK_BYTES * count / size_bytes, 16 * max(count, self._size))))
+        wanted = min(self._slots * TASKS_PER_SLOT, _AHEAD_BYTES * count // (size_bytes * self._size))
+        if wanted > self._ahead and self._results is not None and self._progress.steps > self._slots:
+            self._ahead += 1
+            self._stream.widen()
+        elapsed_s = runtime.monotonic() - self._began_s
+        if elapsed_s < _JUDGED_AFTER_S or self._is_one_by_one or self._prepared.options.always:
+            return
+        own_s = runtime.thread_time() - self._own_began_s - self._replay_s
+        if self._size > 1 and own_s + self._other_s / self._slots > self.work_s:
+            self.reason = self.reason or TOO_BRIEF
+
+    @property
+    def iteration_s(self) -> float | None:
+        """The mean time of the work so far."""
+        return self.work_s / self._measured if self._measured else None
+
+    def slow_in_order(self) -> Reason | None:
+        """Return why the notebook runs the part of the iterations that has taken most of their time so far."""
+        if self._returned or self._replay_s < max(_JUDGED_AFTER_S, 4 * self.work_s):
+            return None
+        division = self._prepared.division
+        slowest = division.slowest_in_order
+        # Nothing that the user could change would draw the figures elsewhere.
+        return None if slowest is None or slowest.touches.figure_acts else reason_of(division)
+
+    # --- receiving ---
+
+    def peek(self) -> Iteration | None:
+        """Return the iteration whose turn is next. None: the journey is over."""
+        if self._results is None and not self._has_failed:
+            try:
+                self._results = self._start()
+            except Exception as error:  # noqa: BLE001  # Sending runs code of the values' classes.
+                self._go_back(Reason(0, f"cannot be sent: {message_of(error)}", "cluster"), has_begun=False)
+        if not self._returned and (self._has_failed or not self._tasks):
+            self.reason = self.reason or self.reader.reason
+            return None
+        return self.waiting[0]
+
+    def replay(self, actual: Mapping[str, Any] | None = None) -> bool:
+        """Wait for the iteration of `peek`, and replay it. Return False if the notebook must run it.
+
+        Args:
+            actual: Its real variables, if those that were read are a prediction.
+        """
+        iteration = self.waiting[0]
+        if iteration.printed:
+            sys.stdout.write(iteration.printed)
+            iteration.printed = ""
+        if not self._returned and not self._receive():
+            return False
+        trace, outside = self._returned[0]
+        conflict = self._with_inputs(iteration, actual) or self._conflicts.in_iteration(outside, trace)
+        if conflict is not None and not self._goes_on(conflict):
+            return False
+        self._returned.popleft()
+        self._namespace.update(iteration.variables if actual is None else actual)
+        began_s = runtime.monotonic()
+        try:
+            self._player.play(iteration, trace)
+        except BaseException as error:
+            self._add_notes(error)
+            raise
+        ended_s = runtime.monotonic()
+        self._replay_s += ended_s - began_s
+        self.waiting.popleft()
+        self._progress.replayed += 1
+        self._unchecked += 1
+        if self._player.has_diverged and not self._has_warned:
+            self._has_warned = True
+            messages.say(self._line, "a line in the notebook has raised inside try. The work after it had already run")
+        if ended_s >= self._next_check_s and not self._prepared.circumstances.on_threads:
+            self._check_notebook()
+        return True
+
+    def _receive(self) -> bool:
+        """Wait for the next task. Return False if its iterations must run in the notebook."""
+        assert self._results is not None
+        error = None
+        try:
+            packet = next(self._results)
+        except KeyboardInterrupt as stop:
+            self._add_notes(stop)
+            raise
+        except Exception as raised:
+            self._has_failed = True
+            note = next((note for note in notes_of(raised) if isinstance(note, PacketNote)), None)
+            if note is None and isinstance(raised, _END_THE_LOOP):
+                self._namespace.update(self.waiting[0].variables)
+                self._add_notes(raised)
+                raise
+            if note is None:
+                return self._cannot_return("", f"cannot be sent: {message_of(raised)}", "cluster", has_begun=False)
+            packet, error = note.packet, raised
+            self._remove_notes(raised)
+        count = self._tasks.popleft()
+        self._progress.steps += 1
+        self._lasting = self._lasting or next(
+            (f"it has {each.lasting}" for each in packet.outside if each and each.lasting), ""
+        )
+        conflict = self._conflicts.in_packet(packet, error)
+        if conflict is not None and not self._goes_on(conflict):
+            return False
+        if packet.traces is None:
+            name, problem = packet.unsendable or ("", "")
+            return self._cannot_return(name, f"has a result that cannot be sent: {problem}", "result")
+        inputs = [self.waiting[position].inputs for position in range(count)]
+        try:
+            traces = unpack(packet.traces, inputs, self._prepared.outer, self._home, _closed_file, error)
+        except Exception as problem:  # noqa: BLE001  # It runs code of the values' classes.
+            return self._cannot_return("", f"has a result that cannot be loaded: {problem!r:.200}", "result")
+        self._returned += zip(traces, packet.outside, strict=True)
+        if error is None:
+            self._measure(packet, count)
+        return True
+
+    def _with_inputs(self, iteration: Iteration, actual: Mapping[str, Any] | None) -> Conflict | None:
+        name = self.reader.first_changed(iteration, actual) if iteration.marks else ""
+        if not name:
+            return None
+        division = self._prepared.division
+        is_only_read = division.variables.changed.isdisjoint(division.variables.given) and not division.work.fits
+        if is_only_read and actual is None and self.reader.keep_as_read(iteration):
+            reason = Reason(0, "gets its items from a generator that changes them later", "items")
+            return Conflict(reason, "the items have been read")
+        return Conflict(Reason(0, f"needs {name.strip('<>')!r} from an earlier iteration", "dependent"))
+
+    def _check_notebook(self) -> None:
+        """Find out whether the statements in the notebook have changed what the work reads."""
+        began_s = runtime.monotonic()
+        reason = self._prepared.changed_here(has_run_work=self._prepared.circumstances.on_threads)
+        ended_s = runtime.monotonic()
+        self._next_check_s = ended_s + _CHECK_REST * (ended_s - began_s)
+        if self._prepared.division.ordered.cost is Cost.NONE and not self._prepared.division.variables.deep:
+            self._next_check_s = math.inf  # These statements do what they seem to do. The end is checked all the same.
+        is_in_time = self._unchecked <= 1
+        self._unchecked = 0
+        if reason is None:
+            return
+        self._next_check_s = math.inf
+        if not is_in_time:
+            self._goes_on(Conflict(reason, "it was noticed too late"))
+        elif self.waiting or self._lasting:
+            self._goes_on(Conflict(reason))
+
+    # --- when something is wrong ---
+
+    def _goes_on(self, conflict: Conflict) -> bool:
+        """Act on a conflict. Return whether the results are used all the same."""
+        why_not_repeated = conflict.is_too_late or self._lasting
+        self.learned = conflict.reason
+        if not why_not_repeated:
+            self._go_back(conflict.reason, has_begun=True)
+            return False
+        if not self._has_warned:
+            self._has_warned = True
+            messages.say_may_differ(self._line, conflict.reason, why_not_repeated)
+        if conflict.is_too_late:
+            self.reason = conflict.reason
+            self.is_explained = True
+        return True
+
+    def _cannot_return(self, name: str, text: str, remedy: str, *, has_begun: bool = True) -> bool:
+        reason = Reason(0, text.replace("a result that", f"a value in {name!r} that") if name else text, remedy)
+        if has_begun:
+            self.learned = reason
+        if has_begun and self._lasting and not self._prepared.circumstances.on_threads:
+            raise UnserialisableResultError(
+                f"line {self._line}: the loop {reason.text}. Nothing was repeated, because {self._lasting}. "
+                f"{messages.remedy_for(reason)}"
+            )
+        self._go_back(reason, has_begun=has_begun)
+        return False
+
+    def _go_back(self, reason: Reason, *, has_begun: bool) -> None:
+        """Leave the waiting iterations and all later ones to the notebook."""
+        self._has_failed = True
+        self._returned.clear()
+        self.reason = reason
+        if self.waiting and (has_begun or self._progress.replayed):
+            self.is_explained = True
+            messages.say_repeated(self._line, reason, repr(Task([self.waiting[0].variables], False)), has_begun)
+
+    def _add_notes(self, error: BaseException) -> None:
+        self._remove_notes(error)
+        if len(self.waiting) > 1:
+            add_note(error, "The variables have the iterations before this one. Later ones may have begun")
+
+    def _remove_notes(self, error: BaseException) -> None:
+        """Remove the notes that only mean something for `parallel_map`."""
+        notes = notes_of(error)
+        kept = [note for note in notes if not isinstance(note, PacketNote | ResultsNote) and note != self._stream.go_on]
+        if kept != notes:
+            BaseException.__setattr__(error, "__notes__", kept)
+
+    def close(self, error: BaseException | None) -> None:
+        """Cancel the remaining iterations, and undo what was done ahead for them."""
+        self.is_closed = True
+        try:
+            if self._results is not None:
+                self._end_results()
+        finally:
+            self._progress.is_over = True
+            self._displays.__exit__(None, None, None)
+            self.reader.undo(self.waiting)
+        if self._unchecked and not self._has_warned and not self.is_explained:
+            self._check_at_end(error)
+
+    def _check_at_end(self, error: BaseException | None) -> None:
+        on_threads = self._prepared.circumstances.on_threads
+        reason = self._prepared.changed_here(has_run_work=on_threads)
+        if reason is not None and (on_threads or self._unchecked > 1) and not isinstance(error, KeyboardInterrupt):
+            self._goes_on(Conflict(reason, self._lasting or "it was noticed too late"))
+
+    def _end_results(self) -> None:
+        assert self._results is not None
+        if not self._tasks and not self._has_failed:
+            next(self._results, None)  # It ends its run, which would otherwise count as cancelled.
+        self._results.close()
+
+    @property
+    def missing(self) -> list[str]:
+        """The temporaries that the notebook lacks although Python would have them."""
+        return sorted(self._player.missing - self._namespace.keys())
+
+
+def _closed_file(*opened: Any) -> Any:
+    return Missing("closed file", opened).restored()

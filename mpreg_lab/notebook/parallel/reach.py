@@ -1,0 +1,75 @@
+"""Finds the objects that two values share, as an optimizer shares the parameters of its model."""
+
+from __future__ import annotations
+
+import gc
+from collections import deque
+from collections.abc import Iterable
+from enum import Enum
+from types import BuiltinFunctionType, CodeType, FunctionType, GeneratorType, ModuleType
+from typing import Any
+
+from mpreg_lab.cells.loops import kinds
+from mpreg_lab.cells.reading.objects import is_array
+from mpreg_lab.values.comparing.snapshots import LEAVES
+from mpreg_lab.values.inspection.libraries import is_library, module_of
+
+_CODE = (type, ModuleType, BuiltinFunctionType, CodeType, Enum)
+_CONTAINERS = (list, dict, set, deque, bytearray)
+_OF_THE_PROCESS = ("logging", "IPython", "ipykernel", "mpreg_lab", "matplotlib", "tqdm", "threading", "weakref")
+"""Objects of these packages lead to nearly all others."""
+
+
+class Reach:
+    """The objects that can change, and that some values lead to.
+
+    Attributes:
+        addresses: Their addresses. An array also counts as the owner of its memory.
+        generators: The generators among them, whose code runs when they are read.
+        is_lazy: Whether there is a generator, or an iterator that is written in Python.
+    """
+
+    def __init__(self, values: Iterable[Any], *, is_deep: bool = True) -> None:
+        self.addresses: set[int] = set()
+        self.generators: list[Any] = []
+        self.is_lazy = False
+        seen: dict[int, Any] = {}
+        level = list(values)
+        while level:
+            following: list[Any] = []
+            for value in level:
+                if type(value) in LEAVES or id(value) in seen or isinstance(value, _CODE):
+                    continue
+                seen[id(value)] = value
+                following += self._visit(value, is_deep=is_deep)
+            level = following
+
+    def _visit(self, value: Any, *, is_deep: bool) -> list[Any]:
+        kind = type(value)
+        if kind is FunctionType:  # Its global variables count by their names.
+            is_own = not is_library(value.__globals__.get("__name__"))
+            return [value.__closure__, value.__defaults__, value.__kwdefaults__] if is_own and is_deep else []
+        if is_array(value):
+            self.addresses.add(id(value))
+            cells = list(value.flat) if is_deep and value.dtype.kind == "O" else []
+            return [value.base, *cells] if is_array(value.base) else cells
+        if kind is GeneratorType:
+            self.generators.append(value)
+            self.is_lazy |= not value.gi_code.co_qualname.startswith("DataFrame.")
+        elif hasattr(kind, "__next__"):
+            self.is_lazy |= type(kind.__next__) is FunctionType or kind is map or kind is filter
+        package = kinds.package_of(value)
+        # Tables copy their data when it is written to, and share an index that never changes.
+        is_shared = package == "pandas" and not kinds.is_table(value) and hasattr(kind, "get_loc")
+        if is_shared or (package == "numpy" and not kinds.is_generator(value)):
+            return []
+        if isinstance(value, _CONTAINERS) or hasattr(kind, "__next__") or _has_attributes(value):
+            self.addresses.add(id(value))
+        if not is_deep or kinds.is_table(value) or package in _OF_THE_PROCESS:
+            return []
+        return [part for part in gc.get_referents(value) if type(part) is not dict or "__builtins__" not in part]
+
+
+def _has_attributes(value: Any) -> bool:
+    kind = type(value)
+    return kind.__dictoffset__ != 0 or not is_library(module_of(kind)) or kinds.is_generator(value)

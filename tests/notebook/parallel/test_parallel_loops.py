@@ -1,0 +1,292 @@
+"""`%%mpreg_parallel` gives Python's result: in parallel if the iterations are independent, and otherwise in order."""
+
+import pytest
+
+from tests.oracle import loops
+
+MODELS = """
+from sklearn.linear_model import Ridge
+from sklearn.pipeline import make_pipeline
+from sklearn.preprocessing import StandardScaler
+X = np.arange(24.0).reshape(12, 2) ** 2
+y = np.sin(X[:, 0])
+scaler = StandardScaler()
+"""
+TABLE = "table = pd.DataFrame({'x': [3, 1, 4, 1, 5], 'k': list('ababa')})"
+BOX = """
+class Box:
+    def __init__(self, size):
+        self.size = size
+"""
+
+INDEPENDENT = {
+    "temporaries and lists": (
+        "a, b = [], []",
+        "for i in range(5):\n  y = slow(i)\n  z = y + 1\n  a.append(y)\n  b.append(z)",
+    ),
+    "dict, array and sum": (
+        "d, a, total = {}, np.zeros(5), 0.1",
+        "for i in range(5):\n  d[i] = slow(i)\n  a[i] = slow(i + 1)\n  total += slow(i + 2)\n  print(i, total)",
+    ),
+    "best so far": ("best = -1", "for i in range(7):\n  s = slow(i)\n  if s > best:\n    best, winner = s, i"),
+    "continue": ("out = []", "for i in range(7):\n  if i % 2:\n    continue\n  y = slow(i)\n  out.append(y)"),
+    "try": (
+        "out = []",
+        "for i in range(5):\n  try:\n    out.append(1 / slow(i))\n  except ZeroDivisionError as error:\n"
+        "    print(error)",
+    ),
+    "concat": ("all_ = pd.DataFrame()", "for i in range(4):\n  all_ = pd.concat([all_, pd.DataFrame([slow(i)])])"),
+    "loc": (TABLE, "for i in table.index:\n  table.loc[i, 'y'] = slow(table.loc[i, 'x'])"),
+    "iterrows": (TABLE, "for i, row in table.iterrows():\n  table.loc[i, 'y'] = slow(row['x'])"),
+    "items in place": ("xs = [5, 6, 7]", "for i, x in enumerate(xs):\n  xs[i] = slow(x)"),
+    "records": ("rows = [{'x': x} for x in range(4)]", "for row in rows:\n  row['y'] = slow(row['x'])"),
+    "groups": (
+        TABLE + "\nout = []",
+        "for k, group in table.groupby('k'):\n  group['z'] = 2\n  out.append(slow(group.z.sum()))",
+    ),
+    "counter": ("fold, out = 0, []", "for i in range(4):\n  fold += 1\n  out.append(slow(fold))"),
+    "counter at the end": ("n, out = 3, []", "for i in range(4):\n  out.append(slow(n))\n  n += 2"),
+    "generator": ("rng, out = np.random.default_rng(1), []", "for _ in range(5):\n  out.append(slow(rng.random()))"),
+    "global generator": (
+        "np.random.seed(1)\nout = []",
+        "for _ in range(5):\n  k = np.random.randint(9)\n  out.append(slow(k))\nnext_ = np.random.rand()",
+    ),
+    "seed in each iteration": (
+        "def trial(i):\n  np.random.seed(i)\n  return slow(np.random.rand())\nout = []",
+        "for i in range(4):\n  out.append(trial(i))\nnext_ = np.random.rand()",
+    ),
+    "nested": ("d = {}", "for a in (2, 0, 3, 0):\n  for b in range(a):\n    d[a, b] = slow(a + b)"),
+    "inner loop": (
+        "out = []",
+        "for a in range(3):\n  s = 0\n  for b in range(3):\n    s += slow(b)\n    out.append(s)",
+    ),
+    "inside a dependent loop": (
+        "w = 1",
+        "for _ in range(2):\n  out = [slow(w + i) for i in range(3)]\n  w += sum(out)",
+    ),
+    "one file for all": ("", "with open('all.txt', 'w') as file:\n  for i in range(4):\n    file.write(f'{slow(i)}')"),
+    "a file for each": ("", "for i in range(4):\n  with open(f'{i}.txt', 'w') as file:\n    file.write(f'{slow(i)}')"),
+    "function reads the loop variable": (
+        "def f():\n  return slow(i)\nout = []",
+        "for i in range(4):\n  out.append(f())",
+    ),
+    "lambda sees the last value": (
+        "fs = []",
+        "for i in range(3):\n  f = lambda: i\n  fs.append((f, slow(i)))\nv = fs[0][0]()",
+    ),
+    "objects stay themselves": (
+        BOX + "boxes, spare = [Box(1), Box(2)], Box(0)\ndef larger(a):\n  return a if slow(a.size) > 1 else spare",
+        "found = [larger(box) for box in boxes]",
+    ),
+    "objects as keys": (
+        BOX + "boxes = [Box(1), Box(2)]\nsizes = dict(zip(boxes, [5, 6]))",
+        "v = [slow(sizes[b]) for b in boxes]",
+    ),
+    "views stay views": (
+        "a = np.arange(6.0)\nparts = []",
+        "for i in range(3):\n  part = a[i:]\n  parts.append((part, slow(i)))",
+    ),
+    "one model for all folds": (
+        MODELS + "model, out = make_pipeline(scaler, Ridge()), []",
+        "for i in range(3):\n  model.set_params(ridge__alpha=slow(i + 1))\n  model.fit(X[i:], y[i:])\n"
+        "  out.append(model)",
+    ),
+    "models as items": (
+        MODELS
+        + "models = [Ridge(), make_pipeline(scaler, Ridge())]\ndef score(m):\n  return slow(m.fit(X, y).score(X, y))",
+        "for model in models:\n  print(score(model))",
+    ),
+    "dict comprehension": ("x = 'kept'", "found = {x: slow(x) for x in range(5) if x != 2}"),
+    "generator expression": ("", "total = sum(slow(a * b) for a in range(3) for b in range(a))"),
+    "apply": (
+        TABLE,
+        "table['y'] = table['x'].apply(lambda x, n: slow(x + n), args=(2,))\ntable['z'] = table['x'].map(slow)",
+    ),
+    "apply to rows": (
+        TABLE + "\ndef f(row):\n  row['y'] = slow(row['x'])\n  return row",
+        "found = table.apply(f, axis=1)",
+    ),
+    "apply to groups": (TABLE, "found = table.groupby('k')[['x']].apply(lambda g: g.name * 2 + str(slow(g.x.sum())))"),
+}
+
+
+def test_independent_loops_do_their_work_on_the_nodes(notebook):
+    for name, (setup, cell) in INDEPENDENT.items():
+        seen = notebook.compare(setup, cell)
+
+        assert (seen.here, seen.said, seen.error) == (0, "", None), name
+
+
+SEEN_IN_THE_TEXT = {
+    "carried variable": ("x = 1", "for i in range(4):\n  x = slow(x + i)"),
+    "carried temporary": ("out = []", "for i in range(4):\n  if i % 2 == 0:\n    k = i\n  out.append(slow(k))"),
+    "function": ("seen = []\ndef f(i):\n  seen.append(i)\n  return slow(len(seen))", "out = [f(i) for i in range(4)]"),
+    "another name": ("w = np.ones(2)\nstate = {'w': w}", "for i in range(4):\n  state['w'] += slow(w.sum())"),
+    "shifted index": ("a = np.ones(5)", "for i in range(4):\n  a[i + 1] = slow(a[i])"),
+    "growing items": ("todo = [1]", "for x in todo:\n  if len(todo) < 4:\n    todo.append(slow(x))"),
+    "generator of the items": (
+        "out = []\ndef items():\n  for _ in range(4):\n    yield len(out)",
+        "for x in items():\n  out.append(slow(x))",
+    ),
+    "method reads the loop variable": (
+        "class A:\n  def f(self):\n    return slow(i)\na, out = A(), []",
+        "for i in range(4):\n  out.append(a.f())",
+    ),
+    "setting": (
+        "out = []",
+        "for i in range(3):\n  os.environ['MPREG_TEST_X'] = str(i)\n  out.append(slow(i))\n"
+        "del os.environ['MPREG_TEST_X']",
+    ),
+    "break": ("out = []", "for i in range(9):\n  out.append(slow(i))\n  if sum(out) > 2:\n    break"),
+}
+
+
+def test_loops_that_visibly_depend_on_earlier_iterations_repeat_nothing(notebook):
+    for name, (setup, cell) in SEEN_IN_THE_TEXT.items():
+        plain, seen = notebook.both(setup, cell, "--always")
+
+        assert (seen.differences(plain), seen.here, seen.error) == ([], plain.here, None), name
+        assert "twice" not in seen.said, name
+
+
+FOUND_BY_THE_CHECK = {
+    "'sampler'": (
+        "from scipy.stats import qmc\nsampler = qmc.Halton(1, seed=1)",
+        "v = [slow(sampler.random(1)[0, 0]) for _ in range(4)]",
+    ),
+    "'seen'": (
+        "seen = []\ndef f(i):\n  getattr(seen, 'append')(i)\n  return slow(len(seen))",
+        "v = [f(i) for i in range(4)]",
+    ),
+    "numpy.random": (
+        "np.random.seed(1)\ndraw = getattr(np.random, 'rand')\ndef f():\n  return slow(np.random.__dict__['rand']())",
+        "v = [f() for _ in range(4)]",
+    ),
+    "an item": (
+        "rows = [[1], [2]]\ndef f(row):\n  getattr(row, 'append')(0)\n  return slow(1)",
+        "v = [f(row) for row in rows]",
+    ),
+    "counts[k]": ("counts = {'a': 1, 'b': 2}", "for k in 'abab':\n  counts[k] = slow(counts[k])"),
+    "'part'": (
+        "total = 0\ndef spoil(a):\n  getattr(a, 'fill')(0)",
+        "for i in range(3):\n  part = np.ones(2) * slow(i)\n  total += part\n  spoil(part)",
+    ),
+    "'0.txt'": (
+        "def f(i):\n  last = open(f'{i - 1}.txt').close() if i else 0\n  open(f'{i}.txt', 'w').close()\n"
+        "  return slow(i)",
+        "v = [f(i) for i in range(2)]",
+    ),
+    "'last'": ("out = []", "for n in (2, 0):\n  for last in range(n):\n    pass\n  out.append(slow(last))"),
+    "'match'": (
+        "import re\nout = []",
+        "for i in range(3):\n  match = re.match('.', str(slow(i)))\n  out.append(match)",
+    ),
+}
+
+
+def test_a_dependence_that_only_the_check_finds_sends_the_loop_back_with_one_message(notebook):
+    for cause, (setup, cell) in FOUND_BY_THE_CHECK.items():
+        seen = notebook.compare(setup, cell)
+
+        assert seen.error is None, cause
+        assert len(seen.said.splitlines()) == 1, cause
+        assert cause in seen.said
+        assert "run twice" in seen.said
+
+
+def test_the_next_execution_knows_what_the_check_has_found(notebook):
+    setup, cell = FOUND_BY_THE_CHECK["'seen'"]
+    notebook.begin(setup)
+    notebook.run(f"%%mpreg_parallel --always\n{cell}")
+
+    again = notebook.run(f"%%mpreg_parallel --always\n{cell}")
+    notebook.run("def f(i):\n  return slow(i)")
+    repaired = notebook.run(f"%%mpreg_parallel --always\n{cell}")
+
+    assert (again.here, again.said) == (4, "")
+    assert repaired.here == 0
+
+
+def test_work_that_has_started_a_program_is_not_repeated(notebook):
+    notebook.begin(
+        "import subprocess, sys\nseen = []\ndef f(i):\n  getattr(seen, 'append')(i)\n"
+        "  subprocess.run([sys.executable, '-V'], capture_output=True)\n  return slow(i)"
+    )
+
+    seen = notebook.run("%%mpreg_parallel\nv = [f(i) for i in range(2)]")
+
+    assert seen.here == 0
+    assert seen.said.count("warning") == 1
+    assert "'seen'" in seen.said
+    assert "subprocess" in seen.said
+
+
+def test_a_generator_that_reuses_its_item_gives_each_iteration_its_values(notebook):
+    setup = "def batches():\n  batch = []\n  for i in range(4):\n    batch[:] = [i]\n    yield batch\nout = []"
+
+    seen = notebook.compare(
+        setup, "for batch in batches():\n  y = slow(batch[0])\n  out.append(y + total if (total := batch[0]) else 0)"
+    )
+
+    assert seen.error is None
+
+
+def test_a_failure_leaves_the_variables_and_the_generator_as_python_does(notebook):
+    setup = "rng, out = np.random.default_rng(1), []\ndef f(i, x):\n  print(i)\n  return slow(x) / (3 - i)"
+    cell = "for i in range(9):\n  x = float(rng.random())\n  y = f(i, x)\n  out.append(y)"
+
+    seen = notebook.compare(setup, cell)
+
+    assert type(seen.error) is ZeroDivisionError
+    assert seen.printed == "0\n1\n2\n3\n"
+    assert seen.here == 0
+
+
+def test_the_traceback_has_the_frames_of_the_user_and_no_others(notebook):
+    setup = "def f(i):\n  return slow(i) / (2 - i)\nout = []\ns = pd.Series(range(4))"
+    for cell in ("for i in range(4):\n  y = 1\n  out.append(f(i))", "y = 1\n\nv = [f(i) for i in range(4)]"):
+        frames, places = notebook.compare(setup, cell).error.__traceback__, []
+        while frames is not None:
+            places.append((frames.tb_frame.f_code.co_name, frames.tb_lineno))
+            frames = frames.tb_next
+
+        assert places[1:] == [("<module>", 4), ("f", 7)], cell
+
+
+def test_an_exception_of_a_line_in_the_notebook_reaches_the_handler_around_it(notebook):
+    cell = """
+        for i in range(4):
+            try:
+                y = slow(i)
+                d[i % 3] += y
+                z = slow(y)
+            except KeyError:
+                z = -y
+            out.append(z)
+    """
+
+    seen = notebook.compare("d, out = {0: 1, 2: 1}, []", cell)
+
+    assert "inside try" in seen.said
+
+
+def test_a_last_value_that_cannot_be_sent_is_named(notebook):
+    notebook.begin("out, lazy = [], 'stale'")
+
+    seen = notebook.run(
+        "%%mpreg_parallel --always\nfor i in range(3):\n  lazy = (x for x in [i])\n  out.append(slow(next(lazy)))"
+    )
+
+    assert "'lazy' stayed on a node" in seen.said
+    assert "lazy" not in seen.variables
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    "seeds", [range(25), pytest.param(range(25, 300), marks=pytest.mark.slow)], ids=["few", "more"]
+)
+def test_drawn_loops_give_the_result_of_python(notebook, seeds):
+    outcomes = list(loops.outcomes(notebook, seeds))
+
+    assert [f"{cell}\n{differences}" for cell, _, differences in outcomes if differences] == []
+    assert sum(how == "travelled" for _, how, _ in outcomes) > len(seeds) / 4
