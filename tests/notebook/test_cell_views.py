@@ -162,6 +162,19 @@ def test_a_click_shows_a_value_that_is_only_assigned(cell):
     assert ran.results == {"key": "hush-42"}
 
 
+def test_a_number_that_has_changed_is_only_sent_after_a_click(cell, shell):  # noqa: F811
+    for pin in (4711004711, 4712004712):
+        run(shell, f"K = {pin}")
+        ran = cell("a = scale(0, K)", "--assign --cache")
+    live = RunDisplay(ran)
+    assert live.wait(30)
+
+    assert "4712004712" not in json.dumps(live.view.get_state())
+    live.view.look("page", Wanted(steps=frozenset([0])))
+    assert live.view.detail["steps"]["0"]["changes"].endswith("+ 4712004712")
+    live.release()
+
+
 def test_a_cell_of_steps_shows_its_result_once(cell):
     def shown():
         return cell.captured.stdout + "".join(output.data["text/plain"] for output in cell.captured.outputs)

@@ -390,6 +390,9 @@ def detail(
         rows.update(table.failure, table.because, table.cache, table.waits_for, table.fallback, table.usage)
     limit = max(500, min(20_000, _TEXT_LIMIT // max(1, len(rows))))
     steps = {row: _step_detail(record, StepRecord(table, row), of_step, limit) for row in rows.difference(opened)}
+    for row, closed in steps.items() if withholds_results else ():
+        if closed is not None:  # The changes have the old and the new value of a number.
+            steps[row] = msgspec.structs.replace(closed, changes="")
     for row in opened:
         steps[row] = _step_detail(record, StepRecord(table, row), of_opened, limit)
         if (step := step_at(row)) is not None:
