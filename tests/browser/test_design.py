@@ -144,7 +144,7 @@ summary = report(fits)"""
     assert not lab.run_all()
     view = lab.output(1).locator(".mpreg-run")
 
-    expect(view.locator(".mpreg-node")).to_have_count(11)
+    expect(view.locator(".mpreg-node")).to_have_count(10)
     assert view.locator(".mpreg-pane").evaluate("pane => pane.scrollHeight <= pane.clientHeight")
     expect(lab.output(1)).to_contain_text("Cell In[1], line 6, in report: def report(fits): return json.loads")
     view.locator(".mpreg-failure").click()

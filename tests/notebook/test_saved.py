@@ -47,13 +47,14 @@ def test_every_run_keeps_its_graph_and_its_steps(cell: str):
     html = html_of(cell)
 
     assert len(GRAPH.findall(html)) == 1
-    assert "<summary>Steps</summary><table>" in html
-    assert "<summary>Timeline</summary><img" in html
-    assert "<summary>Latency</summary><img" in html
+    details = html.partition("<summary>Details</summary>")[2]
+    assert "<b>Steps</b></div><table>" in details
+    assert "<b>Timeline</b></div><img" in details
+    assert "<b>Latency</b></div><img" in details
 
 
 def test_results_and_what_was_printed_are_kept():
-    assert "[0, 1, 2, 3, 4]" in html_of(RUN)
+    assert any("[0, 1, 2, 3, 4]" in output.get("data", {}).get("text/plain", "") for output in outputs(RUN))
     assert "read&#10;&#10;[page](x.html) of the file" in html_of(RUN)
 
 
