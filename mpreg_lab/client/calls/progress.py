@@ -100,7 +100,11 @@ class Progress:
         counts, can_grow = self._summary()
         began_s, ended_before = self._began or (runtime.monotonic(), 0)
         waited_s = max(0.0, (runtime.monotonic() if runs else self._ended_s) - began_s)
-        return progress_line(self.name, counts, waited_s, ended_before, can_grow=can_grow, stuck=self._stuck.text(runs))
+        stuck = self._stuck.text(runs)
+        paused_s = max(map(_paused_s, runs), default=0.0)
+        return progress_line(
+            self.name, counts, waited_s, ended_before, can_grow=can_grow, stuck=stuck, paused_s=paused_s
+        )
 
     def _summary(self) -> tuple[Counts, bool]:
         """Return the counts of all calls, and whether more may follow."""
@@ -187,6 +191,12 @@ def _counts(run: RowRun) -> Counts:
     done = max(0, total - left - failed - cancelled)
     cached = table.status.count(StepStatus.CACHED) if table.cache else 0
     return Counts(done, failed, cancelled, left, min(done, cached))
+
+
+def _paused_s(run: RowRun) -> float:
+    """Return the time left of a pause that a service has asked for. Not positive: there is none."""
+    record = run.record
+    return record.paused_until_s - (record.now_s if record.began_at is None else runtime.time() - record.began_at)
 
 
 def _place() -> Literal["notebook", "terminal", "nowhere"]:

@@ -69,12 +69,12 @@ def test_a_node_process_hands_the_rest_of_its_batch_back():
         assert all(step.sent_s >= record.paused_until_s > 0 for step in record.steps.values())
 
 
-def test_the_record_has_the_pause_also_in_another_program(cluster):
+def test_the_progress_line_names_the_pause_also_in_another_program(cluster):
     with Client(cluster.url, token=cluster.token) as client:
         for caller in (cluster, client):
             results = caller.options(on_error=None).map("refuse_first", range(5), [QUIET_DELAY_S] * 5)
 
-            until(lambda results=results: results._mapping.progress.run.record.paused_until_s)
+            until(lambda results=results: "paused for" in results._mapping.progress.line().pace)
             assert list(cluster.map("refuse_first", [1], [0])) == [1]
             results.close()
 
