@@ -41,6 +41,7 @@ def test_programs_that_have_found_rare_faults_give_the_results_of_plain_python()
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(1200)  # Hundreds of programs, which take nine minutes on a busy machine.
 def test_further_programs_give_the_results_of_plain_python():
     seeds = [seed for seed in range(600) if seed < 300 or not is_pipeline(seed)]
     check([program for program in map(generate, seeds) if program.seed not in SEEDS or starts_slowly(program)])
@@ -48,5 +49,6 @@ def test_further_programs_give_the_results_of_plain_python():
 
 @pytest.mark.slow
 @pytest.mark.dask
+@pytest.mark.timeout(900)  # They take six minutes on a busy machine.
 def test_the_same_programs_give_these_results_on_dask():
     check([on_dask(program) for program in map(generate, SEEDS[:80]) if not starts_slowly(program)])
