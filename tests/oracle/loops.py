@@ -200,7 +200,7 @@ class DrawnCell:
     thresholds: dict
 
     def __str__(self) -> str:
-        before = f"# seed {self.seed}, {self.thresholds}\n{self.setup.removeprefix(SETUP)}"
+        before = f"# seed {self.seed}, {self.thresholds}\n{'np.random.seed(1)' * ('seed(1)' in self.setup)}"
         return f"{before}\n%%mpreg_parallel {self.flags}\n{self.text}"
 
 
@@ -273,6 +273,7 @@ def generate(seed: int) -> DrawnCell:
     thresholds = {name: choose(values) for name, values in _THRESHOLDS.items()}
     flags = choose(("--always", "--always", "", "", "--always --jobs 2", "--always --retries 0"))
     setup = SETUP + ("np.random.seed(1)\n" if "draw" in text or "np.random" in text or "seeding" in text else "")
+    setup = f"if True:{textwrap.indent(setup, '  ')}"  # IPython compiles each statement of a cell on its own.
     after = "\nfollowing = np.random.rand()" if "seed(1)" in setup else ""
     return DrawnCell(seed, setup, text + after, flags, thresholds)
 

@@ -357,8 +357,11 @@ class _Divider:
             may_raise = any(part.may_raise for part in lines_in(tries))
             if has_jump or may_raise or statement.orelse:
                 return ordered[0].reason
-        if isinstance(statement, ast.With) and not all(map(self._can_be_shared, statement.items)):
-            return ordered[0].reason
+        if isinstance(statement, ast.With):
+            # What it opens is closed by the time that the notebook could use it.
+            users = [inner for inner in ordered if not inner.sends.isdisjoint(line.touches.assigns)]
+            if users or not all(map(self._can_be_shared, statement.items)):
+                return (users or ordered)[0].reason
         return None
 
     def _can_be_shared(self, item: ast.withitem) -> bool:

@@ -114,6 +114,10 @@ def _is_whole(line: Line) -> bool:
     return not line.has_ordered and not any(jumps_in([line.node]))
 
 
+def _may_change(line: Line) -> bool:
+    return line.cost > Cost.NONE or bool(line.touches.changes) or isinstance(line.node, ast.AugAssign)
+
+
 class _Work:
     def __init__(self, division: Division) -> None:
         self._variables = division.variables
@@ -126,7 +130,7 @@ class _Work:
             if is_whole:
                 neighbours = list(group)
                 code = [_NotingDeletions().visit(copied_tree(line.node)) for line in neighbours]
-                may_change = any(line.cost > Cost.NONE or line.touches.changes for line in lines_in(neighbours))
+                may_change = any(map(_may_change, lines_in(neighbours)))
                 statements.append(_piece(neighbours[0].node, [*_flat(code), _tell("give")], may_change=may_change))
             else:
                 statements += [statement for line in group for statement in self._line(line)]

@@ -111,6 +111,8 @@ class Recorder:
         """Send the variables for a statement in the notebook. Those that the scope lacks are already there."""
         scope = self._scope
         values = {name: scope[name] for name in needed if name in scope}
+        # An open file would arrive as what it is at the end of the iteration.
+        self.changed += [name for name, value in values.items() if isinstance(value, io.IOBase) and not value.closed]
         if is_seen:
             self._send_models()
             self._seen += [(name, value) for name, value in values.items() if not is_constant(value)]

@@ -365,7 +365,7 @@ class Loop:
             if journey.reader.error is not None:
                 raise journey.reader.error
         self._is_complete = unpacking.has_ended
-        if self._is_complete and self._private is None:
+        if self._private is None:
             self._home.update(unpacking.after_last)
 
     def _run_here(

@@ -137,6 +137,10 @@ SEEN_IN_THE_TEXT = {
         "for i in range(3):\n  os.environ['MPREG_TEST_X'] = str(i)\n  out.append(slow(i))\n"
         "del os.environ['MPREG_TEST_X']",
     ),
+    "file of the iteration": (
+        "x = 1",
+        "for i in range(3):\n  with open(f'{i}', 'w') as f:\n    x = f.write(str(slow(x)))",
+    ),
     "break": ("out = []", "for i in range(9):\n  out.append(slow(i))\n  if sum(out) > 2:\n    break"),
 }
 
@@ -175,6 +179,11 @@ FOUND_BY_THE_CHECK = {
         "def f(i):\n  last = open(f'{i - 1}.txt').close() if i else 0\n  open(f'{i}.txt', 'w').close()\n"
         "  return slow(i)",
         "v = [f(i) for i in range(2)]",
+    ),
+    "'row'": ("total = np.zeros(2)", "for i in range(3):\n  row = np.ones(2) * slow(i)\n  total += row\n  row *= 2"),
+    "'flat'": (
+        "flat = []\ndef f(i):\n  getattr(flat, 'append')(i)\n  return slow(i)",
+        "for a in range(2):\n  for b in (2, 0):\n    for c in range(b):\n      f(c)",
     ),
     "'last'": ("out = []", "for n in (2, 0):\n  for last in range(n):\n    pass\n  out.append(slow(last))"),
     "'match'": (
