@@ -4,7 +4,9 @@ The bodies mix independent lines with accumulators, failures, aliases, files, ra
 """
 
 import argparse
+import ast
 import random
+import re
 import sys
 import tempfile
 import textwrap
@@ -13,6 +15,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from mpreg_lab.cells.reading.liveness import bound_by
+from mpreg_lab.parsing import parse_module
 from tests.notebook.parallel.comparing import Notebook, open_notebook
 from tests.thresholds.override import Override
 
@@ -94,6 +98,8 @@ def fed():
     for n in range(6):
         yield n + len(out)
 """
+
+_SET_UP_STATEMENTS = [(ast.unparse(node), bound_by(node)) for node in parse_module(SETUP).body]
 
 _HEADERS = (
     *["for i in range({n}):"] * 6,
@@ -265,6 +271,17 @@ class _Drawing:
         return "i = 1\n" + self.random.choice(_EXPRESSIONS).format(e=self.value(), **values)
 
 
+def setup_for(text: str) -> str:
+    """Return the statements of the set-up that a cell needs. All of them would take longer than the cell."""
+    words = set(re.findall(r"\w+", text))
+    needed = []
+    for statement, names in reversed(_SET_UP_STATEMENTS):
+        if not words.isdisjoint(names):
+            needed.insert(0, statement)
+            words.update(re.findall(r"\w+", statement))
+    return "".join(f"\n{statement}" for statement in needed) + "\npass\n"
+
+
 def generate(seed: int) -> DrawnCell:
     """Return the cell of a seed."""
     drawing = _Drawing(seed)
@@ -272,7 +289,9 @@ def generate(seed: int) -> DrawnCell:
     text = drawing.expression() if seed % 7 == 0 else drawing.loop()
     thresholds = {name: choose(values) for name, values in _THRESHOLDS.items()}
     flags = choose(("--always", "--always", "", "", "--always --jobs 2", "--always --retries 0"))
-    setup = SETUP + ("np.random.seed(1)\n" if "draw" in text or "np.random" in text or "seeding" in text else "")
+    setup = setup_for(text) + (
+        "np.random.seed(1)\n" if "draw" in text or "np.random" in text or "seeding" in text else ""
+    )
     setup = f"if True:{textwrap.indent(setup, '  ')}"  # IPython compiles each statement of a cell on its own.
     after = "\nfollowing = np.random.rand()" if "seed(1)" in setup else ""
     return DrawnCell(seed, setup, text + after, flags, thresholds)

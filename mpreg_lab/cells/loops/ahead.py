@@ -107,9 +107,9 @@ def _shifted(body: Sequence[ast.stmt]) -> set[str]:
 
 
 class Ahead(NamedTuple):
-    """A body in which draws have statements of their own, and those of its statements that run ahead."""
+    """The variables of a body in which draws have statements of their own, and its statements that run ahead."""
 
-    body: list[ast.stmt]
+    variables: LoopVariables
     statements: list[ast.stmt]
 
 
@@ -121,14 +121,13 @@ def with_statements_ahead(variables: LoopVariables, read: Callable[[list[ast.stm
     """
     generators = set(variables.generators)
     while True:
-        body = _with_own_draws(variables, generators)
-        separated = read(body)
+        separated = read(_with_own_draws(variables, generators)) if generators else variables
         chosen = _chosen(separated)
-        others = [statement for statement in body if statement not in chosen]
+        others = [statement for statement in separated.body if statement not in chosen]
         # A generator that the other stages use too must give its numbers in their order.
         shared = generators & separated.touches(*others).reads
         if not shared:
-            return Ahead(body, chosen)
+            return Ahead(separated, chosen)
         generators -= shared
 
 

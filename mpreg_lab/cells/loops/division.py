@@ -191,10 +191,13 @@ def _best_division(
     lookups = with_lookups(variables)
 
     def read(version: list[ast.stmt]) -> LoopVariables:
-        return LoopVariables(version, targets | lookups.expressions.keys(), circumstances, may_travel)
+        given = targets | lookups.expressions.keys()
+        return LoopVariables(version, given, circumstances, may_travel, variables.reader)
 
-    ahead = with_statements_ahead(read(lookups.body), read)
-    other = _Divider(read(ahead.body), ahead.statements, lookups.expressions).division()
+    ahead = with_statements_ahead(read(lookups.body) if lookups.expressions else variables, read)
+    if not (lookups.expressions or ahead.statements):
+        return plain
+    other = _Divider(ahead.variables, ahead.statements, lookups.expressions).division()
     return other if other._cost_in_order() < plain._cost_in_order() else plain
 
 

@@ -6,7 +6,7 @@ import ast
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any
 
 from mpreg_lab.cells.reading.liveness import bound_by, header_of, jumps_in, liveness, statements_in
@@ -27,6 +27,7 @@ from mpreg_lab.cells.reading.touches import (
 
 from . import kinds
 
+_NONE: frozenset[str] = frozenset()
 _WRAPS_ITEMS = ("zip", "enumerate", "sorted", "reversed", "list")
 _STATE = {
     FIGURE: "draws on the open figure",
@@ -63,6 +64,7 @@ class LoopVariables:
     Args:
         given: The variables that each iteration receives: those of the `for`, and values that were read ahead.
         may_travel: The state that the work may have to itself in each iteration: FIGURE, and global generators.
+        other: The reader of another version of the body.
 
     Attributes:
         own_items: The variables of the `for` whose objects no other code has, so that the work may change them.
@@ -77,14 +79,21 @@ class LoopVariables:
     """
 
     def __init__(
-        self, body: Sequence[ast.stmt], given: set[str], circumstances: Circumstances, may_travel: Collection[str]
+        self,
+        body: Sequence[ast.stmt],
+        given: set[str],
+        circumstances: Circumstances,
+        may_travel: Collection[str],
+        other: TouchReader | None = None,
     ) -> None:
         self.body = body
         self.given = given
         self.circumstances = circumstances
         self.own_items = {name for name in given if circumstances.has_own_items and name.isidentifier()}
         targets = [ast.Name(name, ast.Store()) for name in given]
-        self.reader = TouchReader(circumstances.namespace, circumstances.home, [*body, *targets])
+        loop = [*body, *targets]
+        self.reader = other.with_loop(loop) if other else TouchReader(circumstances.namespace, circumstances.home, loop)
+        self._is_figure = cache(lambda name: kinds.is_figure(self._outer(name)))
         self._statements = list(statements_in(body))
         self._captured: dict[str, set[str]] = defaultdict(set)
         self._find_captures()
@@ -106,9 +115,9 @@ class LoopVariables:
         found = Touches()
         for node in nodes:
             found.add(self.reader.of(node))
-        for name in list(found.reads):
-            found.reads |= self._captured.get(name, set())
-        if any(kinds.is_figure(self._outer(name)) for name in found.reads):
+        for name in list(found.reads) if self._captured else ():
+            found.reads |= self._captured.get(name, _NONE)
+        if any(map(self._is_figure, found.reads)):
             found.reads.add(FIGURE)
         return found
 
@@ -150,6 +159,10 @@ class LoopVariables:
 
     def _find_captures(self) -> None:
         """Note what a variable brings along: the names in its functions, which are read later, and its figure."""
+        nodes = (node for statement in self.body for node in ast.walk(statement))
+        has_functions = any(isinstance(node, Definition | ast.GeneratorExp) for node in nodes)
+        if not has_functions and FIGURE not in self.touches(*self.body).reads:
+            return
         for _ in range(2):  # In an inner loop, a value can come from a later line.
             for statement in self._statements:
                 header = header_of(statement)
@@ -231,7 +244,7 @@ class LoopVariables:
     def _is_own_state(self, name: str) -> bool:
         if name == FIGURE:
             acts = self.whole.figure_acts
-            if not acts or any(kinds.is_figure(self._outer(read)) for read in self.whole.reads):
+            if not acts or any(map(self._is_figure, self.whole.reads)):
                 return False
             # Otherwise, the notebook draws: that is exact, and rendering takes longer than building the figure.
             drawing = [self.touches(*header_of(statement)) for statement in self._statements]

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from .scopes import assigned_names
 
 Compound = ast.If | ast.For | ast.While | ast.With | ast.Try
+_NAMING = (ast.ExceptHandler, ast.MatchAs, ast.MatchStar, ast.MatchMapping)
 ReadsOf = Callable[[ast.AST], set[str]]
 
 
@@ -60,14 +61,20 @@ def jumps_in(block: Sequence[ast.AST]) -> Iterator[ast.Break | ast.Continue]:
 
 def bound_by(node: ast.AST) -> set[str]:
     """Return the variables that code may assign or delete, also those of handlers and patterns."""
-    names = set(assigned_names(node))
-    if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
-        for inner in ast.walk(node):
-            match inner:
-                case ast.ExceptHandler(name=str(name)) | ast.MatchAs(name=str(name)) | ast.MatchStar(name=str(name)):
-                    names.add(name)
-                case ast.MatchMapping(rest=str(name)) | ast.NamedExpr(target=ast.Name(name)):
-                    names.add(name)
+    names: set[str] = set()
+    todo = [node]
+    for part in todo:
+        if type(part) is ast.Name:
+            if type(part.ctx) is not ast.Load:
+                names.add(part.id)
+        elif isinstance(part, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef | ast.alias):
+            names.update(assigned_names(part))
+        elif type(part) is ast.comprehension:  # Its target is its own.
+            todo += (part.iter, *part.ifs)
+        elif type(part) is not ast.Lambda:
+            if isinstance(part, _NAMING) and (name := getattr(part, "name", None) or getattr(part, "rest", None)):
+                names.add(name)
+            todo += ast.iter_child_nodes(part)
     return names
 
 

@@ -10,7 +10,7 @@ import ast
 import builtins
 import re
 import sys
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
 from pathlib import PurePath
@@ -75,9 +75,15 @@ class Touches:
 
     def add(self, other: Touches) -> None:
         """Include what other code does afterwards."""
-        for name, value in vars(other).copy().items():
-            if isinstance(value, set):
-                getattr(self, name).update(value)
+        self.reads |= other.reads
+        self.in_functions |= other.in_functions
+        self.in_methods |= other.in_methods
+        self.assigns |= other.assigns
+        self.rebinds |= other.rebinds
+        self.changes |= other.changes
+        self.deep |= other.deep
+        self.fits |= other.fits
+        self.seeds |= other.seeds
         self.figure_acts += other.figure_acts
         self.cost = max(self.cost, other.cost)
 
@@ -129,6 +135,13 @@ class TouchReader:
         self.unknown = self._syntax.unknown
         self._of_values: dict[str, Touches] = {}
         self._of_nodes: dict[ast.AST, Touches] = {}
+
+    def with_loop(self, loop: Sequence[ast.AST]) -> TouchReader:
+        """Return a reader for another version of the same loop, which need not look into the same values again."""
+        reader = TouchReader(self.namespace, self._home, loop)
+        reader._of_values = self._of_values
+        reader._syntax.bodies = self._syntax.bodies
+        return reader
 
     def cost_of(self, node: ast.AST) -> Cost:
         """Return the cost of some code. Unlike `of`, this does not look into the data of its variables."""
@@ -325,7 +338,7 @@ class _Syntax:
         self._is_function = is_function
         self.unknown = unknown
         self._imports: dict[str, str] = {}
-        self._bodies: dict[FunctionType, Touches] = {}
+        self.bodies: dict[FunctionType, Touches] = {}
         self._defined = {node.name for node in nodes if isinstance(node, ast.FunctionDef)}
         for node in nodes:
             for alias in node.names if isinstance(node, ast.Import | ast.ImportFrom) else ():
@@ -351,6 +364,8 @@ class _Syntax:
         return touches
 
     def _visit(self, node: ast.AST, touches: Touches, *, is_unused: bool) -> None:
+        if type(node) is ast.Name and type(node.ctx) is not ast.Del:  # Most nodes are names.
+            return
         for part in ast.iter_child_nodes(node):
             self._visit(part, touches, is_unused=isinstance(node, ast.Expr))
         match node:
@@ -454,9 +469,9 @@ class _Syntax:
         if type(function) is MethodType:
             arguments.insert(0, getattr(call.func, "value", call.func))
             function = function.__func__
-        if function not in self._bodies:
-            self._bodies[function] = _body_of(function)
-        body = self._bodies[function]
+        if function not in self.bodies:
+            self.bodies[function] = _body_of(function)
+        body = self.bodies[function]
         touches.cost = max(touches.cost, Cost.SOME if body.cost is Cost.NONE else Cost.HEAVY)
         given = dict(zip(function.__code__.co_varnames[: function.__code__.co_argcount], arguments, strict=False))
         given |= {keyword.arg: keyword.value for keyword in call.keywords if keyword.arg}
