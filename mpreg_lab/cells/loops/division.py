@@ -20,6 +20,7 @@ from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.liveness import Compound, blocks_of, header_of, jumps_in, statements_in
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.cells.reading.touches import (
+    CLOCK,
     FIGURE,
     FILES,
     GENERATORS,
@@ -114,6 +115,7 @@ class Division:
         lookups: Expressions that are evaluated ahead, by the names that stand for them in the lines.
         work: What the work does, with the parts that it takes over from `after` statements.
         ordered: What the rest of these statements does.
+        pinned: The temporaries that must be made in the notebook, because it changes them and they have views.
     """
 
     lines: list[Line]
@@ -121,6 +123,7 @@ class Division:
     lookups: dict[str, ast.expr]
     work: Touches
     ordered: Touches
+    pinned: set[str]
 
     @property
     def before(self) -> list[Line]:
@@ -176,9 +179,11 @@ def divide(body: Sequence[ast.stmt], targets: Collection[str], circumstances: Ci
         division = _best_division(list(body), set(targets), circumstances, may_travel)
         # A figure or a generator cannot be in two places.
         shared = division.ordered.reads & division.variables.own_state
-        if not shared:
+        pinned = {name: f"changes {name!r}, which has a view" for name in division.pinned - {*circumstances.learned}}
+        if not shared and not pinned:
             return division
         may_travel -= shared
+        circumstances = replace(circumstances, learned={**circumstances.learned, **pinned})
 
 
 def _best_division(
@@ -232,6 +237,7 @@ class _Divider:
     def __init__(self, variables: LoopVariables, ahead: list[ast.stmt], lookups: dict[str, ast.expr]) -> None:
         self._variables = variables
         self._ahead = ahead
+        self._pinned: set[str] = set()
         self._lookups = lookups
         done_ahead = variables.touches(*ahead)
         self._given_ahead = done_ahead.assigns | (done_ahead.reads & variables.generators)
@@ -251,7 +257,7 @@ class _Divider:
             elif line.stage is Stage.AFTER:
                 work.add(variables.touches(*line.hoisted))
                 ordered.add(variables.touches(line.node))
-        return Division(lines, variables, self._lookups, work, ordered)
+        return Division(lines, variables, self._lookups, work, ordered, self._pinned)
 
     def _block(self, block: Sequence[ast.stmt], flow: _Flow, *, is_guarded: bool) -> list[Line]:
         """Divide some statements.
@@ -474,20 +480,27 @@ class _Divider:
         statement, reason = line.original, line.reason
         assert reason is not None
         changed = {name for name in rest.changes | rest.fits if variables.is_inside(name)}
-        changed |= {name for container, name in flow.held if container in rest.deep | rest.fits}
+        kept = {name for node in _kept_in(line) if variables.is_inside(name := variable_in(node))}
+        if any(isinstance(node, ast.Attribute) and node.attr == "setdefault" for node in ast.walk(statement)):
+            changed |= kept  # It returns its argument.
+        changed |= {name for container, name in flow.held if container in rest.deep | rest.fits | changed}
         if isinstance(statement, ast.AugAssign | Compound):
             changed |= rest.assigns
         if rest.cost > Cost.NONE and FIGURE not in rest.reads:
             changed |= self._passed_to_unknown(statement, flow)
+        self._pinned |= variables.arrays_with_views(changed)
+        # The copy that the work has of such a model is not fitted.
+        flow.late = dict.fromkeys(variables.models & (rest.fits | rest.changes), reason) | flow.late
         for name in variables.relatives_of(changed - variables.carried.keys()) | rest.assigns:
             flow.late.setdefault(name, reason)
         used = {name for name in line.touches.reads if variables.is_inside(name)}
-        kept = {name for node in _kept_in(line) if variables.is_inside(name := variable_in(node))}
+        kept |= {name for container, name in flow.held if container in rest.reads and rest.assigns}
         flow.held |= {(container, name) for container in rest.changes | rest.assigns for name in kept}
         if not line.only_stores:
             flow.lent |= used
         if FILES in rest.reads or any(jumps_in([statement])):
-            flow.stop = flow.stop or reason
+            skips = Reason(statement.lineno, f"may skip the rest, and {reason.text}", "continue")
+            flow.stop = flow.stop or (reason if FILES in rest.reads else skips)
 
     def _passed_to_unknown(self, statement: ast.stmt, flow: _Flow) -> set[str]:
         """Return the variables that calls in the notebook receive, and may change."""
@@ -503,6 +516,17 @@ class _Divider:
                 names |= variables.touches(call).in_functions | variables.touches(call).in_methods
         names |= {name for container, name in flow.held if container in names}
         return set(filter(variables.is_inside, names))
+
+
+def times_both_stages(division: Division) -> Reason | None:
+    """Return the line in the notebook that would be missing from a time which the loop measures, or falsify it."""
+    lines = list(lines_in(division.lines))
+    clocks = [position for position, line in enumerate(lines) if CLOCK in line.touches.reads and line.cost < Cost.HEAVY]
+    for line in lines[clocks[0] : clocks[-1] + 1] if len(clocks) > 1 else ():
+        reads_clock = CLOCK in division.variables.touches(line.node).reads
+        if line.stage is not Stage.WORK and line.reason is not None and (line.cost is Cost.HEAVY or reads_clock):
+            return replace(line.reason, text=f"is timed together with the work, and {line.reason.text}")
+    return None
 
 
 def sets_module(division: Division) -> Reason | None:

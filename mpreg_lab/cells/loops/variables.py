@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from functools import cache, cached_property
 from typing import Any
 
+from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.liveness import bound_by, header_of, jumps_in, liveness, statements_in
 from mpreg_lab.cells.reading.objects import is_array
 from mpreg_lab.cells.reading.scopes import Definition
@@ -139,6 +140,16 @@ class LoopVariables:
         results = _closure(set(names), [(source, target) for target, source in links])
         owners = {owner for name in names for owner in self._owners.get(name, ())}
         return {name for name in sources | results | owners if self.is_inside(name)}
+
+    def arrays_with_views(self, names: Collection[str]) -> set[str]:
+        """Return the temporaries that may share memory with one of these. Their copies would not."""
+        found = set()
+        for statement in self._statements if names else ():
+            if isinstance(statement, ast.Assign) and (whole := _viewed_by(statement.value)) in self.assigned:
+                views = bound_by(statement) - {whole}
+                if views and (whole in names or not views.isdisjoint(names)):
+                    found.add(whole)
+        return found
 
     @cached_property
     def _links(self) -> list[tuple[str, str]]:
@@ -291,6 +302,16 @@ class LoopVariables:
         for name, reason in circumstances.learned.items():
             if name in self.whole.reads | self.assigned and name not in self.given:
                 self.carried.setdefault(name, reason)
+
+
+def _viewed_by(value: ast.expr) -> str:
+    """Return the variable of which an expression may be a view. Empty: there is none."""
+    match value:
+        case ast.Call(ast.Attribute(whole, method)) if conventions.makes_view(method):
+            return variable_in(whole)
+        case ast.Subscript() | ast.Attribute(attr="T" | "flat" | "real"):
+            return variable_in(value)
+    return ""
 
 
 def _is_used_at_once(function: ast.AST, statement: ast.stmt) -> bool:

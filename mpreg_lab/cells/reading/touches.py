@@ -31,6 +31,8 @@ from .scopes import Definition, free_names, outer_names
 
 FIGURE, FILES, OUTPUT, PROCESS = "<figure>", "<files>", "<output>", "<process>"
 """The state outside of variables: pyplot's figures, files with a fixed path, the frontend, and identities."""
+CLOCK, FOLDERS = "<clock>", "<folders>"
+"""Code reads the time, or makes a folder. That alone does not keep it in the notebook."""
 GENERATORS = {"<random>": "random", "<numpy.random>": "numpy.random", "<torch>": "torch"}
 """The same for the global random generators, with their modules."""
 
@@ -458,6 +460,10 @@ class _Syntax:
             touches.reads.add(OUTPUT)
         if origin in ("builtins.id", "builtins.hash", "os.getpid", "posix.getpid"):
             touches.reads.add(PROCESS)
+        if conventions.of_clock(origin) or origin == "time.process_time":
+            touches.reads.add(CLOCK)
+        if name in ("mkdir", "makedirs") and "exist_ok" not in keywords:
+            touches.reads.add(FOLDERS)
         if self._writes_shared_file(call, name):
             touches.reads.add(FILES)
 

@@ -51,14 +51,15 @@ class ChangeCheck:
         values: The values, by the names that the user knows.
         process: Whether to note the settings, the open figures and the global generators too. Some of them belong to a
             thread or a step, so call `changes` where the check was made.
+        is_strict: See `LastingFingerprints`.
 
     Attributes:
         incomparable: The names of the values with parts that cannot be compared, such as connections and iterators.
             Changes of their other parts are usually found.
     """
 
-    def __init__(self, values: Mapping[str, object], *, process: bool = True) -> None:
-        self._fingerprints = LastingFingerprints()
+    def __init__(self, values: Mapping[str, object], *, process: bool = True, is_strict: bool = False) -> None:
+        self._fingerprints = LastingFingerprints(is_strict=is_strict)
         self._watched: list[_Watched] = []
         self._namespaces: list[tuple[Callable[[], dict[str, Any]], dict[str, Any]]] = []
         """Functions that return variables which count by identity, each with its first result."""

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import io
+import re
 from collections.abc import Callable, Mapping, Sequence
+from itertools import product
 from types import CellType, FunctionType
 from typing import Any, NamedTuple
 
@@ -142,6 +144,10 @@ class Packer:
             attributes = {name: getattr(value, name) for name in _OF_FUNCTIONS}
             functions.append((value, attributes, cells))
             return "function", value.__code__
+        if kind is memoryview:
+            raise CannotReturnError("a memoryview would arrive as bytes")
+        if kind is re.Match:
+            return _match(value)
         if kind in _FILES and value.closed and isinstance(value.name, str | bytes):
             return "closed file", value.name, value.mode, getattr(value, "encoding", None)
         return self._view(value) if kind.__name__ == "ndarray" and value.base is not None else None
@@ -155,6 +161,15 @@ class Packer:
         whole, offset = found
         # The data comes along, because the notebook's array can have another layout than its copy.
         return "view", position, places.path_of(whole), whole.strides, offset, view.strides, view.copy()
+
+
+def _match(match: re.Match[Any]) -> tuple[Any, ...] | None:
+    """Return the call that gives an equal match, which cannot be pickled."""
+    for method, start in product(("search", "match", "fullmatch"), (match.pos, match.start())):
+        again = getattr(match.re, method)(match.string, start, match.endpos)
+        if again is not None and again.regs == match.regs:
+            return "match", match.re, method, match.string, start, match.endpos
+    return None
 
 
 _OF_FUNCTIONS = ("__name__", "__qualname__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__")
@@ -183,6 +198,8 @@ def unpack(
                 objects.append(_view_of(follow(outer if position is None else inputs[position], path), *layout))
             case "function", [code]:
                 objects.append(FunctionType(code, home, closure=tuple(CellType() for _ in code.co_freevars)))
+            case "match", [pattern, method, *arguments]:
+                objects.append(getattr(pattern, method)(*arguments))
             case "closed file", _:
                 objects.append(closed_file(*details))
             case _:

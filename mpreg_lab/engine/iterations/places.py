@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
@@ -36,6 +37,11 @@ def is_model(value: Any) -> bool:
     return is_plain and type(getattr(value, "__dict__", None)) is dict
 
 
+def _is_generator(value: Any) -> bool:
+    """Whether a value is a generator of NumPy. An item such as those of `rng.spawn(n)` brings its state back too."""
+    return type(value) is getattr(sys.modules.get("numpy.random"), "Generator", None)
+
+
 def follow(root: Any, path: Path) -> Any:
     """Return the part of an object to which a path leads."""
     for how, argument in path:
@@ -53,6 +59,8 @@ def follow(root: Any, path: Path) -> Any:
 def _parts_of(value: Any) -> Iterable[tuple[Step, Any]] | None:
     """Return the parts of a value that have the same place in each copy of it. None: it cannot be taken apart."""
     kind = type(value)
+    if _is_generator(value):
+        return ()
     if issubclass(kind, list | tuple | deque):
         if LEAVES.issuperset(map(type, value)):
             return ()
@@ -115,7 +123,7 @@ class Places:
             if parts is None:
                 self._add_leaf(value)
                 continue
-            is_in_model = place.is_in_model or is_model(value)
+            is_in_model = place.is_in_model or is_model(value) or _is_generator(value)
             self.wholes.append((value, is_in_model))
             todo += [_Place(part, place, step, is_in_model) for step, part in parts if type(part) not in LEAVES]
 
@@ -157,6 +165,8 @@ class Places:
 
 def shallow_state(value: Any) -> Any:
     """Return a new list or dict with the direct parts of one of `Places.wholes`."""
+    if _is_generator(value):
+        return [value.bit_generator.state, value.bit_generator.seed_seq]
     if isinstance(value, dict):
         return dict(value)
     if isinstance(value, list | tuple | deque):
@@ -178,7 +188,12 @@ def is_same_state(first: Any, second: Any) -> bool:
 
 def set_state(value: Any, state: Any) -> None:
     """Give a model, or a part of one, what `shallow_state` has returned for its copy."""
-    if isinstance(value, dict):
+    if _is_generator(value):
+        value.bit_generator.state = state[0]
+        seeds = value.bit_generator.seed_seq
+        if (spawned := getattr(state[1], "n_children_spawned", 0) - getattr(seeds, "n_children_spawned", 0)) > 0:
+            seeds.spawn(spawned)
+    elif isinstance(value, dict):
         value.clear()
         value.update(state)
     elif isinstance(value, list | deque):

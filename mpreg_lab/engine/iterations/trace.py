@@ -37,11 +37,13 @@ class Event(IntEnum):
     DISPLAY = 11
     FIGURES = 12  # Figures to open.
     SHOW = 13
+    BEHIND = 14  # The work has gone on, and the notebook only gets the variables that the next statement reads.
 
 
 Trace = list[tuple[int, Any]]
 _VALUE = Event.VALUE.value
 _NOTHING = _VALUE, None
+_BEHIND = Event.BEHIND.value, None
 
 
 class _Stream(io.TextIOBase):
@@ -79,7 +81,7 @@ class Recorder:
         self._seen: list[tuple[str, Any]] = []
         """The objects that statements in the notebook will look at, as they are now."""
         self._protected: list[tuple[str, Any, bytes]] = []
-        self._fingerprints = LastingFingerprints()
+        self._fingerprints = LastingFingerprints(is_strict=True)
         self._deleted: set[str] = set()
         self._optional: list[int] = []
         """The positions of the entries that `trim` empties."""
@@ -116,7 +118,9 @@ class Recorder:
         if is_seen:
             self._send_models()
             self._seen += [(name, value) for name, value in values.items() if not is_constant(value)]
-        if others != "never" and len(values) < len(self._temporaries):
+        if others == "never":
+            self.trace.append(_BEHIND)
+        else:
             if others == "if small":
                 self._optional.append(len(self.trace))
             self.trace.append((Event.OTHERS.value, self._values(without=values)))

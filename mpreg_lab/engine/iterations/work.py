@@ -105,7 +105,7 @@ class _Running:
                 self._scope[name] = with_globals(value, self._scope)
         self._outer = {name: value for name, value in self._scope.items() if not name.startswith(("<", "__"))}
         self._work = FunctionType(work.__code__, self._scope)
-        self._check = ChangeCheck({"the loop": work}) if plan.is_checked else None
+        self._check = ChangeCheck({"the loop": work}, is_strict=True) if plan.is_checked else None
         self._recorder = Recorder(self._scope, plan.temporaries, plan.certain)
         self._seeds = SeedWatch(plan.seeds)
         self._places: dict[int, Places] = {}
@@ -205,7 +205,7 @@ class _Running:
                 containers += [(name, whole, shallow_state(whole)) for whole in others]
         if not any(watched.values()) and not containers:
             return list
-        check = ChangeCheck(watched, process=False)
+        check = ChangeCheck(watched, process=False, is_strict=True)
 
         def changes() -> list[str]:
             names = [name for name, whole, state in containers if not is_same_state(shallow_state(whole), state)]

@@ -51,6 +51,7 @@ class OutsideLedger(Ledger):
         self._read: dict[str, Stamp] = {}
         self._listed: set[str] = set()
         self._written: set[str] = set()
+        self._databases: list[str] = []
         self._rereads = False
         self._lasting = ""
 
@@ -68,6 +69,10 @@ class OutsideLedger(Ledger):
         """Return what has happened since the last call. None: nothing."""
         if not (self._read or self._listed or self._written or self.untracked):
             return None
+        while self._databases:  # Their writes are not seen.
+            name = self._databases.pop()
+            if name in self._read and stamp_of(name) != self._read[name]:
+                self._written.add(name)
         used = [f"used {what}" for what in (NETWORK, SUBPROCESS) if what in self.untracked]
         taken = Outside(self._read, self._listed, self._written, self._rereads, used[0] if used else self._lasting)
         self._read = {}
@@ -99,6 +104,7 @@ class OutsideLedger(Ledger):
     def connect(self, path: str) -> None:
         self._lasting = self._lasting or f"opened the database {path}"
         self.read(path, own=True)
+        self._databases.append(self._path(path, own=True))
 
     def look(self, path: str, aspect: Aspect, *, own: bool = False) -> tuple[str, ...]:
         if aspect in ("names", "matches", "all matches"):
@@ -115,7 +121,7 @@ class OutsideLedger(Ledger):
         is_file = stamp_of(name) is not None
         if what == "kind" and not is_file:  # Each iteration may make the same folder.
             return
-        if what == "log" or what == "kind" or self._read.get(name) is not None:
+        if what == "log" or what == "kind" or name in self._read:
             self._lasting = self._lasting or f"changed the file {path}"
         self._written.add(name)
 

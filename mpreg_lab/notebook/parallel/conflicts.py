@@ -6,7 +6,7 @@ import os
 from typing import NamedTuple
 
 from mpreg_lab.cells.loops.division import Reason
-from mpreg_lab.cells.reading.touches import FIGURE, FILES, Cost
+from mpreg_lab.cells.reading.touches import FIGURE, FILES, FOLDERS, Cost
 from mpreg_lab.engine.iterations.packet import Packet
 from mpreg_lab.engine.iterations.trace import Event, Trace
 from mpreg_lab.engine.tracking.outside import Outside, stamp_of
@@ -15,8 +15,8 @@ from .preparation import Prepared, changes, draws_from
 from .replay import has_open_figures
 
 _DRAWS_UNSEEN = Reason(0, "draws on the open figure", FIGURE)
-_NODE_LACKS = (NameError, ImportError, EOFError)
-"""Errors that the work may only have raised because a node lacks a variable, a module or a keyboard."""
+_NODE_LACKS = (NameError, ImportError, EOFError, RecursionError)
+"""Errors that the work may only have raised because a node lacks a variable, a module, a keyboard or a setting."""
 
 
 class Conflict(NamedTuple):
@@ -66,7 +66,11 @@ class Conflicts:
                 return Conflict(changes(name))
         if packet.has_figures and (self._draws_here or (not self._opens_figure and has_open_figures())):
             return Conflict(_DRAWS_UNSEEN)
-        if isinstance(error, _NODE_LACKS) and not any(outside and outside.lasting for outside in packet.outside):
+        needs_folder = FOLDERS in self._prepared.division.work.reads
+        is_of_folder = needs_folder and isinstance(error, FileExistsError | FileNotFoundError)
+        if (is_of_folder or isinstance(error, _NODE_LACKS)) and not any(
+            outside and outside.lasting for outside in packet.outside
+        ):
             name = getattr(error, "name", None) or ""
             if isinstance(error, NameError) and name in self._prepared.division.variables.assigned:
                 return Conflict(Reason(0, f"needs {name!r} from the iteration before", name))

@@ -22,11 +22,13 @@ class Sources:
     Attributes:
         lengths: The length of each iterable. None: it has none.
         are_own: Whether the items are the rows or groups of a table, which are made for the loop.
+        number: How many iterables there are, as in a `zip`.
     """
 
     def __init__(self) -> None:
         self.lengths: list[int | None] = []
         self.are_own = False
+        self.number = 0
         self._bars: list[tuple[Any, Any]] = []
         self._ticks: list[Any] = []
         self._is_open = [True]
@@ -38,6 +40,7 @@ class Sources:
 
     def add(self, items: Any) -> Any:
         """Note an iterable, and return what the loop reads instead. A progress bar must count finished items."""
+        self.number += 1
         if kinds.package_of(items) == "tqdm" and getattr(items, "iterable", None) is not None:
             bar, items = items, items.iterable
             self._bars.append((bar, items))
@@ -54,6 +57,7 @@ class Sources:
 
     def add_table(self, table: Any, *, has_own_rows: bool) -> None:
         """Note the table whose rows are the items."""
+        self.number += 1
         if kinds.is_table(table):
             self.lengths.append(len(table))
             self.are_own |= has_own_rows

@@ -168,7 +168,12 @@ class Loop:
         if known_s is not None:
             self._iteration_s = known_s
             return self._would_pay() and self._prepare()
-        return cost is Cost.HEAVY and self._prepare() and self.prepared is not None and self.prepared.has_slow_work
+        return (
+            cost is Cost.HEAVY
+            and self._prepare()
+            and self.prepared is not None
+            and self.prepared.needs_no_first_iteration
+        )
 
     def travels_after_stretch(self) -> bool:
         """Decide after `size` iterations in the notebook. If the answer is yes, the loop is prepared."""
@@ -225,7 +230,7 @@ class Loop:
             seeded=() if options.seed is not None else seeded_before(self._home),
             learned=dict(memory.learned),
             on_threads=options.runs_here(self._home),
-            has_own_items=self.sources.are_own and len(levels) == 1,
+            has_own_items=self.sources.are_own and self.sources.number <= 1 and len(levels) == 1,
         )
         try:
             self.prepared = Prepared(levels, circumstances, options, self._origin)

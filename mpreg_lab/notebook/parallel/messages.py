@@ -12,6 +12,7 @@ from mpreg_lab.cells.reading.touches import FIGURE, FILES, GENERATORS, OUTPUT, P
 _SEED = "For other numbers that are reproducible too, add --seed 0. Or make a generator in each iteration"
 _REMEDIES = {
     "break": "Select the items before the loop, or use continue",
+    "continue": "Select the items before the loop",
     "while": "If the items are known, write a for loop over them",
     "await": "Use asyncio.gather, or mpreg_lab.parallel_map with an async function",
     "definition": "Move that line above the loop",

@@ -9,12 +9,12 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from mpreg_lab.cells.loops import kinds
-from mpreg_lab.cells.loops.division import Division, Reason, Stage, divide, lines_in, sets_module
+from mpreg_lab.cells.loops.division import Division, Reason, Stage, divide, lines_in, sets_module, times_both_stages
 from mpreg_lab.cells.loops.rewriting import ADD
 from mpreg_lab.cells.loops.stages import PLAN, RUN, Origin, compile_work
 from mpreg_lab.cells.loops.variables import Circumstances
 from mpreg_lab.cells.reading.liveness import bound_by
-from mpreg_lab.cells.reading.touches import FIGURE, GENERATORS, Cost
+from mpreg_lab.cells.reading.touches import FIGURE, FOLDERS, GENERATORS, Cost
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.guards import CHECKS_ITSELF
 from mpreg_lab.engine.iterations import work
@@ -48,7 +48,7 @@ def why_in_order(division: Division, *, is_forced: bool = False) -> Reason | Non
     Args:
         is_forced: Whether any work is enough.
     """
-    if (reason := sets_module(division)) is not None:
+    if (reason := sets_module(division) or times_both_stages(division)) is not None:
         return reason
     ordered = [line for line in lines_in(division.lines) if line.stage is Stage.AFTER]
     has_work = any(line.stage is Stage.WORK or line.hoisted for line in lines_in(division.lines))
@@ -129,7 +129,7 @@ class Prepared:
         """Note the state of what the work reads, and return the variables of which that is not possible."""
         self._scope = self._own_scope()
         watched = {name: self._scope[name] for name in self.outer} | self._read_ahead()
-        self._check = ChangeCheck({} if self.options.independent else watched)
+        self._check = ChangeCheck({} if self.options.independent else watched, is_strict=True)
         if self.circumstances.on_threads:
             return {}
         return {name: f"uses {name!r}, which cannot be checked for changes" for name in self._check.incomparable}
@@ -219,9 +219,9 @@ class Prepared:
         return Reach(values).addresses.isdisjoint(self.changing)
 
     @property
-    def has_slow_work(self) -> bool:
-        """Whether the work calls a function of the user, or fits a model."""
-        return self.division.work.cost is Cost.HEAVY
+    def needs_no_first_iteration(self) -> bool:
+        """Whether the work looks slow, and its first iteration does not make a folder for the others."""
+        return self.division.work.cost is Cost.HEAVY and FOLDERS not in self.division.work.reads
 
 
 def changes(name: str) -> Reason:

@@ -61,7 +61,7 @@ class Iteration:
         if type(value) is int or type(value) is str:
             return type(value), value
         if self.fingerprints is None:
-            self.fingerprints = LastingFingerprints()
+            self.fingerprints = LastingFingerprints(is_strict=True)
         return self.fingerprints(value)
 
     def has_changed(self, name: str, value: Any) -> bool:

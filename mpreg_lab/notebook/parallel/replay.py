@@ -18,6 +18,7 @@ from .reading import Iteration, RanAhead
 
 _WARNING = re.compile(r".+:\d+: \w*Warning: ")
 _VALUE, _ERROR, _NEEDED, _OTHERS = map(int, (Event.VALUE, Event.ERROR, Event.NEEDED, Event.OTHERS))
+_BEHIND = int(Event.BEHIND)
 
 
 class Player:
@@ -73,11 +74,16 @@ class Player:
             self._apply(event, value)
 
     def _forget_unsent(self) -> None:
-        """Delete the temporaries that still have the values of an earlier iteration."""
-        is_trimmed = any(event == Event.MISSING for event, _ in self._trace)
-        sent = {name for event, values in self._trace[: self._position] for name in _names_in(event, values)}
-        if is_trimmed or not any(event == _OTHERS for event, _ in self._trace[: self._position]):
-            self._forget([name for name in self._certain if name not in sent])
+        """Delete the temporaries that may still have earlier values, unless the last statement has got them all."""
+        sent: set[str] = set()
+        for event, values in reversed(self._trace[: self._position]):
+            if event in (_OTHERS, Event.MISSING):
+                return
+            if event == _BEHIND:
+                break
+            sent.update(_names_in(event, values))
+        assigned = {name for event, values in self._trace for name in _names_in(event, values)}
+        self._forget({*self._certain, *assigned} - sent)
 
     def _forget(self, names: Collection[str]) -> None:
         self.missing.update(names)
@@ -99,7 +105,8 @@ class Player:
             if event == _ERROR:
                 self._raised = value
                 raise value
-            self._apply(event, value)
+            if event != _BEHIND:
+                self._apply(event, value)
 
     def reach_ahead(self) -> None:
         """Pass the place of a `before` line. Its draws are not undone any more."""

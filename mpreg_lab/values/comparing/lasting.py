@@ -27,9 +27,14 @@ _lazy_names: WeakKeyDictionary[type, frozenset[str]] = WeakKeyDictionary()
 
 
 class LastingFingerprints:
-    """Makes fingerprints that can be compared with the first one that it has made of the same object."""
+    """Makes fingerprints that can be compared with the first one that it has made of the same object.
 
-    def __init__(self) -> None:
+    Args:
+        is_strict: Whether all private attributes of the user's own classes count. They may be a cache, or may not.
+    """
+
+    def __init__(self, *, is_strict: bool = False) -> None:
+        self._is_strict = is_strict
         self._private: dict[int, frozenset[str]] = {}
         """The private attributes that each object had at its first reading."""
         self._objects: list[Any] = []  # They are kept, so that their addresses are not used again.
@@ -49,6 +54,8 @@ class LastingFingerprints:
             return state
         kind = type(value)
         private = {name for name in state if type(name) is str and name.startswith("_")}
+        if self._is_strict and not is_library(module_of(kind)):
+            private = set()
         first = self._private.get(id(value))
         if first is None:
             first = frozenset(name for name in private if state[name] is not None and not _is_cache(kind, name))

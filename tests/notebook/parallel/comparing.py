@@ -63,6 +63,10 @@ class Seen:
         return found + [self.said] * (UNREADABLE in self.said)
 
 
+def _overlap(other, array):
+    return isinstance(other, np.ndarray) and other is not array and np.shares_memory(other, array)
+
+
 def described(value, owners, path):
     """Return plain data that is equal for equal values. An object that occurs again is the path of its first place."""
     if isinstance(value, bytes):
@@ -86,7 +90,7 @@ def described(value, owners, path):
         case set():
             return sorted(map(repr, value))
         case np.ndarray() if value.dtype != object:
-            wholes = [name for name, other in owners.values() if other is value.base]
+            wholes = [name for name, other in owners.values() if _overlap(other, value)]
             return str(value.dtype), value.tolist().__repr__(), wholes
         case pd.DataFrame() | pd.Series():
             return type(value).__name__, str(value.dtypes), value.to_csv()

@@ -96,6 +96,11 @@ INDEPENDENT = {
         + "models = [Ridge(), make_pipeline(scaler, Ridge())]\ndef score(m):\n  return slow(m.fit(X, y).score(X, y))",
         "for model in models:\n  print(score(model))",
     ),
+    "generators as items": ("rngs = np.random.default_rng(1).spawn(3)", "v = [slow(g.random()) for g in rngs]"),
+    "matches": (
+        "import re",
+        "v = [re.search('[1-9]', str(slow(i))) for i in range(3)]\nw = [m and m.span() for m in v]",
+    ),
     "dict comprehension": ("x = 'kept'", "found = {x: slow(x) for x in range(5) if x != 2}"),
     "generator expression": ("", "total = sum(slow(a * b) for a in range(3) for b in range(a))"),
     "apply": (
@@ -141,6 +146,10 @@ SEEN_IN_THE_TEXT = {
         "x = 1",
         "for i in range(3):\n  with open(f'{i}', 'w') as f:\n    x = f.write(str(slow(x)))",
     ),
+    "timed line": (
+        "import time\nx, out = 1, []\ndef f(x):\n  return slow(x)",
+        "for i in range(3):\n  t = time.time()\n  y = f(i)\n  x = f(x + y)\n  out.append(time.time() >= t)\ndel t",
+    ),
     "break": ("out = []", "for i in range(9):\n  out.append(slow(i))\n  if sum(out) > 2:\n    break"),
 }
 
@@ -151,6 +160,20 @@ def test_loops_that_visibly_depend_on_earlier_iterations_repeat_nothing(notebook
 
         assert (seen.differences(plain), seen.here, seen.error) == ([], plain.here, None), name
         assert "twice" not in seen.said, name
+
+
+def test_a_view_sees_what_the_notebook_adds_to_its_array(notebook):
+    body = "a = np.ones(2) * slow(i)\n  b = a[:1]\n  a += total\n  total = a\n  out.append(b.sum())"
+
+    assert notebook.compare("total, out = np.ones(2), []", f"for i in range(3):\n  {body}").here == 0
+
+
+def test_a_failure_in_an_inner_loop_names_the_temporaries_that_have_not_arrived(notebook):
+    body = "print(out)\n  u = [slow(i)]\n  for j in range(2):\n    t = t * 2\n  out.append(u)"
+
+    seen = notebook.compare("out = []", f"for i in range(3):\n  {body}")
+
+    assert isinstance(seen.error, NameError)
 
 
 FOUND_BY_THE_CHECK = {
@@ -185,10 +208,15 @@ FOUND_BY_THE_CHECK = {
         "flat = []\ndef f(i):\n  getattr(flat, 'append')(i)\n  return slow(i)",
         "for a in range(2):\n  for b in (2, 0):\n    for c in range(b):\n      f(c)",
     ),
+    "'box'": (
+        "class Box:\n  _first = None\nbox = Box()\ndef f(i):\n  vars(box).setdefault('_first', i)\n"
+        "  return slow(box._first)",
+        "v = [f(i) for i in range(4)]",
+    ),
     "'last'": ("out = []", "for n in (2, 0):\n  for last in range(n):\n    pass\n  out.append(slow(last))"),
-    "'match'": (
-        "import re\nout = []",
-        "for i in range(3):\n  match = re.match('.', str(slow(i)))\n  out.append(match)",
+    "'view'": (
+        "out = []",
+        "for i in range(3):\n  view = memoryview(bytes(int(slow(i))))\n  out.append(view)",
     ),
 }
 
@@ -201,6 +229,40 @@ def test_a_dependence_that_only_the_check_finds_sends_the_loop_back_with_one_mes
         assert len(seen.said.splitlines()) == 1, cause
         assert cause in seen.said
         assert "run twice" in seen.said
+
+
+def test_lines_in_the_notebook_may_change_a_temporary_under_another_name(notebook):
+    for change in ("out.append(row)\n  last = out[-1]\n  last['z'] = 1", "d.setdefault(i, row).update(z=1)"):
+        seen = notebook.compare(
+            "out, d = [], {}", f"for i in range(3):\n  row = {{'y': slow(i)}}\n  {change}\n  print(row)"
+        )
+
+        assert seen.here == 0
+
+
+def test_only_the_groups_in_a_zip_belong_to_the_loop(notebook):
+    setup = TABLE + "\nothers = [table.copy(), table.copy()]"
+
+    notebook.compare(setup, "for (k, g), other in zip(table.groupby('k'), others):\n  other['y'] = slow(g.x.sum())")
+
+
+def test_the_first_iteration_makes_the_folder_for_the_others(notebook):
+    setup = "def f(i):\n  if i == 0:\n    os.mkdir('out')\n  open(f'out/{i}', 'w').close()\n  return slow(i)"
+
+    assert notebook.compare(setup, "v = [f(i) for i in range(4)]", "").error is None
+
+
+def test_work_that_a_repeat_would_change_gets_a_warning(notebook):
+    hidden = "getattr(seen, 'append')(i)\n  os.path.exists(f'{i}') or open(f'{i}', 'w').close()"
+    database = "with closing(sqlite3.connect('db', 30)) as db, db:\n    db.execute(f'create table t{i} (x)')"
+    for body, cause in ((hidden, "'seen'"), (database, "'db'")):
+        notebook.begin(
+            f"import sqlite3\nfrom contextlib import closing\nseen = []\ndef f(i):\n  {body}\n  return slow(i)"
+        )
+
+        seen = notebook.run("%%mpreg_parallel\nv = [f(i) for i in range(3)]")
+
+        assert (seen.here, "warning" in seen.said, cause in seen.said) == (0, True, True), seen.said
 
 
 def test_the_next_execution_knows_what_the_check_has_found(notebook):
