@@ -180,8 +180,13 @@ def divide(body: Sequence[ast.stmt], targets: Collection[str], circumstances: Ci
         # A figure or a generator cannot be in two places.
         shared = division.ordered.reads & division.variables.own_state
         pinned = {name: f"changes {name!r}, which has a view" for name in division.pinned - {*circumstances.learned}}
-        if not shared and not pinned:
+        # The same holds for a row or a group that the loop changes.
+        changed_items = division.variables.own_items & division.variables.whole.changes
+        shares_items = not changed_items.isdisjoint(division.ordered.reads | division.ordered.changes)
+        if not shared and not pinned and not shares_items:
             return division
+        if shares_items:
+            circumstances = replace(circumstances, has_own_items=False)
         may_travel -= shared
         circumstances = replace(circumstances, learned={**circumstances.learned, **pinned})
 

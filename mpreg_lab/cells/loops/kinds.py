@@ -53,6 +53,8 @@ def stays_in_notebook(value: Any, *, on_threads: bool) -> bool:
     kind = type(value)
     if issubclass(kind, io.IOBase) or defines(kind, "__next__") or package_of(value) in _OF_THE_NOTEBOOK:
         return True
+    if package_of(value) == "torch" and attribute_of(value, "num_workers"):
+        return True  # Work that has started processes could not be repeated.
     return not on_threads and is_local(value)
 
 

@@ -80,7 +80,8 @@ def compile_plain(body: Sequence[ast.stmt], parameters: Sequence[str], origin: O
 def compile_statement(statement: ast.stmt, origin: Origin) -> CodeType:
     """Return the code of one statement, for `exec`."""
     module = ast.fix_missing_locations(ast.Module([statement], []))
-    return compile(module, origin.file, "exec", origin.flags, dont_inherit=True)
+    code: CodeType = compile(module, origin.file, "exec", origin.flags, dont_inherit=True)
+    return code
 
 
 def compile_expression(expression: ast.expr, origin: Origin) -> CodeType:

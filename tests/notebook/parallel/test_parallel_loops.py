@@ -240,6 +240,11 @@ def test_lines_in_the_notebook_may_change_a_temporary_under_another_name(noteboo
         assert seen.here == 0
 
 
+def test_a_group_that_the_loop_changes_and_keeps_has_the_change(notebook):
+    for change in ("g['z'] = slow(g.x.sum())", "g['z'] = slow(len(g)) + len(out)"):
+        notebook.compare(TABLE + "\nout = []", f"for k, g in table.groupby('k'):\n  {change}\n  out.append(g)")
+
+
 def test_only_the_groups_in_a_zip_belong_to_the_loop(notebook):
     setup = TABLE + "\nothers = [table.copy(), table.copy()]"
 
