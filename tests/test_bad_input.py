@@ -67,7 +67,6 @@ async def hang():
 """
 
 WITHOUT_CLUSTER = {
-    "a workflow": "%%mpreg_workflow\na = echo(1)",
     "its nodes": "%mpreg nodes",
     "its functions": "%mpreg functions",
     "stopping it": "%mpreg stop",
@@ -167,10 +166,6 @@ CELLS: dict[str, tuple[str, str]] = {
     "an unknown result": (
         "a = echo(1)\nb, a",
         unreadable(3, "b, a", "^", "this raised NameError: name 'b' is not defined"),
-    ),
-    "no steps": (
-        "# to do",
-        "EmptyWorkflowError: the cell has no steps. Write at least one, such as: hello = echo('hi')",
     ),
     "a cycle": (
         "a = echo(c)\nb = echo(a)\nc = echo(b)",
@@ -417,10 +412,6 @@ LINES: dict[str, tuple[str, str]] = {
     "a stopped cluster": (
         "%%mpreg_workflow -c old\na = echo(1)",
         "ClusterStoppedError: cluster 'old' was stopped. Create another one: LocalCluster(1)",
-    ),
-    "a dry run of nothing": (
-        "%%mpreg_workflow --dry-run\n# to do",
-        "EmptyWorkflowError: the cell has no steps. Write at least one, such as: hello = echo('hi')",
     ),
     "a dry run of what makes no sense": (
         "%%mpreg_workflow --dry-run\na = echo(b)\nb = echo(a)",

@@ -239,6 +239,11 @@ def options(**options: Any) -> CallOptions:
     return _executor(ExitStack(), options)
 
 
+def automatic_cluster() -> Launched:
+    """Return the cluster that `parallel_map` would use. It is started if there is none."""
+    return _cluster(ExitStack(), LoopSettings())
+
+
 def _executor(afterwards: ExitStack, options: dict[str, Any], function: object = None) -> CallOptions:
     with checking_arguments():
         settings = settings_in(options)

@@ -5,12 +5,16 @@ from __future__ import annotations
 import builtins
 import re
 import weakref
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from functools import cache
 from typing import Any, NamedTuple
 
 from mpreg_lab import terminal
+from mpreg_lab.cells.workflows.links import Links
+from mpreg_lab.cells.workflows.observed import Observed
 from mpreg_lab.cells.workflows.outcome import Outcome
+from mpreg_lab.cells.workflows.resuming import Rest
 from mpreg_lab.client.history import Runs
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import MagicError, MpregError
@@ -18,6 +22,7 @@ from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.blocks import Missing
 
+from .cell_findings import final_steps, observed_in, rest_after, say_lost_changes
 from .earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
 from .step_output import line_of
 
@@ -30,16 +35,20 @@ class BuiltCell:
     """A workflow cell, as its run and its reruns have it in common.
 
     Attributes:
-        history: The runs of its cluster.
+        history: The runs of its cluster. None: it has no steps.
         out_of_order: Its steps that it uses above their lines. The next time, they still mean its own steps.
         withheld: Its constants below a failed line, which a rerun can still assign.
+        resumes: Whether its magic is waiting, and can run the lines whose values cannot leave their nodes.
+        rest: These lines and those that are left, if its run has failed in that way.
     """
 
     outcome: Outcome
     assigns: bool
-    history: weakref.ref[Runs]
+    history: weakref.ref[Runs] | None
     out_of_order: Collection[str]
     withheld: set[str] = field(default_factory=set)
+    resumes: bool = False
+    rest: Rest | None = None
 
 
 class _Source(NamedTuple):
@@ -89,11 +98,16 @@ class CellNames:
     def add_rerun(self, first: Run, rerun: Run) -> None:
         """Note that a run has started again. Has no effect unless it is that of a cell."""
         if first in self._cells:
+            self._cells[first].rest = None
             self.add(self._cells[first], rerun)
 
     def outcome_of(self, run: Run) -> Outcome | None:
         """Return where the values of the cell of a run are. None if it is not the run of a cell."""
         return self._cells[run].outcome if run in self._cells else None
+
+    def is_resumed(self, run: Run) -> bool:
+        """Return whether the magic of a run that has failed goes on with the lines that are left."""
+        return run in self._cells and self._cells[run].rest is not None
 
     def update(self) -> None:
         """Take the names of the runs that have ended. Called between cells, so that no variable changes during one."""
@@ -102,7 +116,8 @@ class CellNames:
             if source.run is None or not is_refused(source.run):
                 self._take(source)
         for name, source in list(self._unassigned.items()):
-            if source.run is not None and source.run not in (source.cell.history() or ()):
+            history = source.cell.history
+            if source.run is not None and history is not None and source.run not in (history() or ()):
                 del self._unassigned[name]
 
     def _take(self, source: _Source) -> None:
@@ -112,10 +127,13 @@ class CellNames:
                 outcome.finish(source.run.__getitem__)
             except MpregError as error:
                 terminal.say(f"The random generators of the notebook do not continue from this cell: {error}")
+        observed = None if source.run is None else observed_in(source.run, outcome, self._variables)
+        if observed is not None:
+            say_lost_changes(observed, outcome)
         for name in outcome.names:
             self._unassigned.pop(name, None)
         if source.cell.assigns:
-            self._assign(source)
+            self._assign(source, observed)
             return
         self._unassigned |= dict.fromkeys([*outcome.values, *outcome.results], source)
         if hidden := [name for name in outcome.names if self._has_other_value(name, source)]:
@@ -130,7 +148,7 @@ class CellNames:
             return value is not source.cell.outcome.values[name]
         return not (callable(value) and source.is_named_like_function(name))
 
-    def _assign(self, source: _Source) -> None:
+    def _assign(self, source: _Source, observed: Observed | None) -> None:
         run = source.run
         if run is None:
             return  # Its statements have run with the variables of the notebook.
@@ -145,6 +163,13 @@ class CellNames:
                 raise
 
         values, deleted, messages = outcome.variables(result_of)
+        if observed is not None:
+            messages += Links(observed, values, final_steps(outcome), cache(run.__getitem__)).repair()
+        resumes, source.cell.resumes = source.cell.resumes, False
+        if resumes and (rest := rest_after(run, outcome.uses)) is not None:
+            source.cell.rest = rest
+            self._assign_versions(rest.versions, values, run)
+            return
         # Python stops at the first error. If later lines counted, running the cell again would repeat their changes.
         failed = [line_of(step.name, run.cell[1]) for step in run.record.failed if step.fallback is None]
         if early := self._withhold(source.cell, min(failed, default=None)):
@@ -166,10 +191,32 @@ class CellNames:
             elif causes:
                 missing.append(name)
         if missing:
+            self._restore(outcome, missing, source.variables)
             cause = line(causes[0], 300) if run.status is RunStatus.DONE else "The run has not finished their lines"
             messages.append(f"Not assigned: {listed(missing, 8)}. {cause}")
+        outcome.started = {}
         for message in messages:
             terminal.say(message)
+
+    def _assign_versions(self, versions: Mapping[str, str], final: Mapping[str, Any], run: Run) -> None:
+        """Assign the variables of the lines that have succeeded, so that the other lines can follow."""
+        for name, step in versions.items():
+            if not name.isidentifier():
+                continue
+            value = final[name] if name in final else run[step]
+            if type(value) is not Missing:
+                self._variables[name] = value
+            elif not value.kind:  # The line has deleted it.
+                self._variables.pop(name, None)
+
+    def _restore(self, outcome: Outcome, names: Collection[str], addresses: Mapping[str, int]) -> None:
+        """Give back their old values to variables that have only got a first version, such as `parts = []`."""
+        started = outcome.started
+        for name in started.keys() & {*names}:
+            if id(self._variables.get(name)) == addresses[name]:
+                self._variables[name] = started[name]
+                if type(started[name]) is Missing:
+                    del self._variables[name]
 
     def _withhold(self, cell: BuiltCell, failed_line: int | None) -> list[str]:
         """Undo what lines below a failed one have assigned before the run. Return the names that must stay."""
@@ -252,6 +299,8 @@ class CellNames:
         if source.cell.assigns:
             return "wait for the run with %mpreg wait"
         remedy = "add --assign to %%mpreg_workflow"
+        if source.run is None or name in source.cell.outcome.values:
+            remedy += ", or use %%mpreg_parallel instead, whose lines run in the notebook"
         if source.run is None:
             return remedy
         if variable := variable_of(source.run, self._variables):

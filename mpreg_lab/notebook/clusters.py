@@ -6,14 +6,18 @@ exist or is of the wrong kind, all functions raise an MpregError.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from mpreg_lab.client.history import Runs, SavedRun
 from mpreg_lab.client.sync import Client
-from mpreg_lab.cluster.local import Launched, LocalCluster, find_cluster, running_clusters
-from mpreg_lab.errors import MagicError
+from mpreg_lab.cluster.automatic import automatic_cluster
+from mpreg_lab.cluster.local import AUTOMATIC, Launched, LocalCluster, find_cluster, running_clusters
+from mpreg_lab.errors import MagicError, RoutingError
 from mpreg_lab.protocol.messages import Member
+from mpreg_lab.workflow.cache_options import every_step
+from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.plan import did_you_mean
 from mpreg_lab.workflow.steps.names import normal_name
 
@@ -31,6 +35,31 @@ def members(cluster: AnyCluster) -> Iterable[Member]:
 def client_of(cluster: AnyCluster) -> Client:
     """Return the client through which a cluster runs workflows."""
     return cluster if isinstance(cluster, Client) else cluster._client
+
+
+def has_only_threads(cluster: AnyCluster | None) -> bool:
+    """Return whether all nodes of a cluster are in this process. None stands for the automatic cluster."""
+    return isinstance(cluster, LocalCluster) and len(cluster._launcher.nodes_here) >= len(cluster.nodes)
+
+
+def cluster_for(workflow: Workflow, running: AnyCluster | None) -> AnyCluster:
+    """Return the cluster that runs a cell. Without a running one, it is that of `parallel_map`.
+
+    Raises:
+        RoutingError: If the automatic cluster lacks the resources of a step.
+    """
+    if running is not None and not (isinstance(running, LocalCluster) and running.name == AUTOMATIC):
+        return running
+    held = [set(member.resources) for member in members(running)] if running is not None else []
+    steps = [step for step in every_step(workflow) if step.resources and step.wait_for_s is None]
+    needed = dict.fromkeys(tuple(sorted(step.resources)) for step in steps)
+    if any(not any(resources.issuperset(wanted) for resources in held) for wanted in needed):
+        nodes = [f"node-{number}={','.join(wanted)}" for number, wanted in enumerate(needed, 1)]
+        raise RoutingError(
+            "this cell needs nodes with resources, which the automatic cluster does not have. Start them: "
+            + shlex.join(["%mpreg", "start", *nodes, "--processes"])
+        )
+    return running if running is not None else automatic_cluster()
 
 
 class Notebook(NamedTuple):

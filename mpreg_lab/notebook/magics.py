@@ -1,10 +1,12 @@
 """The magics of the extension, and the cells of %%mpreg_workflow and %%mpreg_functions."""
 
 from __future__ import annotations
+import __future__
 
 import ast
 import contextlib
 import io
+import re
 import tokenize
 import traceback
 import weakref
@@ -20,6 +22,7 @@ from IPython.core.magic import Magics, cell_magic, line_magic, magics_class
 from mpreg_lab import runtime, terminal
 from mpreg_lab.cells.workflows.notation import Draft, Nested, parse
 from mpreg_lab.cells.workflows.outcome import Outcome
+from mpreg_lab.cells.workflows.resuming import Rest
 from mpreg_lab.cells.workflows.rewriting import import_ahead
 from mpreg_lab.cells.workflows.syntax import WITH_ITEMS
 from mpreg_lab.client.cache.outdated import mark_outdated
@@ -29,7 +32,7 @@ from mpreg_lab.client.runs.run import Run
 from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program
-from mpreg_lab.errors import MagicError, MpregError, NotationError
+from mpreg_lab.errors import MagicError, MpregError, NoClusterError, NotationError
 from mpreg_lab.parsing import parse_module
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.fingerprint import fingerprint
@@ -46,9 +49,10 @@ from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, signature
 from mpreg_lab.workflow.steps.text import plain as plain_text
 
 from . import notebook_shell, settings
+from .cell_findings import cannot_be_sent
 from .cell_identity import identities_of
 from .cell_names import BuiltCell, cell_names
-from .clusters import AnyCluster, Notebook, client_of, members
+from .clusters import AnyCluster, Notebook, client_of, cluster_for, has_only_threads, members
 from .command_line import PARAMETERS, Command, in_columns, typed_line
 from .commands import command, overview
 from .earlier_runs import UsedResults, hint_for, names_of_cell
@@ -63,17 +67,23 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 _SLOW_S = 0.5
 """If the arguments of a cell take longer than this, the calls in them are reported."""
+_FUTURE = re.compile(r"^\s*from __future__ import .*\bannotations\b", re.MULTILINE)
 _ADVISED = 160
 """The maximum length of a suggested line, which can contain long literals."""
 
 
 class WorkflowCell:
-    """A cell with a workflow, without its first line."""
+    """A cell with a workflow, without its first line.
 
-    def __init__(self, notebook: Notebook, text: str) -> None:
+    Args:
+        stays: Why its statements must all run in the notebook. Empty: they need not.
+    """
+
+    def __init__(self, notebook: Notebook, text: str, stays: str = "") -> None:
         self._notebook = notebook
         # Replace the line of the magic by an empty line, so that errors contain the line numbers of the cell.
         self._text = "\n" + text
+        self._stays = stays
         self._lines: Mapping[StepName, int] = {}
         self._cluster: AnyCluster | None = None
         self._used = UsedResults()
@@ -123,7 +133,9 @@ class WorkflowCell:
         assign = assign or (settings.current.assign == "on" and not no_assign)
         notebook = self._notebook._replace(plain=plain or self._notebook.plain)
         with self._without_traceback():
-            draft = self._parse(assign=assign)
+            draft = self._parse(cluster, assign=assign)
+            if draft.is_empty:
+                return None
             for doubt in draft.doubts:
                 notebook.say(doubt)
             if dry_run:
@@ -133,11 +145,16 @@ class WorkflowCell:
                 if out:
                     notebook.names[out] = checked
                 return checked
-            target = self._cluster = notebook.cluster(cluster)
+            self._cluster = self._running_cluster(cluster)
             try:
                 workflow = self._build(draft, name, keep, is_dry=check, assign=assign and not check)
             except NotationError as error:
-                raise self._advised(error, draft, target) from error.__cause__
+                raise self._advised(error, draft, self._cluster) from error.__cause__
+            if self._outcome.ran_here and not check and not any(every_step(workflow)):
+                cell_names(notebook.names).add(BuiltCell(self._outcome, assign, None, self._out_of_order), None)
+                cell_names(notebook.names).update()
+                return self._outcome.last if self._outcome.has_value else None
+            target = self._cluster = cluster_for(workflow, self._cluster)
             for function in sorted(draft.undefined and draft.undefined & _functions(target)):
                 notebook.say(
                     f"{function!r} is a function of the cluster, but statements such as for and if call functions of "
@@ -150,10 +167,7 @@ class WorkflowCell:
                     notebook.names[out] = found
                 return found
             built = BuiltCell(self._outcome, assign, weakref.ref(target.runs), self._out_of_order)
-            if self._outcome.ran_here and not any(every_step(workflow)):
-                cell_names(notebook.names).add(built, None)
-                cell_names(notebook.names).update()
-                return self._outcome.last if self._outcome.has_value else None
+            built.resumes = assign and not detach
             preview = WorkflowPreview(workflow)
             outdated = self._outdated_inputs(workflow, target)
             if not notebook.silent:
@@ -172,26 +186,64 @@ class WorkflowCell:
                     run.cancel()
                 raise
             watched = watch(notebook, run, out, detach=detach, cell=(self._text, self._lines), shown=shown)
+        if built.rest is not None:
+            options: dict[str, Any] = {"cluster": cluster, "out": out, "timeout": timeout, "keep": keep, "cache": cache}
+            return self._resume(built.rest, run, name, plain=plain, **options)
         if not notebook.silent:
             advise(run.record)
         return watched
 
-    def _parse(self, *, assign: bool) -> Draft:
+    def _resume(self, rest: Rest, run: Run, name: str, **options: Any) -> object:
+        """Run the lines that are left after a value could not leave its node, and return the value of the cell."""
+        reason = f"line {rest.line} must run once more, because its value cannot leave its node"
+        value = WorkflowCell(self._notebook, rest.in_notebook[1:], reason).run(assign=True, cluster=options["cluster"])
+        if rest.on_nodes.strip():
+            ending = "" if rest.has_last else "\npass"
+            value = WorkflowCell(self._notebook, rest.on_nodes[1:] + ending).run(name, assign=True, **options)
+        return value if rest.has_last else self._outcome.value(run.__getitem__)
+
+    def _running_cluster(self, wanted: str | None) -> AnyCluster | None:
+        """Return the cluster of the cell. None: it names none, and none is running."""
+        try:
+            return self._notebook.cluster(wanted)
+        except NoClusterError:
+            if wanted or settings.current.cluster:
+                raise
+            return None
+
+    def _parse(self, cluster: str | None, *, assign: bool) -> Draft:
         names = self._notebook.names
         import_ahead(self._text, names)
         mentioned = names_of_cell(self._text, names)
         self._earlier = cell_names(names).values_for(mentioned, self._used)
         self._out_of_order = (mentioned.assigned & mentioned.read) - self._earlier.keys()
         namespace = {**names, **self._earlier} if self._earlier else names
-        return parse(self._text, namespace, assigns=assign, earlier=self._earlier.keys())
+
+        def unsendable(value: object, is_argument: bool) -> bool:
+            # Functions on threads use their global variables without copies.
+            return cannot_be_sent(value) and (is_argument or not has_only_threads(self._running_cluster(cluster)))
+
+        earlier = self._earlier.keys()
+        return parse(
+            self._text,
+            namespace,
+            assigns=assign,
+            earlier=earlier,
+            unsendable=unsendable,
+            stays=self._stays,
+            defers_annotations=_defers_annotations(names, self._text),
+        )
 
     def _dry_run(
         self, draft: Draft, name: str, keep: Keep, cluster: str | None, *, cache: bool
     ) -> Prediction | WorkflowPreview:
         """Return which steps are outdated if some use the cache. Other workflows need no cluster."""
         with contextlib.nullcontext() if cache else contextlib.suppress(MpregError):
-            self._cluster = self._notebook.cluster(cluster)
-        target, workflow = self._cluster, self._build(draft, name, keep, is_dry=True)
+            self._cluster = self._running_cluster(cluster)
+        workflow = self._build(draft, name, keep, is_dry=True)
+        if cache:
+            self._cluster = cluster_for(workflow, self._cluster)
+        target = self._cluster
         if target is None:
             return WorkflowPreview(workflow)
         outdated = self._outdated_inputs(workflow, target)
@@ -250,6 +302,11 @@ class WorkflowCell:
         self._outcome = script.outcome
         self._lines, self._build_s = dict(script.lines), runtime.monotonic() - begun_s
         lines = draft.captions(script, self._notebook.names)
+        for step, watched in script.outcome.uses.watched().items():
+            if step in lines and not lines[step].is_part:
+                lines[step] = msgspec.structs.replace(lines[step], watched=watched)
+        for step, parameters in script.outcome.joined_items.items():
+            lines[step] = msgspec.structs.replace(lines[step], items=parameters)
         last = find(((script.outcome.last,),), Ref) if script.outcome.has_value else ()
         cell = CellLines(
             lines,
@@ -259,7 +316,7 @@ class WorkflowCell:
         )
         return msgspec.structs.replace(script.workflow, name=name, keep=keep, cell=cell)
 
-    def _advised(self, error: NotationError, draft: Draft, cluster: AnyCluster) -> NotationError:
+    def _advised(self, error: NotationError, draft: Draft, cluster: AnyCluster | None) -> NotationError:
         """Add a suggestion to the error if a function of the cluster was called in the notebook."""
         missing = error.__cause__.name if isinstance(error.__cause__, NameError) else None
         nested = [call for call in draft.nested() if (call.root, call.line) == (missing, error.line)]
@@ -313,18 +370,30 @@ class WorkflowCell:
         return run[key] if modified else run.ref(key)
 
 
+def _defers_annotations(names: Mapping[str, Any], text: str) -> bool:
+    """Whether a cell has imported `annotations` from `__future__`. IPython keeps that for all later cells."""
+    if "get_ipython" not in names:
+        return False
+    compiler, flag = names["get_ipython"]().compile, __future__.annotations.compiler_flag
+    if _FUTURE.search(text):
+        compiler.flags |= flag
+    return bool(compiler.flags & flag)
+
+
 def _is_of_library(value: object) -> bool:
     module = value.__name__ if isinstance(value, ModuleType) else getattr(value, "__module__", "__main__")
     return module is None or is_library(module)  # Methods of built-in types have no module.
 
 
-def _of_cluster(nested: list[Nested], cluster: AnyCluster) -> list[Nested]:
+def _of_cluster(nested: list[Nested], cluster: AnyCluster | None) -> list[Nested]:
     """Return the nested calls whose function the cluster has. The cluster is only asked if there are nested calls."""
     functions = _functions(cluster) if nested else set()
     return [call for call in nested if call.function in functions]
 
 
-def _functions(cluster: AnyCluster) -> set[str]:
+def _functions(cluster: AnyCluster | None) -> set[str]:
+    if cluster is None:
+        return set()
     return {info.name for member in members(cluster) for info in member.functions}
 
 

@@ -19,6 +19,7 @@ from IPython.core.getipython import get_ipython
 from IPython.display import display
 
 from mpreg_lab import runtime
+from mpreg_lab.cells.workflows.uses import Uses
 from mpreg_lab.client.calls.open_run import OpenRun
 from mpreg_lab.client.calls.progress import MOMENT_S, is_wanted
 from mpreg_lab.client.runs.previews import early_results, final_results
@@ -44,6 +45,7 @@ from mpreg_lab.workflow.plan import levels, validate
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
 
 from . import settings
+from .cell_findings import naming_slow_loops
 from .cell_names import cell_names
 from .earlier_runs import expression_for, is_refused, variable_of
 from .errors import displayed_as, error_lines
@@ -554,7 +556,8 @@ def watch(
             live = RunDisplay(run, out or "", notebook.names)
             live.display()
         if not detach:
-            with StepOutput(run, outcome, notebook.names).following():
+            uses = Uses() if outcome is None else outcome.uses
+            with StepOutput(run, outcome, notebook.names).following(), naming_slow_loops(run, uses):
                 _join(run, live)
         elif run.flush is not None:
             run.flush(_SAVED_S)
@@ -573,7 +576,7 @@ def watch(
         cell_names(notebook.names).update()
     else:
         run.at_end(undo_if_refused)
-    if run.done and (error := run.exception):
+    if run.done and (error := run.exception) and not cell_names(notebook.names).is_resumed(run):
         if not notebook.silent and (run.record.failed or run.status is RunStatus.CANCELLED):
             show_end(run, live)
         raise displayed_as(error, error_lines(error, *cell, run, expression_for(run, notebook.names))) from None

@@ -19,6 +19,8 @@ class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
         title: The code as one text. Empty: the name of the step is that of the user.
         is_helper: Whether only the translation needs it, so that views leave it out.
         is_part: Whether it is a helper that only takes a variable out of the result of several statements.
+        items: The parameters of its items, if it is a list comprehension that is one step. They may be unknown.
+        watched: What its node compares before and after it: see `findings.EVERYTHING`.
         owner: For a helper that computes an argument, the step or fan-out that receives it.
         is_code: Whether its function is the code of the line, so that the parameters are variables of the cell.
         arguments: Otherwise, the code of the arguments that use variables, by their positions from 0 or their keywords.
@@ -31,6 +33,8 @@ class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
     is_helper: bool = False
     is_part: bool = False
     owner: str = ""
+    items: dict[str, tuple[str | int | float | bool | None, ...]] | None = None
+    watched: tuple[str, ...] = ()
     is_code: bool = False
     arguments: dict[str, str] = {}
 

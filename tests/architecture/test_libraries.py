@@ -20,6 +20,7 @@ MAY_NAME = {
     # They call adapters.
     *(
         "values.copies.class_rules",
+        "engine.calling.step_watch",
         "engine.settings.caller_context",
         "engine.settings.process_marks",
         "engine.settings.process_settings",
@@ -49,6 +50,7 @@ MAY_NAME = {
     *("values.comparing.differing_parts", "values.comparing.lasting", "engine.calling.copied_generators"),
     "inline_figures",  # below the adapters; it finds the functions that IPython has for the class of figures
     "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
+    "workflow.steps.findings",  # below the adapters; it names the global generators
     # Below the adapters too. They have tables of public names, for reading cells.
     *("cells.reading.conventions", "cells.reading.seeds", "cells.reading.objects", "workflow.steps.blocks"),
     # They recognize the public classes and the global generators that decide how a loop is divided and checked.

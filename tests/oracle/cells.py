@@ -23,6 +23,7 @@ def loud_SEED(n):
     print("loud", n)
     return n + 1
 def same_SEED(value): return value
+def told_SEED(*values): return repr([vars(each) if type(each) is Box_SEED else each for each in values])
 def grow_SEED(items): items.append(len(items))
 class Box_SEED:
     def __init__(self, items): self.items, self.total = items, 0
@@ -219,6 +220,7 @@ class _Writer:
 def generate(seed: int) -> Program:
     """Return a notebook that sets some variables, runs a cell with the magic, and looks at all variables.
 
+    One in three has no `--assign`. Its last line then describes some of the variables, and only that is compared.
     With the cache, it does so three times: the cell is first unchanged, and then has one more line.
     """
     draws = random.Random(f"cell {seed}")
@@ -228,12 +230,27 @@ def generate(seed: int) -> Program:
     before = [writer.statement(["call", "constant"]) for _ in range(draws.randrange(4))]
     lines = [writer.statement() for _ in range(draws.randint(3, 12))]
     has_cache = draws.random() < 0.25
-    versions = [lines, lines, [*lines, writer.statement()]] if has_cache else [lines]
-
+    assigns = random.Random(f"assign {seed}").random() > 1 / 3
     names = [name for kind, of_kind in NAMES.items() if kind not in _NOT_DESCRIBED for name in of_kind]
-    reset = "\n".join([f"for name in {names}: globals().pop(name, None)", *before])
+
+    def ended(statements: list[str]) -> list[str]:
+        if assigns:
+            return statements
+        told = [name for name in names if name in writer.variables and draws.random() < 0.7]
+        # The import makes it more than a cell of steps only, which has rules of its own.
+        return ["import math", *statements, f"told = told_SEED({', '.join(told)})"]
+
+    versions = [ended(lines)]
+    if has_cache:
+        versions += versions[0], ended([*lines, writer.statement()])
+
+    # Programs share a kernel, which keeps the names of cells without --assign for later ones.
+    reset = "\n".join([f"for name in {[*names, '_mpreg_cell_names']}: globals().pop(name, None)", *before])
     look = f"observe(*[(name, globals().get(name)) for name in {names}])"
-    magic = "%%mpreg_workflow --assign" + " --cache" * has_cache
+    # Together, they show which objects the variables share.
+    look += f"\nobserve([globals().get(name) for name in {names}])"
+    looks = (look,) if assigns else ("observe(run_SEED['told'])", "observe(told)")
+    magic = f"%%mpreg_workflow {'--assign' if assigns else '-o run_SEED'}" + " --cache" * has_cache
 
     def cell(source: str, plain: str = "", **options: Any) -> Cell:
         return Cell(source.replace("SEED", str(seed)), (plain or source).replace("SEED", str(seed)), **options)
@@ -242,7 +259,7 @@ def generate(seed: int) -> Program:
     for text in map("\n".join, versions):
         # A function whose result comes from the cache does not print.
         prints_all = not (has_cache and "loud_" in text)
-        cells += [cell(reset), cell(f"{magic}\n{text}", f"exec({text!r})", compares_output=prints_all), cell(look)]
+        cells += [cell(reset), cell(f"{magic}\n{text}", f"exec({text!r})", compares_output=prints_all), cell(*looks)]
     cluster = draws.choice(ways.CLUSTERS)
-    summary = "; ".join(["ordinary cell", *kinds, cluster.name, *["cache"] * has_cache])
+    summary = "; ".join(["ordinary cell", *kinds, cluster.name, *["cache"] * has_cache, *["no assign"] * (not assigns)])
     return Program(seed, summary, cluster.launch, has_pyarrow=True, files={}, sessions=[cells])

@@ -36,7 +36,8 @@ from .describe import describe
 from .reruns import BrokenPromiseError, check_plan
 
 _HANGS_S = 180 if sys.platform == "win32" else 30  # In Wine, the import of a library can take a minute.
-_MESSAGE = re.compile(r"^(?:line \d+[: ]|The arguments took ).*\n", re.MULTILINE)
+_MESSAGE = re.compile(r"^(?:line \d+[: ]|The arguments took |The notebook keeps its old ).*\n", re.MULTILINE)
+_ALARM = re.compile(r"^line \d+ has changed .*", re.MULTILINE)
 
 
 def expect_cached(run: Any) -> None:
@@ -144,6 +145,8 @@ def difference(cell: dict[str, Any], expected: Outcome, got: Outcome) -> str:
             return "\n".join([f"value {number} is wrong (- plain Python, + cluster)", *shown])
     if got.error is not None:
         return "" if _has_words(cell["error_words"], said) else _error_text(got.error)
+    if cell.get("compares_output") and (alarm := _ALARM.search(got.printed)):
+        return f"it warns, although the translation follows all changes of these cells: {alarm[0]}"
     compares_output = cell.get("compares_output") and "is cached, so it has not printed" not in got.printed
     if compares_output and _MESSAGE.sub("", got.printed) != expected.printed:
         return f"it prints {got.printed!r} instead of {expected.printed!r}"

@@ -55,6 +55,7 @@ class Effects:
         reads: The variables that it reads before it assigns them, with their first use.
         assigns: The variables that it may assign, in order.
         certain: Those that it always assigns or deletes.
+        unmentioned: The other global variables that its functions assign. The cell does not name them.
         changes: The objects that it changes.
         hidden: The objects that it changes, or may change, without showing it.
         early: The objects that its arguments change in the notebook, before the run.
@@ -73,6 +74,7 @@ class Effects:
     reads: dict[str, ast.AST] = field(default_factory=dict)
     assigns: dict[str, None] = field(default_factory=dict)
     certain: set[str] = field(default_factory=set)
+    unmentioned: set[str] = field(default_factory=set)
     deletes: set[str] = field(default_factory=set)
     changes: set[Object] = field(default_factory=set)
     hidden: set[Object] = field(default_factory=set)
@@ -129,14 +131,17 @@ class Reader:
         self._replaced: dict[str, Value] = {}
         self._unused: ast.AST | None = None
         self._shows_changes = True
+        self._assigns_globals = False
         self._prints = 0
 
-    def read(self, statement: ast.stmt, *, is_shown: bool) -> Effects:
+    def read(self, statement: ast.stmt, *, is_shown: bool, assigns_globals: bool = False) -> Effects:
         """Return the effects of the next statement.
 
         Args:
             is_shown: Whether it may be there only for its value.
+            assigns_globals: Whether all global variables that its functions assign count as its own.
         """
+        self._assigns_globals = assigns_globals
         self._effects = Effects()
         self._visits.clear()
         self._replaced.clear()
@@ -317,7 +322,7 @@ class Reader:
         frame = self._frame
         if frame.is_local and name not in frame.shared:
             frame.names[name] = value | frame.names.get(name, NOTHING) if frame.is_conditional else value
-        elif not self._calls or (name in self._mentioned and frame.module is None):
+        elif not self._calls or (frame.module is None and (name in self._mentioned or self._assigns_globals)):
             if frame.is_conditional or self._calls:
                 # What an earlier loop has left in a variable is not what this loop works on.
                 is_own = name in self._effects.assigns or name in self._effects.reads
@@ -327,6 +332,8 @@ class Reader:
             self._effects.assigns[name] = None
             if not self._calls:
                 self._effects.certain.add(name)
+        elif frame.module is None:
+            self._effects.unmentioned.add(name)
 
     def _change(self, value: Value, stored: Value = NOTHING, *, is_hidden: bool = False) -> None:
         is_hidden |= bool(self._calls) and not self._shows_changes
@@ -531,6 +538,24 @@ class Reader:
                     owner, name = frozenset(each.parts), each.method
         args, keywords = self._arguments(node)
 
+        if results := self._follow_own_code(node, function, owner, name, args, keywords):
+            return union(results) or new()
+
+        given = union([*args, *keywords.values()])
+        self._call_back(given, list(map(part, args[1:])) if name == "map" else [], {})
+        # A wrapper such as `partial` passes on its own arguments and these.
+        wrapped = items(function) - function
+        self._call_back(wrapped, [], keywords | {_ANY: given.union(each for each in wrapped if not each.code)})
+        origin = min((each.origin for each in function if each.origin), default="")
+        if not (owner or function or name == "display"):
+            return new()  # Only the cluster knows this function.
+        call = LibraryCall(node, origin.rpartition(".")[2] or name, origin, owner, args, keywords, given, is_unused)
+        return self._library_call(call)
+
+    def _follow_own_code(
+        self, node: ast.Call, function: Value, owner: Value, name: str, args: list[Value], keywords: dict[str, Value]
+    ) -> list[Value]:
+        """Return the result of each function or method of the user that a call may run."""
         results = [self._follow(each, args, keywords) for each in function if each.code]
         results += self._own_method(owner, name, args, keywords)
         match node.func:
@@ -544,27 +569,21 @@ class Reader:
                     )
         for special in ("__call__", "forward"):
             results += self._own_method(frozenset(each for each in function if not each.code), special, args, keywords)
-        if results:
-            return union(results) or new()
+        return results
 
-        given = union([*args, *keywords.values()])
-        self._call_back(given, list(map(part, args[1:])) if name == "map" else [], {})
-        # A wrapper such as `partial` passes on its own arguments and these.
-        wrapped = items(function) - function
-        self._call_back(wrapped, [], keywords | {_ANY: given.union(each for each in wrapped if not each.code)})
-        origin = min((each.origin for each in function if each.origin), default="")
-        if not (owner or function or name == "display"):
-            return new()  # Only the cluster knows this function.
-        call = LibraryCall(node, origin.rpartition(".")[2] or name, origin, owner, args, keywords, given, is_unused)
+    def _library_call(self, call: LibraryCall) -> Value:
+        """Note the effects of a call into a library, and return its result."""
         self._read_texts(call)
         if call.is_setting():
-            self._effects.settings.update(() if self._calls else [origin])
+            self._effects.settings.update(() if self._calls else [call.origin])
             return NOTHING
         if not self._calls:
             _learn_from(call)
         acts = set(call.acts())
         if not acts and not self._calls and call.may_plot():
             self._act(Act.MAY_PLOT)
+        if self._calls and call.plots_columns():
+            acts.add(Act.OPENS_FIGURE)
         if Act.PLOTS in acts:
             self._effects.acts.discard(Act.CLOSES_FIGURE)
         if Act.PLOTS in self._effects.acts:
@@ -612,7 +631,7 @@ class Reader:
                     self._change(owner, is_hidden=True)
 
     def _library_changes(self, call: LibraryCall, *, has_purpose: bool) -> None:
-        name, owner = call.name, call.owner
+        name = call.name
         # A key or a position comes first.
         stored = union([*call.args[-1:], *call.keywords.values()]) if conventions.stores_arguments(name) else NOTHING
         if name.startswith(("extend", "update")):
@@ -620,6 +639,11 @@ class Reader:
         self._change(call.outputs())
         if name == "nan_to_num" and "copy" in call.keywords and not call.is_on("copy"):
             self._change(call.given)
+        self._change_owner(call, stored)
+        self._change_arguments(call, stored, has_purpose=has_purpose)
+
+    def _change_owner(self, call: LibraryCall, stored: Value) -> None:
+        name, owner = call.name, call.owner
         if call.is_on("inplace") or (conventions.changes_container(name) and call.is_unused and owner):
             self._change(owner, stored)
         elif conventions.changes_object(name) or (call.is_unused and not conventions.only_reads(name)):
@@ -631,6 +655,9 @@ class Reader:
         elif not conventions.only_reads(name) and not self._frame.names and not self._calls:
             # Not in a fan-out, where `[model.embed(text) for text in texts]` is what the cell is for.
             self._change(frozenset(each for each in owner if Trait.UNFAMILIAR in each.traits), is_hidden=True)
+
+    def _change_arguments(self, call: LibraryCall, stored: Value, *, has_purpose: bool) -> None:
+        name = call.name
         if conventions.changes_first_argument(name) and call.args and (call.is_unused or name != "shuffle"):
             self._change(call.args[0], stored)
         elif call.is_unused and call.origin and call.args and not has_purpose and not self._calls:

@@ -17,7 +17,7 @@ from typing import Any
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
 from . import conventions
-from .objects import Trait, Value, constant, has, is_table, items, new, part, reach, union
+from .objects import Object, Trait, Value, constant, has, is_table, items, new, part, reach, union
 
 
 class Act(Enum):
@@ -123,27 +123,12 @@ class LibraryCall:
         """Yield what it does outside of its arguments."""
         name, origin = self.name, self.origin
         yield from (act for act, matches in ACTS_BY_NAME.items() if matches(name) and act is not Act.DRAWS)
-        edits_figure = has(self.owner, Trait.FIGURE) and not name.startswith(("save", "get_"))
-        edits_figure |= has(self.keywords.get("ax", ()), Trait.FIGURE)
-        accessor = getattr(getattr(self.node.func, "value", None), "attr", "")
-        if conventions.of_pyplot(origin) or accessor == "plot" or edits_figure or self._takes("ax"):
-            yield Act.PLOTS
-            if name == "figure" and (self.args or "num" in self.keywords):
-                yield Act.SELECTS_FIGURE
-            elif origin and conventions.opens_figure(name):
-                yield Act.OPENS_FIGURE
-            elif origin and conventions.closes_figure(name):
-                yield Act.CLOSES_FIGURE
+        yield from self._acts_on_figures()
         if origin and conventions.seeds(name):
             yield Act.SEEDS
         elif self._draws():
             yield Act.DRAWS
-        has_mode = any(re.fullmatch("[wax][bt+]*", each.text) for each in self.given)
-        if conventions.of_file_system(origin) or (has_mode and conventions.reads_file(name)):
-            yield Act.WRITES_FILE
-        if self.args and (
-            conventions.writes_given_file(name) or (name == "rename" and self.is_unused and not self.keywords)
-        ):
+        if self._writes_file():
             yield Act.WRITES_FILE
         if conventions.of_clock(origin) or conventions.sets_context(origin):
             yield Act.RUNS_ALONE
@@ -155,6 +140,37 @@ class LibraryCall:
             yield Act.PRINTS
         if name == "backward" or ".autograd." in origin:
             yield Act.DIFFERENTIATES
+
+    def _acts_on_figures(self) -> Iterator[Act]:
+        name, origin = self.name, self.origin
+        edits_figure = has(self.owner, Trait.FIGURE) and not name.startswith(("save", "get_"))
+        edits_figure |= has(self.keywords.get("ax", ()), Trait.FIGURE)
+        if conventions.of_pyplot(origin) or self._accessor == "plot" or edits_figure or self._takes("ax"):
+            yield Act.PLOTS
+            if name == "figure" and (self.args or "num" in self.keywords):
+                yield Act.SELECTS_FIGURE
+            elif origin and conventions.opens_figure(name):
+                yield Act.OPENS_FIGURE
+            elif origin and conventions.closes_figure(name):
+                yield Act.CLOSES_FIGURE
+
+    @property
+    def _accessor(self) -> str:
+        """The attribute that has the method, such as "plot" for `table.plot.bar()`."""
+        return getattr(getattr(self.node.func, "value", None), "attr", "")
+
+    def plots_columns(self) -> bool:
+        """Whether it draws columns of a table. pandas opens a figure for that, unless it is given the axes."""
+        is_plot = not self.origin and "plot" in (self.name, self._accessor) and not has(self.owner, Trait.FIGURE)
+        return is_plot and "ax" not in self.keywords and ("x" in self.keywords or "y" in self.keywords)
+
+    def _writes_file(self) -> bool:
+        name = self.name
+        has_mode = any(re.fullmatch("[wax][bt+]*", each.text) for each in self.given)
+        if conventions.of_file_system(self.origin) or (has_mode and conventions.reads_file(name)):
+            return True
+        moves_file = name == "rename" and self.is_unused and not self.keywords
+        return bool(self.args) and bool(conventions.writes_given_file(name) or moves_file)
 
     def _makes_widget(self) -> bool:
         return bool(conventions.of_widgets(self.origin)) or self.is_on("display_id") or has(self.owner, Trait.WIDGET)
@@ -184,32 +200,57 @@ class LibraryCall:
             return new(parts=self.given)
         if plots or has(self.owner, Trait.FIGURE):
             return frozenset(each for each in inputs if Trait.FIGURE in each.traits) or new(Trait.FIGURE)
+        if (iterator := self._iterator()) is not None:
+            return iterator
+        if conventions.returns_part(name) and not (self.owner and name in ("min", "max")):
+            return self._part()
+        return new(*self._traits_of_result(), parts=self._kept())
+
+    def _iterator(self) -> Value | None:
+        """Return the result if each use changes it, or if it cannot be sent."""
+        name = self.name
+        inputs = self.owner | self.given
         yielded = inputs | items(inputs) | new(parts=items(inputs))  # The last is a tuple, as of `zip`.
-        is_lazy = self.is_on("chunksize") or (name == "glob" and not self.origin)
-        is_lazy |= name == "load" and any(each.text.endswith(".npz") for each in reach(self.given))
-        is_lazy |= name == "split" and has(self.owner, Trait.INSTANCE)
-        is_lazy |= self.origin.startswith("itertools.") and "__reduce__" not in vars(itertools.chain)  # Python 3.14
-        if is_lazy or conventions.of_local(self.origin) or conventions.is_local(name):
-            if not self.origin.startswith("PIL."):
-                return new(Trait.ITERATOR, Trait.LOCAL, parts=yielded)
-        elif self.origin.startswith("itertools.") or (conventions.is_iterator(name) and not self.owner):
+        if self._is_lazy() or conventions.of_local(self.origin) or conventions.is_local(name):
+            return None if self.origin.startswith("PIL.") else new(Trait.ITERATOR, Trait.LOCAL, parts=yielded)
+        if self.origin.startswith("itertools.") or (conventions.is_iterator(name) and not self.owner):
             traits = [Trait.LOCAL] if has(inputs, Trait.LOCAL) else []
             if name == "iter":
                 traits.append(Trait.ADVANCED)
             return new(Trait.ITERATOR, *traits, parts=yielded)
-        if conventions.returns_part(name) and not (self.owner and name in ("min", "max")):
-            is_itself = self.owner and name.endswith("fit")
-            # As in `max(a, b)` and `get(key, default)`.
-            chosen = (
-                union(self.args[bool(self.owner) :]) if len(self.args) > 1 and name in ("min", "max", "get") else ()
-            )
-            return self.owner if is_itself else part(self.owner or self.given).union(chosen, new())
+        return None
+
+    def _is_lazy(self) -> bool:
+        """Whether its arguments or its owner make the result one that is read later."""
+        name = self.name
+        is_lazy = self.is_on("chunksize") or (name == "glob" and not self.origin)
+        is_lazy |= name == "load" and any(each.text.endswith(".npz") for each in reach(self.given))
+        is_lazy |= name == "split" and has(self.owner, Trait.INSTANCE)
+        is_lazy |= self.origin.startswith("itertools.") and "__reduce__" not in vars(itertools.chain)  # Python 3.14
+        return is_lazy
+
+    def _part(self) -> Value:
+        """Return a result that is the owner, an argument, or a part of them."""
+        if self.owner and self.name.endswith("fit"):
+            return self.owner
+        found = part(self.owner or self.given) | new()
+        if len(self.args) > 1 and self.name in ("min", "max", "get"):  # As in `max(a, b)` and `get(key, default)`.
+            found |= union(self.args[bool(self.owner) :])
+        return found
+
+    def _kept(self) -> set[Object]:
+        """Return the objects of the inputs that a new result refers to."""
+        inputs = self.owner | self.given
         parts = {each for each in inputs if each.text}
-        if conventions.keeps_items(name):
+        if conventions.keeps_items(self.name):
             parts |= {each for each in items(inputs) if Trait.ITERATOR not in each.traits}
-        if conventions.keeps_arguments(name):
+        if conventions.keeps_arguments(self.name):
             parts |= {each for each in inputs | items(self.owner) if Trait.ITERATOR not in each.traits}
             parts |= items(inputs).union(self.keywords.get("random_state", ()))
+        return parts
+
+    def _traits_of_result(self) -> list[Trait]:
+        name = self.name
         traits = [Trait.GROWS, Trait.CONTAINER] if name == "defaultdict" else []
         if self._makes_widget():
             traits.append(Trait.WIDGET)
@@ -219,8 +260,8 @@ class LibraryCall:
             traits.append(Trait.INSTANCE)
             is_random = conventions.draws_later(name) or self.is_on("shuffle") or self.is_on("probability")
             is_random = is_random or any(conventions.random_option(each.text) for each in self.given)
-            if (is_random and not self._has_seed()) or has(reach(inputs), Trait.RANDOM):
+            if (is_random and not self._has_seed()) or has(reach(self.owner | self.given), Trait.RANDOM):
                 traits.append(Trait.RANDOM)
             if self.origin and not conventions.is_familiar(self.origin.partition(".")[0]):
                 traits.append(Trait.UNFAMILIAR)
-        return new(*traits, parts=parts)
+        return traits

@@ -94,27 +94,88 @@ def to_notation(workflow: Workflow) -> str:
     if cell := _cell_of(workflow):
         return cell[0]
     workflow = map_steps(workflow, lambda step: msgspec.structs.replace(step, kwargs=without_waits(step.kwargs)))
-    fan_outs = {each.step.name: each for each in workflow.fan_outs} if isinstance(workflow, GrowingWorkflow) else {}
-    steps = _all_steps(workflow)
-    names: set[str] = {*steps} | {group.name for group in workflow.groups}
-    group_of = {name: group for group in workflow.groups for name in group.steps}
-    used = {ref.step for step in steps.values() for ref in references(step)}
-    used |= {fan_out.items for fan_out in fan_outs.values()} | {group_of[name].name for name in used & group_of.keys()}
+    return _Notation(workflow).text()
 
-    def is_inner(name: str) -> bool:
+
+class _Notation:
+    """Writes the steps of a workflow as lines of the notation."""
+
+    def __init__(self, workflow: Workflow) -> None:
+        self._workflow = workflow
+        fan_outs = workflow.fan_outs if isinstance(workflow, GrowingWorkflow) else ()
+        self._fan_outs = {each.step.name: each for each in fan_outs}
+        self._steps = _all_steps(workflow)
+        self._names: set[str] = {*self._steps} | {group.name for group in workflow.groups}
+        self._group_of = {name: group for group in workflow.groups for name in group.steps}
+        self._used = {ref.step for step in self._steps.values() for ref in references(step)}
+        self._used |= {self._group_of[name].name for name in self._used & self._group_of.keys()}
+        self._used |= {fan_out.items for fan_out in fan_outs}
+
+    def text(self) -> str:
+        """Return all lines."""
+        lines = self._values()
+        order: Iterable[str] = lines
+        if self._fan_outs:  # They are listed after all other steps, even after those that use them.
+            uses = {name: [used for used in _used(line) if used in lines] for name, line in lines.items()}
+            order = TopologicalSorter(uses).static_order()
+        # A line without a name in the text is named after its call.
+        unused = self._names - self._used
+        unnamed = {name for name in unused if not _is_name(name) and _is_source(name, lines.get(name, ""))}
+        returns = self._workflow.returns
+        returned = unnamed & {*(returns or ())}
+        text = [
+            lines[name] if name in unnamed else f"{_plain(name) if name in self._names else name} = {lines[name]}"
+            for name in order
+            if name not in returned
+        ]
+        if returns is not None:
+            last = [lines[name] if name in returned else name for name in returns]
+            text.append(", ".join(last) + "," * (len(last) == len(returned) == 1) or "()")
+        return "\n".join(text) + "\n"
+
+    def _values(self) -> dict[str, str]:
+        """Return the right side of each line, by its left side."""
+        lines: dict[str, str] = {}
+        waiting = list(self._workflow.groups)
+
+        def write_group() -> None:
+            group = waiting.pop(0)
+            members = [self._steps[name] for name in group.steps]
+            lines[group.name] = _fan_out(group, members, self._workflow, self._names)
+
+        for name, step in self._steps.items():
+            if name in self._fan_outs and not self._is_inner(name):
+                if not (variables := self._fan_outs[name].variables):
+                    raise WorkflowError(
+                        "a fan-out over a result can only be exported if it was written in the notation"
+                    )
+                lines[name] = f"[{self._call(step, variables)} {self._fan_outs[name].loops}]"
+            elif (unpacked := _unpacked(step)) is not None:
+                targets, whole = unpacked
+                lines[targets] = self._call(self._steps[whole]) if self._is_inner(whole) else _plain(whole)
+            elif name not in self._group_of and not self._is_inner(name):
+                lines[name] = self._call(step)
+            # This includes empty fan-outs before this one, as they have no steps.
+            while self._group_of.get(name) in waiting:
+                write_group()
+        while waiting:
+            write_group()
+        return lines
+
+    def _is_inner(self, name: str) -> bool:
         """Whether a step is a part of an argument. Its name is the source code of this part."""
-        step = steps.get(StepName(name))
-        if step is None or name in group_of or _is_name(name) or name not in used:
+        step = self._steps.get(StepName(name))
+        if step is None or name in self._group_of or _is_name(name) or name not in self._used:
             return False
         return expression_of(step) is not None or name.startswith(f"{step.function}(")
 
-    def call(step: Step, variables: Sequence[str] = ()) -> str:
+    def _call(self, step: Step, variables: Sequence[str] = ()) -> str:
         """Return the call or expression. The variables are those of a fan-out over a result."""
 
         def written(ref: Ref) -> Ref:
             is_item = ref.path[:1] == (EACH,)
-            if is_inner(ref.step) and (ref.step in fan_outs or not is_item):
-                return Ref(call(steps[ref.step], variables))
+            if self._is_inner(ref.step) and (ref.step in self._fan_outs or not is_item):
+                return Ref(self._call(self._steps[ref.step], variables))
             if not is_item:
                 return ref
             if len(variables) == 1:
@@ -122,47 +183,9 @@ def to_notation(workflow: Workflow) -> str:
             return Ref(variables[ref.path[1]], ref.path[2:])  # type: ignore[index]  # the position in the item
 
         if (expression := expression_of(step)) is None:
-            return _call(step, list(map(_text, _values(with_references(step, written)))), names)
+            return _call(step, list(map(_text, _values(with_references(step, written)))), self._names)
         options = _options(map(_text, _values(msgspec.structs.replace(step, args=(), kwargs={}))))
         return f"({expression.__name__}){options}" if options else expression.__name__
-
-    lines: dict[str, str] = {}
-    waiting = list(workflow.groups)
-
-    def write_group() -> None:
-        group = waiting.pop(0)
-        lines[group.name] = _fan_out(group, [steps[name] for name in group.steps], workflow, names)
-
-    for name, step in steps.items():
-        if name in fan_outs and not is_inner(name):
-            if not (variables := fan_outs[name].variables):
-                raise WorkflowError("a fan-out over a result can only be exported if it was written in the notation")
-            lines[name] = f"[{call(step, variables)} {fan_outs[name].loops}]"
-        elif (unpacked := _unpacked(step)) is not None:
-            targets, whole = unpacked
-            lines[targets] = call(steps[whole]) if is_inner(whole) else _plain(whole)
-        elif name not in group_of and not is_inner(name):
-            lines[name] = call(step)
-        while group_of.get(name) in waiting:  # Includes empty fan-outs before this one, as they have no steps.
-            write_group()
-    while waiting:
-        write_group()
-    order: Iterable[str] = lines
-    if fan_outs:  # They are listed after all other steps, even after those that use them.
-        uses = {name: [used for used in _used(line) if used in lines] for name, line in lines.items()}
-        order = TopologicalSorter(uses).static_order()
-    # A line without a name in the text is named after its call.
-    unnamed = {name for name in names - used if not _is_name(name) and _is_source(name, lines.get(name, ""))}
-    returned = unnamed & {*(workflow.returns or ())}
-    text = [
-        lines[name] if name in unnamed else f"{_plain(name) if name in names else name} = {lines[name]}"
-        for name in order
-        if name not in returned
-    ]
-    if workflow.returns is not None:
-        last = [lines[name] if name in returned else name for name in workflow.returns]
-        text.append(", ".join(last) + "," * (len(last) == len(returned) == 1) or "()")
-    return "\n".join(text) + "\n"
 
 
 def _unpacked(step: Step) -> tuple[str, StepName] | None:

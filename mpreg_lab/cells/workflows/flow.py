@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import builtins
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial, reduce
 from inspect import iscoroutinefunction
@@ -60,7 +60,9 @@ class Statement:
     Attributes:
         inputs: The version of each variable that it needs. None: the value is in the notebook.
         changed: The variables that it changes in place.
+        foreseen: The variables whose changes it is known to make. Each gets a new version or a message, or is unused.
         late: The global variables of the functions that it may call.
+        changed_globals: Those of them that it changes or assigns, if it is a `for` loop.
         detached: The functions that must see the variables of the cell instead of their own global ones.
         returned: The objects in the variables that it assigns or changes.
         shared: Those of them that it makes reachable through several variables.
@@ -78,7 +80,9 @@ class Statement:
     inputs: dict[str, Version | None] = field(default_factory=dict)
     outputs: dict[str, Version] = field(default_factory=dict)
     changed: list[str] = field(default_factory=list)
+    foreseen: set[str] = field(default_factory=set)
     late: set[str] = field(default_factory=set)
+    changed_globals: list[str] = field(default_factory=list)
     detached: set[str] = field(default_factory=set)
     returned: set[Object] = field(default_factory=set)
     shared: set[Object] = field(default_factory=set)
@@ -102,16 +106,18 @@ class Rules:
 
     Attributes:
         assigns: Whether its variables become those of the notebook.
-        is_notation: Whether it is a valid text of single assignments. Only changes that it shows to later lines count.
+        has_only_steps: Whether it is a cell of steps only. Then only the changes that it shows to later lines count.
         skipped: See `Reader`.
+        unsendable: Returns whether a value of the notebook cannot be sent, given whether it is an argument.
         on_nodes: The positions of definitions that cannot run in the notebook.
         here: How many statements from the top must run in the notebook.
         reason: Why the last of these must.
     """
 
     assigns: bool
-    is_notation: bool
+    has_only_steps: bool
     skipped: Collection[object] = ()
+    unsendable: Callable[[object, bool], bool] | None = None
     on_nodes: set[int] = field(default_factory=set)
     here: int = 0
     reason: str = ""
@@ -137,6 +143,7 @@ class Flow:
         needed: The variables of the notebook that statements and their functions name.
         unseen: The steps whose results lack a change, with its line. No later line of the cell can tell.
         doubts: Messages about changes that are not followed.
+        doubts_draws: Whether one of them says that random numbers do not follow a seed.
     """
 
     def __init__(self, written: Sequence[Written], namespace: Mapping[str, object], rules: Rules) -> None:
@@ -148,6 +155,7 @@ class Flow:
         self.made_here: dict[str, Statement] = {}
         self.unseen: dict[str, int] = {}
         self.doubts: list[str] = []
+        self.doubts_draws = False
         self._last_use = {name: (at, each) for at, each in enumerate(written) for name in names_in(each.node)}
         self.needed = set(self._last_use)
         self.needed.update(name for each in written for _, option in each.options for name in names_in(option))
@@ -160,7 +168,9 @@ class Flow:
         """The variables that the cell has assigned before the current statement."""
         for position, each in enumerate(written):
             is_shown = each is written[-1] and each.has_value and not rules.assigns
-            self._add(Statement(position, each, self._reader.read(each.node, is_shown=is_shown)))
+            assigns_globals = rules.assigns and _follows_globals(each)
+            effects = self._reader.read(each.node, is_shown=is_shown, assigns_globals=assigns_globals)
+            self._add(Statement(position, each, effects))
 
     def calls_registered(self, statement: Statement) -> bool:
         """Whether a statement calls a function that only the cluster can have."""
@@ -208,7 +218,14 @@ class Flow:
         statement.inputs.update(dict.fromkeys(statement.written.functions))
         self._follow_changes(statement, _names_of(code))
         self._follow_functions(statement, code)
+        if statement.detached:  # Their global variables are those of the step, and end with it.
+            self.doubts += [
+                f"line {statement.node.lineno} assigns {name!r} in a function, which other lines and the notebook do "
+                "not see. Return the value instead"
+                for name in sorted(effects.unmentioned)
+            ]
         self._check_place(statement)
+        self._check_values(statement)
         for name in (*effects.assigns, *statement.changed):
             is_certain = name in effects.certain or name in statement.inputs
             statement.outputs[name] = Version(name, statement, is_certain, self.latest.get(name))
@@ -295,7 +312,7 @@ class Flow:
 
     def _check_place(self, statement: Statement) -> None:
         """Keep a statement with the values that cannot be sent to it."""
-        is_free = not self.rules.is_notation
+        is_free = not self.rules.has_only_steps
         if statement.effects.settings and not statement.written.options:
             self._run_here(statement, "changes a setting")
         if is_free and Act.NEEDS_FRONTEND in statement.effects.own_acts:
@@ -322,6 +339,17 @@ class Flow:
                 elif plots[-1].is_here:
                     self._join(statement, plots[-1])
 
+    def _check_values(self, statement: Statement) -> None:
+        """Run a statement in the notebook if pickle refuses one of its variables, although its class is not known."""
+        unsendable = self.rules.unsendable
+        if unsendable is None or self.rules.has_only_steps or statement.position < self.rules.here:
+            return
+        for name in sorted((statement.inputs.keys() | statement.late) - self._values.keys()):
+            if name in self._namespace and unsendable(self._namespace[name], name in statement.inputs):
+                if not any(each.options for each in self._written[: statement.position + 1]):  # They need a step.
+                    self._run_here(statement, f"uses {name!r}, which cannot be sent to a node")
+                return
+
     def _is_for_later_cells(self, name: str, statement: Statement) -> bool:
         """Whether the rest of the cell only looks at a variable, or leaves a connection in it open."""
         later = [each.node for each in self._written[statement.position + 1 :]]
@@ -344,23 +372,101 @@ class Flow:
         effects = statement.effects
         if Act.DIFFERENTIATES in effects.own_acts:
             self._run_here(statement, "computes gradients")
-        if self.rules.assigns and isinstance(statement.node, ast.Assign) and isinstance(statement.node.value, ast.Name):
-            # Later cells may change it, so both names must come from one result.
-            effects.hidden.update(each for each in self._before(statement.node.value.id) if each.code is None)
-        if self.rules.assigns and isinstance(getattr(statement.node, "value", None), ast.List | ast.Tuple | ast.Dict):
-            # Two names of one object would put two copies into the container.
-            inside = ast.iter_child_nodes(statement.node.value) if isinstance(statement.node, ast.Assign) else ()
-            held = {each.id for each in inside if isinstance(each, ast.Name)}
-            counts = Counter(each for name in held for each in self._before(name) if Trait.CONSTANT not in each.traits)
-            effects.hidden.update(each for each, count in counts.items() if count > 1 and each.code is None)
-        changes = effects.changes if self.rules.is_notation else effects.changes | effects.hidden
-        if self.rules.is_notation:
-            self._doubt_hidden_changes(statement)
-            self._doubt_early_changes(statement)
-        seeing = self._seeing(changes, effects.reads.keys() | late)
+        if self.rules.assigns:
+            self._keep_aliases(statement)
+        changes = effects.changes if self.rules.has_only_steps else effects.changes | effects.hidden
+        unnamed = self._changed_globals(statement, changes, late)
+        seeing = self._seeing(changes, effects.reads.keys() | late, unnamed if self.rules.assigns else ())
         seeing = [name for name in seeing if name in effects.reads or name not in effects.certain]
+        statement.foreseen.update(seeing)
+        if not self.rules.has_only_steps:
+            statement.changed = seeing
+        elif not self._follow_changes_of_step(statement, seeing):
+            return
+        if not statement.changed:
+            return
+        statement.is_block = True
+        for view, viewed in self._views:
+            if not changes.isdisjoint(reach(viewed)):
+                self._join(statement, view)  # In the step, a copy of the view would not be a view of the copy.
+        self._read(statement, statement.changed)
+        names = [name for name in seeing if name in statement.inputs]
+        if len(names) > 1 or not self.rules.has_only_steps:
+            self._join_sharing(statement, changes, names)
+        for name in names:
+            self._join_uncopied(statement, changes, name)
+
+    def _keep_aliases(self, statement: Statement) -> None:
+        """Treat a further name for an object as a change of it, so that all its names come from one result."""
+        node, hidden = statement.node, statement.effects.hidden
+        if not isinstance(node, ast.Assign):
+            return
+        if isinstance(node.value, ast.Name):  # Later cells may change it.
+            hidden.update(each for each in self._before(node.value.id) if each.code is None)
+        elif isinstance(node.value, ast.List | ast.Tuple | ast.Dict):
+            # Two names of one object would put two copies into the container.
+            held = {each.id for each in ast.iter_child_nodes(node.value) if isinstance(each, ast.Name)}
+            counts = Counter(each for name in held for each in self._before(name) if Trait.CONSTANT not in each.traits)
+            hidden.update(each for each, count in counts.items() if count > 1 and each.code is None)
+
+    def _changed_globals(self, statement: Statement, changes: set[Object], late: set[str]) -> list[str]:
+        """Return the variables that the functions of a `for` loop change in place. Note that its items are ordered."""
+        if not _follows_globals(statement.written):
+            return []
+        names = [name for name in late if not changes.isdisjoint(reach(self._before(name)))] if changes else []
+        effects = statement.effects
+        statement.changed_globals = sorted(
+            {*names, *effects.unmentioned, *(late & effects.assigns.keys() - effects.certain)}
+        )
+        return names
+
+    def _join_sharing(self, statement: Statement, changes: set[Object], names: Sequence[str]) -> None:
+        """Join a statement with those that have given other names to what it changes."""
+        sharing = {each for each in self.steps if not each.shared.isdisjoint(changes)}
+        if not self.latest.keys() >= {*names}:  # A step has returned a copy of what the notebook still has.
+            sharing.update(each for each in self.steps if not each.returned.isdisjoint(changes))
+        statement.joined |= sharing
+        # A name that was assigned again gets no new version, but its earlier readers must not see the change.
+        replaced = {old for each in sharing for name, old in each.outputs.items() if self.latest[name] is not old}
+        statement.joined.update(each for each in self.steps if not replaced.isdisjoint(each.inputs.values()))
+        values = union(self._before(name) for name in names if name not in self.latest)
+        contents = reach(each for each in values if Trait.VIEW not in each.traits)
+        if len(names) > 1 and self._existing.share_memory(values | contents):
+            self._run_here(statement, f"changes an array that {names[0]!r} and {names[1]!r} share")
+
+    def _join_uncopied(self, statement: Statement, changes: set[Object], name: str) -> None:
+        """Join a statement with the makers of those changed objects in a variable that have no reliable copies."""
+        if name in self.latest and has(self._before(name) & statement.effects.hidden, Trait.UNFAMILIAR):
+            self._join(statement, self.latest[name].maker)
+        # Functions and classes are not copied for a step, so their state cannot have versions.
+        for each in reach(self._before(name)):
+            if each.code is not None and not changes.isdisjoint(reach([each])):
+                each.traits.add(Trait.LOCAL)
+                if each in self._makers:
+                    self._join(statement, self._makers[each])
+
+    def _seeing(self, changes: set[Object], used: Collection[str], unnamed: Collection[str] = ()) -> list[str]:
+        """Return the variables through which changes can be seen, if the cell names one of them.
+
+        Args:
+            unnamed: Variables that count as if the cell named them.
+        """
+        if not changes or all(changes.isdisjoint(reach(self._before(name))) for name in used):
+            return []
+        names = {*self._values, *self._last_use, *unnamed}
+        changes = changes & reach(union(map(self._before, names)))
+        if self.rules.assigns and changes:
+            names.update(self._existing.may_hold(changes))
+        return sorted(name for name in names if not changes.isdisjoint(reach(self._before(name))))
+
+    # --- changes in a cell of steps only ---
+
+    def _follow_changes_of_step(self, statement: Statement, seeing: list[str]) -> bool:
+        """Keep the changes that later lines can see, and report the others. Return whether there are any to keep."""
+        self._doubt_hidden_changes(statement)
+        self._doubt_early_changes(statement)
         statement.changed = [name for name in seeing if self._is_used_after(name, statement)]
-        is_unseen_fit = self.rules.is_notation and self._is_unseen_fit(statement, seeing)
+        is_unseen_fit = self._is_unseen_fit(statement, seeing)
         for name in self.latest.keys() & seeing:
             if is_unseen_fit or name not in statement.changed:
                 self.unseen[name] = statement.node.lineno
@@ -374,55 +480,18 @@ class Flow:
             was_used = bool(statement.changed)
             statement.changed = []
             if was_used and not is_bare_fit(statement.node):
-                return
-        if not statement.changed:
-            for name in seeing:
-                if name not in self.latest and isinstance(statement.node, ast.Expr):
-                    self.doubts.append(
-                        f"line {statement.node.lineno} works on a copy of {name!r}. To change the variable of the "
-                        "notebook, add --assign"
-                    )
-            return
-        statement.is_block = True
-        for view, viewed in self._views:
-            if not changes.isdisjoint(reach(viewed)):
-                self._join(statement, view)  # In the step, a copy of the view would not be a view of the copy.
-        self._read(statement, statement.changed)
-        names = [name for name in seeing if name in statement.inputs]
-        if len(names) > 1 or not self.rules.is_notation:
-            sharing = {each for each in self.steps if not each.shared.isdisjoint(changes)}
-            if not self.latest.keys() >= {*names}:  # A step has returned a copy of what the notebook still has.
-                sharing.update(each for each in self.steps if not each.returned.isdisjoint(changes))
-            statement.joined |= sharing
-            # A name that was assigned again gets no new version, but its earlier readers must not see the change.
-            replaced = {old for each in sharing for name, old in each.outputs.items() if self.latest[name] is not old}
-            statement.joined.update(each for each in self.steps if not replaced.isdisjoint(each.inputs.values()))
-            values = union(self._before(name) for name in names if name not in self.latest)
-            contents = reach(each for each in values if Trait.VIEW not in each.traits)
-            if len(names) > 1 and self._existing.share_memory(values | contents):
-                self._run_here(statement, f"changes an array that {names[0]!r} and {names[1]!r} share")
-        for name in names:
-            if name in self.latest and has(self._before(name) & effects.hidden, Trait.UNFAMILIAR):
-                self._join(statement, self.latest[name].maker)  # It may not survive a copy either.
-            # Functions and classes are not copied for a step, so their state cannot have versions.
-            for each in reach(self._before(name)):
-                if each.code is not None and not changes.isdisjoint(reach([each])):
-                    each.traits.add(Trait.LOCAL)
-                    if each in self._makers:
-                        self._join(statement, self._makers[each])
-
-    def _seeing(self, changes: set[Object], used: Collection[str]) -> list[str]:
-        """Return the variables through which changes can be seen, if the cell names one of them."""
-        if not changes or all(changes.isdisjoint(reach(self._before(name))) for name in used):
-            return []
-        names = {*self._values, *self._last_use}
-        changes = changes & reach(union(map(self._before, names)))
-        if self.rules.assigns and changes:
-            names.update(self._existing.may_hold(changes))
-        return sorted(name for name in names if not changes.isdisjoint(reach(self._before(name))))
+                return False
+        if not statement.changed and isinstance(statement.node, ast.Expr):
+            self.doubts += [
+                f"line {statement.node.lineno} works on a copy of {name!r}. To change the variable of the notebook, "
+                "add --assign"
+                for name in seeing
+                if name not in self.latest
+            ]
+        return bool(statement.changed)
 
     def _is_used_after(self, name: str, statement: Statement) -> bool:
-        if not self.rules.is_notation or self._last_use.get(name, (-1,))[0] > statement.position:
+        if self._last_use.get(name, (-1,))[0] > statement.position:
             return True
         if name in self.latest and name in self.latest[name].maker.changed:
             return True  # Its result would have only some of the changes.
@@ -475,6 +544,7 @@ class Flow:
         for name in self._seeing(hidden, named) if effects.called or isinstance(statement.node, ast.Expr) else ():
             position, user = self._last_use.get(name, (-1, statement.written))
             if position > statement.position and name in named:
+                statement.foreseen.add(name)
                 self.doubts.append(
                     f"line {statement.node.lineno} may change {name!r} in a function, which has a copy, so line "
                     f"{user.node.lineno} does not see that. Return the changed value, or add --assign"
@@ -556,7 +626,7 @@ class Flow:
     def _is_stale(self, name: str, function: Object, statement: Statement) -> bool:
         """Whether a function would find another value in its own global variables than the cell has."""
         maker, effects = self._makers.get(function), statement.effects
-        if self.rules.is_notation and name in self._namespace and callable(self._namespace[name]):
+        if self.rules.has_only_steps and name in self._namespace and callable(self._namespace[name]):
             return False
         is_target = isinstance(statement.node, ast.Assign) and name in effects.certain
         if name in statement.changed or (name in effects.assigns and not is_target):
@@ -566,6 +636,11 @@ class Flow:
         if name not in self.made_here or maker is not None:
             return False
         return name not in self._namespace or not isinstance(self.made_here[name].node, ast.Import | ast.ImportFrom)
+
+
+def _follows_globals(written: Written) -> bool:
+    """Whether a statement is a `for` loop, or replaces one. With options, its author has asked for a fan-out."""
+    return (written.loop is not None or isinstance(written.node, ast.For)) and not written.options
 
 
 def _only_stores(statement: Statement) -> bool:

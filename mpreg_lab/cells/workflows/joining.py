@@ -13,6 +13,7 @@ from mpreg_lab.cells.reading.objects import has_array_formatter
 from mpreg_lab.cells.reading.seeds import SEEDED, seeded_before
 
 from .flow import Flow, Statement, Version
+from .rewriting import kind_of_option
 
 _PATH = re.compile(r"\S*\.[A-Za-z]\w*")
 _FILES = frozenset((Act.READS_FILE, Act.LISTS_FILES, Act.WRITES_FILE))
@@ -20,8 +21,10 @@ _FILES = frozenset((Act.READS_FILE, Act.LISTS_FILES, Act.WRITES_FILE))
 
 def link(flow: Flow, namespace: Mapping[str, object]) -> None:
     """Join and order the statements that share something other than variables."""
-    _join_figures(flow.steps, is_notation=flow.rules.is_notation)
+    _join_figures(flow.steps, has_only_steps=flow.rules.has_only_steps)
+    doubts = len(flow.doubts)
     _join_draws(flow, namespace)
+    flow.doubts_draws = len(flow.doubts) > doubts
     _order(flow)
     _doubt_formatter(flow)
     for each in flow.steps:
@@ -43,11 +46,15 @@ def _doubt_formatter(flow: Flow) -> None:
         )
 
 
-def _join_figures(statements: Sequence[Statement], *, is_notation: bool) -> None:
+def _join_figures(statements: Sequence[Statement], *, has_only_steps: bool) -> None:
     drawing = {Act.PLOTS}
     if any(Act.PLOTS in each.effects.own_acts for each in statements):
         drawing.add(Act.MAY_PLOT)
     plotting = [each for each in statements if each.effects.acts & drawing]
+    # Only their functions draw, so each line or item can have a figure of its own. If not, a warning says so.
+    apart = _kept_apart([each for each in plotting if Act.PLOTS not in each.effects.own_acts])
+    apart += [each for each in plotting if _has_options_for_items(each) and not each.figures]
+    plotting = [each for each in plotting if each not in apart]
     is_one = any(Act.SELECTS_FIGURE in each.effects.own_acts for each in plotting)
     last_edit = max((each.position for each in plotting if Act.OPENS_FIGURE not in each.effects.acts), default=-1)
     for each in statements:
@@ -60,7 +67,7 @@ def _join_figures(statements: Sequence[Statement], *, is_notation: bool) -> None
             if previous is not None and (is_one or Act.CLOSES_FIGURE not in previous.effects.acts):
                 each.joined.add(previous)
             # All items draw in one figure.
-            is_open = not is_notation and Act.PLOTS in acts and Act.CLOSES_FIGURE not in acts
+            is_open = not has_only_steps and Act.PLOTS in acts and Act.CLOSES_FIGURE not in acts
             each.is_block |= each.written.is_fan_out and (is_open or Act.PLOTS in each.effects.own_acts)
         previous = each
 
@@ -77,7 +84,7 @@ def _join_draws(flow: Flow, namespace: Mapping[str, object]) -> None:
     seeded = seeded_before(namespace)
     if any(Act.SEEDS in each.effects.acts for each in flow.here):
         seeded = tuple(SEEDED.values())
-    if not any(Act.SEEDS in each.effects.acts for each in (open_ended if flow.rules.is_notation else users)):
+    if not any(Act.SEEDS in each.effects.acts for each in (open_ended if flow.rules.has_only_steps else users)):
         if any(each.written.options for each in users):  # As one step, the lines would share their options.
             unseeded = [each for each in open_ended if not _has_own_seed(each)]
             if seeded and unseeded:
@@ -95,16 +102,38 @@ def _join_draws(flow: Flow, namespace: Mapping[str, object]) -> None:
                 return
         if not seeded:
             return
-        if flow.rules.is_notation:
+        if flow.rules.has_only_steps:
             flow.doubts.append(
                 f"line {open_ended[0].node.lineno} may draw random numbers, which do not follow the seed of the "
                 "notebook. Set the seed in this cell, or add --assign"
             )
             return
+    if apart := _kept_apart([each for each in users if Act.SEEDS not in each.effects.own_acts]):
+        for each in apart:
+            if each in open_ended and not _has_own_seed(each):
+                flow.doubts.append(
+                    f"line {each.node.lineno} may draw random numbers, which do not follow the seed of the cell, "
+                    "because its options need steps of their own. Give the line the option | seed(n)"
+                )
+        users = [each for each in users if each not in apart]
+    if not users:
+        return
     first = users[0]
     first.is_block = True
     first.joined.update(users[1:])
     first.seeded = () if Act.SEEDS in first.effects.acts else seeded
+
+
+def _kept_apart(statements: Sequence[Statement]) -> list[Statement]:
+    """Return those of some statements whose options would not hold if they were all one step."""
+    lines = [each for each in statements if each.written.options and not each.written.is_fan_out]
+    written = {(kind_of_option(*option), ast.dump(option[1])) for each in lines for option in each.written.options}
+    do_contradict = len(written) > len({kind for kind, _ in written})
+    return [each for each in statements if _has_options_for_items(each) or (do_contradict and each in lines)]
+
+
+def _has_options_for_items(statement: Statement) -> bool:
+    return statement.written.is_fan_out and bool(statement.written.options) and not statement.is_block
 
 
 def _has_own_seed(statement: Statement) -> bool:
@@ -126,7 +155,7 @@ def _order(flow: Flow) -> None:
             gates.append(each)
         elif Act.ASSERTS in each.effects.own_acts:
             gates.append(each)
-        if Act.WRITES_FILE in acts and not flow.rules.is_notation:
+        if Act.WRITES_FILE in acts and not flow.rules.has_only_steps:
             each.waits.update(checks)
         elif Act.WRITES_FILE in acts and checks:
             flow.doubts.append(

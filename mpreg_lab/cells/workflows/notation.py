@@ -50,6 +50,7 @@ from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS
 from .captions import Evaluated, captions
 from .export import described_cell
 from .export import to_notation as to_notation
+from .joined_items import joined_items
 from .outcome import Outcome
 from .reused_items import warning_of_reuse
 from .statements import free_name, items_of
@@ -158,6 +159,11 @@ class Draft:
         """Return what each step and fan-out from `build` is in the text."""
         return captions(self._source, namespace, self._cell.flow, script.evaluated)
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether the text has no statement."""
+        return not (self._lines or self._cell.first or self._cell.returned)
+
     def nested(self, *, repeated: bool = False) -> Iterator[Nested]:
         """Yield the calls inside arguments, which run in the notebook, in the order of the lines.
 
@@ -183,6 +189,9 @@ def parse(
     *,
     assigns: bool = False,
     earlier: Collection[str] = (),
+    unsendable: Callable[[object, bool], bool] | None = None,
+    stays: str = "",
+    defers_annotations: bool = False,
 ) -> Draft:
     """Parse the text of a cell without evaluating it.
 
@@ -190,13 +199,18 @@ def parse(
         namespace: The variables of the notebook. Its functions take precedence over options that 0.1.0 did not have.
         assigns: Whether the variables of the cell are used after it, so that each change in place counts.
         earlier: The names in `namespace` that are from earlier workflow cells, so that no cluster finds them by name.
+        unsendable: See `Rules`. Lines that use such a value run in the notebook.
+        stays: Why all statements must run in the notebook. Empty: they need not.
+        defers_annotations: See `Source`.
 
     Raises:
         NotationError: If a line is invalid. Reports the first invalid line.
     """
     source = Source(text, namespace)
+    source.defers_annotations = defers_annotations
     try:
-        return Draft(source, translate(source, namespace, assigns=assigns, earlier=earlier))
+        cell = translate(source, namespace, assigns=assigns, earlier=earlier, unsendable=unsendable, stays=stays)
+        return Draft(source, cell)
     except SyntaxError as exc:
         raise source.syntax_error(exc) from exc
     except (RecursionError, MemoryError) as exc:
@@ -375,6 +389,8 @@ class _Evaluation:
             kept = {*flow.latest, *(name for each in flow.steps for name in each.late)}
             kept.update(name for each in flow.here if each.effects.defined for name in each.effects.assigns)
             self._outcome.replaced = {name: scope.get(name, Missing()) for name in flow.made_here.keys() - kept}
+            started = flow.made_here.keys() & flow.latest.keys()
+            self._outcome.started = {name: scope.get(name, Missing()) for name in started}
         for statement, code in self._cell.first:
             with self._blaming(statement.node):
                 exec(code, scope)  # noqa: S102  # statements that the caller wrote
@@ -387,6 +403,8 @@ class _Evaluation:
         self._outcome.views = views_of(flow)
         for view in self._outcome.views:
             view.constants = {name: names[name] for name in view.reads if name in names and name not in flow.latest}
+        self._outcome.uses.note_addresses(self._values)
+        self._outcome.joined_items = joined_items(flow, names)
         self._scope = names
         self._make_helpers()
 
@@ -477,6 +495,12 @@ class _Evaluation:
         steps = tuple([step for made in lines for step in made.steps])
         groups = tuple([self._groups[name] for made in lines for name in made.groups])
         fan_outs = tuple([fan_out for made in lines for fan_out in made.fan_outs])
+        self._outcome.uses.groups = {
+            name: made.line.group
+            for made in lines
+            for name in (made.line.name, *made.inner.values(), *([made.items] if made.has_own_items else []))
+            if made.line.group is not None and name is not None
+        }
         returned = self._cell.returned
         returns = self._unused() if returned is None else self._returns(returned)
         numbers = {
@@ -665,11 +689,16 @@ class _LineSteps:
         self.position: int | None = None
         self.seen = Counter[str]()
 
+    @property
+    def has_own_items(self) -> bool:
+        """Whether `items` is a step of this line, and not another fan-out."""
+        return not isinstance(self.line.items, str)
+
     def evaluated(self) -> Evaluated:
         """Return what views need to know about the line."""
         steps = [fan_out.step for fan_out in self.fan_outs] or self.steps
         arguments = {str(name): code for (code, _), name in self.inner.items()}
-        items = None if isinstance(self.line.items, str) else self.items
+        items = self.items if self.has_own_items else None
         return Evaluated(self.line, steps[-1] if steps else None, arguments, items)
 
 

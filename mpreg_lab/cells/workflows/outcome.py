@@ -7,9 +7,10 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any
 
-from mpreg_lab.workflow.model import Ref, follow, substitute
+from mpreg_lab.workflow.model import ParameterValue, Ref, follow, substitute
 from mpreg_lab.workflow.steps.blocks import Missing, set_generators
 
+from .uses import Uses
 from .views import View
 
 ResultOf = Callable[[str], Any]
@@ -24,10 +25,13 @@ class Outcome:
         names: The variables that the cell assigns or changes, with their last lines.
         values: Those whose final values were made in the notebook, such as imports, functions and constants.
         replaced: What the notebook had under those of these names that only the lines of the cell need, or `Missing`.
+        started: The same for the variables that get a first version in the notebook, and further ones from steps.
         results: For other variables, the places to look in order. Those that share objects are parts of one result.
         views: The lines whose variables must be parts of other results.
         unseen: See `Flow`.
         deleted: The variables that the cell may delete.
+        joined_items: The parameters of each list whose items are one step.
+        uses: Which statements use which values.
         ran_here: Whether statements have run in the notebook, so that the cell needs no steps.
         has_value: Whether the last statement is an expression without a semicolon.
         last: Its value, with references in place of results.
@@ -37,10 +41,13 @@ class Outcome:
     names: dict[str, int] = field(default_factory=dict)
     values: dict[str, Any] = field(default_factory=dict)
     replaced: dict[str, Any] = field(default_factory=dict)
+    started: dict[str, Any] = field(default_factory=dict)
     results: dict[str, list[Ref]] = field(default_factory=dict)
     views: list[View] = field(default_factory=list)
     unseen: dict[str, int] = field(default_factory=dict)
     deleted: set[str] = field(default_factory=set)
+    joined_items: dict[str, dict[str, tuple[ParameterValue, ...]]] = field(default_factory=dict)
+    uses: Uses = field(default_factory=Uses)
     ran_here: bool = False
     has_value: bool = False
     last: Any = None

@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import ast
 import builtins
-import copy
 import math
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import reduce
 from types import ModuleType
 from typing import Any
 
 from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.objects import defines
-from mpreg_lab.cells.reading.scopes import assigned_names, free_names, names_in, root_of
+from mpreg_lab.cells.reading.scopes import Definition, assigned_names, free_names, names_in, root_of
+from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.parsing import parse_module
+from mpreg_lab.values.inspection.libraries import module_of
+from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
 from mpreg_lab.workflow.steps.step_options import FIRST_OPTIONS, option_name
 
@@ -37,12 +40,13 @@ class Written:
 
     Attributes:
         node: The statement without its options.
-        options: The operators and operands that follow its call, or the call of its fan-out.
+        options: The operators and operands that follow its call, the call of its fan-out, or the `append` of its loop.
         has_value: Whether a notebook shows its value.
         is_setup: Whether it is a magic that concerns no variable.
         by_name: The names whose calls mean a function, although a step has the same name.
         functions: Those of them that are only called.
         loop: The loop that it replaces.
+        start: The line `out = []` that it replaces too.
     """
 
     node: ast.stmt
@@ -52,6 +56,7 @@ class Written:
     by_name: set[str] = field(default_factory=set)
     functions: set[str] = field(default_factory=set)
     loop: ast.For | None = None
+    start: ast.stmt | None = None
 
     @property
     def is_fan_out(self) -> bool:
@@ -82,17 +87,74 @@ def statements_of(source: Source, namespace: Mapping[str, object]) -> list[Writt
         written = Written(node, is_setup=bool(_SETUP.match(source.lines[node.lineno - 1])))
         if isinstance(node, ast.Assign | ast.Expr):
             owner, place = call_place(node)
-            while isinstance(value := getattr(owner, place), ast.BinOp) and _is_option(value, namespace, assigned):
-                written.options.insert(0, (value.op, value.right))
-                setattr(owner, place, value.left)
+            call, written.options = _split_options(getattr(owner, place), namespace, assigned)
+            setattr(owner, place, call)
             if written.options and owner is node and isinstance(node.value, ast.ListComp):
                 message = "@ and | belong to the call, inside the brackets: [function(x) @ ... for x in xs]"
                 raise source.error(with_options(node.value, written.options), message)
+        elif not isinstance(node, Definition | ast.ClassDef):
+            written.options = _take_options_of_loop(node, namespace, assigned)
+            _refuse_inner_options(source, node, {*namespace, *assigned})
         found.append(written)
     if nodes and isinstance(last := nodes[-1], ast.Expr):
         rest = source.lines[(last.end_lineno or 0) - 1].encode()[last.end_col_offset :]
         found[-1].has_value = not rest.lstrip().startswith(b";")
     return found
+
+
+def _split_options(
+    value: ast.expr, namespace: Mapping[str, object], assigned: Collection[str]
+) -> tuple[ast.expr, Options]:
+    """Return an expression without the options at its end, and these options."""
+    options: Options = []
+    while isinstance(value, ast.BinOp) and _is_option(value, namespace, assigned):
+        options.insert(0, (value.op, value.right))
+        value = value.left
+    return value, options
+
+
+def _take_options_of_loop(loop: ast.stmt, namespace: Mapping[str, object], assigned: Collection[str]) -> Options:
+    """Remove and return the options in `for x in xs: out.append(f(x)) | retries(2)`. Empty for other statements."""
+    if not isinstance(loop, ast.For) or not isinstance(last := _levels_of(loop)[1], ast.Expr):
+        return []
+    call, options = _split_options(last.value, namespace, assigned)
+    match call:
+        case ast.Call(ast.Attribute(ast.Name(), "append"), [item], []):
+            last.value = call
+            if _ends_with_option(item, {*namespace, *assigned}):
+                call.args[0], of_item = _split_options(item, namespace, assigned)
+                return of_item + options
+            return options
+    return []
+
+
+def _refuse_inner_options(source: Source, statement: ast.stmt, variables: Collection[str]) -> None:
+    """Refuse the options of lines inside a statement such as `for` or `if`. Python would take them for operators."""
+    todo: list[ast.AST] = [statement]
+    for node in todo:
+        if isinstance(node, ast.Assign | ast.Expr) and _ends_with_option(getattr(*call_place(node)), variables):
+            message = (
+                "options belong to a step, and this line is only a part of one. Move the work into a function, and "
+                "call that on a line of its own. In a loop, its only line can be: out.append(function(x)) | ..."
+            )
+            raise source.error(getattr(*call_place(node)).right, message)
+        if not isinstance(node, Definition | ast.ClassDef | ast.expr):
+            todo += ast.iter_child_nodes(node)
+
+
+def _ends_with_option(value: ast.expr, variables: Collection[str]) -> bool:
+    """Whether an expression ends with something that can only be an option or a resource."""
+    match value:
+        case ast.BinOp(op=ast.MatMult(), right=right):
+            return is_call(value.left) and are_strings(right) and getattr(right, "elts", None) != []
+        case ast.BinOp(op=ast.BitOr(), right=ast.Call(ast.Name(name))):
+            return option_name(name) is not None and name not in variables
+    return False
+
+
+def kind_of_option(operator: ast.operator, operand: ast.expr) -> str:
+    """Return the word of an option, or "@" for resources."""
+    return "@" if isinstance(operator, ast.MatMult) else ast.unparse(getattr(operand, "func", operand))
 
 
 def import_ahead(text: str, namespace: Mapping[str, object]) -> None:
@@ -287,7 +349,7 @@ def with_calls_apart(statements: Sequence[Written], namespace: Mapping[str, obje
             ) if name in containers and name not in _reads(call) and has_work(call):
                 step = ast.unparse(call)
                 yield Written(at(each.node, ast.Assign([ast.Name(step, ast.Store())], call)), each.options)
-                rest = copy.deepcopy(each.node, {id(call): at(call, ast.Name(step, ast.Load()))})
+                rest = copied_tree(each.node, {call: at(call, ast.Name(step, ast.Load()))})
                 yield Written(rest, has_value=each.has_value)
                 continue
         yield each
@@ -298,6 +360,7 @@ def with_fan_outs(
     namespace: Mapping[str, object],
     kept: Collection[ast.For],
     listed: Collection[ast.For],
+    watched: Collection[ast.For],
     *,
     assigns: bool,
 ) -> list[Written]:
@@ -306,6 +369,7 @@ def with_fan_outs(
     Args:
         kept: The loops that stay as they are.
         listed: Those whose iterable gets a line of its own, so that it is evaluated only once.
+        watched: Those whose variables a function reads after them.
     """
     found: list[Written] = []
     sizes = dict(namespace)  # For a variable of the cell, it gets the number, or a range of that length.
@@ -319,15 +383,18 @@ def with_fan_outs(
             continue
         name, items = collected
         if loop in listed:
-            step = ast.unparse(loop.iter)
-            as_list = ast.List([ast.Starred(loop.iter, ast.Load())], ast.Load())
+            iterable = items.generators[0].iter
+            step = ast.unparse(iterable)
+            as_list = ast.List([ast.Starred(iterable, ast.Load())], ast.Load())
             found.append(Written(at(loop, ast.Assign([ast.Name(step, ast.Store())], as_list)), loop=loop))
             items.generators[0].iter = at(loop.iter, ast.Name(step, ast.Load()))
         targets = set(assigned_names(loop))
-        needs_targets = assigns or any(targets & _reads(later.node) for later in statements[position + 1 :])
+        is_read_later = any(targets & _reads(later.node) for later in statements[position + 1 :])
         last = next((other for other in reversed(found) if name in names_in(other.node)), None)
+        start = None
         if last is not None and ast.unparse(last.node) == f"{name} = []":
             found.remove(last)
+            start = last.node
             made: list[ast.stmt] = [ast.Assign([ast.Name(name, ast.Store())], items)]
         else:
             part = ast.unparse(items.elt)
@@ -337,9 +404,9 @@ def with_fan_outs(
             each_item = ast.comprehension(ast.Name("_", ast.Store()), ast.Name(part, ast.Load()), [], 0)
             appends = ast.If(ast.Constant(True), [ast.Expr(ast.ListComp(append, [each_item]))], [])
             made = [ast.Assign([ast.Name(part, ast.Store())], items), appends]
-        found.append(Written(at(loop, made[0]), loop=loop))
+        found.append(Written(at(loop, made[0]), each.options, loop=loop, start=start))
         found += [Written(at(loop, node), loop=loop) for node in made[1:]]
-        if needs_targets:  # A loop leaves its last item in its variable.
+        if assigns or is_read_later or loop in watched:  # A loop leaves its last item in its variable.
             empty: ast.stmt = ast.Pass()
             for level in reversed(items.generators):
                 for test in reversed(level.ifs) if isinstance(empty, ast.For) else ():
@@ -356,14 +423,9 @@ def _reads(node: ast.AST) -> set[str]:
 
 def _collected(loop: ast.For, namespace: Mapping[str, object]) -> tuple[str, ast.ListComp] | None:
     """Return the list to which a loop only appends, and the comprehension for what it appends."""
-    levels: list[ast.comprehension] = []
-    node: ast.stmt = loop
-    while isinstance(node, ast.For | ast.If) and len(node.body) == 1 and not node.orelse:
-        if isinstance(node, ast.For):
-            levels.append(ast.comprehension(node.target, node.iter, [], 0))
-        else:
-            levels[-1].ifs.append(node.test)
-        node = node.body[0]
+    levels, node = _levels_of(loop)
+    for level in levels:
+        level.iter = _without_bar(level.iter, namespace)
     calls = [each.func for level in levels for each in ast.walk(level.iter) if isinstance(each, ast.Call)]
     if any(conventions.has_local_items(ast.unparse(each).rpartition(".")[2]) for each in calls):
         return None
@@ -373,6 +435,37 @@ def _collected(loop: ast.For, namespace: Mapping[str, object]) -> tuple[str, ast
             if name not in _reads(items) and has_work(item) and not is_too_long(items, namespace):
                 return name, items
     return None
+
+
+def _levels_of(loop: ast.For) -> tuple[list[ast.comprehension], ast.stmt]:
+    """Return the loops and conditions that each have one statement inside, and the innermost statement."""
+    levels: list[ast.comprehension] = []
+    node: ast.stmt = loop
+    while isinstance(node, ast.For | ast.If) and len(node.body) == 1 and not node.orelse:
+        if isinstance(node, ast.For):
+            levels.append(ast.comprehension(node.target, node.iter, [], 0))
+        else:
+            levels[-1].ifs.append(node.test)
+        node = node.body[0]
+    return levels, node
+
+
+def _without_bar(iterable: ast.expr, namespace: Mapping[str, object]) -> ast.expr:
+    """Return an iterable without tqdm. A fan-out reads all items first, so the bar would be full before the work."""
+    if not isinstance(iterable, ast.Call):
+        return iterable
+    first, *attributes = ast.unparse(iterable.func).split(".")
+    function = reduce(attribute_of, attributes, namespace.get(first))
+    # A name that the notebook lacks is imported by the cell.
+    is_bar = module_of(function).partition(".")[0] == "tqdm" or first not in namespace
+    name = attribute_of(function, "__name__") or [first, *attributes][-1]
+    args = [_without_bar(each, namespace) for each in iterable.args]
+    given = [*args[:1], *(each.value for each in iterable.keywords if each.arg == "iterable")]
+    if is_bar and name in ("trange", "tnrange"):
+        return at(iterable, ast.Call(ast.Name("range", ast.Load()), args, []))
+    if is_bar and name.startswith("tqdm") and given and not isinstance(given[0], ast.Starred):
+        return given[0]
+    return iterable if args == iterable.args else at(iterable, ast.Call(iterable.func, args, iterable.keywords))
 
 
 def has_work(item: ast.expr) -> bool:

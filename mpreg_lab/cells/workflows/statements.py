@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import ast
 import builtins
-import copy
 from collections import ChainMap
 from collections.abc import Collection, Mapping
 from itertools import count
 from typing import Any, TypeVar
 
 from mpreg_lab.cells.reading.scopes import free_names, root_of
+from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.types import StepName
 
 from .syntax import (
@@ -150,7 +150,7 @@ class Statements:
         for name in names:
             loop = ast.comprehension(target, ast.List([whole], ast.Load()), [], 0)
             part = ast.Subscript(ast.ListComp(ast.Name(name.id, ast.Load()), [loop]), ast.Constant(0), ast.Load())
-            self._add(statement, name, at(target, copy.deepcopy(part)), text=self._source.segment(target) + UNPACKS)
+            self._add(statement, name, at(target, copied_tree(part)), text=self._source.segment(target) + UNPACKS)
 
     def _add_unnamed(self, statement: ast.stmt, value: ast.expr, *, is_plain: bool = False) -> ast.Name:
         """Add a step or fan-out that is named after its source code, and return that name."""

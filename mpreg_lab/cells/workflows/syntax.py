@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 import builtins
-import copy
 import io
 import itertools
 import linecache
@@ -19,6 +18,7 @@ from types import CodeType, MappingProxyType, ModuleType
 from typing import Any, Literal, NamedTuple, NoReturn, Self, cast
 
 from mpreg_lab.cells.reading.scopes import free_names, root_of
+from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.errors import NotationError
 from mpreg_lab.parsing import parse_module
 from mpreg_lab.types import FunctionName, StepName
@@ -65,12 +65,14 @@ class Source:
         functions: The names of options that the notebook uses for functions of its own.
         variables: The names of the notebook, except modules.
         doubts: Messages about lines that can be read in two ways.
+        defers_annotations: Whether an earlier cell has imported `annotations` from `__future__`.
     """
 
     def __init__(self, text: str, namespace: Mapping[str, object] = MappingProxyType({})) -> None:
         self.functions = {name for name in cell_words() - FIRST_OPTIONS if callable(namespace.get(name))}
         self.variables = {name for name, value in list(namespace.items()) if type(value) is not ModuleType}
         self.doubts: list[str] = []
+        self.defers_annotations = False
         self.text = dedented(text)
         self.lines = re.split(r"\r\n?|\n", self.text)
 
@@ -287,6 +289,7 @@ class Line:
         written: How the line names each of these options, such as `timeout(s)` or `backoff=`.
         uses: The steps and fan-outs that it refers to, by their names in the line.
         after: The steps and fan-outs that it only waits for.
+        group: See `Use.group`. None: it is none of the user's statements.
         always_runs: Whether it stays out of the cache, unless it has that option.
         inner_steps: How many expressions with results its arguments contain.
         whole: The line that takes the place of a fan-out with too many items, which it finds in `ITEMS`.
@@ -311,6 +314,7 @@ class Line:
         self.text = self.loops = ""
         self.is_group = self._is_plain = False
         self.inner_steps = 0
+        self.group: int | None = None
         self.whole: Line | None = None
         self.key_variables: frozenset[str] | None = None
         self.items: CodeType | StepName | None = None
@@ -645,7 +649,7 @@ class Line:
     def _part_or_step(self, node: ast.expr) -> ast.expr:
         """Return the expression for a part of a result such as `table[key]`, which is a step if the key is a list."""
         self.inner_steps += 1
-        text, values = ast.Constant(self._source.segment(node)), self._as_function(copy.deepcopy(node))
+        text, values = ast.Constant(self._source.segment(node)), self._as_function(copied_tree(node))
         reference = _function((), self._reference(node))
         return ast.copy_location(ast.Call(ast.Name(PART, ast.Load()), [text, reference, *values], []), node)
 

@@ -4,10 +4,11 @@ A statement that is such a line stays one. Any other, and each group of joined s
 """
 
 from __future__ import annotations
+import __future__
 
 import ast
 import builtins
-import copy
+import dataclasses
 import linecache
 import zlib
 from collections import ChainMap, Counter
@@ -20,7 +21,8 @@ from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import Trait, has
-from mpreg_lab.cells.reading.scopes import free_names, names_in, root_of
+from mpreg_lab.cells.reading.scopes import assigned_names, free_names, names_in, root_of
+from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.errors import NotationError
 from mpreg_lab.parsing import parse_expression
 from mpreg_lab.types import StepName
@@ -47,6 +49,7 @@ from .rewriting import (
     has_work,
     in_order,
     is_too_long,
+    kind_of_option,
     note_functions,
     statements_of,
     with_calls_apart,
@@ -55,6 +58,7 @@ from .rewriting import (
 )
 from .statements import Statements, at, free_name, is_call
 from .syntax import ITEMS, Assignment, Kind, Line, PlainPython, Source, are_strings
+from .uses import uses_of
 
 Scope = Mapping[str, Any]
 
@@ -85,26 +89,34 @@ class Cell:
         self.with_whole: Callable[..., Cell] | None = None
 
 
-def translate(source: Source, namespace: Scope, *, assigns: bool, earlier: Collection[str]) -> Cell:
+def translate(
+    source: Source,
+    namespace: Scope,
+    *,
+    assigns: bool,
+    earlier: Collection[str],
+    unsendable: Callable[[object, bool], bool] | None = None,
+    stays: str = "",
+) -> Cell:
     """Return the lines of a text. See `parse` for the arguments.
+
+    This is the only place that decides whether it is a cell of steps only. All later passes find that in `Rules`.
 
     Raises:
         NotationError: If it misuses the notation.
         SyntaxError: If it is not valid Python.
     """
     written = statements_of(source, namespace)
-    try:
-        cell = _as_notation(source, namespace, written)
-    except (NotationError, PlainPython, SyntaxError):
-        cell = None
-    ordered = None
-    if cell is not None:
-        note_functions(written, namespace)
-        ordered = in_order(written, ())
-        if ordered is None and in_order(written, namespace) is None:
-            return cell  # Its validation names the cycle.
-    is_notation = cell is not None and ordered is not None and not assigns and cell.lines.keys() >= {*earlier}
-    if not is_notation:
+    cell = None if stays else _as_notation(source, namespace, written)
+    if cell is None:
+        ordered = None
+    elif (ordered := in_order(written, ())) is None and in_order(written, namespace) is None:
+        return cell  # Its validation names the cycle.
+    has_only_steps = cell is not None and ordered is not None and not assigns and cell.lines.keys() >= {*earlier}
+    rules = Rules(assigns, has_only_steps, unsendable=unsendable)
+    if stays:
+        rules = dataclasses.replace(rules, here=len(written), reason=stays)
+    if not has_only_steps:
         ordered = in_order(written, {*namespace, *vars(builtins)} - {*earlier})
     written, early = ordered or (written, {})
     doubts = [
@@ -112,49 +124,88 @@ def translate(source: Source, namespace: Scope, *, assigns: bool, earlier: Colle
         for name, line in early.items()
         if name in namespace and name not in earlier and not callable(namespace[name])
     ]
-    if cell is not None and is_notation:
-        skipped = {position_of(call) for line in cell.lines.values() for call in line.local_calls}
-        flow = _linked_flow(written, namespace, Rules(assigns, is_notation, skipped))
-        if not _needs_repair(flow):
-            source.doubts += doubts + flow.doubts
-            cell.outcome.unseen = flow.unseen
-            return cell
-    if cell is None:
+    if cell is not None and has_only_steps and _keep_notation(cell, source, namespace, written, doubts):
+        return cell
+    if cell is None and not stays:
         written = list(with_calls_apart(written, namespace))
-    flow = _flow_with_fan_outs(written, namespace, assigns=assigns, is_notation=is_notation)
+    flow = _linked_flow(written, namespace, rules) if stays else _flow_with_fan_outs(source, written, namespace, rules)
     source.doubts[:] = doubts + flow.doubts
     # A copy, because statements of the cell can assign variables before `with_whole` is called.
     return _translated(source, dict(namespace), flow, earlier)
 
 
-def _flow_with_fan_outs(written: Sequence[Written], namespace: Scope, *, assigns: bool, is_notation: bool) -> Flow:
+def _keep_notation(cell: Cell, source: Source, namespace: Scope, written: Sequence[Written], doubts: list[str]) -> bool:
+    """Complete a cell of steps only, unless its lines must be joined or ordered. Return whether it can stay."""
+    skipped = {position_of(call) for line in cell.lines.values() for call in line.local_calls}
+    flow = _linked_flow(written, namespace, Rules(assigns=False, has_only_steps=True, skipped=skipped))
+    if _needs_repair(flow):
+        return False
+    source.doubts += doubts + flow.doubts
+    cell.outcome.unseen = flow.unseen
+    groups = {statement: number for number, statement in enumerate(flow.steps)}
+    steps = {version: version.name for statement in flow.steps for version in statement.outputs.values()}
+    cell.outcome.uses = uses_of(flow, namespace, groups, steps)
+    numbers = {(statement.node.lineno, statement.node.col_offset): number for statement, number in groups.items()}
+    for line in cell.lines.values():
+        line.group = numbers.get((line.statement.lineno, line.statement.col_offset))
+    return True
+
+
+def _flow_with_fan_outs(source: Source, written: Sequence[Written], namespace: Scope, rules: Rules) -> Flow:
     """Return the flow in which each loop that only collects is a fan-out, if that does the same."""
-    kept: set[ast.For] = set()
+    kept: dict[ast.For, str] = {}
     listed: set[ast.For] = set()
+    watched: set[ast.For] = set()
     doubts: list[str] = []
     while True:
-        statements = with_fan_outs(written, namespace, kept, listed, assigns=assigns)
-        flow = _linked_flow(statements, namespace, Rules(assigns, is_notation))
+        statements = with_fan_outs(written, namespace, kept, listed, watched, assigns=rules.assigns)
+        flow = _linked_flow(statements, namespace, dataclasses.replace(rules, on_nodes=set()))
+        if seen := _seen_by_functions(flow) - watched:
+            watched |= seen
+            continue
         unfit: dict[ast.For, list[Statement]] = {}
         for each in (*flow.here, *flow.steps):
             if each.written.loop and _must_loop(each):
                 unfit.setdefault(each.written.loop, []).append(each)
         if not unfit:
+            _refuse_options_of_loops(source, statements, kept)
             flow.doubts += doubts
             return flow
         for loop, (first, *others) in unfit.items():
             # The empty loop that assigns the last item would repeat a call, such as `glob.glob(pattern)`.
             repeats_call = not others and isinstance(first.node, ast.For) and isinstance(loop.iter, ast.Call)
             if not repeats_call or first.changed or loop in listed:
-                kept.add(loop)
+                changed = [*first.changed, *first.changed_globals]
+                kept[loop] = f"its items may change {changed[0]!r}" if changed else "its items depend on other lines"
             elif not first.effects.called:
                 listed.add(loop)
             else:  # Only its author knows whether the items of a generator are still valid after it has ended.
-                kept.add(loop)
-                doubts.append(
-                    f"line {loop.lineno}: the loop is one step, because it must also assign its last item. "
-                    f"To run it in parallel, write `all_items = list({ast.unparse(loop.iter)})`, and loop over that"
+                kept[loop] = (
+                    "it must also assign its last item. To run it in parallel, write "
+                    f"`all_items = list({ast.unparse(loop.iter)})`, and loop over that"
                 )
+                doubts.append(f"line {loop.lineno}: the loop is one step, because {kept[loop]}")
+
+
+def _seen_by_functions(flow: Flow) -> set[ast.For]:
+    """Return the loops whose variables are global ones of a function that a later statement may call."""
+    found = set()
+    read_later: set[str] = set()
+    for statement in sorted((*flow.here, *flow.steps), key=lambda each: -each.position):
+        loop = statement.written.loop
+        if loop is not None and not read_later.isdisjoint(assigned_names(loop)):
+            found.add(loop)
+        read_later |= statement.late
+    return found
+
+
+def _refuse_options_of_loops(source: Source, statements: Sequence[Written], reasons: Mapping[ast.For, str]) -> None:
+    """Refuse the options of a loop that is one step. They would hold for all of it, and not for each item."""
+    for written in statements:
+        if isinstance(written.node, ast.For) and written.options:
+            reason = reasons.get(written.node, "it has no work for each item, or items that cannot be steps")
+            message = f"options hold for each item of a fan-out, but this loop is one step, because {reason}"
+            raise source.error(written.options[0][1], message)
 
 
 def _translated(source: Source, namespace: Scope, flow: Flow, earlier: Collection[str], *wholes: StepName) -> Cell:
@@ -166,11 +217,9 @@ def _translated(source: Source, namespace: Scope, flow: Flow, earlier: Collectio
 def own_steps(source: Source, namespace: Scope) -> set[str]:
     """Return the names that mean a step of a text in all its lines. None do unless it is all single assignments."""
     written = statements_of(source, namespace)
-    try:
-        cell = _as_notation(source, namespace, written)
-    except (NotationError, PlainPython, SyntaxError):
+    cell = _as_notation(source, namespace, written)
+    if cell is None:
         return set()
-    note_functions(written, namespace)
     if in_order(written, ()) is None or any(name in line.uses.values() for name, line in cell.lines.items()):
         return set()  # As `rows = sorted(rows)`, in one line or several, it continues from an older value.
     return set(cell.lines)
@@ -182,8 +231,17 @@ def _linked_flow(written: Sequence[Written], namespace: Scope, rules: Rules) -> 
     return flow
 
 
-def _as_notation(source: Source, namespace: Scope, written: Sequence[Written]) -> Cell:
-    """Read a text of single assignments, whose order does not matter."""
+def _as_notation(source: Source, namespace: Scope, written: Sequence[Written]) -> Cell | None:
+    """Read a text of single assignments, whose order does not matter. None: it has other statements."""
+    try:
+        cell = _read_notation(source, namespace, written)
+    except (NotationError, PlainPython, SyntaxError):
+        return None
+    note_functions(written, namespace)
+    return cell
+
+
+def _read_notation(source: Source, namespace: Scope, written: Sequence[Written]) -> Cell:
     cell, read = Cell(), Statements(source, namespace)
     read.read_all(source.tree().body)
     for name, assignment in read.assigned.items():
@@ -228,7 +286,9 @@ def _must_loop(statement: Statement) -> bool:
         return statement.is_here or len(statement.changed) > 1
     assert statement.written.loop is not None
     is_seen = not statement.late.isdisjoint(names_in(statement.written.loop) - statement.effects.reads.keys())
-    return is_seen or statement.is_here or statement.is_block or bool(statement.joined)
+    return (
+        is_seen or bool(statement.changed_globals) or statement.is_here or statement.is_block or bool(statement.joined)
+    )
 
 
 def _is_misread(statement: Statement, flow: Flow) -> bool:
@@ -247,7 +307,7 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
     if any(conventions.of_streams(ast.unparse(each)) for each in of_modules):
         return True  # It means the stream of its step. That of the notebook cannot be sent.
     prints_twice = isinstance(node, ast.Expr) and Act.PRINTS in effects.own_acts and len(effects.printing) > 1
-    if prints_twice and not (flow.rules.is_notation and effects.called):
+    if prints_twice and not (flow.rules.has_only_steps and effects.called):
         # As in `print(table.info())`, an argument would print before its turn. `print(train(a))` keeps its steps.
         return True
 
@@ -273,7 +333,7 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
 
     top = getattr(*call_place(node))
     # A step reports a result that cannot be sent, where a block would succeed with a placeholder.
-    is_result = flow.rules.is_notation and isinstance(node, ast.Assign) and bool(effects.called)
+    is_result = flow.rules.has_only_steps and isinstance(node, ast.Assign) and bool(effects.called)
     if top in effects.local and not is_result:
         return True
     return any(map(is_misread, top.elts if isinstance(top, ast.Tuple) else [top]))
@@ -346,10 +406,12 @@ class _Translation:
             needed = {*each.effects.reads, *each.inputs, *of_cell} - {*filter(each.inputs.get, each.inputs)}
             self.cell.free_names |= needed - (flow.latest.keys() & of_cell)
         self._add_first()
-        for group in self._groups.ordered:
-            self._add_group(group)
+        for number, group in enumerate(self._groups.ordered):
+            self._add_group(group, number)
             for name in self._kinds.keys() & wholes:
                 self._kinds[name] = "step"
+        numbers = {each: number for number, group in enumerate(self._groups.ordered) for each in group}
+        outcome.uses = uses_of(flow, namespace, numbers, self._steps)
         self.cell.free_names -= {*flow.made_here, *self.cell.helpers, ITEMS}
 
     def _add_first(self) -> None:
@@ -373,7 +435,7 @@ class _Translation:
             last = self._flow.here[rules.here - 1].node.end_lineno
             self._source.doubts.append(f"{rules.reason}, so the cell runs in the notebook up to line {last}")
 
-    def _add_group(self, group: list[Statement]) -> None:
+    def _add_group(self, group: list[Statement], number: int) -> None:
         before = len(self.cell.lines)
         outputs = {name: version for each in group for name, version in each.outputs.items()}
         for name, version in outputs.items():
@@ -386,6 +448,9 @@ class _Translation:
         if len(group) > 1 or group[0].is_block or not self._add_line(group[0]):
             self._add_block(group, outputs)
         added = [name for name, _ in zip(reversed(self.cell.lines), range(len(self.cell.lines) - before), strict=False)]
+        for name in added:
+            for line in filter(None, (self.cell.lines[name], self.cell.lines[name].whole)):
+                line.group = number
         awaited = {self._groups.of(other)[0] for each in group for other in each.waits} - {group[0]}
         after = sorted({name for other in awaited for name in self._ends[other]})
         # Others, such as the parts of a result, follow these.
@@ -411,12 +476,12 @@ class _Translation:
         """Add a statement as a line of the notation, if it can be one."""
         if not isinstance(statement.node, ast.Assign | ast.Expr):
             return False
-        written, node = statement.written, copy.deepcopy(statement.node)
+        written, node = statement.written, copied_tree(statement.node)
         if isinstance(node.value, ast.ListComp | ast.DictComp) and is_too_long(node.value, self._namespace):
             return False
         if not self._needs_python(statement) and self._try_line(statement, node):
             return True
-        node = copy.deepcopy(statement.node)
+        node = copied_tree(statement.node)
         if (
             not isinstance(node.value, ast.ListComp | ast.DictComp)
             or statement.effects.assigns.keys() - statement.effects.certain
@@ -466,11 +531,13 @@ class _Translation:
         if is_early and (is_ordered or statement.written.loop is not None):
             return True
         # Steps for the arguments would print in any order, and the notebook before all steps.
-        return not self._flow.rules.is_notation and len(calls) > 1 and Act.PRINTS in statement.effects.acts and is_early
+        return (
+            not self._flow.rules.has_only_steps and len(calls) > 1 and Act.PRINTS in statement.effects.acts and is_early
+        )
 
     def _try_line(self, statement: Statement, node: ast.Assign | ast.Expr) -> bool:
         owner, place = call_place(node)
-        setattr(owner, place, with_options(getattr(owner, place), copy.deepcopy(statement.written.options)))
+        setattr(owner, place, with_options(getattr(owner, place), copied_tree(statement.written.options)))
         targets = {name: self._steps[version] for name, version in statement.outputs.items()}
         doubts = len(self._source.doubts)
         seen = self._seen([statement], statement.inputs)
@@ -485,9 +552,9 @@ class _Translation:
 
     def _whole(self, statement: Statement) -> Line | None:
         """Return the line that makes all calls of a `for` statement in one step. None for other statements."""
-        if statement.written.loop is None or self._flow.calls_registered(statement):
+        if statement.written.loop is None or statement.written.options or self._flow.calls_registered(statement):
             return None
-        node = copy.deepcopy(statement.node)
+        node = copied_tree(statement.node)
         assert isinstance(node, ast.Assign)
         assert isinstance(node.value, ast.ListComp)
         item = node.value.elt
@@ -548,7 +615,7 @@ class _Translation:
             for name, version in each.inputs.items():
                 inputs.update((name, outside) for outside in self._groups.outside(version, group))
             # A call without a name is a step of the notation, so it keeps its name and its result.
-            is_step = len(group) == 1 or self._flow.rules.is_notation
+            is_step = len(group) == 1 or self._flow.rules.has_only_steps
             if isinstance(each.node, ast.Expr) and (is_step or (each is self._last and each.written.has_value)):
                 key = f"<value {len(values)}>"
                 values[key] = each
@@ -588,7 +655,7 @@ class _Translation:
         """Return the options of joined statements. They may repeat an option, but not contradict it."""
         found: dict[str, tuple[ast.operator, ast.expr]] = {}
         for operator, operand in (option for each in group for option in each.written.options):
-            kind = "@" if isinstance(operator, ast.MatMult) else ast.unparse(getattr(operand, "func", operand))
+            kind = kind_of_option(operator, operand)
             first = found.setdefault(kind, (operator, operand))[1]
             if ast.dump(first) != ast.dump(operand):
                 shared = ", ".join(sorted({repr(name) for each in group for name in each.changed}))
@@ -633,44 +700,56 @@ class _Translation:
     ) -> ast.expr:
         """Return the call in the notation that runs statements. The variables are those of a fan-out."""
         functions = {name for each in group for name in each.detached}
-        definitions = []
+        names = sorted(inputs.keys() - {*variables})
+        definitions = [name for name in names if inputs[name] is None and self._is_definition(name)]
         keywords = [ast.keyword(name, _name(name)) for name in sorted(variables)]
-        for name in sorted(inputs.keys() - {*variables}):
+        for name in names:
             if inputs[name] is not None:
                 keywords.append(ast.keyword(name, _name(name)))
-            elif self._is_of_cell(name) or (
-                name not in self._flow.made_here and type(self._namespace.get(name)) is ModuleType
-            ):
-                definitions.append(name)
-            elif name in functions:
-                keywords.append(ast.keyword(name, self._helper(partial(_detached_variable, name))))
-            elif name in self._namespace or name in self._flow.made_here:
-                if (
-                    name != "display"
-                    or name in self._flow.made_here
-                    or self._namespace[name] is not vars(builtins).get(name)
-                ):
-                    keywords.append(ast.keyword(name, self._argument(name, body)))
-            elif not hasattr(builtins, name) and not _may_assign_first(group, name):
-                self.cell.undefined.add(name)
-                # Its evaluation in the notebook reports it, before anything runs.
-                uses = [each.effects.reads.get(name) for each in group if _is_straight(each.node)]
-                keywords += [ast.keyword(name, at(use, _name(name))) for use in uses if isinstance(use, ast.Name)][:1]
-        given = [each for each in keywords if isinstance(each.value, ast.Name) and not inputs.get(each.value.id, True)]
-        given = [each for each in given if type(self._namespace.get(each.arg or "")) not in (FunctionType, type)]
-        if len(given) > 1 and any(each.arg in statement.changed for each in given for statement in group):
-            keywords = [each for each in keywords if each not in given]
-            together = ast.Dict([ast.Constant(each.arg) for each in given], [each.value for each in given])
-            keywords.append(ast.keyword(ALIASES, together))
+            elif name not in definitions and (value := self._of_notebook(name, group, body)) is not None:
+                keywords.append(ast.keyword(name, value))
+        keywords = self._with_aliases(keywords, group, inputs)
         for seeded in filter(None, (each.seeded for each in group)):
             keywords.append(ast.keyword(GENERATORS, self._helper(partial(_states, seeded))))
         if definitions:  # A function is sent and compared with those of its global variables that it names.
-            names = parse_expression(f"lambda: [{', '.join(definitions)}]")
-            for part in ast.walk(names):
+            mention = parse_expression(f"lambda: [{', '.join(definitions)}]")
+            for part in ast.walk(mention):
                 ast.copy_location(part, body[0])
-            body = [at(body[0], ast.Expr(names)), *body]
+            body = [at(body[0], ast.Expr(mention)), *body]
         block = _Block(title, self._compiled(body, "workflow"), outputs, definitions, functions)
         return ast.Call(_name(SENT_FUNCTION), [self._helper(block.function)], keywords)
+
+    def _is_definition(self, name: str) -> bool:
+        """Whether a name is a module, or a function or class of the cell. These travel with the code of a block."""
+        is_module = name not in self._flow.made_here and type(self._namespace.get(name)) is ModuleType
+        return is_module or self._is_of_cell(name)
+
+    def _of_notebook(self, name: str, group: Sequence[Statement], body: list[ast.stmt]) -> ast.expr | None:
+        """Return the argument of a block for a name that is no result. None: the block needs none."""
+        if any(name in each.detached for each in group):
+            return self._helper(partial(_detached_variable, name))
+        if name in self._flow.made_here:
+            return self._argument(name, body)
+        if name in self._namespace:
+            is_builtin_display = name == "display" and self._namespace[name] is vars(builtins).get(name)
+            return None if is_builtin_display else self._argument(name, body)
+        if hasattr(builtins, name) or _may_assign_first(group, name):
+            return None
+        self.cell.undefined.add(name)
+        # Its evaluation in the notebook reports it, before anything runs.
+        uses = [each.effects.reads.get(name) for each in group if _is_straight(each.node)]
+        return next((at(use, _name(name)) for use in uses if isinstance(use, ast.Name)), None)
+
+    def _with_aliases(
+        self, keywords: list[ast.keyword], group: Sequence[Statement], inputs: Mapping[str, Version | None]
+    ) -> list[ast.keyword]:
+        """Put the variables of the notebook into one argument if a block changes one, as they may share objects."""
+        given = [each for each in keywords if isinstance(each.value, ast.Name) and not inputs.get(each.value.id, True)]
+        given = [each for each in given if type(self._namespace.get(each.arg or "")) not in (FunctionType, type)]
+        if len(given) < 2 or not any(each.arg in statement.changed for each in given for statement in group):
+            return keywords
+        together = ast.Dict([ast.Constant(each.arg) for each in given], [each.value for each in given])
+        return [*(each for each in keywords if each not in given), ast.keyword(ALIASES, together)]
 
     def _argument(self, name: str, body: list[ast.stmt]) -> ast.expr:
         """Return the expression for a variable of the notebook. Of an earlier run, only the results are sent."""
@@ -680,7 +759,7 @@ class _Translation:
             return _name(name)
         items = [each for node in body for each in ast.walk(node) if isinstance(each, ast.Subscript)]
         items = [each for each in items if ast.unparse(each.value) == name and isinstance(each.slice, ast.Constant)]
-        return ast.Dict([each.slice for each in items], [*copy.deepcopy(items)]) if items else _name(name)
+        return ast.Dict([each.slice for each in items], [*copied_tree(items)]) if items else _name(name)
 
     def _compiled(self, body: list[ast.stmt], kind: str) -> CodeType:
         text = self._source.text
@@ -688,7 +767,11 @@ class _Translation:
         linecache.cache[file] = len(text), None, [f"{line}\n" for line in self._source.lines], file
         futures = [each.node for each in self._flow.here if getattr(each.node, "module", "") == "__future__"]
         module = ast.Module([*futures, *body], [])
-        return compile(ast.fix_missing_locations(module), file, "exec", dont_inherit=True)
+        # Flags are part of cache keys, so code without annotations does not get this one.
+        is_deferred = self._source.defers_annotations and any(map(_has_annotation, ast.walk(module)))
+        flags = __future__.annotations.compiler_flag if is_deferred else 0
+        code: CodeType = compile(ast.fix_missing_locations(module), file, "exec", flags, dont_inherit=True)
+        return code
 
     def _helper(self, make: Callable[[Scope], object]) -> ast.expr:
         name = f"<helper {len(self.cell.helpers)}>"
@@ -759,6 +842,10 @@ def _is_straight(node: ast.stmt) -> bool:
     return isinstance(node, ast.Assign | ast.AugAssign | ast.Expr) and not any(
         isinstance(each, lazy) for each in ast.walk(node)
     )
+
+
+def _has_annotation(node: ast.AST) -> bool:
+    return bool(getattr(node, "annotation", None) or getattr(node, "returns", None))
 
 
 def _detached_variable(name: str, scope: Scope) -> object:

@@ -26,7 +26,14 @@ from mpreg_lab.view.reports.state import time_left
 from mpreg_lab.view.reports.text import run_text
 from mpreg_lab.view.summaries.cell_lines import by_lines, visible_results
 from mpreg_lab.view.summaries.stretches import slowest
-from mpreg_lab.view.summaries.tables import events_frame, fan_out_frame, faults_frame, results_of_steps, sweep_frame
+from mpreg_lab.view.summaries.tables import (
+    events_frame,
+    fan_out_frame,
+    faults_frame,
+    items_frame,
+    results_of_steps,
+    sweep_frame,
+)
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.parameters import step_with
 from mpreg_lab.workflow.plan import did_you_mean
@@ -174,6 +181,12 @@ class SavedRun:
         """
         if fan_out is None:
             return sweep_frame(self.record, results_of_steps(self.record, self.shown_results()))
+        cell = self.record.cell
+        of_cell = None if cell is None else cell.lines.get(fan_out)
+        if of_cell is not None and of_cell.items is not None and self.record.group(fan_out) is None:
+            # Its items are one step, as below a seed.
+            results = self[fan_out]
+            return items_frame(self.record, [StepName(fan_out)] * len(results), of_cell.items, dict(enumerate(results)))
         group = self._fan_out(fan_out)
         known = results_of_steps(self.record, self.loadable_results())
         found: dict[StepName, Any] = {}

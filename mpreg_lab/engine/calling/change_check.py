@@ -56,6 +56,7 @@ class ChangeCheck:
     Attributes:
         incomparable: The names of the values with parts that cannot be compared, such as connections and iterators.
             Changes of their other parts are usually found.
+        names: The names of variables and attributes in the code that the values reach.
     """
 
     def __init__(self, values: Mapping[str, object], *, process: bool = True, is_strict: bool = False) -> None:
@@ -85,8 +86,8 @@ class ChangeCheck:
                 self._watch_namespace(partial(_attributes_of, reference, _private_names(reference)))
         incomparable += [each.name for each in self._watched if each.noted.unknown]
         self.incomparable: tuple[str, ...] = tuple(dict.fromkeys(incomparable))
-        names = {name for function in own_functions for name in mentions(function.__code__).names}
-        self._process = ProcessMarks(names) if process else None
+        self.names = frozenset(name for function in own_functions for name in mentions(function.__code__).names)
+        self._process = ProcessMarks() if process else None
 
     def changes(self) -> list[Change]:
         """Return what differs from the noted state, each name once."""
@@ -97,7 +98,7 @@ class ChangeCheck:
             names += [name for name in _rebound(noted, variables_of()) if name not in watched]
         found = [Change(name, "value") for name in dict.fromkeys(names)]
         if self._process is not None:
-            found += [Change(name, kind) for name, kind in self._process.changes()]
+            found += [Change(name, kind) for name, kind in self._process.changes(self.names)]
         return found
 
     def _watch_function(self, function: FunctionType, parts: Parts, read: _Reading) -> None:

@@ -35,6 +35,7 @@ from mpreg_lab.workflow.steps.wrappers import WRAPPER_CODE, user_function
 from .foreign_clients import remedy_for
 from .guards import Copies, Guards
 from .interrupt import interruptible
+from .step_watch import StepWatch
 
 Arguments = tuple[Any, dict[str, Any]]
 """The positional and keyword arguments, from `arguments_of` or `Payload.arguments`."""
@@ -51,6 +52,7 @@ class Invocation(msgspec.Struct):
     Attributes:
         variables: The context variables of the function. None, only for `invoke_async`: those of the current task.
         share: Whether the result is returned without a copy.
+        watched: See `Call.watched`.
         check: Is called with the result, in the context of the step.
     """
 
@@ -61,6 +63,7 @@ class Invocation(msgspec.Struct):
     share: bool = False
     copies: Copies = "none"
     capture: Capture | None = None
+    watched: tuple[str, ...] = ()
     check: Callable[[Any], None] | None = None
 
 
@@ -98,11 +101,17 @@ def invoke(
     called = args[0] if is_sent else function
     if kwargs:
         function = chunks.adapted(function, kwargs, _packed, is_sent)
+    watch = None
+    if how.watched:
+        watch = StepWatch(called, how.watched, how.copies)
+        function = watch.around(function)
     if how.seed is not None:
         function = partial(call_seeded, function, how.seed, True)
     guards = Guards(called, how.run, how.step, how.copies, how.seed is not None)
     try:
         variables.run(guards.begin)
+        if watch is not None:
+            variables.run(watch.begin, guards)
         if interrupt_key is None:
             value = variables.run(function, *args, **kwargs)
         else:
@@ -148,12 +157,19 @@ async def invoke_async(
             function = partial(call_seeded, function, seed, False)
     try:
         guards.begin()
+        compare = None
+        if how.watched and variables is not None:
+            watch = StepWatch(function, how.watched, how.copies)
+            variables.run(watch.begin, guards)
+            compare = watch.note_arguments(args, kwargs)
         adapted = chunks.adapted(function, kwargs, _packed, is_async=True) if kwargs else function
         value = adapted(*args, **kwargs)
         if inspect.isawaitable(value):
             if variables is not None:
                 value = awaited_in(variables, value)
             value = await (value if wait is None else wait(value))
+        if compare is not None and variables is not None:
+            variables.run(compare, value)
     except BaseException as error:
         _raised_by_function.set(id(error))
         raise
@@ -163,7 +179,7 @@ async def invoke_async(
         _check(guards, variables)
     if how.check is not None:
         _check_result(how, value)
-    del arguments, args, kwargs  # as in `invoke`
+    del arguments, args, kwargs, compare  # as in `invoke`
     if how.share or type(value) in IMMUTABLE:
         return value
     is_held = has_other_holders(value)

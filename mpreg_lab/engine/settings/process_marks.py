@@ -60,6 +60,7 @@ _PROBES = (
     _Probe("the working directory", "setting", "os", lambda _: os.getcwd()),  # noqa: PTH109  # A Path is slower.
     _Probe("sys.path", "setting", "sys", lambda _: list(sys.path), ("path",)),
     _Probe("the level of logging", "setting", "logging", lambda _: logging.root.level, ("basicConfig", "setLevel")),
+    _FILTERS,
     _Probe("figure", "figure", "matplotlib.pyplot", lambda _: adapter("matplotlib").open_figures()),
 )
 
@@ -71,13 +72,13 @@ class ProcessMarks:
     """The state of the process, as the current thread or step sees it now.
 
     Args:
-        names: The names of variables and attributes in the code that will run.
+        generators: The modules whose global generators count. None: all.
     """
 
-    def __init__(self, names: Collection[str]) -> None:
-        self._named = {probe for probe in (*_PROBES, _FILTERS) if any(name in names for name in probe.setters)}
-        # Libraries change the filters for a moment, also on other threads.
-        self._probes = (*_PROBES, _FILTERS) if _FILTERS in self._named else _PROBES
+    def __init__(self, generators: Collection[str] | None = None) -> None:
+        self._probes = [
+            probe for probe in _PROBES if probe.kind != "generator" or generators is None or probe.name in generators
+        ]
         self._marks = {}
         for probe in self._probes:
             if imported(probe.module) is None:
@@ -87,12 +88,18 @@ class ProcessMarks:
         self._of_context = _settings_of_context()
         self._modules = len(sys.modules)
 
-    def changes(self) -> list[tuple[str, Kind]]:
-        """Return the names and kinds of the parts that have changed."""
+    def changes(self, names: Collection[str]) -> list[tuple[str, Kind]]:
+        """Return the names and kinds of the parts that have changed.
+
+        Args:
+            names: The names of variables and attributes in the code of the user that has run.
+        """
         has_imported = len(sys.modules) != self._modules
         found: list[tuple[str, Kind]] = []
         for probe in self._probes:
-            if imported(probe.module) is None or (has_imported and probe.setters and probe not in self._named):
+            # Libraries also change the filters for a moment, on any thread.
+            may_be_library = probe.setters and (has_imported or probe is _FILTERS)
+            if imported(probe.module) is None or (may_be_library and not any(name in names for name in probe.setters)):
                 continue
             mark = _read(probe)
             if _differ(self._marks.get(probe.name, _after_import.get(probe.name, mark)), mark):

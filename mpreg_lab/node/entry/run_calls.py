@@ -63,6 +63,7 @@ from mpreg_lab.workflow.scheduling.events import (
 )
 from mpreg_lab.workflow.scheduling.fallbacks import Shortened, ShortenedLists, fallbacks_for
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
+from mpreg_lab.workflow.steps.findings import EVERYTHING
 
 from .run_batches import ItemArguments, LargeInRanges, item_for, returned_many
 from .run_values import RunValues
@@ -285,6 +286,7 @@ class RunCalls:
             # An item has the options of the first call, and the reasons of a cached step name its inputs.
             is_alike = caching == first.caching and _seed_of(step) == first.seed and not (needs and caching)
             is_alike = is_alike and self._loop_of(key) == first.loop and not first.is_part
+            is_alike = is_alike and (self._cell is None or self._watched(step) == first.watched)
             if is_alike and list(results.shared_with(key)) == shared and not (needs and self._fallbacks):
                 own = item_for(self._arguments[key], needs, self._value_of, name)
             items.append(own or b"")
@@ -352,7 +354,15 @@ class RunCalls:
             self._loop_of(key),
             step.function == SENT_FUNCTION and bool(self._scheduler.attempts.jobs_of(step)),
             self._cell is not None and self._cell.is_part(step.name),
+            () if self._cell is None else self._watched(step),
         )
+
+    def _watched(self, step: Step) -> tuple[str, ...]:
+        line = None if self._cell is None else self._cell.of(step.name)
+        if line is None or not line.watched:
+            return ()
+        # A later cell can use the cached result, and its lines may see more than those of this one.
+        return EVERYTHING if step.cache else line.watched
 
     def _loop_of(self, key: int) -> OfLoop | None:
         return self._loops[bisect(self._append_starts, key) - 1]

@@ -19,6 +19,7 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.calling.guards import Guards
 from mpreg_lab.engine.calling.interrupt import interruptible_on
 from mpreg_lab.engine.calling.invoke import Arguments, end_child
+from mpreg_lab.engine.calling.step_watch import StepWatch
 from mpreg_lab.engine.calling.usage import FILLING_S
 from mpreg_lab.engine.output import Printed
 from mpreg_lab.engine.set_ups.per_node_values import holding
@@ -154,6 +155,7 @@ class BatchCalls(Sequence[Call]):
             seed=self.seed,
             item=item,
             loop=self._first.loop,
+            watched=self._first.watched,
         )
 
     def load(self, job: Job, caller: Caller) -> None:
@@ -376,6 +378,10 @@ def _make_quick_calls(
                 variables.run(set_step, (run, steps[at], 1, node, printed))
                 if guards is None:
                     guards = Guards(called, run, steps[at], caller.copies(job, entered), takes_turns=turn is not None)
+                    if entered.watched:
+                        watch = StepWatch(called, entered.watched, caller.copies(job, entered))
+                        function = watch.around(function)
+                        variables.run(watch.begin, guards)
                     after_each = guards.after_each
                     after_last = guards.after_last
                     variables.run(guards.begin)

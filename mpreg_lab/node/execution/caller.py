@@ -234,6 +234,7 @@ class Caller:
         seed = None if call.seed is None else seed_of(*call.seed, call.step)
         shares = self.shares_values or call.is_part
         how = Invocation(job.run, call.step, seed, variables, shares, self.copies(job, call))
+        how.watched = call.watched
         cached = None if call.caching is None else self._cached_call(job, call, function, values)
         if cached is not None and not cached.has_key and sent is not None and sent.as_sent is not None:
             # An earlier item may have put a connection or the like into a variable, which a new copy does not have.

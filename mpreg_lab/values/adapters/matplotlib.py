@@ -14,11 +14,18 @@ from mpreg_lab.values.copies.class_rules import Rules
 
 
 def rules_for(kind: type) -> Rules | None:
-    """Return the rules for figures, and for their registries of callbacks, which count their pickles."""
+    """Return the rules for figures, colormaps, and the registries of callbacks, which count their pickles."""
     if (kind.__module__, kind.__name__) == ("matplotlib.cbook", "CallbackRegistry"):
         return Rules(lasting=lambda _: ())
+    if any((base.__module__, base.__name__) == ("matplotlib.colors", "Colormap") for base in kind.__mro__):
+        return Rules(lasting=_without_table)
     is_figure = any((base.__module__, base.__name__) == ("matplotlib.figure", "Figure") for base in kind.__mro__)
     return Rules(reduce=_reduce_figure) if is_figure else None
+
+
+def _without_table(colormap: Any) -> tuple[Any, ...]:
+    """Return the attributes of a colormap without the table of colors, which its first use computes."""
+    return ({name: value for name, value in vars(colormap).items() if name not in ("_isinit", "_lut")},)
 
 
 def _reduce_figure(figure: Any) -> Any:
@@ -74,7 +81,7 @@ _COLORMAP = "<colormap>"
 def parameters() -> dict[str, Any]:
     """Return a copy of `rcParams`. Its own methods would choose a backend."""
     matplotlib = sys.modules["matplotlib"]
-    found: dict[str, Any] = dict.copy(matplotlib.rcParams)
+    found: dict[str, Any] = dict(dict.items(matplotlib.rcParams))
     named = matplotlib.colors.get_named_colors_mapping()
     found[_COLORS] = {
         code: named[code] for code, color in matplotlib.colors.BASE_COLORS.items() if named[code] is not color

@@ -16,6 +16,13 @@ def rules_for(kind: type) -> Rules | None:
     return Rules(lasting=lambda tree: tuple(tree.get_arrays())) if is_tree else None
 
 
+def starts_anew(model: Any) -> bool:
+    """Whether a value is a model whose next fit does not depend on the last one."""
+    if not hasattr(type(model), "fit") or hasattr(model, "partial_fit"):
+        return False
+    return not any(value for name, value in model.get_params().items() if name.endswith("warm_start"))
+
+
 def settings() -> dict[str, Any]:
     """Return the settings of the current thread that differ from their defaults."""
     if (module := imported("sklearn._config")) is None or (config := module.get_config()) == module._global_config:

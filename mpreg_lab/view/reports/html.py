@@ -312,7 +312,7 @@ def _steps_table(record: RunRecord, shown: list[StepRecord], outlook: Outlook | 
 
 
 def _printed(record: RunRecord) -> str:
-    rows = sorted(row for row, text in record.table.printed.copy().items() if text)
+    rows = sorted(row for row, text in record.table.printed.copy().items() if plain(text))
     shown = [StepRecord(record.table, row) for row in rows[:_RESULTS]]
     texts = (
         f"<div><b>{escape(line(record.title(s.name)))}</b></div>{_pre(clip(plain(s.printed), _TEXT))}" for s in shown

@@ -128,12 +128,21 @@ def fan_out_frame(record: RunRecord, group: Group, results: Mapping[StepName, An
     Args:
         results: The results by name of step. If all are dicts with the same keys, there is a column for each key.
     """
-    columns: dict[str, Sequence[object]] = {"result": [results.get(step) for step in group.steps]}
+    by_position = {position: results[step] for position, step in enumerate(group.steps) if step in results}
+    return items_frame(record, group.steps, group.parameters, by_position)
+
+
+def items_frame(
+    record: RunRecord, steps: Sequence[StepName], parameters: Mapping[str, Sequence[object]], results: Mapping[int, Any]
+) -> pd.DataFrame:
+    """Like `fan_out_frame`, given the step of each item, and the results by the positions of their items."""
+    positions = range(len(steps))
+    columns: dict[str, Sequence[object]] = {"result": list(map(results.get, positions))}
     values: list[Any] = list(results.values())
     if values and all(isinstance(value, dict) and value.keys() == values[0].keys() for value in values):
-        columns = {str(key): [results[s][key] if s in results else None for s in group.steps] for key in values[0]}
-    table = frame(record, [record.steps[step] for step in group.steps])
-    return _with_columns(table, {**group.parameters, **columns})
+        columns = {str(key): [results[at][key] if at in results else None for at in positions] for key in values[0]}
+    table = frame(record, [record.steps[step] for step in steps])
+    return _with_columns(table, {**parameters, **columns})
 
 
 def _with_columns(table: pd.DataFrame, columns: Mapping[str, Sequence[object]]) -> pd.DataFrame:

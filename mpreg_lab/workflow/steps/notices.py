@@ -14,9 +14,10 @@ from enum import StrEnum
 import msgspec
 
 NOTICE_MARK = "\x1b_4"
+FINDINGS_MARK = f"{NOTICE_MARK}="
 DATA = re.compile(f"{NOTICE_MARK}[A-Za-z0-9+/=]*\x1b\\\\")
 """The part of a notice that users do not see."""
-_LINE = re.compile(f"(?:\x1b_2\x1b\\\\)?{NOTICE_MARK}([A-Za-z0-9+/=]*)\x1b\\\\.*\n")
+_LINE = re.compile(f"(?:\x1b_2\x1b\\\\)?{NOTICE_MARK}(?!=)([A-Za-z0-9+/=]*)\x1b\\\\.*\n")
 """A notice with its sentence, and with `text.ERROR_MARK` if that is for standard error."""
 
 
@@ -37,6 +38,8 @@ class NoticeKind(StrEnum):
     SHARED_GENERATORS = "shared generators"
     IMPORTED_MODULES = "imported modules"
     COSTLY_COPIES = "costly copies"
+    FINDINGS = "findings"
+    """It has no sentence, and is none of the notices of its step: see `findings.py`."""
     WARNING = "warning"
     """A line of any warning that Python shows only once in a process. Its values identify the line."""
 
@@ -67,6 +70,8 @@ class Notice(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def as_output(self) -> str:
         """Return the line for the output of a step."""
+        if self.kind == NoticeKind.FINDINGS:
+            return f"{FINDINGS_MARK}{self.values[0]}\x1b\\"
         data = base64.b64encode(msgspec.json.encode(self)).decode()
         place = f"{self.file}:{self.line}: " if self.file else ""
         category = f"{self.category}: " if self.category else ""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from types import CodeType, FunctionType, MethodType
+from types import BuiltinMethodType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, TypeVar
 
 from .attributes import attribute_of
@@ -54,6 +54,13 @@ def layers_of(function: Any) -> Iterator[Any]:
     while contents := contents_of(function):
         function = contents[0]
         yield function
+
+
+def owner_of(function: Any) -> Any:
+    """Return the object of a method, also behind wrappers. None for other callables and for methods of classes."""
+    methods = [layer for layer in layers_of(function) if type(layer) in (MethodType, BuiltinMethodType)]
+    owner = methods[-1].__self__ if methods else None
+    return None if issubclass(type(owner), type | ModuleType) else owner
 
 
 def contents_of(function: Any) -> tuple[Any, ...]:

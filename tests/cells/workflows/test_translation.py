@@ -20,6 +20,7 @@ from mpreg_lab.cells.workflows.export import python_script
 from mpreg_lab.cells.workflows.syntax import WITH_ITEMS, Source
 from mpreg_lab.cells.workflows.translation import translate
 from mpreg_lab.errors import NotationError, WorkflowError
+from mpreg_lab.parsing import parse_expression
 from mpreg_lab.workflow.cache_options import with_cache
 from mpreg_lab.workflow.notation import parse, to_notation
 from mpreg_lab.workflow.plan import validate
@@ -1061,3 +1062,97 @@ def test_an_array_with_other_items_is_not_taken_for_a_view(cluster, notebook):
     found, _, messages = script.outcome.variables(cluster.run(script.workflow).__getitem__)
 
     assert (found["v"].tolist(), messages) == ([0.5] * 3, [])
+
+
+def test_a_function_sees_the_last_value_of_a_loop_variable(cluster, notebook):
+    execute("def caption(): return f'up to {k}'", notebook)
+
+    script = script_of("k = 0\nx = []\nfor k in (1, 2):\n    x.append(heavy(old, k))\ny = caption()", notebook)
+    run = cluster.run(script.workflow)
+
+    assert (run["x[1]"], run["y"]) == (2, "up to 2")
+
+
+@pytest.mark.parametrize("assigns", [False, True])
+@pytest.mark.parametrize("call", ["remember(k)", "count_up()"])
+def test_a_loop_whose_function_changes_a_variable_is_no_fan_out(notebook, call, assigns):
+    script = script_of(f"x = []\nfor k in (1, 2):\n    x.append({call})", notebook, assigns=assigns)
+
+    assert not script.workflow.groups
+
+
+@pytest.mark.parametrize("line", ["x.append(heavy(old, k)) | timeout(7)", "x.append(heavy(old, k) | timeout(7))"])
+@pytest.mark.parametrize("first", ["x = []", "x = [0]"])
+def test_the_options_of_an_append_hold_for_each_item(notebook, first, line):
+    steps = script_of(f"{first}\nfor k in (1, 2):\n    if k:\n        {line}", notebook).workflow.steps
+
+    assert [step.function for step in steps if step.timeout_s == 7] == ["heavy", "heavy"]
+
+
+@pytest.mark.parametrize(
+    ("body", "words"),
+    [
+        ("n = heavy(old, k) | retries(2)\n    x.append(n)", "only a part of one"),
+        ("print(k)\n    x.append(heavy(old, k)) @ 'gpu'", "only a part of one"),
+        ("x.append(grow(old)) | retries(2)", "one step, because its items may change 'old'"),
+        ("x.append(len(x)) | retries(2)", "this loop is one step"),
+    ],
+)
+def test_options_in_a_loop_that_is_one_step_are_refused_with_the_reason(notebook, body, words):
+    with pytest.raises(NotationError, match=words):
+        parse(f"x = []\nfor k in (1, 2):\n    {body}", notebook)
+
+
+@pytest.mark.parametrize("assigns", [False, True])
+@pytest.mark.parametrize("items", ["tqdm.tqdm([0, 1], desc='k')", "bar(2)", "dict(enumerate(tqdm.tqdm('ab')))"])
+def test_a_fan_out_shows_no_bar_that_is_full_before_its_work(cluster, notebook, items, assigns, capsys):
+    execute("import tqdm\nfrom tqdm import trange as bar", notebook)
+
+    script = script_of(f"x = []\nfor k in {items}:\n    x.append(heavy(old, k))", notebook, assigns=assigns)
+    run = cluster.run(script.workflow)
+
+    assert (run["x[0]"], run["x[1]"]) == (0, 1)
+    assert "%" not in capsys.readouterr().err + "".join(step.printed for step in run.record.steps.values())
+
+
+@pytest.mark.parametrize("first", ["random.seed(0)", "import matplotlib.pyplot as plt\nplt.figure()"])
+def test_the_options_of_a_fan_out_hold_for_each_item_below_a_seed_or_a_figure(cluster, notebook, first):
+    execute(
+        "def trial(k):\n    import matplotlib.pyplot as plt\n    plt.plot([random.random()])\n    return 1 // k",
+        notebook,
+    )
+
+    run = cluster.run(script_of(f"{first}\nx = [trial(k) | on_error(None) for k in (1, 0)]", notebook).workflow)
+
+    assert (run["x"], list(run.frame("x")["k"])) == ([1, None], [1, 0])
+
+
+def test_lines_that_do_not_follow_a_seed_because_of_their_options_are_named(notebook):
+    execute("def trial(): return random.random()", notebook)
+
+    doubts = parse("random.seed(0)\na = trial() | timeout(1)\nb = trial() | timeout(2) | seed(1)", notebook).doubts
+
+    assert [doubt[:30] for doubt in doubts] == ["line 2 may draw random numbers"]
+
+
+@pytest.mark.parametrize(
+    ("drawing", "options"), [("table().plot(y='km')", ("", "")), ("table().km.plot()", (" @ 'a'", " @ 'b'"))]
+)
+def test_lines_that_each_draw_their_own_chart_are_steps_of_their_own(notebook, drawing, options):
+    execute(f"def chart(path): {drawing}.figure.savefig(path)", notebook)
+
+    workflow = script_of("a = chart('a.png'){}\nb = chart('b.png'){}".format(*options), notebook).workflow
+
+    assert [step.function for step in workflow.steps] == ["chart", "chart"]
+    assert "Step('b', 'chart'" in python_script(workflow).replace('"', "'")
+
+
+def test_what_a_traceback_has_left_on_shared_syntax_nodes_is_not_copied(notebook, monkeypatch):
+    class Parent:
+        def __deepcopy__(self, memo):
+            raise AssertionError
+
+    monkeypatch.setattr(parse_expression("x").ctx, "parent", Parent(), raising=False)
+    text = "k = 1\nd = {}\nt = table()\nd[k] = heavy(old)\na, b = t[d[k] :], t.km[k]\nx = heavy(t[[*t][0]])"
+
+    assert "x" in parse(text, notebook).names

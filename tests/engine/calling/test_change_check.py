@@ -75,6 +75,7 @@ READS = {
     "unsorted rows": ("from scipy import sparse\nx = sparse.csr_array(([1, 2, 3], [1, 0, 1], [0, 3]))", "x.power(2)"),
     "unsorted entries": ("from scipy import sparse\nx = sparse.coo_array(([1, 2], ([1, 0], [0, 0])))", "x.max()"),
     "a graph": ("import networkx\nx = networkx.path_graph(3)", "x.edges, x.degree, networkx.shortest_path(x, 0, 2)"),
+    "a colormap": ("from matplotlib.colors import ListedColormap\nx = ListedColormap(['k', 'y'])", "x(1.0)"),
     "a figure": ("from matplotlib.figure import Figure\nx = Figure()\nx.subplots().plot([1])", "x.axes"),
 }
 

@@ -1,0 +1,46 @@
+"""The parameters of comprehensions that are one step, as below a seed. `run.frame` still lists their items."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from mpreg_lab.cells.reading.scopes import assigned_names, free_names
+from mpreg_lab.workflow.model import ParameterValue
+from mpreg_lab.workflow.parameters import parameters_of
+
+from .flow import Flow, Statement
+
+_ONLY_LIST = frozenset(("range", "zip", "enumerate", "sorted", "len", "items", "keys", "values", "product"))
+
+
+def joined_items(flow: Flow, scope: Mapping[str, Any]) -> dict[str, dict[str, tuple[ParameterValue, ...]]]:
+    """Return the parameters of each list that would be a fan-out without a seed or a figure. They can be unknown."""
+    joined = {other for each in flow.steps if each.is_block or each.joined for other in (each, *each.joined)}
+    found = {}
+    for statement in joined:
+        match statement.node:
+            case ast.Assign([ast.Name(name)], ast.ListComp() as items) if flow.latest[name].maker is statement:
+                found[name] = _parameters(statement, items, scope) if not statement.changed else {}
+    return found
+
+
+def _parameters(
+    statement: Statement, items: ast.ListComp, scope: Mapping[str, Any]
+) -> dict[str, tuple[ParameterValue, ...]]:
+    """Evaluate the loops once more, if that has no effect."""
+    names = list(dict.fromkeys(name for loop in items.generators for name in assigned_names(loop.target)))
+    values = ast.Tuple([ast.Name(name, ast.Load()) for name in names], ast.Load())
+    loops = ast.Expression(ast.copy_location(ast.ListComp(values, items.generators), items))
+    called = [node.func for node in ast.walk(loops) if isinstance(node, ast.Call)]
+    if any(ast.unparse(function).rpartition(".")[2] not in _ONLY_LIST for function in called):
+        return {}
+    used = {name.id for name in free_names(loops)}
+    if any(statement.inputs.get(name) or isinstance(scope.get(name), Iterator) for name in used):
+        return {}
+    try:
+        rows = eval(compile(ast.fix_missing_locations(loops), "<items>", "eval"), dict(scope))  # noqa: S307
+    except Exception:  # noqa: BLE001  # The step raises it again, with its line.
+        return {}
+    return parameters_of(dict(zip(names, zip(*rows, strict=True), strict=False)), ())

@@ -1,0 +1,205 @@
+"""Lets the variables that a cell assigns share objects as in plain Python.
+
+The result of `both = [train, test]` arrives with copies of its tables. The notebook puts the variables in their place.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from mpreg_lab.values.comparing.lasting import LastingFingerprints
+from mpreg_lab.values.comparing.sharing import part_at, places_in, shared_parts, with_part
+from mpreg_lab.workflow.model import Ref
+from mpreg_lab.workflow.plan import function_name
+from mpreg_lab.workflow.steps.containers import find
+from mpreg_lab.workflow.steps.findings import Link, Path, Slot
+
+from .observed import Observed, Place
+from .syntax import UNPACKS
+
+
+class _NotAvailableError(LookupError):
+    """The notebook does not have a value, and has no use for it."""
+
+
+class Links:
+    """Repairs the results of a run.
+
+    Args:
+        values: The variables that the cell is about to assign. They are modified.
+        final: The variable of each step or fan-out whose result is among them.
+        result_of: Fetches the result of a step or fan-out.
+    """
+
+    def __init__(
+        self, observed: Observed, values: dict[str, Any], final: Mapping[str, str], result_of: Callable[[str], Any]
+    ) -> None:
+        self._observed, self._values, self._result_of = observed, values, result_of
+        self._final = {step: name for step, name in final.items() if name in values}
+        self._links: dict[str, list[tuple[str, Link, Place]]] = {}
+        """The links of each step or fan-out that has not been repaired, with their steps and places."""
+        for step, link in observed.links():
+            if not link.is_view:  # See `views.py`.
+                place = observed.result_at(step, link.in_result)
+                self._links.setdefault(place.holder[1], []).append((step, link, place))
+        self._linked: set[str] = set()
+        """The results that share an unchanged object with another value."""
+        for step, link, place in (found for links in self._links.values() for found in links):
+            if not self._has_changed(step, link):
+                sources = observed.sources(step, link.slot, link.in_argument)
+                self._linked.update(each.holder[1] for each in (place, *sources))
+        self._unpacked = {
+            step.args[1].step
+            for step in observed.steps.values()
+            if function_name(step).endswith(UNPACKS) and type(step.args[1]) is Ref
+        }
+        self._others: dict[str, Any] = {}
+        """Repaired results that are no variables."""
+        self._messages: dict[tuple[str, str], str] = {}
+
+    def repair(self) -> list[str]:
+        """Replace the copies by their originals. Return a message for each pair of variables that stays apart."""
+        for step in sorted(self._final, key=lambda step: self._observed.group_of(step) or 0):
+            self._repaired(step)
+        for step, findings in self._observed.findings.items():
+            for slot in {changed.slot for found in findings for changed in found.arguments}:
+                if slot in self._values and self._observed.argument(step, slot) is self._observed.variables.get(slot):
+                    self._follow_change(step, slot)
+        return list(self._messages.values())
+
+    def _repaired(self, holder: str) -> Any:
+        """Return the result of a step or fan-out, with the originals in place of its copies."""
+        links = self._links.pop(holder, [])
+        if holder in self._final:
+            value = self._values[self._final[holder]]
+        elif holder in self._others:
+            value = self._others[holder]
+        elif self._is_worth_fetching(holder, has_links=bool(links)):
+            value = self._observed.result_of(holder, self._result_of)
+        else:
+            raise _NotAvailableError
+        before = value
+        for step, link, place in links:
+            if link.in_argument == () and self._has_changed(step, link):
+                with suppress(Exception):  # See below.
+                    value = self._with_unchanged_parts(value, place.path or (), step, link)
+                continue
+            if place.path is None or link.in_argument is None:
+                self._name(step, link, holder)
+                continue
+            with suppress(Exception):  # A result can be gone, and its class may not have kept the part.
+                original = self._original(step, link.slot, link.in_argument)
+                copy = part_at(value, place.path)
+                if _is_copy_of(copy, original):
+                    value = with_part(value, place.path, original)
+                elif copy is not original and not self._has_changed(step, link):
+                    self._name(step, link, holder)
+        if holder not in self._final:
+            self._others[holder] = value
+        elif value is not before:
+            self._values.update({name: value for name, held in self._values.items() if held is before})
+        return value
+
+    def _with_unchanged_parts(self, value: Any, path: Path, step: str, link: Link) -> Any:
+        """Let the new version of a changed result share those parts with the old one that are still equal."""
+        given = self._observed.argument(step, link.slot)
+        if type(given) is not Ref or given.step not in self._linked:
+            return value
+        parts = [inner for _, inner in places_in(part_at(value, path)).values() if inner]
+        old = self._original(step, link.slot, ()) if parts else None
+        replaced: set[Path] = set()
+        for inner in parts:  # The outer ones come first.
+            if not any(inner[:length] in replaced for length in range(1, len(inner))):
+                with suppress(LookupError, TypeError):  # The part is new.
+                    if _is_copy_of(part_at(value, (*path, *inner)), original := part_at(old, inner)):
+                        value = with_part(value, (*path, *inner), original)
+                        replaced.add(inner)
+        return value
+
+    def _has_changed(self, step: str, link: Link) -> bool:
+        """Whether a step has changed the argument of a link. That was either expected, or has its own warning."""
+        return any(changed.slot == link.slot for found in self._observed.findings[step] for changed in found.arguments)
+
+    def _is_worth_fetching(self, holder: str, *, has_links: bool) -> bool:
+        """Whether a result that is no variable can link others. In `a, b = f()`, each has a part of its own."""
+        return has_links or holder in self._observed.uses.variables or holder not in self._unpacked
+
+    def _original(self, step: str, slot: Slot, path: Path) -> Any:
+        """Return the notebook's own object for a part of an argument."""
+
+        def resolve(part: Any) -> Any:
+            part = self._observed.whole(step, part)
+            if type(part) is not Ref:
+                return part
+            holder, inner = self._observed.referred(part)
+            return part_at(self._repaired(holder[1]), inner or ())
+
+        def with_results(part: Any) -> Any:
+            """Fill a container that the line has written itself, as in `wrap([a, b])`."""
+            part = resolve(part)
+            if type(part) is dict and find((part,), Ref):
+                return {key: with_results(item) for key, item in part.items()}
+            if type(part) in (list, tuple) and find((part,), Ref):
+                return type(part)(map(with_results, part))
+            return part
+
+        return with_results(part_at(self._observed.argument(step, slot), path, resolve))
+
+    def _name(self, step: str, link: Link, holder: str) -> None:
+        for source in self._observed.sources(step, link.slot, link.in_argument):
+            kind, name = source.holder
+            other = self._final.get(name) if kind == "step" else None if name in self._values else name
+            if other is not None and holder in self._final and other != self._final[holder]:
+                self._messages[self._final[holder], other] = (
+                    f"line {self._observed.statements_of(step)[0].line}: in Python, {self._final[holder]!r} shares "
+                    f"objects with {other!r}. Here it has copies, so a later change of one does not reach the other. "
+                    "If that matters, run the line in a plain cell"
+                )
+
+    def _follow_change(self, step: str, name: str) -> None:
+        """Handle the other variables that share objects with one which a changed copy is about to replace."""
+        old = self._observed.variables[name]
+        places = places_in(old)
+        for other, value in list(self._observed.variables.items()):
+            if other in self._values or other.startswith("_") or other in ("In", "Out") or self._values[name] is old:
+                continue
+            for part, _ in shared_parts(value, places):
+                if not self._keep_part(name, part, places[id(part)][1]):
+                    self._messages[name, other] = (
+                        f"line {self._observed.statements_of(step)[0].line} has changed a copy of {name!r}, which "
+                        f"replaces it. In Python, {other!r} shares objects with it, and would change too. Run the "
+                        "line in a plain cell, or use %%mpreg_parallel"
+                    )
+                    break
+
+    def _keep_part(self, name: str, part: Any, path: Path | None) -> bool:
+        """Put an old part into the new value of a variable. Return False if its copy there has changed."""
+        if path is None:
+            return True
+        try:
+            copy = part_at(self._values[name], path)
+        except Exception:  # noqa: BLE001  # The step has removed the part, which other variables do not notice.
+            return True
+        if _is_copy_of(copy, part):
+            self._values[name] = with_part(self._values[name], path, part)
+            return True
+        # Another object may have taken its place. That is only certain to be a change for the value itself.
+        return copy is part or not self._is_same_object(name, path)
+
+    def _is_same_object(self, name: str, path: Path) -> bool:
+        """Whether the containers on the way to a part have kept their keys, so that it has not simply moved."""
+        old, new = self._observed.variables[name], self._values[name]
+        for step in path:
+            if isinstance(old, list | tuple) and len(old) != len(new):
+                return False
+            old, new = part_at(old, (step,)), part_at(new, (step,))
+        return type(old) is type(new)
+
+
+def _is_copy_of(copy: Any, original: Any) -> bool:
+    if copy is original or type(copy) is not type(original):
+        return False
+    first, second = (LastingFingerprints()(value) for value in (copy, original))
+    return bool(first.digest) and first.digest == second.digest

@@ -1,0 +1,236 @@
+"""Words the warnings for changes that steps have made to copies, and that plain Python would have kept."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
+
+from mpreg_lab.cells.reading.library_calls import Act
+from mpreg_lab.values.copies.reducers import is_generator_class
+from mpreg_lab.workflow.model import Ref
+from mpreg_lab.workflow.steps.findings import ChangedArgument, Findings
+from mpreg_lab.workflow.steps.names import line_of
+
+from .observed import Observed, Place
+from .uses import Holder, Use
+
+_ELSEWHERE = "run the line in a plain cell, or use %%mpreg_parallel"
+
+
+class _Sharing(NamedTuple):
+    """An object that two values have in common in plain Python, since a step on a line."""
+
+    own: Place
+    other: Place
+    step: str
+    line: int
+
+
+class LostChanges:
+    """Compares the findings of a run with what its cell has expected.
+
+    Args:
+        final: The steps and fan-outs whose results become variables with `--assign`.
+        replaced: The variables that the cell assigns or changes.
+    """
+
+    def __init__(self, observed: Observed, final: Collection[str], replaced: Collection[str]) -> None:
+        self._observed, self._uses = observed, observed.uses
+        self._final, self._replaced = final, replaced
+        self._sharings: dict[Holder, list[_Sharing]] | None = None
+        self._drawing: dict[str, set[str]] = {}
+        """The steps that have drawn from each global generator."""
+        self._with_figure: set[int | None] = set()
+        for step, findings in observed.findings.items():
+            for name, kind in (change for found in findings for change in found.others):
+                if kind == "generator":
+                    self._drawing.setdefault(name, set()).add(step)
+                elif kind == "figure":
+                    self._with_figure.add(observed.group_of(step))
+
+    def warnings(self) -> list[str]:
+        """Return one warning for each object, in the order of the lines."""
+        found: dict[str, str] = {}
+        seen: set[tuple[str, Findings]] = set()
+        steps = [step for step in self._observed.findings if self._observed.statements_of(step)]
+        for step in sorted(steps, key=lambda step: self._observed.statements_of(step)[0].line):
+            for findings in self._observed.findings[step]:
+                if (line_of(step), findings) not in seen:  # The items of a fan-out mostly report the same.
+                    seen.add((line_of(step), findings))
+                    for subject, text in self._of_findings(step, findings):
+                        found.setdefault(subject, text)
+        return list(found.values())
+
+    def _of_findings(self, step: str, findings: Findings) -> Iterator[tuple[str, str]]:
+        for changed in findings.arguments:
+            yield from self._of_argument(step, changed)
+        statements = self._observed.statements_of(step)
+        for name, kind in findings.others:
+            if kind == "value":
+                text = self._of_global(step, name, has_copies=findings.has_copies)
+            elif kind == "generator":
+                text = self._of_generator(step, name, is_apart=findings.is_apart)
+            elif kind == "setting":
+                text = self._of_setting(statements, name, is_apart=findings.is_apart)
+            else:
+                text = self._of_figure(statements)
+            if text:
+                yield name if kind == "value" else f"<{name}>", text
+
+    def _later(self, statements: list[Use]) -> list[Use]:
+        """Return the statements of other steps that follow the first one of a step."""
+        first = statements[0]
+        position = next(position for position, use in enumerate(self._uses.statements) if use is first)
+        return [use for use in self._uses.statements[position:] if use.group != first.group]
+
+    # --- arguments ---
+
+    def _of_argument(self, step: str, changed: ChangedArgument) -> Iterator[tuple[str, str]]:
+        observed = self._observed
+        statements = observed.statements_of(step)
+        foreseen = {name for use in statements for name in use.foreseen}
+        is_shared = self._is_shared(step, changed.slot)
+        if is_shared and changed.is_generator:
+            return  # The node has warned that all items draw the same numbers.
+        sources = observed.sources(step, changed.slot)
+        for holder in self._affected(sources, step, statements[-1].line, is_inside=changed.is_inside):
+            name = observed.name_of(holder)
+            if not name or name in foreseen:
+                continue
+            viewer = self._viewer(holder, statements)
+            if not viewer and is_shared and not changed.is_replaced:
+                viewer = "the other items"
+            if viewer:
+                line = next((use for use in statements if holder in use.reads), statements[0]).line
+                yield (
+                    name,
+                    (
+                        f"line {line} has changed a copy of {name!r}, so {viewer} cannot see that change. "
+                        f"Return the changed value from a function and assign it, {_ELSEWHERE}"
+                    ),
+                )
+
+    def _is_shared(self, step: str, slot: int | str) -> bool:
+        """Whether another item of a fan-out has the same argument as a step, and its copy."""
+        fan_out = line_of(step)
+        if fan_out == step or step in self._uses.groups:
+            return False
+        given = self._observed.argument(step, slot)
+        others = (name for name in self._observed.steps if name != step and line_of(name) == fan_out)
+        arguments = (self._observed.argument(other, slot) for other in others)
+        return any(other is given or (type(other) is type(given) is Ref and other == given) for other in arguments)
+
+    def _affected(self, sources: list[Place], step: str, line: int, *, is_inside: bool) -> list[Holder]:
+        """Return the values that have a changed object in plain Python, because earlier steps have linked them."""
+        if self._sharings is None:
+            self._sharings = self._find_sharings()
+        found = dict.fromkeys(source.holder for source in sources)
+        todo = [(source, is_inside) for source in sources]
+        for changed, has_changed_parts in todo:
+            for sharing in self._sharings.get(changed.holder, ()):
+                # The result of the step itself has the change.
+                if sharing.step == step or sharing.line > line or sharing.other.holder in found:
+                    continue
+                # A list can grow without a change of the objects that it shares.
+                if _starts_with(changed.path, sharing.own.path):
+                    found[sharing.other.holder] = None
+                    todo.append((sharing.other, has_changed_parts and changed.path == sharing.own.path))
+                elif has_changed_parts and (sharing.own.path is None or _starts_with(sharing.own.path, changed.path)):
+                    found[sharing.other.holder] = None
+                    todo.append((sharing.other, False))
+        return list(found)
+
+    def _find_sharings(self) -> dict[Holder, list[_Sharing]]:
+        observed = self._observed
+        found: dict[Holder, list[_Sharing]] = {}
+        for step, link in observed.links():
+            if not (statements := observed.statements_of(step)):
+                continue
+            result = observed.result_at(step, link.in_result)
+            for source in observed.sources(step, link.slot, link.in_argument):
+                if observed.name_of(result.holder) not in statements[0].foreseen or source.path != ():
+                    found.setdefault(result.holder, []).append(_Sharing(result, source, step, statements[0].line))
+                    found.setdefault(source.holder, []).append(_Sharing(source, result, step, statements[0].line))
+        return found
+
+    def _viewer(self, holder: Holder, statements: list[Use]) -> str:
+        """Return who would see a change of a value in plain Python. Empty: nothing would."""
+        reader = next((use for use in self._later(statements) if holder in use.reads), None)
+        if reader is not None:
+            return f"line {reader.line}"
+        kind, name = holder
+        if kind == "step":
+            is_kept = name in self._final and self._uses.groups.get(name) != statements[0].group
+        else:
+            is_kept = name not in self._replaced
+        return "the notebook" if self._uses.assigns and is_kept else ""
+
+    # --- the variables of functions, and the process ---
+
+    def _of_global(self, step: str, name: str, *, has_copies: bool) -> str:
+        statements = self._observed.statements_of(step)
+        variable = name.partition(".")[0]
+        if any(variable in use.foreseen for use in statements):
+            return ""
+        if is_generator_class(type(self._observed.variables.get(name))):
+            return ""  # The notebook has warned of it when it sent the function.
+        line = next((use for use in statements if variable in use.names), statements[0]).line
+        if has_copies:
+            return (
+                f"line {line} has changed {name!r} on its node, which has a copy of this variable. Other lines and "
+                f"the notebook cannot rely on that change. Return the new value instead, {_ELSEWHERE}"
+            )
+        reader = next((use for use in self._later(statements) if variable in use.names), None)
+        if reader is None:
+            return ""
+        return (
+            f"line {line} has changed {name!r} in a function, and line {reader.line} does not wait for that. "
+            f"Return the new value and pass it on, {_ELSEWHERE}"
+        )
+
+    def _of_generator(self, step: str, name: str, *, is_apart: bool) -> str:
+        statements = self._observed.statements_of(step)
+        follows_seed = self._observed.steps[step].seed is not None or any(use.keeps_seed for use in statements)
+        if follows_seed or name not in self._uses.seeded or self._uses.doubts_draws:
+            return ""
+        draws_later = any(Act.DRAWS in use.acts and Act.SEEDS not in use.acts for use in self._later(statements))
+        if any(Act.SEEDS in use.acts for use in statements):
+            is_seen = draws_later or (is_apart and self._uses.assigns)
+        else:
+            # On a thread, it has used the generator of the notebook, and only the order can differ.
+            is_seen = is_apart or draws_later or len(self._drawing[name]) > 1
+        if not is_seen:
+            return ""
+        return (
+            f"line {statements[0].line} has used the global generator of {name}, so its numbers or later ones do not "
+            f"follow the seed as in plain Python. Give the call a seed of its own, such as random_state=0, {_ELSEWHERE}"
+        )
+
+    def _of_setting(self, statements: list[Use], name: str, *, is_apart: bool) -> str:
+        # The settings of a context end with their step. On a thread, the others reach the notebook, but at any time.
+        if not is_apart and not name.startswith("the settings of") and not self._later(statements):
+            return ""
+        return (
+            f"line {statements[0].line} has changed {name} in its step. Other lines and later cells cannot rely on "
+            f"that setting. Set it on a line of its own, {_ELSEWHERE}"
+        )
+
+    def _of_figure(self, statements: list[Use]) -> str:
+        for use in self._later(statements):
+            draws_unseen = Act.PLOTS not in use.acts and use.is_expression and use.group in self._with_figure
+            if use.needs_figure or draws_unseen:
+                return (
+                    f"line {statements[0].line} has left a figure open, but line {use.line} is another step, and "
+                    "cannot draw in it. If it should, put both lines under one `if True:`. Otherwise, call plt.show() "
+                    "between them"
+                )
+            if Act.PLOTS in use.acts:
+                break
+        return ""
+
+
+def _starts_with(path: object, start: object) -> bool:
+    """Whether a place is another one, or lies in it. Nothing is known of a path that is None, except its holder."""
+    if start == ():
+        return True
+    return isinstance(path, tuple) and isinstance(start, tuple) and path[: len(start)] == start

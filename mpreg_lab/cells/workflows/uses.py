@@ -1,0 +1,213 @@
+"""Which statements of a cell use which values. This decides what nodes watch, and which of their findings matter."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from types import BuiltinFunctionType, FunctionType, ModuleType
+from typing import Any
+
+from mpreg_lab.cells.reading.library_calls import Act
+from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.cells.reading.seeds import SEEDED, seeded_before
+from mpreg_lab.values.comparing.snapshots import CONSTANTS
+from mpreg_lab.workflow.steps.findings import ARGUMENTS, PROCESS
+
+from .flow import Flow, Statement
+from .rewriting import call_place, has_work
+
+Holder = tuple[str, str]
+"""A value of a cell: ("step", the name of a step or fan-out), or ("variable", a name of the notebook)."""
+_NOT_DATA = (FunctionType, BuiltinFunctionType, ModuleType, type)
+
+
+@dataclass(frozen=True)
+class Use:
+    """A statement that runs on a node.
+
+    Attributes:
+        lines: All lines of its text.
+        group: The number of the statements that are one step or fan-out with it.
+        reads: The values that it or its functions use, except constants and code.
+        wholes: The steps and fan-outs that it uses as a whole, and not only as in `x[0]` or `*x`.
+        names: All variables of the notebook that it or its functions name.
+        mentions: All variables that it or its functions read or assign.
+        outputs: The step for each variable that it assigns or changes.
+        foreseen: See `Statement`.
+        keeps_seed: Whether its step continues the seeded generators, and returns their states.
+        shares_values: Whether it is a fan-out whose items have a value in common.
+        needs_figure: Whether it draws in the current figure of pyplot, or saves that.
+        is_serial: Whether it has a loop or an `apply` whose items are not steps.
+    """
+
+    line: int
+    lines: frozenset[int]
+    group: int
+    reads: frozenset[Holder]
+    wholes: frozenset[str]
+    names: frozenset[str]
+    mentions: frozenset[str]
+    outputs: dict[str, str]
+    foreseen: frozenset[str]
+    acts: frozenset[Act]
+    calls_own_code: bool
+    has_options: bool
+    is_expression: bool
+    keeps_seed: bool
+    shares_values: bool
+    needs_figure: bool
+    is_serial: bool
+
+
+@dataclass
+class Uses:
+    """The statements of a cell that run on nodes, in order.
+
+    Attributes:
+        groups: The group of each step and fan-out.
+        variables: The variable of which each step or fan-out is a version.
+        addresses: The variables of the notebook that the statements name, by the addresses of their values.
+        last_line: That of the last statement of the cell.
+        seeded: The global generators that have a seed.
+        doubts_draws: See `Flow`.
+    """
+
+    statements: list[Use] = field(default_factory=list)
+    groups: dict[str, int] = field(default_factory=dict)
+    variables: dict[str, str] = field(default_factory=dict)
+    addresses: dict[int, str] = field(default_factory=dict)
+    assigns: bool = False
+    last_line: int = 0
+    seeded: tuple[str, ...] = ()
+    doubts_draws: bool = False
+
+    def note_addresses(self, values: Mapping[str, object]) -> None:
+        """Note the values of those variables that statements name."""
+        names = {name for use in self.statements for name in use.names} & values.keys()
+        self.addresses |= {id(values[name]): name for name in sorted(names) if _is_data(values[name])}
+
+    def watched(self) -> dict[str, tuple[str, ...]]:
+        """Return what a node must watch during each step or fan-out. Comparing large arguments takes time."""
+        needed = {use.group for use in self.statements if self.assigns or use.shares_values} | self._seen_later()
+        always = PROCESS, *self.seeded
+        return {name: (*always, ARGUMENTS) if group in needed else always for name, group in self.groups.items()}
+
+    def _seen_later(self) -> set[int]:
+        """Return the groups after which another statement uses one of their inputs, or what may share parts with it."""
+        last_use = {holder: use for use in self.statements for holder in use.reads}
+        positions = {id(use): position for position, use in enumerate(self.statements)}
+        made: dict[int, list[Holder]] = {}
+        for step in self.variables.keys() & self.groups.keys():
+            made.setdefault(self.groups[step], []).append(("step", step))
+        # Values that have met in a statement are a family. Its head has the last use of all members.
+        heads: dict[Holder, Holder] = {}
+
+        def head_of(holder: Holder) -> Holder:
+            while heads.get(holder, holder) != holder:
+                heads[holder] = heads.get(heads[holder], heads[holder])
+                holder = heads[holder]
+            return holder
+
+        def end_of(holder: Holder) -> int:
+            return positions[id(last_use[holder])] if holder in last_use else -1
+
+        found = set()
+        for position, use in enumerate(self.statements):
+            families = set(map(head_of, use.reads))
+            if any(end_of(head) > position for head in families):
+                found.add(use.group)
+            families.update(map(head_of, made.get(use.group, ())))
+            if families:
+                heads |= dict.fromkeys(families, max(families, key=end_of))
+        return found
+
+
+def uses_of(
+    flow: Flow, namespace: Mapping[str, object], groups: Mapping[Statement, int], steps: Mapping[Any, str]
+) -> Uses:
+    """Return the uses of a cell, without their `groups`.
+
+    Args:
+        groups: The group of each statement.
+        steps: The step of each version, except those that are replaced within their group.
+    """
+    uses = Uses(assigns=flow.rules.assigns, doubts_draws=flow.doubts_draws)
+    uses.last_line = max((each.node.lineno for each in (*flow.here, *flow.steps)), default=0)
+    uses.variables = {step: version.name for version, step in steps.items()}
+    # A function that seeds before it draws does not concern the other lines.
+    has_seed = any(Act.SEEDS in each.effects.own_acts for each in (*flow.here, *flow.steps))
+    uses.seeded = tuple(SEEDED.values()) if has_seed else seeded_before(namespace)
+    for statement in flow.steps:
+        names = {name for name in (*statement.inputs, *statement.late) if not statement.inputs.get(name)}
+        data = {name for name in names if name in flow.made_here or _is_data(namespace.get(name))}
+        reads: dict[str, Holder] = {name: ("variable", name) for name in data}
+        reads |= {name: ("step", steps[version]) for name, version in statement.inputs.items() if version in steps}
+        use = Use(
+            line=statement.node.lineno,
+            lines=_lines_of(statement),
+            group=groups[statement],
+            reads=frozenset(reads.values()),
+            wholes=frozenset(reads[name][1] for name in _whole_names(statement.node) & reads.keys()),
+            names=frozenset(names),
+            mentions=frozenset((*statement.inputs, *statement.late, *statement.outputs)),
+            outputs={name: steps[version] for name, version in statement.outputs.items() if version in steps},
+            foreseen=frozenset(statement.foreseen),
+            acts=frozenset(statement.effects.acts),
+            calls_own_code=bool(statement.effects.called),
+            has_options=bool(statement.written.options),
+            is_expression=isinstance(statement.node, ast.Expr),
+            keeps_seed=statement.seeded is not None,
+            shares_values=_shares_values(statement, list(reads)),
+            needs_figure=_needs_figure(statement),
+            is_serial=_is_serial(statement),
+        )
+        uses.statements.append(use)
+    uses.note_addresses(namespace)
+    return uses
+
+
+def _whole_names(statement: ast.stmt) -> set[str]:
+    taken_apart = {node.value for node in ast.walk(statement) if isinstance(node, ast.Subscript | ast.Starred)}
+    return {name.id for name in free_names(statement) if name not in taken_apart}
+
+
+def _lines_of(statement: Statement) -> frozenset[int]:
+    nodes = filter(None, (statement.node, statement.written.start, *getattr(statement.node, "decorator_list", ())))
+    return frozenset(line for node in nodes for line in range(node.lineno, (node.end_lineno or node.lineno) + 1))
+
+
+def _is_data(value: object) -> bool:
+    return type(value) not in CONSTANTS and not issubclass(type(value), _NOT_DATA)
+
+
+def _shares_values(statement: Statement, data: Sequence[str]) -> bool:
+    node = statement.node
+    if not isinstance(node, ast.Assign | ast.Expr) or not isinstance(node.value, ast.ListComp | ast.DictComp):
+        return False
+    in_item = {name.id for name in free_names(getattr(*call_place(node)))}
+    return len(node.value.generators) > 1 or not in_item.isdisjoint(data)
+
+
+def _needs_figure(statement: Statement) -> bool:
+    acts = statement.effects.acts
+    if Act.PLOTS not in acts or Act.OPENS_FIGURE in acts or statement.figures:
+        return False
+    # `plt.show()` shows the figures of all earlier lines.
+    return not (Act.CLOSES_FIGURE in statement.effects.own_acts and isinstance(statement.node, ast.Expr))
+
+
+def _is_serial(statement: Statement) -> bool:
+    if statement.written.loop is not None and not statement.written.is_fan_out:
+        return False  # It only appends the results of a fan-out, or assigns the last item.
+    for node in ast.walk(statement.node):
+        match node:
+            case ast.For():
+                return True
+            case ast.ListComp(item) | ast.SetComp(item) | ast.GeneratorExp(item) | ast.DictComp(_, item) if has_work(
+                item
+            ):
+                return True
+            case ast.Call(ast.Attribute(attr="apply"), [_, *_]):
+                return True
+    return False

@@ -1,0 +1,119 @@
+"""Tells a cell what its run has observed: lost changes, values that could not be sent, and slow loops."""
+
+from __future__ import annotations
+
+import contextvars
+import threading
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+
+from mpreg_lab import runtime, terminal
+from mpreg_lab.cells.workflows.lost_changes import LostChanges
+from mpreg_lab.cells.workflows.observed import Observed
+from mpreg_lab.cells.workflows.outcome import Outcome
+from mpreg_lab.cells.workflows.resuming import Rest, rest_of
+from mpreg_lab.cells.workflows.uses import Uses
+from mpreg_lab.client.runs.run import Run
+from mpreg_lab.errors import UnserialisableResultError
+from mpreg_lab.types import StepName
+from mpreg_lab.values.comparing.fingerprint import only_references
+from mpreg_lab.values.inspection.libraries import module_of
+from mpreg_lab.values.packing.blame import CannotTravelError, check_serialisable, is_plain
+from mpreg_lab.workflow.record import StepRecord, StepStatus
+from mpreg_lab.workflow.steps.findings import findings_in
+from mpreg_lab.workflow.steps.names import line_of
+from mpreg_lab.workflow.steps.notices import FINDINGS_MARK
+
+SLOW_LOOP_S = 2.0
+"""A loop that is one step says so after this time."""
+_EVERY_S = 0.25
+_UNSENDABLE = UnserialisableResultError.__name__
+
+
+def observed_in(run: Run, outcome: Outcome, variables: Mapping[str, object]) -> Observed | None:
+    """Return the findings of a run that has ended. None: it has none."""
+    table = run.record.table
+    rows = sorted(row for row, printed in table.printed.copy().items() if FINDINGS_MARK in printed)
+    if not rows:
+        return None
+    findings = {str(table.names[row]): findings_in(table.printed[row]) for row in rows}
+    steps = {str(step.name): step for step in run.workflow.steps}
+    return Observed(outcome.uses, steps, findings, {**variables, **outcome.values})
+
+
+def final_steps(outcome: Outcome) -> dict[str, str]:
+    """Return the variable of each step or fan-out that is the last version of one."""
+    return {places[-1].step: name for name, places in outcome.results.items()}
+
+
+def say_lost_changes(observed: Observed, outcome: Outcome) -> None:
+    """Warn of the changes that plain Python would have kept."""
+    for warning in LostChanges(observed, final_steps(outcome), outcome.results.keys()).warnings():
+        terminal.say(warning)
+
+
+def cannot_be_sent(value: object) -> bool:
+    """Whether pickle refuses a variable of the notebook. Functions and the objects of this package have other ways."""
+    if module_of(type(value)).startswith("mpreg_lab.") or is_plain(value) or not only_references(value).unknown:
+        return False
+    try:
+        check_serialisable(value)
+    except CannotTravelError:
+        return True
+    return False
+
+
+def rest_after(run: Run, uses: Uses) -> Rest | None:
+    """Return what remains of a cell if its only failures are results that cannot be sent. Otherwise, None."""
+    record = run.record
+    failures = [step for step in record.failed if step.fallback is None]
+    if not failures or {step.failure and step.failure.type_name for step in failures} != {_UNSENDABLE}:
+        return None
+
+    def group_of(step: str) -> int | None:
+        return uses.groups.get(step, uses.groups.get(line_of(step)))
+
+    known = {*map(line_of, record.table.names), *record.table.names, *(group.name for group in record.groups)}
+    unfinished: set[int | None] = {group for name, group in uses.groups.items() if name not in known}
+    unfinished.update(group_of(step.name) for step in record.steps.values() if _is_unfinished(step))
+    failed = {group for step in failures if (group := group_of(step.name)) is not None}
+    return rest_of(run.cell[0], uses, set(uses.groups.values()) - unfinished, failed)
+
+
+def _is_unfinished(step: StepRecord) -> bool:
+    return not step.status.succeeded and step.fallback is None
+
+
+@contextmanager
+def naming_slow_loops(run: Run, uses: Uses) -> Iterator[None]:
+    """While the cell waits in this context, name each slow line whose loop or `apply` is a single step."""
+    lines = {use.group: use.line for use in reversed(uses.statements) if use.is_serial}
+    templates = [fan_out.step.name for fan_out in run.template.fan_outs] if run.template else []
+    for name in (*templates, *(group.name for group in run.record.groups)):
+        lines.pop(uses.groups.get(name, -1), None)
+    if not lines:
+        yield
+        return
+    over = threading.Event()
+
+    def follow() -> None:
+        since_s: dict[str, float] = {}
+        while lines and not over.wait(_EVERY_S):
+            steps = run.record.steps
+            for name, group in uses.groups.items():
+                if group in lines and name in steps and steps[StepName(name)].status is StepStatus.RUNNING:
+                    now_s = runtime.monotonic()
+                    if now_s - since_s.setdefault(name, now_s - _EVERY_S) >= SLOW_LOOP_S:
+                        terminal.say(
+                            f"line {lines.pop(group)} is one step, so its items run one after another. If they are "
+                            "independent, %%mpreg_parallel runs them in parallel"
+                        )
+
+    # The context identifies the cell for the kernel.
+    thread = threading.Thread(target=contextvars.copy_context().run, args=(follow,), name="mpreg-loops", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        over.set()
+        thread.join()

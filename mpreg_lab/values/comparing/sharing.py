@@ -1,0 +1,120 @@
+"""Finds the objects that two values share, and puts an object in the place of its copy."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Collection, Iterator
+from enum import Enum
+from types import FunctionType, ModuleType
+from typing import Any
+
+from mpreg_lab.values.copies.class_rules import rules_of
+from mpreg_lab.values.inspection.libraries import module_of
+from mpreg_lab.workflow.steps.attributes import attribute_of
+from mpreg_lab.workflow.steps.findings import Path
+
+from .snapshots import LEAVES
+
+_MOST_OBJECTS = 50_000
+"""A search ends after so many objects. It goes level by level, so it has seen the outer ones by then."""
+_COLLECTIONS = (deque, set, frozenset)
+_NOT_DATA = (type, FunctionType, ModuleType, Enum)
+_OF_THE_PROCESS = ("mpreg_lab.", "IPython.", "ipykernel.", "logging")
+"""Objects of these modules lead to all variables, or exist once."""
+
+Places = dict[int, tuple[Any, Path | None]]
+"""Objects by their addresses, each with its path. None: the way leads through a set or an unusual key."""
+
+
+def places_in(value: Any) -> Places:
+    """Return a value and its parts, as far as code can change them. Arrays and tables have no parts here."""
+    return {id(part): (part, path) for part, path in _walk(value, ()) if _can_change(part)}
+
+
+def shared_parts(value: Any, addresses: Collection[int]) -> Iterator[tuple[Any, Path | None]]:
+    """Yield each occurrence of one of some objects in a value, with its path, unless it is inside another one."""
+    return ((part, path) for part, path in _walk(value, addresses) if id(part) in addresses)
+
+
+def part_at(value: Any, path: Path, resolve: Callable[[Any], Any] = lambda part: part) -> Any:
+    """Return a part of a value. Raises any exception if there is none.
+
+    Args:
+        resolve: Is applied to each object on the way.
+    """
+    for kind, key in path:
+        value = resolve(value)
+        value = value[key] if kind == "item" else vars(value)[key]
+    return resolve(value)
+
+
+def with_part(value: Any, path: Path, part: Any) -> Any:
+    """Replace a part of a value, and return the value. That is a new one if it is a tuple, or the part itself."""
+    if not path:
+        return part
+    kind, key = path[0]
+    holder = value if kind == "item" else vars(value)
+    inner = with_part(holder[key], path[1:], part)
+    if inner is holder[key]:
+        return value
+    if isinstance(holder, tuple):
+        items: Any = list(holder)
+        items[key] = inner
+        return tuple.__new__(type(holder), items)
+    holder[key] = inner
+    return value
+
+
+def _walk(value: Any, closed: Collection[int]) -> Iterator[tuple[Any, Path | None]]:
+    """Yield the occurrences of objects in a value, without the parts of those with some addresses."""
+    todo: deque[tuple[Any, Path | None]] = deque([(value, ())])
+    seen: set[int] = set()
+    room = _MOST_OBJECTS
+    while todo:
+        current, path = todo.popleft()
+        yield current, path
+        if id(current) in closed or id(current) in seen or room <= 0:
+            continue
+        seen.add(id(current))
+        for kind, key, part in _parts_of(current):
+            has_path = path is not None and (type(key) is int or (type(key) is str and key.isprintable()))
+            todo.append((part, (*(path or ()), (kind, key)) if has_path else None))
+            room -= 1
+            if room <= 0:
+                break
+
+
+def _parts_of(value: Any) -> Iterator[tuple[Any, Any, Any]]:
+    """Yield the items and attributes of an object, except numbers and texts, each after its kind and its key."""
+    kind = type(value)
+    if kind in LEAVES or issubclass(kind, _NOT_DATA) or rules_of(kind).is_container:
+        return
+    if issubclass(kind, dict):
+        if not LEAVES.issuperset(map(type, dict.values(value))):
+            yield from (("item", key, part) for key, part in [*dict.items(value)] if type(part) not in LEAVES)
+    elif (issubclass(kind, list | tuple) or kind in _COLLECTIONS) and not LEAVES.issuperset(map(type, value)):
+        has_order = not isinstance(value, set | frozenset)
+        parts = enumerate(list(value))
+        yield from (("item", at if has_order else None, part) for at, part in parts if type(part) not in LEAVES)
+    attributes = attribute_of(value, "__dict__")
+    if type(attributes) is dict and not module_of(kind).startswith(_OF_THE_PROCESS) and not _is_drawing(kind):
+        yield from (("attribute", name, part) for name, part in [*attributes.items()] if type(part) not in LEAVES)
+
+
+def _is_drawing(kind: type) -> bool:
+    """Whether a class is that of a figure or of its parts, which show their data as it was when they were drawn."""
+    return any("savefig" in vars(base) or "get_figure" in vars(base) for base in kind.__mro__)
+
+
+def _can_change(value: Any) -> bool:
+    """Whether an object has a state. By convention, one with a hash of its content has none."""
+    kind = type(value)
+    if kind.__hash__ is None:
+        return True
+    if kind in LEAVES or issubclass(kind, _NOT_DATA) or module_of(kind) == "builtins":
+        return False
+    return bool(attribute_of(value, "__dict__")) or rules_of(kind).modifications is not None or _has_identity(kind)
+
+
+def _has_identity(kind: Any) -> bool:
+    return kind.__hash__ is object.__hash__ and "__call__" not in vars(kind)

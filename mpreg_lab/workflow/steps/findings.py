@@ -1,0 +1,88 @@
+"""Findings: what a step of a cell has changed besides its result, and what that result shares with its arguments.
+
+Like notices, they are in the output of the step, so the record, the store and the cache have them. They have no
+sentence. Only the cell knows whether a change was expected, and whether another line would have seen it.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from typing import Literal
+
+import msgspec
+
+from .notices import FINDINGS_MARK, Notice, NoticeKind
+
+_FINDINGS = re.compile(f"{FINDINGS_MARK}([A-Za-z0-9+/=]*)\x1b\\\\")
+
+PROCESS, ARGUMENTS = "process", "arguments"
+GENERATORS = ("random", "numpy.random", "torch")
+EVERYTHING = (PROCESS, ARGUMENTS, *GENERATORS)
+"""What a node can watch during a step. PROCESS includes the variables of its functions."""
+
+Slot = int | str
+"""The position or the keyword of an argument, or OWNER."""
+OWNER = "<self>"
+"""The object whose method a step calls."""
+Path = tuple[tuple[Literal["item", "attribute"], int | str], ...]
+"""The way from a value to one of its parts."""
+
+
+class ChangedArgument(msgspec.Struct, frozen=True, array_like=True):
+    """An argument that a step has changed.
+
+    Attributes:
+        is_inside: Whether it is a container that still has the same objects, so that one of these has changed.
+        is_replaced: Whether the next call would overwrite the change, as with the fit of most models.
+        is_generator: Whether it is a random generator.
+    """
+
+    slot: Slot
+    is_inside: bool = False
+    is_replaced: bool = False
+    is_generator: bool = False
+
+
+class Link(msgspec.Struct, frozen=True, array_like=True):
+    """An object that is both in the result of a step and in an argument. A path of None cannot be written down.
+
+    Attributes:
+        is_view: Whether the result is another array that shares memory with the argument.
+    """
+
+    slot: Slot
+    in_result: Path | None
+    in_argument: Path | None
+    is_view: bool = False
+
+
+class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What was found during a step.
+
+    Attributes:
+        others: The name and the kind of each other change: see `Change`.
+        has_copies: Whether its functions had copies of the variables of the notebook.
+        is_apart: Whether it ran in another process than the notebook.
+    """
+
+    arguments: tuple[ChangedArgument, ...] = ()
+    links: tuple[Link, ...] = ()
+    others: tuple[tuple[str, str], ...] = ()
+    has_copies: bool = False
+    is_apart: bool = False
+
+    def as_notice(self) -> Notice:
+        """Return them in the form that the output of a step takes."""
+        return Notice(NoticeKind.FINDINGS, (base64.b64encode(msgspec.json.encode(self)).decode(),), "")
+
+
+def findings_in(printed: str) -> list[Findings]:
+    """Return the findings in the output of a step."""
+    found = []
+    for data in _FINDINGS.findall(printed) if FINDINGS_MARK in printed else ():
+        try:
+            found.append(msgspec.json.decode(base64.b64decode(data), type=Findings))
+        except (ValueError, msgspec.MsgspecError):  # A function can print anything.
+            continue
+    return found
