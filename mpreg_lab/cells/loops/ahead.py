@@ -138,6 +138,8 @@ def _with_own_draws(variables: LoopVariables, generators: Collection[str]) -> li
     def lift(node: ast.AST) -> None:
         for part in evaluated_parts(node):
             lift(part)
+            if isinstance(node, ast.Expr) and variables.touches(node).changes - {*generators}:
+                continue  # As an assignment, `out.extend(draws)` would not look like a change any more.
             if isinstance(part, ast.Call) and not variables.touches(part).reads.isdisjoint(generators):
                 name = f"<draw {len(body)}>"
                 draw = ast.Assign([ast.Name(name, ast.Store())], part)

@@ -303,7 +303,9 @@ class Journey:
         if reason is None:
             return
         self._next_check_s = math.inf
-        if not is_in_time:
+        # What the lines that ran ahead have changed is not undone.
+        is_ahead = any(reason.name in line.touches.reads for line in self._prepared.division.before)
+        if is_ahead or not is_in_time:
             self._goes_on(Conflict(reason, "it was noticed too late"))
         elif self.waiting or self._lasting:
             self._goes_on(Conflict(reason))

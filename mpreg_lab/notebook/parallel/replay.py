@@ -83,6 +83,7 @@ class Player:
                 break
             sent.update(_names_in(event, values))
         assigned = {name for event, values in self._trace for name in _names_in(event, values)}
+        assigned.update(name for event, values in self._trace if event == Event.MISSING for name in values[1])
         self._forget({*self._certain, *assigned} - sent)
 
     def _forget(self, names: Collection[str]) -> None:

@@ -245,6 +245,12 @@ def test_a_group_that_the_loop_changes_and_keeps_has_the_change(notebook):
         notebook.compare(TABLE + "\nout = []", f"for k, g in table.groupby('k'):\n  {change}\n  out.append(g)")
 
 
+def test_a_line_that_keeps_its_draws_does_not_run_ahead(notebook):
+    body = "t = slow(i)\n  out.extend([slow(rng.random()) for j in range(2)])\n  print(t)"
+
+    assert notebook.compare("out, rng = [], random.Random(1)", f"for i in range(3):\n  {body}").said == ""
+
+
 def test_only_the_groups_in_a_zip_belong_to_the_loop(notebook):
     setup = TABLE + "\nothers = [table.copy(), table.copy()]"
 
