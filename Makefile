@@ -208,10 +208,10 @@ fmt: $(READY) $(NODE_READY)
 execute: $(READY)
 	$(VENV)/bin/python scripts/notebooks.py --execute
 
-# Creates the screenshots of the README and the manual again.
+# Records the animation of the README, and takes the screenshots of the README and the manual.
 images: $(READY)
 	$(RUN) pytest -q tests/browser/test_first_workflow.py tests/browser/test_loops.py
-	cp build/screenshots/readme_*.png docs/images/
+	cp build/screenshots/readme_graph.gif build/screenshots/readme_results.png build/screenshots/readme_latency.png docs/images/
 	for name in loop workflow results timeline latency step; do cp build/screenshots/first_$$name.png docs/images/; done
 
 # The guide, in build/docs: notebooks, pages and API, and the tutorials in JupyterLite.

@@ -29,6 +29,7 @@ LIBRARIES = ["anywidget", "cloudpickle", "ipython", "micropip", "msgspec", "nest
 FROM_THE_INTERNET = ["matplotlib", "pandas"]
 """Libraries that PyPI does not offer for browsers. The page loads them from the website of Pyodide on first use."""
 UNSUITABLE = {
+    "01_first_workflow",
     "02_loops_and_futures",
     "04_only_what_is_outdated",
     "05_batches",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import re
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path
 
 from mpreg_lab.client.keywords import KEYWORDS
@@ -17,6 +17,11 @@ from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, signature
 
 DOCS = Path(__file__).parents[1] / "docs"
 PAGES = (DOCS / "magics.md", DOCS / "notation.md", DOCS / "options.md")
+_EXPLAINED_ONCE = (
+    "A variable, or the name of a cluster. Default: the newest cluster",
+    "A variable that holds a run, or its number in %mpreg runs. Default: the last run",
+    "Names of nodes",
+)
 
 
 def outdated() -> dict[Path, str]:
@@ -63,23 +68,26 @@ def _keywords() -> Iterator[str]:
 
 
 def _commands() -> Iterator[str]:
-    usages = {name: command.usage.removesuffix(" [options]") for name, command in COMMANDS.items()}
-    rows = ((f"[`{usage}`](#mpreg-{name})", COMMANDS[name].summary) for name, usage in usages.items())
-    yield from _table("command", "what it does", rows)
+    """Yield a section for each command. The page explains once the arguments that many of them have."""
     for command in COMMANDS.values():
         yield f"### {command.magic}\n"
-        yield from _command(command)
+        yield from _command(command, _EXPLAINED_ONCE)
         if command.more:
             yield f"```\n{command.more()}\n```\n"
 
 
-def _command(command: Command) -> Iterator[str]:
-    yield f"{command.summary}\n"
-    yield f"```\n{command.usage}\n```\n"
-    # The page says once that each command has --help.
+def _command(command: Command, explained: Collection[str] = ()) -> Iterator[str]:
     arguments = [each for each in (*command.positionals, *command.options) if each.written != "--help"]
-    if arguments:
-        yield from _table("argument", "meaning", ((f"`{each.written}`", each.described) for each in arguments))
+    own = [argument for argument in arguments if argument.described not in explained]
+    common_options = ["[-c CLUSTER]" for option in command.options if option.described in explained]
+    has_own_options = any(option in own for option in command.options)
+    usage = " ".join([command.usage.removesuffix(" [options]"), *common_options, *["[options]"] * has_own_options])
+    yield f"`{usage}`\n"
+    yield f"{command.summary}\n"
+    for argument in own:
+        yield f"- `{argument.written}`: {argument.described}"
+    if own:
+        yield ""
     if command.examples:
         yield from _table("example", "", ((f"`{line}`", what) for line, what in command.examples.items()))
 

@@ -305,7 +305,7 @@ class BaseCluster(Verbs):
     def view(self) -> object:
         """Return the live view of the cluster, with actions for each node and link.
 
-        A cluster as the last expression of a cell displays the same view. See docs/notebook.md.
+        A cluster as the last expression of a cell displays the same view. See docs/views.md.
         """
         return frontend().cluster_view(self)
 

@@ -12,20 +12,26 @@ Tests wait for conditions instead of sleeping:
 
 from __future__ import annotations
 
+import io
 import secrets
 import shutil
+import time
 from dataclasses import dataclass
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 import nbformat
 import pytest
+from PIL import Image
 from playwright.sync_api import Locator, Page
 
 __all__ = ["ROOT", "Lab", "LabServer", "Notebook7", "chromium", "notebook_of"]
 
 ROOT = Path(__file__).parents[2]
 _SCREENSHOTS = ROOT / "build" / "screenshots"
+_FRAME_MS = 100
+_LAST_FRAME_MS = 3000
 
 
 @dataclass(frozen=True)
@@ -160,6 +166,35 @@ class Lab:
         path = _SCREENSHOTS / f"{name}.png"
         self._show_whole_notebook()
         (of or self.notebook.locator(".jp-Notebook")).screenshot(path=path)
+        return path
+
+    def record(self, name: str, of: Locator, until: Locator) -> Path:
+        """Save an element as the animation build/screenshots/NAME.gif, in real time, until another one is visible."""
+        frames, moments_s = [], []
+        deadline_s = time.monotonic() + self.wait_ms / 1000
+        is_last = False
+        while not is_last:
+            assert time.monotonic() < deadline_s, "the animation does not end"
+            is_last = until.is_visible()
+            frames.append(Image.open(io.BytesIO(of.screenshot())))
+            moments_s.append(time.monotonic())
+            self.page.wait_for_timeout(_FRAME_MS)
+        size = max(frame.width for frame in frames), max(frame.height for frame in frames)
+        pages = []
+        for frame in frames:
+            page = Image.new("RGB", size, "white")
+            page.paste(frame)
+            pages.append(page)
+        # With one palette, the file only holds what differs between frames.
+        samples = Image.new("RGB", (size[0], size[1] * len(pages)))
+        for number, page in enumerate(pages):
+            samples.paste(page, (0, size[1] * number))
+        palette = samples.quantize(128, Image.Quantize.FASTOCTREE)
+        first, *rest = (page.quantize(palette=palette, dither=Image.Dither.NONE) for page in pages)
+        durations_ms = [round(1000 * (end_s - begin_s)) for begin_s, end_s in pairwise(moments_s)]
+        _SCREENSHOTS.mkdir(parents=True, exist_ok=True)
+        path = _SCREENSHOTS / f"{name}.gif"
+        first.save(path, save_all=True, append_images=rest, duration=[*durations_ms, _LAST_FRAME_MS], loop=0)
         return path
 
     def use_theme(self, name: str) -> None:

@@ -9,25 +9,27 @@ from tests.browser.lab import ROOT, Lab, notebook_of
 from tests.docs.pages import blocks
 
 NOTEBOOK = ROOT / "notebooks" / "01_first_workflow.ipynb"
-WORKFLOW, _, CACHED, FAN_OUT, FAILING, PLACED = (
-    index
-    for index, cell in enumerate(nbformat.read(NOTEBOOK, 4).cells)
-    if cell.cell_type == "code" and cell.source.startswith("%%mpreg_workflow") and "gpu" not in cell.source
+CELLS = nbformat.read(NOTEBOOK, 4).cells
+PARALLEL, _, WORKFLOW, CHANGED, FAILING, REPAIRED = (
+    index for index, cell in enumerate(CELLS) if cell.cell_type == "code" and cell.source.startswith("%%mpreg_")
 )
 
 
 def test_the_first_cell_of_the_readme_runs_its_loop_as_parallel_steps(lab: Lab):
     start, cell, *_ = blocks(ROOT / "README.md")
     lab.open("readme.ipynb", notebook_of([start.text, cell.text]))
-    assert lab.run_all()
+    lab.start_all()
     view = lab.output(1).locator(".mpreg-run")
 
+    expect(view).to_be_visible(timeout=lab.wait_ms)
+    all_done = view.locator(".mpreg-headline", has_text=re.compile(r"(\d+) steps: \1 done"))
+    lab.record("readme_graph", view, until=all_done)
+    assert lab.finished()
     for step in ("scores[0]", "scores[1]", "scores[2]", "best"):
         expect(view.get_by_role("button", name=step).first).to_be_visible()
-    lab.screenshot("readme_graph", view)
 
     view.get_by_role("tab", name="Results").click()
-    expect(view.get_by_role("tabpanel")).to_contain_text("0.97")
+    expect(view.get_by_role("tabpanel")).to_contain_text("0.98")
     lab.screenshot("readme_results", view)
 
     view.get_by_role("tab", name="Latency").click()
@@ -40,58 +42,59 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
     lab.run_all()
     view = lab.output(WORKFLOW).locator(".mpreg-run")
 
+    expect(lab.output(PARALLEL)).to_contain_text(re.compile(r"forest.*trees.*linear.*neighbours", re.DOTALL))
     expect(view).to_be_visible()
     expect(lab.output(WORKFLOW).locator(".mpreg-run-static")).to_be_hidden()
-    expect(view.locator(".mpreg-headline")).to_contain_text("7 steps: 7 done")
-    for step in ("rows", "clean", "species", "islands", "report", "places"):
+    expect(view.locator(".mpreg-headline")).to_contain_text("8 steps: 8 done")
+    for step in ("records", "table", "scores[0]", "masses", "ranking"):
         expect(view.get_by_role("button", name=step).first).to_be_visible()
     lab.screenshot("first_workflow", lab.cell(WORKFLOW))
 
     view.get_by_role("tab", name="Results").click()
-    expect(view.get_by_role("tabpanel")).to_contain_text("Biscoe")
-    expect(lab.output(WORKFLOW)).to_contain_text("Adelie")  # The cell prints the other report.
+    expect(view.get_by_role("tabpanel")).to_contain_text("neighbours")
     lab.screenshot("first_results", view)
 
-    expect(lab.output(CACHED).locator(".mpreg-run")).to_contain_text("format_report changed")
+    expect(lab.output(CHANGED).locator(".mpreg-headline")).to_contain_text("2 done, 6 cached")
 
-    view = lab.output(PLACED).locator(".mpreg-run")
     view.get_by_role("tab", name="Timeline").click()
-    for node in ("ingest", "process", "output"):
+    for node in ("node-1", "node-2"):
         expect(view.get_by_role("tabpanel")).to_contain_text(node)
     lab.screenshot("first_timeline", view)
 
     view.get_by_role("tab", name="Latency").click()
-    expect(view.get_by_role("tabpanel")).to_contain_text("parse_csv")
+    expect(view.get_by_role("tabpanel")).to_contain_text("score")
     lab.screenshot("first_latency", view)
     lab.screenshot("first_all")
 
     # A click on a step opens it.
     view.get_by_role("tab", name="Graph").click()
-    view.get_by_role("button", name="birds").first.click()
+    view.get_by_role("button", name=re.compile(r"^table\b")).first.click()
     panel = view.locator(".mpreg-panel")
-    expect(panel).to_contain_text("clean_rows")
-    expect(panel).to_contain_text("process")
-    expect(panel).to_contain_text("kept 342 of 344 penguins")
+    expect(panel).to_contain_text("clean")
+    expect(panel).to_contain_text(re.compile(r"node-\d"))
+    expect(panel).to_contain_text("kept 333 of 344 penguins")
     expect(panel).to_contain_text("CPU time")
     lab.screenshot("first_step", view)
 
     # The panel leaves little room, but the texts behind the bars must not be cut off.
     view.get_by_role("tab", name="Latency").click()
     totals = view.locator(".mpreg-share-text")
-    expect(totals).to_have_count(4)
+    expect(totals).to_have_count(5)
     assert totals.evaluate_all("all => all.every((total) => total.scrollWidth <= total.clientWidth)")
 
     lab.page.keyboard.press("Escape")
     expect(panel).to_be_hidden()
 
-    # A failed step is named with its line, without frames of this package.
+    # A failed item is named with its line, without frames of this package.
     output = lab.output(FAILING)
     expect(output.locator(".mpreg-headline")).to_contain_text("2 done, 1 failed, 1 skipped")
-    expect(output).to_contain_text(re.compile(r"ValueError in step mass on node node-\d"))
-    expect(output).to_contain_text('line 3: mass   = strict_mean(rows, "Body Mass (g)")')
-    expect(output).to_contain_text("penguin 4: Body Mass (g) is 'NA'")
+    expect(output).to_contain_text(re.compile(r"ValueError in step by_season\[0\] \(PAL0708\) on node node-\d"))
+    expect(output).to_contain_text("line 2: by_season = [score(linear")
+    expect(output).to_contain_text("8 measurements are missing")
     expect(output).not_to_contain_text("mpreg_lab/")
     lab.screenshot("first_failing", output)
+
+    expect(lab.output(REPAIRED).locator(".mpreg-headline")).to_contain_text("2 done, 2 cached")
 
 
 def test_a_saved_run_is_readable_with_no_kernel_and_no_widget(lab: Lab):
@@ -101,7 +104,7 @@ def test_a_saved_run_is_readable_with_no_kernel_and_no_widget(lab: Lab):
     saved = lab.output(WORKFLOW).locator(".mpreg-run-static")
 
     expect(saved).to_be_visible()
-    expect(saved.get_by_role("img").first).to_have_attribute("alt", re.compile("^Dependency graph: rows done"))
+    expect(saved.get_by_role("img").first).to_have_attribute("alt", re.compile("^Dependency graph: records done"))
     assert lab.page.evaluate("document.querySelector('.mpreg-run-static img').naturalWidth") > 300
     expect(lab.output(WORKFLOW)).not_to_contain_text("Error displaying widget")
     lab.screenshot("first_saved", lab.output(WORKFLOW))

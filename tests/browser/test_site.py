@@ -114,14 +114,14 @@ def run_all_cells(site: Site, intended: Collection[int]) -> set[int]:
     return ends
 
 
-def test_the_first_tutorial_runs_without_a_server(site: Site):
-    path = ROOT / "notebooks" / "01_first_workflow.ipynb"
+def test_a_tutorial_runs_without_a_server(site: Site):
+    path = ROOT / "notebooks" / "03_dependencies_and_references.ipynb"
     stored = read(path)
-    site.open("notebooks/01_first_workflow.ipynb", path)
+    site.open("notebooks/03_dependencies_and_references.ipynb", path)
 
     without_tables = run_all_cells(site, errors(stored))
 
-    site.screenshot("site_first_tutorial")
+    site.screenshot("site_tutorial")
     found = errors(site.model())
     assert found.keys() - without_tables == errors(stored).keys()
     assert all("MissingLibraryError" in found[number] for number in without_tables)

@@ -2,7 +2,7 @@
 
 `python -m tests.docs.pages docs/PAGE.md` runs one page. If a block is not run, the line before it contains the reason,
 `<!-- not run: reason -->`, or the test that runs it, `<!-- run by: tests/PATH.py -->`. If a line ends with its value in
-a comment, as in `run["b"]  # 6`, the value is checked.
+a comment, as in `run["b"]  # 6`, the value is checked. A cell with the comment `# raises NameError` must raise that.
 """
 
 from __future__ import annotations
@@ -73,7 +73,10 @@ def _run(shell: InteractiveShell, block: Block) -> None:
         printed = io.StringIO()
         with contextlib.redirect_stdout(printed):
             outcome = shell.run_cell(cell)
-        if not outcome.success:
+        if raises := re.search(r"  # raises (\w+)$", cell, re.MULTILINE):
+            if type(outcome.error_in_exec).__name__ != raises[1]:
+                raise AssertionError(f"{block.page.name}:{block.line}: {cell}\nraised {outcome.error_in_exec!r}")
+        elif not outcome.success:
             raise AssertionError(f"{block.page.name}:{block.line}: {cell}") from (
                 outcome.error_in_exec or outcome.error_before_exec
             )

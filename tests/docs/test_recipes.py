@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
+from collections import defaultdict
 from pathlib import Path
 
 import pytest
 
 from tests.docs.pages import ROOT, blocks
 
-RECIPES = blocks(ROOT / "docs" / "recipes.md")
+PAGE = ROOT / "docs" / "recipes.md"
+RECIPES = blocks(PAGE)
 STAND_IN = """
 import os
 import numpy as np
@@ -40,9 +43,15 @@ def run_script(folder: Path, text: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_each_recipe_fits_on_a_screen_and_defines_all_its_names(tmp_path: Path):
+    lines = PAGE.read_text(encoding="utf-8").splitlines()
+    scripts = defaultdict(str)
     for block in RECIPES:
         assert len(block.text.splitlines()) <= 35, block.line
-        (tmp_path / f"line_{block.line}.py").write_text(block.text)
+        section = sum(line.startswith("## ") for line in lines[: block.line])
+        code = re.sub(r"^%%mpreg_workflow .*-o (\w+)$", r"\1 = None", block.text, flags=re.MULTILINE)
+        scripts[section] += re.sub(r"^%.*", "", code, flags=re.MULTILINE) + "\n"
+    for section, script in scripts.items():
+        (tmp_path / f"recipe_{section}.py").write_text(script)
     command = [sys.executable, "-m", "ruff", "check", "--isolated", "--no-cache", "--select", "F", str(tmp_path)]
 
     checked = subprocess.run(command, capture_output=True, text=True, check=False)
