@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain
-from types import FrameType, TracebackType
+from types import CodeType, FrameType, TracebackType
 from typing import Any
 
 from mpreg_lab import runtime
@@ -16,7 +16,7 @@ from mpreg_lab.cells.loops.division import Reason
 from mpreg_lab.cells.loops.rewriting import WrittenLoop, loop_of_method
 from mpreg_lab.cells.loops.stages import ENTRANCE, Origin
 from mpreg_lab.cells.reading.touches import is_own_function
-from mpreg_lab.values.inspection.bytecode import instructions
+from mpreg_lab.values.inspection.bytecode import instructions, with_inner
 from mpreg_lab.values.inspection.libraries import imported
 
 from . import loop as loops
@@ -55,12 +55,16 @@ class Cell:
             return
         for name, line in self._called.items():
             function: Any = namespace.get(name)
-            if is_own_function(function) and any(each.opname == "FOR_ITER" for each in instructions(function.__code__)):
+            if is_own_function(function) and _has_loop(function.__code__):
                 remedy = "Move its loop into the cell, or use mpreg_lab.parallel_map there"
                 messages.say(
                     line, f"{name}() has run in order, because only loops outside of functions travel. {remedy}"
                 )
                 return
+
+
+def _has_loop(code: CodeType) -> bool:
+    return any(each.opname == "FOR_ITER" for inner in with_inner(code) for each in instructions(inner))
 
 
 class Site:

@@ -71,7 +71,8 @@ def mostly_waited(record: RunRecord) -> Slowness | None:
         return None  # The time went into something else than the items.
     text = (
         "The items of this loop mostly waited, and hardly used a processor. If they call a service and are "
-        "thread-safe, run more of them at once with the options threads=True, n_jobs=32"
+        "thread-safe, run more of them at once with the options threads=True, n_jobs=32, "
+        "or %%mpreg_parallel --threads --jobs 32"
     )
     return Slowness("waiting", table.functions[0], text)
 

@@ -161,8 +161,9 @@ def test_a_slow_loop_in_order_says_why_once_and_a_brief_one_says_nothing(noteboo
     assert "line 5 needs 'total' from the iteration before" in slow.said
 
 
-def test_a_slow_cell_whose_loop_is_in_a_function_says_so(notebook, monkeypatch):
-    setup = "def all_of(items):\n  for i in items:\n    slow(i)"
+@pytest.mark.parametrize("body", ["for i in items:\n    slow(i)", "return [slow(i) for i in items]"])
+def test_a_slow_cell_whose_loop_is_in_a_function_says_so(notebook, monkeypatch, body):
+    setup = f"def all_of(items):\n  {body}"
 
     brief = notebook.compare(setup, "all_of(range(3))", "")
     monkeypatch.setattr(loop, "SLOW_S", 0)
