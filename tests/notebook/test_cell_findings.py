@@ -286,3 +286,10 @@ def test_without_a_cluster_a_cell_uses_the_automatic_one_or_says_how_to_start_no
 
     assert run(shell, "%%mpreg\nn = abs(-1)")["n"] == 1
     assert [cluster.name for cluster in running_clusters()] == ["automatic"]
+
+
+def test_an_array_that_another_one_replaces_has_not_changed(notebook):
+    run(notebook, "first = np.ones(3)\nholder = {'data': first}")
+
+    assert said(notebook, "holder['data'] = np.zeros(2)") == []
+    assert run(notebook, "first.tolist(), holder['data'].tolist()") == ([1, 1, 1], [0, 0])

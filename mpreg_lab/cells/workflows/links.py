@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
+from mpreg_lab.cells.reading.objects import is_array
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.comparing.sharing import part_at, places_in, shared_parts, with_part
 from mpreg_lab.workflow.model import Ref
@@ -195,7 +196,8 @@ class Links:
             if isinstance(old, list | tuple) and len(old) != len(new):
                 return False
             old, new = part_at(old, (step,)), part_at(new, (step,))
-        return type(old) is type(new)
+        # An array that others hold cannot be resized.
+        return type(old) is type(new) and not (is_array(old) and old.size != new.size)
 
 
 def _is_copy_of(copy: Any, original: Any) -> bool:
