@@ -54,7 +54,7 @@ MAY_NAME = {
     # Below the adapters too. They have tables of public names, for reading cells.
     *("cells.reading.conventions", "cells.reading.seeds", "cells.reading.objects", "workflow.steps.blocks"),
     # They recognize the public classes and the global generators that decide how a loop is divided and checked.
-    *("cells.reading.touches", "cells.loops.ahead", "cells.loops.kinds"),
+    *("cells.reading.touches", "cells.loops.ahead", "cells.loops.division", "cells.loops.kinds"),
     *(f"engine.iterations.{module}" for module in ("packet", "places", "seeding", "trace")),
 }
 PATCHED = {"matplotlib._pylab_helpers"}

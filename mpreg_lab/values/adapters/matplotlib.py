@@ -25,7 +25,7 @@ def rules_for(kind: type) -> Rules | None:
 
 def _without_table(colormap: Any) -> tuple[Any, ...]:
     """Return the attributes of a colormap without the table of colors, which its first use computes."""
-    return ({name: value for name, value in vars(colormap).items() if name not in ("_isinit", "_lut")},)
+    return ({name: value for name, value in vars(colormap).copy().items() if name not in ("_isinit", "_lut")},)
 
 
 def _reduce_figure(figure: Any) -> Any:

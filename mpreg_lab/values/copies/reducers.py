@@ -215,7 +215,8 @@ def _reduce_ufunc(function: Any) -> Any:
     """Those of SciPy have no module. Pickle would take any that has imported them, even the user's program."""
     name = name_without_module(function)
     if name is None:
-        return NotImplemented
+        registered = registered_reducer(type(function))
+        return NotImplemented if registered is None else registered(function)
     from pkgutil import resolve_name  # as in `reduce_compiled`
 
     return resolve_name, (name,)

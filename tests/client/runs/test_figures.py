@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import matplotlib.pyplot as plt
 import pandas as pd
 import pytest
+from IPython.core.formatters import DisplayFormatter
 
 from mpreg_lab import LocalCluster, parse_workflow
 from mpreg_lab.workflow.steps.text import MOST_FIGURES, display_mark
@@ -48,7 +49,8 @@ def notebook(monkeypatch):
 
     import IPython
 
-    monkeypatch.setattr(IPython, "get_ipython", lambda: SimpleNamespace(kernel=object()))
+    shell = SimpleNamespace(kernel=object(), display_formatter=DisplayFormatter(), config={})
+    monkeypatch.setattr(IPython, "get_ipython", lambda: shell)
     monkeypatch.setattr(builtins, "display", display, raising=False)
 
 
