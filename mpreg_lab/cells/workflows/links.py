@@ -196,8 +196,10 @@ class Links:
             if isinstance(old, list | tuple) and len(old) != len(new):
                 return False
             old, new = part_at(old, (step,)), part_at(new, (step,))
+        if type(old) is not type(new):
+            return False
         # An array that others hold cannot be resized.
-        return type(old) is type(new) and not (is_array(old) and old.size != new.size)
+        return not is_array(old) or getattr(old, "size", 0) == getattr(new, "size", 0)
 
 
 def _is_copy_of(copy: Any, original: Any) -> bool:

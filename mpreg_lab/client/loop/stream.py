@@ -10,6 +10,9 @@ from mpreg_lab.client.calls.submitter import Submitter
 
 from .mapping import Mapping
 
+_REFILLS = 3
+"""Items are added when this part of the buffer is free: adding some costs little more than adding one."""
+
 
 class Stream(Mapping):
     """The calls of a `map` with a buffer that can grow. The function is sent as it is now, for all items."""
@@ -26,9 +29,12 @@ class Stream(Mapping):
         # Otherwise, all its variables would be read again for each item that is added.
         super().__init__(client, client.offered(function), iterables, **how)
         self.progress = progress
-        self._refill = 1
+        self._places = self._buffered or 1
+        self._refill = max(1, self._places // _REFILLS)
 
     def widen(self) -> None:
         """Make room for one more item in the buffer."""
         if self._unread is not None:
             self._read_next()
+            self._places += 1
+            self._refill = max(1, self._places // _REFILLS)

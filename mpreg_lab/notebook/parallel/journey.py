@@ -93,7 +93,9 @@ class Journey:
         self._slots = prepared.options.slots(self._home)
         self._is_one_by_one = bool(prepared.options.for_each_item)
         self._size = 1 if iteration_s is None else max(1, int(_FIRST_TASK_S / max(iteration_s, 1e-6)))
-        self._ahead = self._slots * (TASKS_PER_SLOT if self._size == 1 else 2)
+        # Brief iterations only get their final task size when the first results have arrived.
+        is_brief = iteration_s is not None and iteration_s < _TASK_S and not self._is_one_by_one
+        self._ahead = self._slots * (2 if is_brief or self._size > 1 else TASKS_PER_SLOT)
         self._unread = None if progress.total is None else progress.total - progress.before
         self.work_s = 0.0
         self._measured = 0
@@ -148,7 +150,9 @@ class Journey:
             return 1
         size = min(self._size, _TASK_BYTES // max(1, estimated_bytes(list(inputs.values()))))
         # Towards the end, tasks shrink so that all slots end together.
-        return size if self._unread is None else min(size, math.ceil(self._unread / (2 * self._slots)))
+        if self._unread is None:
+            return size
+        return min(size, max(size // 4, math.ceil(self._unread / (2 * self._slots))))
 
     def _measure(self, packet: Packet, count: int) -> None:
         """Choose the size and the number of the next tasks, and whether there are any."""
@@ -160,7 +164,7 @@ class Journey:
         self._measured += count
         self.work_s += packet.work_s
         size_bytes = 1 if packet.traces is None else packet.traces.size_bytes
-        wanted_s = min(max(_TASK_S, 10 * packet.other_s), _LONGEST_TASK_S)
+        wanted_s = min(max(_TASK_S, 25 * packet.other_s), _LONGEST_TASK_S)
         by_time = wanted_s * count / max(packet.work_s, 1e-6)
         self._size = max(1, int(min(by_time, _TASK_BYTES * count / size_bytes, 16 * max(count, self._size))))
         wanted = min(self._slots * TASKS_PER_SLOT, _AHEAD_BYTES * count // (size_bytes * self._size))
