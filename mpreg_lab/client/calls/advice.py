@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Collection
 
 from mpreg_lab import terminal
 from mpreg_lab.step_context import is_in_step
@@ -15,17 +16,22 @@ from .progress import is_wanted
 _said: set[tuple[str, str]] = set()
 
 
-def advise(record: RunRecord, packed_s: float = 0.0, *, may_use_threads: bool = False) -> None:
+def advise(
+    record: RunRecord, packed_s: float = 0.0, *, may_use_threads: bool = False, kinds: Collection[str] = ()
+) -> None:
     """Write the cause to standard error, unless it was given for the same function before.
 
     Args:
         may_use_threads: Whether it is a loop that `threads=True` would let run more items at once.
+        kinds: The only causes to give. Empty: all.
     """
     if record.now_s + packed_s < SHORTEST_S or is_in_step() or not is_wanted():
         return
     found = why_not_faster(record, usable_processors(), packed_s)
     if found is None and may_use_threads:
         found = mostly_waited(record)
-    if found is not None and (found.kind, found.function) not in _said:
+    if found is None or (kinds and found.kind not in kinds):
+        return
+    if (found.kind, found.function) not in _said:
         _said.add((found.kind, found.function))
         terminal.say(found.text, sys.stderr)

@@ -49,7 +49,7 @@ from mpreg_lab.workflow.model import Group, Step, Workflow
 from mpreg_lab.workflow.parameters import parameters_of_calls
 from mpreg_lab.workflow.plan import SENT_FUNCTION, validate
 from mpreg_lab.workflow.ranges import ItemNames
-from mpreg_lab.workflow.record import Fallback, StepStatus
+from mpreg_lab.workflow.record import Fallback, RunRecord, StepStatus
 from mpreg_lab.workflow.scheduling.batch_sizes import can_be_batched
 from mpreg_lab.workflow.scheduling.fallbacks import FEWEST_FOR_SHARE, are_too_many
 from mpreg_lab.workflow.steps.limits import MAX_STEPS, length_of_shortest
@@ -340,7 +340,7 @@ class Mapping:
                 self._ranges.popleft()
                 self._passed += len(keys)
                 if is_own(run) and not self._ranges and self._settings.progress:
-                    advise(run.record, self._packed_s, may_use_threads=self._may_use_threads(run.record.now_s))
+                    self._advise(run.record)
             if self._error is not None:
                 raise self._error
         finally:
@@ -424,6 +424,9 @@ class Mapping:
                 run.queue.drop([at for at in later if not run.queue.has_ended(at)])
 
     # --- adding calls ---
+
+    def _advise(self, record: RunRecord) -> None:
+        advise(record, self._packed_s, may_use_threads=self._may_use_threads(record.now_s))
 
     def _read(self, count: int) -> None:
         assert self._unread is not None

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
+from mpreg_lab.client.calls.advice import advise
 from mpreg_lab.client.calls.progress import Progress
 from mpreg_lab.client.calls.submitter import Submitter
+from mpreg_lab.workflow.record import RunRecord
 
 from .mapping import Mapping
 
@@ -31,6 +33,10 @@ class Stream(Mapping):
         self.progress = progress
         self._places = self._buffered or 1
         self._refill = max(1, self._places // _REFILLS)
+
+    def _advise(self, record: RunRecord) -> None:
+        # The other remedies rewrite a function that the user has not written.
+        advise(record, may_use_threads=self._may_use_threads(record.now_s), kinds=("threads", "waiting"))
 
     def widen(self) -> None:
         """Make room for one more item in the buffer."""
