@@ -68,6 +68,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 _SLOW_S = 0.5
 """If the arguments of a cell take longer than this, the calls in them are reported."""
 _FUTURE = re.compile(r"^\s*from __future__ import .*\bannotations\b", re.MULTILINE)
+_READS_KEYS = re.compile(r"\b(environ|getenv|getpass)\b")
 _ADVISED = 160
 """The maximum length of a suggested line, which can contain long literals."""
 
@@ -312,7 +313,7 @@ class WorkflowCell:
             lines,
             identities_of(self._text, name, script.outcome.names or lines),
             tuple(dict.fromkeys(ref.step for ref in last)),
-            shows_results=draft.has_only_steps and not assign,
+            shows_results=draft.has_only_steps and not assign and not _READS_KEYS.search(self._text),
         )
         return msgspec.structs.replace(script.workflow, name=name, keep=keep, cell=cell)
 

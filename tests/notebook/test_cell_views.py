@@ -133,10 +133,14 @@ def test_a_variable_of_a_statement_is_not_copied_and_later_lines_do_not_change_i
         ("import os\nkey = token()", ""),
         ("for _ in xs:\n    key = token()\nscale(1)", ""),
         ("n = len(known)", "--assign"),
+        ("key = os.environ['SERVICE_KEY']", ""),
+        ("keys = os.environ['SERVICE_KEY'].split(',')\nsizes = [len(key) for key in keys]", "--assign"),
+        ("urls = [a + os.environ['SERVICE_KEY'] for a in 'ab']\nsizes = [len(url) for url in urls]", "--assign"),
     ],
 )
-def test_a_value_that_is_only_assigned_is_in_no_output(cell, shell, text, flags):  # noqa: F811
-    run(shell, "known = token()")
+def test_a_value_that_is_only_assigned_is_in_no_output(cell, shell, text, flags, monkeypatch):  # noqa: F811
+    monkeypatch.setenv("SERVICE_KEY", "hush-42abc,hush-42def")
+    run(shell, "import os\nknown = token()")
     ran = cell(text, flags)
     live = RunDisplay(ran)
     assert live.wait(30)

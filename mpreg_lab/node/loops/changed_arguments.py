@@ -92,7 +92,7 @@ def _warn(function: Any, changed: str) -> None:
         NoticeKind.CHANGED_ARGUMENT,
         (name,),
         f"{name}() has changed {changed}, but each call has a copy, so your object stays as it was. To change the "
-        "object itself, give the loop share_values=True. Or return what you need",
+        "object itself, give the loop share_values=True, and clear its cache if it has one. Or return what you need",
         CopyWarning,
         user_function(function),
     )
