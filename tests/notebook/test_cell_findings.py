@@ -152,6 +152,7 @@ def test_assigned_variables_share_objects_as_in_python(notebook):
         ("t = [load() for _ in 'ab']\nws = [wrap(row) for row in t]", "ws[1].item is t[1]"),
         ("a = load()\nx, y = evens([a, 0, old])", "x is a and y is old"),
         ("t = [load() for _ in 'ab']\nw = wrap(t)\nv = wrap([*t])", "w.item is t is not v.item and v.item[0] is t[0]"),
+        ("t = [count(x) for x in old[:0]]\nw = wrap(t)\nv = wrap([])", "w.item is t is not v.item"),
         ("e = shelf.copy()\ne = e.copy()", "e['x'] is old"),
         ("a = load()\nw = wrap(a)\nv = wrap(a)\na = count(a)", "w.item is v.item"),
         ("d = shelf.copy()\ne = d.copy()\nd['y'] = 1\nx = d.get('x')", "x is e['x'] is old"),

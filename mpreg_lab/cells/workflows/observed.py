@@ -93,7 +93,9 @@ class Observed:
 
     def whole(self, step: str, given: Any) -> Any:
         """Return a reference to a fan-out if a part of an argument is its list. Otherwise, return that part."""
-        if not isinstance(given, list) or not given or type(given[0]) is not Ref:
+        if isinstance(given, list) and not given:
+            return self._empty_fan_out(step, given)
+        if not isinstance(given, list) or type(given[0]) is not Ref:
             return given
         fan_out = line_of(given[0].step)
         if not any(fan_out in use.wholes for use in self.statements_of(step)):
@@ -101,6 +103,15 @@ class Observed:
         members = [f"{fan_out}[{position}]" for position in range(len(given))]
         steps = [ref.step for ref in given if type(ref) is Ref and not ref.path]
         return Ref(fan_out) if steps == members and f"{fan_out}[{len(given)}]" not in self.steps else given
+
+    def _empty_fan_out(self, step: str, given: list[Any]) -> Any:
+        """Return a reference to a fan-out without items, if nothing else in a step can be this empty list."""
+        wholes = {name for use in self.statements_of(step) for name in use.wholes if ("step", name) in use.reads}
+        empty = [name for name in wholes if name not in self.steps and f"{name}[0]" not in self.steps]
+        arguments = (*self.steps[step].args, *self.steps[step].kwargs.values())
+        lists = [part for part in arguments if isinstance(part, list) and not part]
+        is_only_one = len(empty) == 1 and bool(lists) and all(part is given for part in lists)
+        return Ref(empty[0]) if is_only_one and id(given) not in self.uses.addresses else given
 
     def result_at(self, step: str, path: Path | None) -> Place:
         """Return the place of a part of the result of a step."""
