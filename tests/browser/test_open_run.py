@@ -79,9 +79,11 @@ def test_the_graph_of_a_cell_grows_with_its_results(lab: Lab):
     lab.start_all()
     view = lab.output(2).locator(".mpreg-run")
 
-    expect(view).to_contain_text("for part in parts if len(part) > 2")
+    expect(view).to_contain_text("halves(rows)")
     lab.screenshot("growing_early", view)
-    expect(view).to_contain_text("12 steps")
+    # Four lines and seven items. The step that chooses the items is not counted.
+    expect(view).to_contain_text("11 steps: 11 done")
+    expect(view).to_contain_text("scores[6]")
     expect(view).to_contain_text("Fold all")
     expect(lab.output(2)).to_contain_text("0.435")
     lab.screenshot("growing_end", view)
