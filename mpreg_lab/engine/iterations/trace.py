@@ -80,7 +80,7 @@ class Recorder:
         self._models: list[list[Any]] = []
         self._seen: list[tuple[str, Any]] = []
         """The objects that statements in the notebook will look at, as they are now."""
-        self._protected: list[tuple[str, Any, bytes]] = []
+        self._protected: list[tuple[str, Any, object]] = []
         self._fingerprints = LastingFingerprints(is_strict=True)
         self._deleted: set[str] = set()
         self._optional: list[int] = []
@@ -223,11 +223,11 @@ class Recorder:
         scope = self._scope
         return {name: scope[name] for name in self._temporaries if name in scope and name not in without}
 
-    def _digest(self, value: Any) -> bytes:
+    def _digest(self, value: Any) -> object:
         try:
             return self._fingerprints(value).digest
-        except Exception:  # noqa: BLE001  # It runs code of the value's class. Pickling the value reports that.
-            return b""
+        except Exception:  # noqa: BLE001  # It runs code of the value's class.
+            return object()  # It equals no other digest, so the value counts as changed.
 
     def _send_models(self) -> None:
         for entry in self._models:
