@@ -163,6 +163,16 @@ def test_assigned_variables_share_objects_as_in_python(notebook):
         assert run(notebook, test), text
 
 
+@on_processes
+def test_a_link_that_a_class_drops_from_its_pickle_is_named(notebook):
+    run(notebook, "class Box:\n    def __init__(self, item): self.item = item")
+    run(notebook, "class Lossy(Box):\n    def __getstate__(self): return {'other': self.item}")
+
+    (message,) = said(notebook, "a = load()\nb = Lossy(a)")
+
+    assert "'b' shares objects with 'a'" in message
+
+
 def test_a_link_that_cannot_be_repaired_is_named(notebook):
     run(notebook, "def by_size(items): return {(len(items),): items}")
 

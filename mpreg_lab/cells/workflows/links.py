@@ -84,19 +84,23 @@ class Links:
         before = value
         for step, link, place in links:
             if link.in_argument == () and self._has_changed(step, link):
-                with suppress(Exception):  # See below.
+                with suppress(Exception):  # The old version can be gone. Then the parts stay copies.
                     value = self._with_unchanged_parts(value, place.path or (), step, link)
                 continue
             if place.path is None or link.in_argument is None:
                 self._name(step, link, holder)
                 continue
-            with suppress(Exception):  # A result can be gone, and its class may not have kept the part.
+            try:
                 original = self._original(step, link.slot, link.in_argument)
                 copy = part_at(value, place.path)
                 if _is_copy_of(copy, original):
                     value = with_part(value, place.path, original)
                 elif copy is not original and not self._has_changed(step, link):
                     self._name(step, link, holder)
+            except _NotAvailableError:
+                pass
+            except Exception:  # noqa: BLE001  # A result can be gone, and its class may not have kept the part.
+                self._name(step, link, holder)
         if holder not in self._final:
             self._others[holder] = value
         elif value is not before:
