@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from typing import TYPE_CHECKING, Any, Literal, Never, TypeVar, Unpack, overload
 
 from mpreg_lab import runtime
@@ -13,6 +13,7 @@ from mpreg_lab.client.keywords import NoResult, Options, lists_options
 from mpreg_lab.client.loop.settings import LoopSettings, settings_in
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings import unfinished_imports
+from mpreg_lab.frames import without_collections
 from mpreg_lab.step_context import is_in_step, release_slot
 from mpreg_lab.system import IN_BROWSER, after_fork
 from mpreg_lab.system.machine import usable_processors
@@ -244,6 +245,17 @@ def automatic_cluster() -> Launched:
     return _cluster(ExitStack(), LoopSettings())
 
 
+def preparing_start(n_jobs: int | None) -> AbstractContextManager[None]:
+    """Return a context in which the nodes of the automatic cluster import the package, before it is started."""
+    processors = usable_processors()
+    is_of_full_size = nodes_for(n_jobs, processors) >= processors
+    return early_template() if is_of_full_size and _has_processors() else nullcontext()
+
+
+def _has_processors() -> bool:
+    return not IN_BROWSER and not is_in_step() and program.is_here  # On a node, they are in use already.
+
+
 def _executor(afterwards: ExitStack, options: dict[str, Any], function: object = None) -> CallOptions:
     with checking_arguments():
         settings = settings_in(options)
@@ -268,15 +280,15 @@ def _cluster(afterwards: ExitStack, settings: LoopSettings) -> Launched:
         unfinished_imports.note()  # Also for the file of a job, which is executed without an import.
     else:
         unfinished_imports.warn_of_repetition()
-    has_processors = not IN_BROWSER and not is_in_step() and program.is_here  # On a node, they are in use already.
-    needs_processes = has_processors and not settings.threads
+    needs_processes = _has_processors() and not settings.threads
     with ExitStack() as starting:
         with release_slot():  # The step that is starting the cluster may need the turn of this one: see `seed=`.
             starting.enter_context(_starting)
-        if needs_processes and nodes == processors and "mpreg_lab.cluster.base_cluster" not in sys.modules:
+        if needs_processes and "mpreg_lab.cluster.base_cluster" not in sys.modules:
             # No cluster can be running. The nodes import the package while this process does.
-            starting.enter_context(early_template())
-        from .local import AUTOMATIC, AUTOMATIC_THREADS, LocalCluster, running_clusters
+            starting.enter_context(preparing_start(settings.n_jobs))
+        with without_collections():  # They would take a fifth of the time of these imports.
+            from .local import AUTOMATIC, AUTOMATIC_THREADS, LocalCluster, running_clusters
 
         running = [cluster for cluster in running_clusters() if not cluster._is_inherited]
         if running and (settings.threads or running[-1].name != AUTOMATIC_THREADS):

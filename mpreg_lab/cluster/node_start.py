@@ -28,8 +28,11 @@ _READ_PATH = (
 )
 BOOT = f"{_READ_PATH}; from mpreg_lab.cluster.node_process import main; main()"
 """The code that starts the process. It first reads the import path."""
-_BOOT_SEVERAL = f"{_READ_PATH}; from mpreg_lab.cluster.node_process import fork; fork(); {BOOT}"
-"""The code for a template."""
+_BOOT_SEVERAL = (
+    f"{_READ_PATH}; import gc; gc.disable(); "
+    f"from mpreg_lab.cluster.node_process import fork; fork(); gc.enable(); {BOOT}"
+)
+"""The code for a template. Its imports leave little garbage, and looking for it would take a fifth of their time."""
 
 MATPLOTLIB_BACKEND = {"MPLBACKEND": "module://mpreg_lab.engine.pyplot"}
 """The environment variable for node processes. Otherwise, `plt.show()` would use the backend of the notebook there."""
@@ -66,15 +69,22 @@ _early: list[tuple[Start, Template]] = []
 def early_template() -> Iterator[None]:
     """Start the template for a cluster with a node per processor, which is launched in this context."""
     nodes = usable_processors()
-    if nodes > 1:
-        start = Start(nodes, environment(1, 1, choose_hash_seed()), import_path(working_directory()))
-        _early.append((start, _new_template(start)))
+    if nodes == 1 or _early:
+        yield
+        return
+    start = Start(nodes, environment(1, 1, choose_hash_seed()), import_path(working_directory()))
+    _early.append((start, _new_template(start)))
     try:
         yield
     finally:
         with suppress(IndexError):  # A launcher has taken it.
             _, unused = _early.pop()
             unused.close()
+
+
+def is_template_importing() -> bool:
+    """Whether a cluster would have to wait for the template of `early_template`."""
+    return any(template.is_importing() for _, template in tuple(_early))
 
 
 def template_for(start: Start) -> Template:

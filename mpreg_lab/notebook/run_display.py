@@ -30,8 +30,6 @@ from mpreg_lab.client.runs.stuck import RunningStep, step_at
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import MpregError
 from mpreg_lab.loop_thread import uninterrupted
-from mpreg_lab.notebook.widgets import View
-from mpreg_lab.notebook.widgets.run_view import RunView
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import counted, line
 from mpreg_lab.view.formats.values import Rendered, rendered
@@ -55,6 +53,7 @@ if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
     from mpreg_lab.client.sync import Client
+    from mpreg_lab.notebook.widgets import View
 
     from .clusters import Notebook
 
@@ -96,6 +95,8 @@ class RunDisplay:
     """
 
     def __init__(self, run: Run | WorkflowPreview, out: str = "", names: dict[str, Any] | None = None) -> None:
+        from .widgets.run_view import RunView  # ipywidgets would take a quarter of the time of `%load_ext`.
+
         # A WorkflowPreview has no `cancel`. The page cannot request it before `follow`: the cell blocks the kernel.
         self._run = cast("Run", run)
         self._feed: RunFeed | None = None
@@ -627,6 +628,8 @@ def show_end(run: Run, live: RunDisplay | None) -> None:
 
 def follow(run: OtherRun) -> None:
     """Display the live view of a run of another program."""
+    from .widgets.run_view import RunView
+
     view = RunView(run.record.copy())
     RunFeed(run, view.update)
     display(view)  # type: ignore[no-untyped-call]  # IPython has no hints here

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import os
+import select
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
@@ -28,6 +29,9 @@ if sys.platform != "linux":
             self, count: int, arguments: Sequence[str], environment: Mapping[str, str], first_input: bytes
         ) -> None:
             pass
+
+        def is_importing(self) -> bool:
+            return False
 
         async def children(self, output: asyncio.Protocol) -> list[Child]:
             return []
@@ -79,6 +83,14 @@ else:
                 os.write(self._orders, first_input)
                 self._process = process
                 self._cleanup = cleanup.pop_all()
+
+        def is_importing(self) -> bool:
+            """Whether `children` would have to wait."""
+            if self._process is None:
+                return False
+            reports = select.poll()
+            reports.register(self._reports, select.POLLIN)
+            return not reports.poll(0)
 
         async def children(self, output: asyncio.Protocol) -> list[Child]:
             """Return the forks, and close the template. The caller starts any children that are missing."""

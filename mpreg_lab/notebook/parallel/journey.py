@@ -38,8 +38,8 @@ from .progress import LoopProgress
 from .reading import Iteration, Reader
 from .replay import Player
 
-_TASK_S = 0.1
-"""How long a task of brief iterations should take. Sending and checking it takes a few milliseconds."""
+_TASK_S = 0.4
+"""How long a task of brief iterations should take. Sending and checking it takes about 10 milliseconds."""
 _FIRST_TASK_S = 0.01
 _LONGEST_TASK_S = 5.0
 _TASK_BYTES = 2 << 20
@@ -47,6 +47,8 @@ _AHEAD_BYTES = 64 << 20
 """The limit for the results that wait for their turn."""
 TASKS_PER_SLOT = 16
 """How many tasks run ahead at most, so that one slow iteration does not leave the other slots idle."""
+_BATCHES_PER_SLOT = 4
+"""The same for tasks with several iterations, each of which the notebook must keep."""
 _JUDGED_AFTER_S = 0.3
 _CHECK_REST = 50
 """The variables in the notebook are compared again after this multiple of the time that it takes."""
@@ -167,7 +169,8 @@ class Journey:
         wanted_s = min(max(_TASK_S, 25 * packet.other_s), _LONGEST_TASK_S)
         by_time = wanted_s * count / max(packet.work_s, 1e-6)
         self._size = max(1, int(min(by_time, _TASK_BYTES * count / size_bytes, 16 * max(count, self._size))))
-        wanted = min(self._slots * TASKS_PER_SLOT, _AHEAD_BYTES * count // (size_bytes * self._size))
+        per_slot = TASKS_PER_SLOT if self._size == 1 else min(TASKS_PER_SLOT, _BATCHES_PER_SLOT)
+        wanted = min(self._slots * per_slot, _AHEAD_BYTES * count // (size_bytes * self._size))
         if wanted > self._ahead and self._results is not None and self._progress.steps > self._slots:
             self._ahead += 1
             self._stream.widen()
@@ -175,6 +178,8 @@ class Journey:
         if elapsed_s < _JUDGED_AFTER_S or self._is_one_by_one or self._prepared.options.always:
             return
         own_s = runtime.thread_time() - self._own_began_s - self._replay_s
+        # The notebook has also read and sent iterations whose work is still to come.
+        own_s *= self._measured / (self._progress.replayed + len(self.waiting))
         if self._size > 1 and own_s + self._other_s / self._slots > self.work_s:
             self.reason = self.reason or TOO_BRIEF
 

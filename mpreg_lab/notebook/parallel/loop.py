@@ -6,7 +6,9 @@ import ast
 import contextvars
 import sys
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass, field
+from importlib import import_module
 from itertools import islice
 from types import FunctionType
 from typing import Any
@@ -20,6 +22,9 @@ from mpreg_lab.cells.reading.liveness import bound_by
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.cells.reading.seeds import seeded_before
 from mpreg_lab.cells.reading.touches import Cost, TouchReader
+from mpreg_lab.client.frontend import frontend
+from mpreg_lab.cluster.automatic import preparing_start
+from mpreg_lab.cluster.node_start import is_template_importing
 from mpreg_lab.values.packing.error_pickling import add_note
 
 from . import messages
@@ -41,6 +46,8 @@ _WORTH_SENDING_S = 0.15
 _WORTH_STARTING_S = 0.6
 """How long the rest of a loop must take, if there is a cluster and if one must start."""
 _LONGEST_TRIAL_S = 0.2
+_LONGEST_START_S = 2.0
+"""For at most so long, the notebook goes on with brief iterations while the nodes start."""
 _MOST_UNMEASURED = 1000
 """With options for each item, a longer loop without a slow call is measured like any other."""
 _MOST_REMEMBERED = 256
@@ -123,6 +130,8 @@ class Loop:
         self._is_on_trial = False
         self._is_complete = False
         self._over: runtime.Event | None = None
+        self._starting = ExitStack()
+        self._start_began_s: float | None = None
 
     # --- where iterations run ---
 
@@ -188,6 +197,8 @@ class Loop:
         return travels
 
     def _decide(self) -> bool:
+        if self._is_on_trial and self._would_wait_for_nodes():
+            return False
         was_on_trial, self._is_on_trial = self._is_on_trial, False
         if not self._would_pay():
             return False
@@ -200,6 +211,7 @@ class Loop:
         if not self._prepare():
             return False
         assert self._iteration_s is not None
+        self._begin_start()
         left = self._left
         # One more stretch shows the changes that the text does not, and nothing has to be repeated for that.
         self._is_on_trial = self._iteration_s < (_STRETCH_S if left is None else _LONGEST_TRIAL_S * (left > self._few))
@@ -212,8 +224,23 @@ class Loop:
         rest_s = max(4 * iteration_s, runtime.monotonic() - self._began_s) if left is None else left * iteration_s
         if rest_s < _WORTH_SENDING_S:
             return False
-        needs_start = not self._options.threads and self._options.running_cluster(self._home) is None
-        return not needs_start or rest_s >= _WORTH_STARTING_S
+        return not self._needs_start() or rest_s >= _WORTH_STARTING_S
+
+    def _needs_start(self) -> bool:
+        return not self._options.threads and self._options.running_cluster(self._home) is None
+
+    def _begin_start(self) -> None:
+        """Let the processes of a cluster begin, if there is none. `close` ends them if the loop has not travelled."""
+        if self._start_began_s is not None or not self._needs_start():
+            return
+        self._start_began_s = runtime.monotonic()
+        self._starting.enter_context(preparing_start(self._options.jobs))
+        if frontend().has_widgets():
+            import_module("mpreg_lab.notebook.progress_display")  # Later, it would take a processor from the work.
+
+    def _would_wait_for_nodes(self) -> bool:
+        began_s = self._start_began_s
+        return began_s is not None and runtime.monotonic() - began_s < _LONGEST_START_S and is_template_importing()
 
     def _prepare(self) -> bool:
         """Divide the loop with the present variables. Return whether it can travel."""
@@ -415,6 +442,7 @@ class Loop:
         """Return the journey of the prepared loop."""
         prepared = self.prepared
         assert prepared is not None
+        self._begin_start()
         is_flat = len(prepared.levels) == 1
         progress = LoopProgress(self._title, self.done * is_flat, self.sources.total if is_flat else None)
         reader = Reader(prepared, iterations, is_lazy=is_lazy, is_predicted=is_predicted)
@@ -444,6 +472,7 @@ class Loop:
         try:
             self.end_journey(error)
         finally:
+            self._starting.close()
             if self._over is not None:
                 self._over.set()
             self.sources.close(is_complete=error is None)
