@@ -164,7 +164,7 @@ class CellNames:
 
         values, deleted, messages = outcome.variables(result_of)
         if observed is not None:
-            messages += Links(observed, values, final_steps(outcome), cache(run.__getitem__)).repair()
+            messages += Links(observed, values, final_steps(outcome), cache(run.__getitem__)).repair(deleted)
         resumes, source.cell.resumes = source.cell.resumes, False
         if resumes and (rest := rest_after(run, outcome.uses)) is not None:
             source.cell.rest = rest

@@ -156,11 +156,22 @@ def test_assigned_variables_share_objects_as_in_python(notebook):
         ("e = shelf.copy()\ne = e.copy()", "e['x'] is old"),
         ("a = load()\nw = wrap(a)\nv = wrap(a)\na = count(a)", "w.item is v.item"),
         ("d = shelf.copy()\ne = d.copy()\nd['y'] = 1\nx = d.get('x')", "x is e['x'] is old"),
+        ("e = {'x': [8]}\nc = e.get('x')\ne.setdefault('y', []).append(2)", "e['x'] is c"),
+        ("e = shelf.copy()\ne['y'] = [1]\nd = e.copy()\ne['x'] = d.get('x')\nd['x'].sort()", "d['y'] is e['y']"),
+        ("a = load()\nw = wrap(a)\nif not count(a):\n    w = 0", "w.item is a"),
+        ("w = [old]\nif not count(old):\n    w = 0\nn = count(w)", "w[0] is old"),
         ("a = load()\nw = wrap(list(a))", "w.item is not a"),
         ("from sklearn import pipeline, svm\nm = svm.SVC(C=count(old))\np = pipeline.make_pipeline(m)", "p[0] is m"),
     ]:
         assert said(notebook, text) == [], text
         assert run(notebook, test), text
+
+
+def test_a_variable_that_the_cell_deletes_misses_no_change(notebook):
+    text = "table = [old, old]\nold.sort()\ndel old\nc = max(table, key=len)\nc.append(1)"
+
+    assert said(notebook, text + "\nif not count(c):\n    old = table[0]") == []
+    assert run(notebook, "table[0] is table[1] is c, 'old' in globals()") == (True, False)
 
 
 @on_processes

@@ -5,11 +5,12 @@ The result of `both = [train, test]` arrives with copies of its tables. The note
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Any
 
 from mpreg_lab.cells.reading.objects import is_array
+from mpreg_lab.errors import MpregError
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.comparing.sharing import part_at, places_in, shared_parts, with_part
 from mpreg_lab.workflow.model import Ref
@@ -17,7 +18,7 @@ from mpreg_lab.workflow.plan import function_name
 from mpreg_lab.workflow.steps.containers import find
 from mpreg_lab.workflow.steps.findings import Link, Path, Slot
 
-from .observed import Observed, Place
+from .observed import EARLIER, Observed, Place
 from .syntax import UNPACKS
 
 
@@ -58,17 +59,37 @@ class Links:
         }
         self._others: dict[str, Any] = {}
         """Repaired results that are no variables."""
+        self._replaced: dict[int, tuple[Any, Any]] = {}
+        """Each copy that has made way for its original, and that original, by the address of the copy."""
         self._messages: dict[tuple[str, str], str] = {}
 
-    def repair(self) -> list[str]:
-        """Replace the copies by their originals. Return a message for each pair of variables that stays apart."""
+    def repair(self, deleted: Collection[str]) -> list[str]:
+        """Replace the copies by their originals. Return a message for each pair of variables that stays apart.
+
+        Args:
+            deleted: The variables that the cell is about to delete.
+        """
         for step in sorted(self._final, key=lambda step: self._observed.group_of(step) or 0):
             self._repaired(step)
         for step, findings in self._observed.findings.items():
             for slot in {changed.slot for found in findings for changed in found.arguments}:
                 if slot in self._values and self._observed.argument(step, slot) is self._observed.variables.get(slot):
-                    self._follow_change(step, slot)
+                    self._follow_change(step, slot, deleted)
+        self._replace_everywhere()
         return list(self._messages.values())
+
+    def _with_original(self, value: Any, path: Path, original: Any) -> Any:
+        copy = part_at(value, path)
+        self._replaced[id(copy)] = copy, original
+        return with_part(value, path, original)
+
+    def _replace_everywhere(self) -> None:
+        """Replace the same copies in their other places. The variables of a block share them."""
+        for name in self._final.values() if self._replaced else ():
+            for copy, path in list(shared_parts(self._values[name], self._replaced)):
+                original = self._replaced[id(copy)][1]
+                if path is not None:
+                    self._values[name] = with_part(self._values[name], path, original)
 
     def _repaired(self, holder: str) -> Any:
         """Return the result of a step or fan-out, with the originals in place of its copies."""
@@ -82,6 +103,8 @@ class Links:
         else:
             raise _NotAvailableError
         before = value
+        with suppress(_NotAvailableError, MpregError):  # The run need not have kept the earlier version.
+            value = self._as_passed_on(holder, value)
         for step, link, place in links:
             if link.in_argument == () and self._has_changed(step, link):
                 with suppress(Exception):  # The old version can be gone. Then the parts stay copies.
@@ -94,7 +117,7 @@ class Links:
                 original = self._original(step, link.slot, link.in_argument)
                 copy = part_at(value, place.path)
                 if _is_copy_of(copy, original):
-                    value = with_part(value, place.path, original)
+                    value = self._with_original(value, place.path, original)
                 elif copy is not original and not self._has_changed(step, link):
                     self._name(step, link, holder)
             except _NotAvailableError:
@@ -106,6 +129,13 @@ class Links:
         elif value is not before:
             self._values.update({name: value for name, held in self._values.items() if held is before})
         return value
+
+    def _as_passed_on(self, holder: str, value: Any) -> Any:
+        """Return the earlier version of a variable, if a value is only its copy."""
+        if not self._observed.is_passed_on(holder, self._result_of):
+            return value
+        earlier = self._original(holder, EARLIER, ())
+        return earlier if _is_copy_of(value, earlier) else value
 
     def _with_unchanged_parts(self, value: Any, path: Path, step: str, link: Link) -> Any:
         """Let the new version of a changed result share those parts with the old one that are still equal."""
@@ -119,7 +149,7 @@ class Links:
             if not any(inner[:length] in replaced for length in range(1, len(inner))):
                 with suppress(LookupError, TypeError):  # The part is new.
                     if _is_copy_of(part_at(value, (*path, *inner)), original := part_at(old, inner)):
-                        value = with_part(value, (*path, *inner), original)
+                        value = self._with_original(value, (*path, *inner), original)
                         replaced.add(inner)
         return value
 
@@ -163,12 +193,13 @@ class Links:
                     "If that matters, run the line in a plain cell"
                 )
 
-    def _follow_change(self, step: str, name: str) -> None:
+    def _follow_change(self, step: str, name: str, deleted: Collection[str]) -> None:
         """Handle the other variables that share objects with one which a changed copy is about to replace."""
         old = self._observed.variables[name]
         places = places_in(old)
         for other, value in list(self._observed.variables.items()):
-            if other in self._values or other.startswith("_") or other in ("In", "Out") or self._values[name] is old:
+            is_gone = other in self._values or other in deleted
+            if is_gone or other.startswith("_") or other in ("In", "Out") or self._values[name] is old:
                 continue
             for part, _ in shared_parts(value, places):
                 if not self._keep_part(name, part, places[id(part)][1]):
@@ -188,7 +219,7 @@ class Links:
         except Exception:  # noqa: BLE001  # The step has removed the part, which other variables do not notice.
             return True
         if _is_copy_of(copy, part):
-            self._values[name] = with_part(self._values[name], path, part)
+            self._values[name] = self._with_original(self._values[name], path, part)
             return True
         # Another object may have taken its place. That is only certain to be a change for the value itself.
         return copy is part or not self._is_same_object(name, path)

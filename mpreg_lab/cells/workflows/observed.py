@@ -20,6 +20,10 @@ from mpreg_lab.workflow.steps.wrappers import owner_of
 from .uses import Holder, Use, Uses
 
 
+EARLIER = 4
+"""The position of the earlier version among the arguments of the step for a variable of a block."""
+
+
 class Place(NamedTuple):
     """A value of a cell, or one of its parts. A path of None is unknown."""
 
@@ -90,6 +94,14 @@ class Observed:
         block = next((place for place, part in self._parts.items() if part == holder), None)
         value = Missing() if block is None else fetch(block[0])[block[1]]
         return fetch(holder) if type(value) is Missing else value
+
+    def is_passed_on(self, holder: str, fetch: Callable[[str], Any]) -> bool:
+        """Whether a step has the earlier version of a variable, because its block has not assigned it after all."""
+        block = next((place for place, part in self._parts.items() if part == holder), None)
+        if block is None or len(self.steps[holder].args) <= EARLIER:
+            return False
+        value = fetch(block[0])[block[1]]
+        return type(value) is Missing and not value.kind
 
     def whole(self, step: str, given: Any) -> Any:
         """Return a reference to a fan-out if a part of an argument is its list. Otherwise, return that part."""
