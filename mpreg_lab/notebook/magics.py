@@ -28,6 +28,7 @@ from mpreg_lab.cells.workflows.syntax import WITH_ITEMS
 from mpreg_lab.client.cache.outdated import mark_outdated
 from mpreg_lab.client.cache.prediction import Prediction
 from mpreg_lab.client.calls.advice import advise
+from mpreg_lab.client.loop.cookie_watch import CookieWatch
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.output import failure
@@ -91,6 +92,7 @@ class WorkflowCell:
         self._earlier: dict[str, Any] = {}
         """The values of the names that it uses from earlier workflow cells."""
         self._out_of_order: set[str] = set()
+        self._read: set[str] = set()
         self._outcome = Outcome()
         self._build_s = 0.0
         self._evaluated: list[tuple[CodeType, dict[str, object]]] = []
@@ -175,7 +177,8 @@ class WorkflowCell:
                 self._say_what_ran_here(draft, target, caches=cache or client_of(target).caches)
             out = out or settings.current.variable
         run = None
-        with program, contextlib.nullcontext() if detach else displays_in_output():
+        cookies = self._watching_cookies(workflow, target, waits=not detach)
+        with program, cookies, contextlib.nullcontext() if detach else displays_in_output():
             try:
                 with self._without_traceback(), shown_if_slow(notebook, preview, out) as shown:
                     run = target.submit(workflow, timeout=timeout or settings.current.timeout)
@@ -193,6 +196,20 @@ class WorkflowCell:
         if not notebook.silent:
             advise(run.record)
         return watched
+
+    @contextlib.contextmanager
+    def _watching_cookies(self, workflow: Workflow, target: AnyCluster, *, waits: bool) -> Iterator[None]:
+        """Warn if the cookies of a client will make cached steps call a service again."""
+        names = self._notebook.names
+        is_cached = client_of(target).caches or any(step.cache for step in every_step(workflow))
+        used = sorted(self._read & names.keys()) if is_cached else []
+        cookies = CookieWatch({name: names[name] for name in used}, waits=waits)
+        for text in cookies.warnings:
+            terminal.say(text)
+        try:
+            yield
+        finally:
+            cookies.end()
 
     def _resume(self, rest: Rest, run: Run, name: str, **options: Any) -> object:
         """Run the lines that are left after a value could not leave its node, and return the value of the cell."""
@@ -216,6 +233,7 @@ class WorkflowCell:
         names = self._notebook.names
         import_ahead(self._text, names)
         mentioned = names_of_cell(self._text, names)
+        self._read = mentioned.read
         self._earlier = cell_names(names).values_for(mentioned, self._used)
         self._out_of_order = (mentioned.assigned & mentioned.read) - self._earlier.keys()
         namespace = {**names, **self._earlier} if self._earlier else names

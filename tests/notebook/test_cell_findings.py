@@ -15,12 +15,16 @@ shell = test_magics.shell
 # The reader of cells cannot see what `operator` and `getattr` do.
 NOTEBOOK = """
 import operator, random, time, types
-import numpy as np
+import numpy as np, pandas as pd
+cells, masked = pd.DataFrame({'t': [[1], [2]]}), np.ma.array([1, 2.0], mask=[0, 1])
 def load(): return [3, 1, 2]
 def hide(items): return len(operator.iadd(items, [0]))
+def hide_first(column): return hide(column.iloc[0])
 def count(items): return len(items)
 def wrap(item): return types.SimpleNamespace(**{"item": item})
 def evens(rows): return operator.itemgetter(slice(0, None, 2))(rows)
+def pair(): return (lambda items: (items, wrap(items)))([1])
+def twins(): return (lambda items: (wrap(items), wrap(items)))([1])
 old = [1]
 shelf = {'x': old}
 """
@@ -59,8 +63,14 @@ LOST = [
     ("a = load()\nw = wrap(a)\nn = hide(a)\nm = str(w)", "", "line 4 has changed a copy of 'w', so line 5"),
     ("t = [load() for _ in 'ab']\ne = evens(t)\nn = hide(e[0])\nm = str(t)", "", "line 4 has changed a copy of 't'"),
     ("u = np.zeros(4) + count(old)\nn = operator.iadd(u[:2], 1)\nm = sum(u)", "", "line 3 has changed a copy of 'u'"),
+    ("a, w = twins()\nn = hide(w.item)\nm = str(a)", "", "line 3 has changed a copy of 'w', which shares objects"),
+    ("n = cells.t.apply(hide)\nm = cells.t.map(len)", "", "line 2 has changed a copy of 'cells', so line 3"),
+    ("n = hide_first(cells.t)\nm = cells.t.map(len)", "", "line 2 has changed a copy of 'cells', so line 3"),
 ]
 UNSEEN = [
+    ("a, e = evens([load(), 0, load()])\ne.append(2)\nn = count(a)", "--assign"),
+    ("a, e = pair()\nn = count(a)\nm = str(e)", "--assign"),
+    ("n = masked.filled()\nm = repr(masked)", "--assign"),
     ("a = load()\nn = hide(a)", ""),
     ("a = load()\nm = count(a)\nn = hide(a)", ""),
     ("n = hide(load())", "--assign"),
@@ -141,6 +151,18 @@ def test_on_threads_a_changed_global_is_only_named_if_a_line_does_not_wait_for_i
     assert said(notebook, "n = note()") == []
     assert run(notebook, "old") == [1, 0]
     assert "line 3 does not wait" in said(notebook, "n = note()\nm = size()")[0]
+    assert said(notebook, "ns = [note() for _ in 'a']") == []
+    assert "its items do not wait for each other" in said(notebook, "ns = [note() for _ in 'ab']")[0]
+
+
+def test_axes_that_come_apart_from_their_figure_are_named(notebook):
+    run(notebook, "from matplotlib.figure import Figure\ndef grid(n): return Figure().subplots(n)")
+    run(notebook, "def owner(axes): return np.ravel(axes)[0].figure")
+
+    for count in (1, 2):
+        (message,) = said(notebook, f"axes = grid({count})\nfig = owner(axes)")
+
+        assert "'fig' shares objects with 'axes'" in message
 
 
 @on_both
@@ -160,6 +182,10 @@ def test_assigned_variables_share_objects_as_in_python(notebook):
         ("e = shelf.copy()\ne['y'] = [1]\nd = e.copy()\ne['x'] = d.get('x')\nd['x'].sort()", "d['y'] is e['y']"),
         ("a = load()\nw = wrap(a)\nif not count(a):\n    w = 0", "w.item is a"),
         ("w = [old]\nif not count(old):\n    w = 0\nn = count(w)", "w[0] is old"),
+        ("a, w = pair()", "w.item is a"),
+        ("a, w = twins()", "w.item is a.item"),
+        ("a, w = pair()\nw.item.append(2)\nn = count(a)", "n == 2"),
+        ("w = wrap(load())\nb = []\nfor k in range(2):\n    b = w.item", "b is w.item"),
         ("a = load()\nw = wrap(list(a))", "w.item is not a"),
         ("from sklearn import pipeline, svm\nm = svm.SVC(C=count(old))\np = pipeline.make_pipeline(m)", "p[0] is m"),
     ]:
@@ -213,6 +239,8 @@ def test_a_changed_variable_keeps_the_parts_that_it_shares_or_names_their_other_
 
     assert said(notebook, "trainer['steps'] += 1") == []
     assert run(notebook, "trainer['steps'], trainer['weights'] is held.item.item.item.item") == (1, True)
+    assert said(notebook, "shelf['x'] = load()") == []
+    assert run(notebook, "shelf, old") == ({"x": [3, 1, 2]}, [1])
     (message,) = said(notebook, "trainer['weights'].append(1)")
     assert "copy of 'trainer'" in message
     assert "'held' shares" in message
@@ -258,6 +286,7 @@ def test_a_slow_loop_that_is_one_step_says_so_while_it_runs(notebook, monkeypatc
     (message,) = said(notebook, "a = load()\nfor k in a:\n    n = wait(k)\n    m = k", "--assign --timeout 20")
 
     assert message.startswith("line 3 is one step")
+    assert said(notebook, "n = cells.t.map(wait)", "--assign --timeout 20")[0].startswith("line 2 is one step")
 
 
 def test_the_hint_for_a_lost_import_names_both_ways(notebook):

@@ -17,12 +17,12 @@ from mpreg_lab.types import StepName
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.model import Ref, Step
-from mpreg_lab.workflow.steps.blocks import body_of, variable
+from mpreg_lab.workflow.steps.blocks import UNPACKS, body_of, variable
 
 from .flow import Flow
 from .joining import Groups
 from .rewriting import statements_of
-from .syntax import UNPACKS, ZIP, Line, Source, without_options
+from .syntax import ZIP, Line, Source, without_options
 
 _LONGEST = 200
 _VERSION = re.compile(r" \(\d+\)$")

@@ -36,10 +36,8 @@ from mpreg_lab.workflow.model import (
     with_references,
 )
 from mpreg_lab.workflow.plan import expression_of, map_steps
-from mpreg_lab.workflow.steps.blocks import AFTER, body_of, without_waits
+from mpreg_lab.workflow.steps.blocks import AFTER, UNPACKS, body_of, without_waits
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, StepOption, released_in_cells
-
-from .syntax import UNPACKS
 
 _VERSION = re.compile(r"^(\w+) \(\d+\)")
 _NEEDS = "\n# From the notebook:"

@@ -12,14 +12,14 @@ from typing import Any
 from mpreg_lab.cells.reading.objects import is_array
 from mpreg_lab.errors import MpregError
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
-from mpreg_lab.values.comparing.sharing import part_at, places_in, shared_parts, with_part
+from mpreg_lab.values.comparing.sharing import figure_of, part_at, places_in, shared_parts, with_part
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import function_name
+from mpreg_lab.workflow.steps.blocks import UNPACKS
 from mpreg_lab.workflow.steps.containers import find
 from mpreg_lab.workflow.steps.findings import Link, Path, Slot
 
 from .observed import EARLIER, Observed, Place
-from .syntax import UNPACKS
 
 
 class _NotAvailableError(LookupError):
@@ -57,6 +57,9 @@ class Links:
             for step in observed.steps.values()
             if function_name(step).endswith(UNPACKS) and type(step.args[1]) is Ref
         }
+        for step, link in observed.links():
+            if link.is_entangled or figure_of(values.get(self._final.get(step, ""))) is not None:
+                self._unpacked.difference_update(source.holder[1] for source in observed.sources(step, link.slot))
         self._others: dict[str, Any] = {}
         """Repaired results that are no variables."""
         self._replaced: dict[int, tuple[Any, Any]] = {}
@@ -158,7 +161,7 @@ class Links:
         return any(changed.slot == link.slot for found in self._observed.findings[step] for changed in found.arguments)
 
     def _is_worth_fetching(self, holder: str, *, has_links: bool) -> bool:
-        """Whether a result that is no variable can link others. In `a, b = f()`, each has a part of its own."""
+        """Whether a result that is no variable can link others. In `a, b = f()`, most parts are apart."""
         return has_links or holder in self._observed.uses.variables or holder not in self._unpacked
 
     def _original(self, step: str, slot: Slot, path: Path) -> Any:
@@ -196,7 +199,9 @@ class Links:
     def _follow_change(self, step: str, name: str, deleted: Collection[str]) -> None:
         """Handle the other variables that share objects with one which a changed copy is about to replace."""
         old = self._observed.variables[name]
-        places = places_in(old)
+        changes = [changed for found in self._observed.findings[step] for changed in found.arguments]
+        dropped = {("item", key) for changed in changes if changed.slot == name for key in changed.dropped}
+        places = {at: place for at, place in places_in(old).items() if not place[1] or place[1][0] not in dropped}
         for other, value in list(self._observed.variables.items()):
             is_gone = other in self._values or other in deleted
             if is_gone or other.startswith("_") or other in ("In", "Out") or self._values[name] is old:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
+from mpreg_lab.cells.loops.kinds import is_client
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.workflow.model import Ref
@@ -41,6 +42,13 @@ class LostChanges:
         self._drawing: dict[str, set[str]] = {}
         """The steps that have drawn from each global generator."""
         self._with_figure: set[int | None] = set()
+        self._entangled: dict[Holder, Holder] = {
+            ("step", step): source.holder
+            for step, link in observed.links()
+            if link.is_entangled
+            for source in observed.sources(step, link.slot)
+        }
+        """The results that are parts of one value and share objects, each with that value."""
         for step, findings in observed.findings.items():
             for name, kind in (change for found in findings for change in found.others):
                 if kind == "generator":
@@ -93,6 +101,7 @@ class LostChanges:
         if is_shared and changed.is_generator:
             return  # The node has warned that all items draw the same numbers.
         sources = observed.sources(step, changed.slot)
+        yield from self._of_entangled(statements, sources)
         for holder in self._affected(sources, step, statements[-1].line, is_inside=changed.is_inside):
             name = observed.name_of(holder)
             if not name or name in foreseen:
@@ -107,6 +116,23 @@ class LostChanges:
                     (
                         f"line {line} has changed a copy of {name!r}, so {viewer} cannot see that change. "
                         f"Return the changed value from a function and assign it, {_ELSEWHERE}"
+                    ),
+                )
+
+    def _of_entangled(self, statements: list[Use], sources: list[Place]) -> Iterator[tuple[str, str]]:
+        """Warn of a change after `net, optimizer = build()`, where each variable has a copy of their common objects."""
+        observed = self._observed
+        for source in sources:
+            whole = self._entangled.get(source.holder)
+            others = [part for part, of in self._entangled.items() if of == whole and part != source.holder]
+            if others:
+                name = observed.name_of(source.holder)
+                yield (
+                    f"<parts of {whole}>",
+                    (
+                        f"line {statements[0].line} has changed a copy of {name!r}, which shares objects with "
+                        f"{observed.name_of(others[0])!r} in Python, but not here. Make both in a plain cell, "
+                        f"{_ELSEWHERE}"
                     ),
                 )
 
@@ -181,10 +207,15 @@ class LostChanges:
                 f"the notebook cannot rely on that change. Return the new value instead, {_ELSEWHERE}"
             )
         reader = next((use for use in self._later(statements) if variable in use.names), None)
-        if reader is None:
+        has_items = step not in self._uses.groups and f"{line_of(step)}[1]" in self._observed.steps
+        # Clients note their traffic, and are what threads are for.
+        if reader is None and (not has_items or is_client(self._observed.variables.get(variable))):
             return ""
+        race = (
+            "its items do not wait for each other" if reader is None else f"line {reader.line} does not wait for that"
+        )
         return (
-            f"line {line} has changed {name!r} in a function, and line {reader.line} does not wait for that. "
+            f"line {line} has changed {name!r} in a function, and {race}. "
             f"Return the new value and pass it on, {_ELSEWHERE}"
         )
 

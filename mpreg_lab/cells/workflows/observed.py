@@ -7,7 +7,7 @@ from functools import reduce
 from typing import Any, NamedTuple
 
 from mpreg_lab.cells.reading.objects import is_array, overlap
-from mpreg_lab.values.comparing.sharing import Places, places_in, shared_parts
+from mpreg_lab.values.comparing.sharing import Places, cells_of, places_in, shared_parts
 from mpreg_lab.workflow.model import SENT_FUNCTION, Attr, Ref, Step
 from mpreg_lab.workflow.plan import expression_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
@@ -18,7 +18,6 @@ from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.wrappers import owner_of
 
 from .uses import Holder, Use, Uses
-
 
 EARLIER = 4
 """The position of the earlier version among the arguments of the step for a variable of a block."""
@@ -57,6 +56,7 @@ class Observed:
         for step in steps.values():
             if len(step.args) > 3 and step.args[0] is variable and type(part := step.args[3]) is Ref:
                 self._parts[part.step, step.args[1]] = step.name
+        self._of_blocks = set(self._parts.values())
         self._places: dict[str, Places] = {}
 
     def group_of(self, step: str) -> int | None:
@@ -144,6 +144,8 @@ class Observed:
     def sources(self, step: str, slot: Slot, path: Path | None = ()) -> list[Place]:
         """Return the values of the cell that a part of an argument is, lies in, or contains."""
         given = self.argument(step, slot)
+        if slot == OWNER and given is None and (first := self.steps[step].function.split(".")[0]) in self.variables:
+            return [Place(("variable", first), None)]  # `__getattr__` has made the object, as in `table.words.apply`.
         rest = path
         while rest and type(given) in (list, tuple, dict) and id(given) not in self.uses.addresses:
             try:
@@ -162,7 +164,10 @@ class Observed:
     def links(self) -> Iterator[tuple[str, Link]]:
         """Yield the links of all steps, each with its step."""
         for step, findings in self.findings.items():
-            yield from ((step, link) for found in findings for link in found.links)
+            links = [link for found in findings for link in found.links]
+            if step in self._of_blocks:  # It is its part of the block's result, and not a copy of it.
+                links = [link for link in links if link.slot == EARLIER]
+            yield from ((step, link) for link in links)
 
     def _parameter(self, step: str, slot: Slot) -> str:
         """Return the variable of the notebook that a block or an expression receives in a slot. Empty: unknown."""
@@ -177,10 +182,12 @@ class Observed:
     def _sharing_variables(self, step: str, given: object) -> Iterator[Place]:
         """Yield the variables of a line that share objects with an argument, as for `rows[0]` or `[rows]`."""
         names = {name for use in self.statements_of(step) for kind, name in use.reads if kind == "variable"}
+        cells = places_in(cells_of(given)).keys()
         for name in sorted(names & self.variables.keys()):
             value = self.variables[name]
             if name not in self._places:
                 self._places[name] = places_in(value)
             is_view = is_array(value) and is_array(given) and overlap(value, given)
-            if is_view or next(shared_parts(given, self._places[name]), None):
+            has_cells = bool(cells) and not cells.isdisjoint(map(id, cells_of(value) or ()))
+            if is_view or has_cells or next(shared_parts(given, self._places[name]), None):
                 yield Place(("variable", name), None)

@@ -15,9 +15,9 @@ from typing import Any, TypeVar
 from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.types import StepName
+from mpreg_lab.workflow.steps.blocks import UNPACKS
 
 from .syntax import (
-    UNPACKS,
     ZIP,
     Assignment,
     Kind,

@@ -241,8 +241,6 @@ ITEM = "__item__"
 ITEMS = "<items>"
 """The name of the list with the values of the loop variables for all items."""
 
-UNPACKS = " = …"
-"""Follows the names in the text of a step of a line such as `a, b = f()`."""
 ZIP = "<zip>"
 """A name of `zip` that the notebook cannot redefine."""
 

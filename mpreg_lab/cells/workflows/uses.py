@@ -208,6 +208,6 @@ def _is_serial(statement: Statement) -> bool:
                 item
             ):
                 return True
-            case ast.Call(ast.Attribute(attr="apply"), [_, *_]):
+            case ast.Call(ast.Attribute(attr="apply" | "map"), [_, *_]):
                 return True
     return False

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 from weakref import finalize
 
-from mpreg_lab.deprecation import warn_caller
 from mpreg_lab.values.comparing.cookies import jars_in_keys
 from mpreg_lab.values.comparing.http_clients import cookies_in, is_of_server
 
@@ -14,20 +14,25 @@ _left: dict[int, set[tuple[str, str]]] = {}
 
 
 class CookieWatch:
-    """The cookies that count for one loop. Creating it issues the warning.
+    """The cookies that count for one loop.
 
     Args:
+        values: Its function and what else its calls use, by their names in the warning.
         waits: Whether the program waits for the loop. Only then do keys leave out what calls have done to a variable.
+
+    Attributes:
+        warnings: What the caller must say before the first call.
     """
 
-    def __init__(self, function: Any, *, waits: bool) -> None:
-        found = jars_in_keys(function)
+    def __init__(self, values: Mapping[str, Any], *, waits: bool) -> None:
+        found = jars_in_keys(values)
         self._jars = [jar for part, jar in found if waits and part.is_variable]
+        self.warnings: list[str] = []
         for part, jar in found:
             cookies = _of_servers(jar)
             # Those that a loop has received itself are no change for the next one.
             if cookies and cookies != _left.get(id(jar)):
-                warn_caller(_warning(part.name, sorted({name for name, _ in cookies})), RuntimeWarning)
+                self.warnings.append(_warning(part.name, sorted({name for name, _ in cookies})))
 
     def end(self) -> None:
         """Note the cookies that the loop has left."""

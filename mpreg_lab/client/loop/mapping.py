@@ -34,6 +34,8 @@ from mpreg_lab.client.runs.failed_items import results_note, set_note
 from mpreg_lab.client.runs.items import Items
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.client.runs.stuck import running_note
+from mpreg_lab.deprecation import warn_caller
+from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.engine.settings.seeds import seed_of_inner_loop
 from mpreg_lab.errors import DebugError, UnserialisableResultError
@@ -302,7 +304,9 @@ class Mapping:
     def _watch_cookies(self) -> None:
         function = self._function
         called = self.owner.function(FunctionName(function)) if isinstance(function, str) else function
-        self._cookies = CookieWatch(called, waits=self._waits)
+        self._cookies = CookieWatch({"the function": called}, waits=program.turn() is not None)
+        for text in self._cookies.warnings:
+            warn_caller(text, RuntimeWarning)
 
     def results(self) -> Generator[Any, None, None]:
         """Yield the results in order, and print the output of their calls. At the end, cancel the remaining calls."""

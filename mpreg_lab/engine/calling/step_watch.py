@@ -12,10 +12,10 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS
 from mpreg_lab.values.comparing.shallow import only_code
-from mpreg_lab.values.comparing.sharing import places_in, shared_parts
+from mpreg_lab.values.comparing.sharing import figure_of, is_entangled, places_in, shared_parts
 from mpreg_lab.values.copies.class_rules import adapter, package_of
 from mpreg_lab.values.copies.reducers import is_generator_class
-from mpreg_lab.workflow.steps.blocks import ALIASES, GENERATORS
+from mpreg_lab.workflow.steps.blocks import ALIASES, GENERATORS, UNPACKS
 from mpreg_lab.workflow.steps.findings import ARGUMENTS, OWNER, ChangedArgument, Findings, Link, Slot
 from mpreg_lab.workflow.steps.wrappers import name_of, owner_of, user_function, wrapper
 
@@ -73,6 +73,9 @@ class StepWatch:
         }
         if not arguments:
             return None
+        if name_of(self._called).endswith(UNPACKS) and type(args[-1]) in (tuple, list):
+            # That changes nothing, and the items are often large.
+            return partial(self._compare, ChangeCheck({}, process=False), arguments, {})
         if ARGUMENTS not in self._watched:
             # No line will look at them again, but their code can change global variables.
             code = [only_code(value).references for value in arguments.values()]
@@ -90,6 +93,8 @@ class StepWatch:
         if type(result) not in CONSTANTS:
             with suppress(Exception):  # It runs code of the values' classes.
                 links = [link for slot, value in arguments.items() for link in _links(result, slot, value)]
+                unchanged = [slot for slot in arguments if f"<{slot}>" not in names]
+                links += [Link(slot, (), None) for slot in unchanged if _share_figure(result, arguments[slot])]
         self._report(tuple(changed), tuple(links), [change for change in changes if not change.name.startswith("<")])
 
     def _report(self, arguments: tuple[ChangedArgument, ...], links: tuple[Link, ...], others: list[Change]) -> None:
@@ -117,7 +122,22 @@ def _items(value: Any) -> list[Any] | None:
 def _described(slot: Slot, value: Any, items_before: list[Any] | None) -> ChangedArgument:
     is_inside = items_before is not None and list(map(id, items_before)) == list(map(id, _items(value) or ()))
     is_replaced = package_of(type(value)) == "sklearn" and adapter("sklearn").starts_anew(value)
-    return ChangedArgument(slot, is_inside, is_replaced, is_generator_class(type(value)))
+    return ChangedArgument(slot, is_inside, is_replaced, is_generator_class(type(value)), _dropped(value, items_before))
+
+
+def _dropped(value: Any, items_before: list[Any] | None) -> tuple[int | str, ...]:
+    if type(value) is not dict or not items_before:
+        return ()
+    size = len(items_before) // 2
+    kept = set(map(id, value.values()))
+    pairs = zip(items_before[:size], items_before[size:], strict=True)
+    keys = [key for key, item in pairs if id(item) not in kept and type(item) not in CONSTANTS]
+    return tuple([key for key in keys if type(key) is int or (type(key) is str and key.isprintable())][:_MOST_LINKS])
+
+
+def _share_figure(result: Any, argument: Any) -> bool:
+    figure = figure_of(result)
+    return figure is not None and result is not argument and figure is figure_of(argument)
 
 
 def _links(result: Any, slot: Slot, argument: Any) -> Iterator[Link]:
@@ -128,6 +148,6 @@ def _links(result: Any, slot: Slot, argument: Any) -> Iterator[Link]:
         yield Link(slot, None if first is None else first[:-1], None)
         return
     for part, path in shared:
-        yield Link(slot, path, places[id(part)][1])
+        yield Link(slot, path, places[id(part)][1], is_entangled=part is result and is_entangled(result, argument))
     if not shared and package_of(type(result)) == "numpy" and adapter("numpy").is_view_of(result, argument):
         yield Link(slot, (), (), is_view=True)

@@ -13,6 +13,7 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.output import current_output
 from mpreg_lab.engine.tracking.outside import Outside, OutsideLedger
+from mpreg_lab.values.comparing.sharing import cells_of
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.packing.error_pickling import message_of, notes_of
 from mpreg_lab.view.formats.values import item_text
@@ -188,8 +189,8 @@ class _Running:
         for position, inputs in enumerate(all_inputs):
             objects = {name: value for name, value in inputs.items() if not is_constant(value)}
             for name in objects.keys() & self._plan.own_items:
-                if (cells := _cells_of(objects[name])) is not None:
-                    watched.setdefault(name, []).extend(cells)
+                if (cells := cells_of(objects[name])) is not None:
+                    watched.setdefault(name, []).extend(cell for cell in cells if not is_constant(cell))
                     del objects[name]
             if not objects:
                 continue
@@ -231,17 +232,6 @@ class _Running:
         other_s = runtime.monotonic() - self._began_s - self._work_s
         has_figures = self._recorder.has_figures
         return Packet(traces, self._changed, self._outside, has_figures, unsendable, self._work_s, other_s)
-
-
-def _cells_of(value: Any) -> list[Any] | None:
-    """Return the objects in a table, which its copies share with the table of the notebook. None for other values."""
-    if type(value).__name__ not in ("DataFrame", "Series"):
-        return None
-    is_series = value.ndim == 1
-    kinds = [value.dtype] if is_series else list(value.dtypes)
-    positions = [position for position, kind in enumerate(kinds) if kind == object]  # noqa: E721  # It is a dtype.
-    columns = [value if is_series else value.iloc[:, position] for position in positions]
-    return [cell for column in columns for cell in column.to_numpy() if not is_constant(cell)]
 
 
 def _packed(traces: list[Trace], packer: Packer) -> tuple[Packed | None, tuple[str, str] | None]:

@@ -36,7 +36,7 @@ from mpreg_lab.values.packing import arriving_classes
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref, follow, substitute
 from mpreg_lab.workflow.plan import SENT_FUNCTION
-from mpreg_lab.workflow.steps.blocks import AFTER, ALIASES
+from mpreg_lab.workflow.steps.blocks import AFTER, ALIASES, STANDS_FOR
 from mpreg_lab.workflow.steps.text import whole
 
 from .key_parts import key_argument, key_parts, name_of, parameter_names
@@ -548,7 +548,10 @@ def _can_change(part: Part) -> bool:
 
 
 def _slot(code: bytes, part: Part, function: object) -> _Slot:
-    return code, id(function if part.owner is None else part.owner), part.attribute
+    owner: Any = function if part.owner is None else part.owner
+    if type(owner) is dict and STANDS_FOR in owner:  # Its functions can have the notebook's own variable too.
+        return code, owner[STANDS_FOR], f"{part.attribute} of a loop"
+    return code, id(owner), part.attribute
 
 
 def _not_comparable(part: Part) -> str:

@@ -7,6 +7,7 @@ import sys
 from collections import deque
 from collections.abc import Iterator, Mapping
 from concurrent.futures import CancelledError
+from contextlib import ExitStack
 from types import FunctionType
 from typing import Any, cast
 
@@ -21,6 +22,7 @@ from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.iterations.packet import Packet, PacketNote, unpack
 from mpreg_lab.engine.iterations.trace import Trace
 from mpreg_lab.engine.iterations.work import Task
+from mpreg_lab.engine.program import program
 from mpreg_lab.errors import (
     ClusterStoppedError,
     NodeLostError,
@@ -107,8 +109,11 @@ class Journey:
         self._own_began_s = 0.0
         self._next_check_s = 0.0
         self._unchecked = 0
-        self._displays = displays_in_output()
-        self._displays.__enter__()
+        self._contexts = ExitStack()
+        self._contexts.enter_context(displays_in_output())
+        if prepared.circumstances.on_threads:
+            # The replay leaves the variables of the work alone, so the cache takes a new cookie for its own doing.
+            self._contexts.enter_context(program)
 
     # --- sending ---
 
@@ -377,7 +382,7 @@ class Journey:
                 self._end_results()
         finally:
             self._progress.is_over = True
-            self._displays.__exit__(None, None, None)
+            self._contexts.close()
             self.reader.undo(self.waiting)
         if self._unchecked and not self._has_warned and not self.is_explained:
             self._check_at_end(error)

@@ -19,7 +19,7 @@ from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.guards import CHECKS_ITSELF
 from mpreg_lab.engine.iterations import work
 from mpreg_lab.values.inspection.bytecode import mentions
-from mpreg_lab.workflow.steps.blocks import with_globals
+from mpreg_lab.workflow.steps.blocks import STANDS_FOR, with_globals
 
 from .options import CellOptions
 from .reach import Reach
@@ -138,7 +138,7 @@ class Prepared:
         """Return the global variables of the work. The functions that read variables of the loop get them too."""
         variables = self.division.variables
         home = self.circumstances.home
-        scope = {"__name__": home.get("__name__", "__main__"), **self.outer}
+        scope = {"__name__": home.get("__name__", "__main__"), STANDS_FOR: id(home), **self.outer}
         for name, value in self.outer.items() if not self.is_private else ():
             is_plain = type(value) is FunctionType and value.__globals__ is home
             if is_plain and any(map(variables.is_inside, variables.reader.of_value(value).in_functions)):

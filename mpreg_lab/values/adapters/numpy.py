@@ -55,6 +55,7 @@ def rules_for(kind: type) -> Rules | None:
         reduce=None if has_own_pickling else _reduce_array,
         copy=_copy_array,
         is_sole_owner=_owns_memory,
+        lasting=_masked_contents if kind is masked else None,
         size=_size,
         is_flat=is_flat,
         is_container=is_own,
@@ -160,6 +161,11 @@ def _same_content(one: Any, other: Any) -> bool:
     left, right = (array.ravel("K").view("u1") for array in (one, other))
     # In parts, because a comparison allocates memory.
     return all((left[i : i + _LARGE] == right[i : i + _LARGE]).all() for i in range(0, left.size, _LARGE))
+
+
+def _masked_contents(array: Any) -> tuple[Any, ...]:
+    """Reading the fill value of a masked array replaces None with the default."""
+    return array.data, sys.modules["numpy"].ma.getmaskarray(array), array.view().fill_value
 
 
 def _owns_memory(array: Any) -> bool:

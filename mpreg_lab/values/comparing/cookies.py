@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
 from typing import Any
 
 from .fingerprint import CONSTANTS, Fingerprint, _Reader
@@ -10,8 +11,8 @@ from .http_clients import has_credentials, is_jar
 from .parts import Part, Parts
 
 
-def jars_in_keys(function: Any) -> list[tuple[Part, Any]]:
-    """Return the cookie jars of clients without credentials that a function can reach, after their parts."""
+def jars_in_keys(values: Mapping[str, Any]) -> list[tuple[Part, Any]]:
+    """Return the cookie jars of clients without credentials that some named values reach, after their parts."""
     if "http.cookiejar" not in sys.modules:
         return []
     jars: dict[int, list[Any]] = {}
@@ -23,8 +24,12 @@ def jars_in_keys(function: Any) -> list[tuple[Part, Any]]:
         jars[id(value)] = finder.jars
         return finder.read(value)
 
-    parts = Parts(read).add("the function", function)
-    return [(part, jar) for part in parts.found for jar in jars.get(id(part.value), ())]
+    parts = Parts(read)
+    for name, value in values.items():
+        parts.add(name, value)
+    # If a jar has several parts, a variable is preferred.
+    in_order = sorted(parts.found, key=lambda part: part.is_variable)
+    return list({id(jar): (part, jar) for part in in_order for jar in jars.get(id(part.value), ())}.values())
 
 
 class _JarFinder(_Reader):

@@ -8,7 +8,7 @@ from enum import Enum
 from types import FunctionType, ModuleType
 from typing import Any
 
-from mpreg_lab.values.copies.class_rules import rules_of
+from mpreg_lab.values.copies.class_rules import package_of, rules_of
 from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.findings import Path
@@ -34,6 +34,33 @@ def places_in(value: Any) -> Places:
 def shared_parts(value: Any, addresses: Collection[int]) -> Iterator[tuple[Any, Path | None]]:
     """Yield each occurrence of one of some objects in a value, with its path, unless it is inside another one."""
     return ((part, path) for part, path in _walk(value, addresses) if id(part) in addresses)
+
+
+def is_entangled(part: Any, whole: Any) -> bool:
+    """Whether a value is a part of another one, whose other parts share objects with it."""
+    outside = [value for value, _ in _walk(whole, (id(part),))]
+    if part is whole or not any(value is part for value in outside):
+        return False
+    inside = places_in(part)
+    return sum(id(value) in inside for value in outside) > 1
+
+
+def cells_of(table: Any) -> list[Any] | None:
+    """Return the objects in a table, which its copies and its columns share with it. None for other values."""
+    if type(table).__name__ not in ("DataFrame", "Series") or package_of(type(table)) != "pandas":
+        return None
+    is_series = table.ndim == 1
+    kinds = [table.dtype] if is_series else list(table.dtypes)
+    positions = [position for position, kind in enumerate(kinds) if kind == object]  # noqa: E721  # It is a dtype.
+    columns = [table if is_series else table.iloc[:, position] for position in positions]
+    return [cell for column in columns for cell in column.to_numpy() if type(cell) not in LEAVES]
+
+
+def figure_of(value: Any) -> Any:
+    """Return the figure of which a value is a part, or an array of parts. None for other values."""
+    if type(value).__name__ == "ndarray" and value.dtype.kind == "O" and value.size:
+        value = value.flat[0]
+    return attribute_of(value, "figure") if _is_drawing(type(value)) else None
 
 
 def part_at(value: Any, path: Path, resolve: Callable[[Any], Any] = lambda part: part) -> Any:

@@ -25,6 +25,10 @@ ALIASES = "<aliases>"
 """A keyword argument with variables that may share objects. Separate arguments can travel separately."""
 GENERATORS = "<generators>"
 """The variable with the states of global random generators, by their modules."""
+UNPACKS = " = …"
+"""Follows the names in the text of a step of a line such as `a, b = f()`."""
+STANDS_FOR = "<stands for>"
+"""In the global variables that are made for one execution of a loop, the address of those of the notebook."""
 
 _DETACHED = "<detached>"
 _ACCESSORS = {

@@ -36,12 +36,14 @@ class ChangedArgument(msgspec.Struct, frozen=True, array_like=True):
         is_inside: Whether it is a container that still has the same objects, so that one of these has changed.
         is_replaced: Whether the next call would overwrite the change, as with the fit of most models.
         is_generator: Whether it is a random generator.
+        dropped: The keys under which a dict no longer has its earlier objects.
     """
 
     slot: Slot
     is_inside: bool = False
     is_replaced: bool = False
     is_generator: bool = False
+    dropped: tuple[int | str, ...] = ()
 
 
 class Link(msgspec.Struct, frozen=True, array_like=True):
@@ -49,12 +51,14 @@ class Link(msgspec.Struct, frozen=True, array_like=True):
 
     Attributes:
         is_view: Whether the result is another array that shares memory with the argument.
+        is_entangled: Whether the result is a part of the argument that shares objects with its other parts.
     """
 
     slot: Slot
     in_result: Path | None
     in_argument: Path | None
     is_view: bool = False
+    is_entangled: bool = False
 
 
 class Findings(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -141,7 +141,7 @@ def test_the_search_for_cookies_does_not_change_the_key_of_a_function():
     function = partial(get, {}, "url")
     before = fingerprint(function).digest
 
-    assert jars_in_keys(function) == []
+    assert jars_in_keys({"the function": function}) == []
     assert fingerprint(function).digest == before
 
 
