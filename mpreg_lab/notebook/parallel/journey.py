@@ -183,9 +183,8 @@ class Journey:
         if elapsed_s < _JUDGED_AFTER_S or self._is_one_by_one or self._prepared.options.always:
             return
         own_s = runtime.thread_time() - self._own_began_s - self._replay_s
-        # The notebook has also read and sent iterations whose work is still to come.
-        own_s *= self._measured / (self._progress.replayed + len(self.waiting))
-        if self._size > 1 and own_s + self._other_s / self._slots > self.work_s:
+        sent = self._progress.replayed + len(self.waiting)
+        if self._size > 1 and is_too_brief(self.work_s - self._other_s / self._slots, self._measured, own_s, sent):
             self.reason = self.reason or TOO_BRIEF
 
     @property
@@ -403,6 +402,11 @@ class Journey:
     def missing(self) -> list[str]:
         """The temporaries that the notebook lacks although Python would have them."""
         return sorted(self._player.missing - self._namespace.keys())
+
+
+def is_too_brief(saved_s: float, returned: int, own_s: float, sent: int) -> bool:
+    """Whether an iteration costs the notebook more than it saves. It has also paid for those that run ahead."""
+    return own_s / sent > saved_s / returned
 
 
 def _closed_file(*opened: Any) -> Any:

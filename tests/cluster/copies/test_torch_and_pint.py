@@ -16,6 +16,7 @@ from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.copies.differences import CopyWarning
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.payload import Payload
+from tests.notebook.parallel.comparing import open_notebook
 
 pytestmark = pytest.mark.slow
 
@@ -257,3 +258,18 @@ def test_a_seed_covers_each_kind_of_device(torch: Any, device: str, monkeypatch:
     assert first == second
     assert len({*first, before}) == 4
     assert generator.initial_seed() == before
+
+
+def test_a_slow_cell_leaves_a_loader_with_processes_in_the_notebook(torch, tmp_path):
+    setup = """
+        import torch
+        torch.manual_seed(0)
+        loader = torch.utils.data.DataLoader(torch.arange(6), batch_size=2, shuffle=True, num_workers=1)
+        orders = []
+    """
+    cell = "for epoch in range(3):\n  order = [batch.tolist() for batch in loader]\n  orders.append(order)"
+
+    with open_notebook(tmp_path, "%mpreg start 2 --processes") as notebook, warnings.catch_warnings(action="ignore"):
+        seen = notebook.compare(setup, cell)
+
+    assert "may differ" not in seen.said

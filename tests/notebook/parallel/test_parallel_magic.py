@@ -132,6 +132,11 @@ def test_the_rest_of_a_loop_travels_if_it_is_long_enough(notebook, clock, share,
     assert (seen.here < 200) is travels
 
 
+@pytest.mark.parametrize(("own_s", "is_brief"), [(9, False), (11, True)])
+def test_reading_far_ahead_does_not_make_the_iterations_look_too_brief(own_s, is_brief):
+    assert journey.is_too_brief(saved_s=1, returned=10, own_s=own_s, sent=100) is is_brief
+
+
 def test_few_calls_of_a_function_travel_at_once(notebook):
     assert notebook.compare(LOUD, LOOP, "").here == 0
 
