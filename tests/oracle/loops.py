@@ -142,6 +142,7 @@ _ORDERED = (
     *("level[i] = {e}", "level[i + 1] = {e}", "grid[i, 0] = {e}", "records[i]['v'] = {e}", "count += 1", "last = {e}"),
     *("state['weights'] -= {e}", "box.v = {e}", "best = max(best, {e})", "total += 1 / (i - 2)", "i = i + 1"),
     "frame = pd.concat([frame, pd.DataFrame({{'x': [{e}], 'k': 'a'}})], ignore_index=True)",
+    *("out.append(None)", "other.append(0)", "frame[f'c{{i}}'] = slow(frame['x'].sum() + i)"),
     *("np.random.seed(i)", "assert {a} != 4", "out.extend([{e} for j in range(2)])", "if i % 3 == 0:\n  maybe = {e}"),
 )
 _PASSAGES = (

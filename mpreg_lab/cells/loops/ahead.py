@@ -54,6 +54,7 @@ def with_lookups(variables: LoopVariables) -> Lookups:
         name for name in containers if name in namespace and not defines(type(namespace[name]), "__missing__")
     }
     containers -= _shifted(body)
+    constant_columns = _columns_only_read(body)
     names: dict[str, str] = {}
     expressions: dict[str, ast.expr] = {}
 
@@ -64,7 +65,10 @@ def with_lookups(variables: LoopVariables) -> Lookups:
         others = {name.id for name in free_names(node)} - {container}
         is_known = others.isdisjoint(variables.assigned | variables.changed | variables.carried.keys())
         is_free = variables.reader.cost_of(node) is Cost.NONE
-        return container in containers and is_known and is_free and not others.isdisjoint(variables.given)
+        # With the same index in each iteration, only a column that the loop does not assign is likely to stay.
+        is_other_column = kinds.is_table(namespace.get(container)) and ast.dump(node.slice) in constant_columns
+        is_apart = is_other_column or not others.isdisjoint(variables.given)
+        return container in containers and is_known and is_free and is_apart
 
     def lift(node: ast.AST, *, feeds_work: bool) -> None:
         feeds_work |= isinstance(node, ast.Call) and variables.reader.cost_of(_without_arguments(node)) > Cost.NONE
@@ -86,6 +90,15 @@ def with_lookups(variables: LoopVariables) -> Lookups:
         lift(statement, feeds_work=is_temporary or isinstance(statement, ast.If))
         containers -= variables.changed_by(touches)
     return Lookups(body, expressions)
+
+
+def _columns_only_read(body: Sequence[ast.stmt]) -> set[str]:
+    """Return the dumps of the texts that are an index, if the body has them in no target of an assignment."""
+    subscripts = [node for statement in body for node in ast.walk(statement) if isinstance(node, ast.Subscript)]
+    targets = [node for node in subscripts if not isinstance(node.ctx, ast.Load)]
+    assigned = {ast.dump(part) for target in targets for part in ast.walk(target) if isinstance(part, ast.Constant)}
+    indexes = [node.slice for node in subscripts if isinstance(node.slice, ast.Constant)]
+    return {ast.dump(index) for index in indexes if type(index.value) is str} - assigned
 
 
 def _without_arguments(call: ast.Call) -> ast.Call:

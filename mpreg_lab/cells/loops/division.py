@@ -527,6 +527,12 @@ def times_both_stages(division: Division) -> Reason | None:
     """Return the line in the notebook that would be missing from a time which the loop measures, or falsify it."""
     lines = list(lines_in(division.lines))
     clocks = [position for position, line in enumerate(lines) if CLOCK in line.touches.reads and line.cost < Cost.HEAVY]
+    if len(clocks) == 1:
+        times = {CLOCK, *lines[clocks[0]].touches.assigns}
+        for line in lines[clocks[0] :]:
+            carried = sorted(line.touches.assigns & division.variables.carried.keys())
+            if carried and not times.isdisjoint(line.touches.reads):
+                return Reason(line.node.lineno, f"needs the time {carried[0]!r} from the iteration before", "laps")
     for line in lines[clocks[0] : clocks[-1] + 1] if len(clocks) > 1 else ():
         reads_clock = CLOCK in division.variables.touches(line.node).reads
         if line.stage is not Stage.WORK and line.reason is not None and (line.cost is Cost.HEAVY or reads_clock):

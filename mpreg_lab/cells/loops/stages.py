@@ -135,6 +135,8 @@ class _Work:
                 statements.append(_piece(neighbours[0].node, [*_flat(code), _tell("give")], may_change=may_change))
             else:
                 statements += [statement for line in group for statement in self._line(line)]
+        if lines and not statements:  # As for `out.append(None)`, which needs nothing from the work.
+            return [_at(lines[0].node, ast.Pass())]
         return statements
 
     def _line(self, line: Line) -> list[ast.stmt]:

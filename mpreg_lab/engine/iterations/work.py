@@ -19,6 +19,7 @@ from mpreg_lab.values.packing.error_pickling import message_of, notes_of
 from mpreg_lab.view.formats.values import item_text
 from mpreg_lab.workflow.steps.blocks import with_globals
 
+from .library_variables import with_assigned
 from .packet import Packed, Packer, Packet, note_with
 from .places import Path, Places, follow, is_constant, is_same_state, shallow_state
 from .seeding import SeedWatch
@@ -38,6 +39,7 @@ class Plan(NamedTuple):
         private: The variables of a comprehension.
         seeds: The modules whose global generators each iteration seeds.
         is_checked: False if the work uses the notebook's own objects, or the user has said that it is independent.
+        of_libraries: What cells have assigned to modules and classes of libraries, each after its owner and its name.
     """
 
     temporaries: tuple[str, ...]
@@ -46,6 +48,7 @@ class Plan(NamedTuple):
     private: tuple[str, ...]
     seeds: tuple[str, ...]
     is_checked: bool
+    of_libraries: tuple[tuple[Any, str, Any], ...]
 
 
 @dataclass(frozen=True)
@@ -76,9 +79,10 @@ class Task:
 def run(work: FunctionType, plan: Plan, task: Task) -> Packet:
     """Run a task. If an iteration fails, raise its exception, with the packet in a note."""
     __tracebackhide__ = True
-    started = _Running(work, plan)
-    error = started.run(task)
-    packet = started.packet(task, error)
+    with with_assigned(plan.of_libraries):
+        started = _Running(work, plan)
+        error = started.run(task)
+        packet = started.packet(task, error)
     if not isinstance(error, Exception):
         return packet
     BaseException.__setattr__(error, "__notes__", [*notes_of(error), note_with("", packet)])

@@ -56,6 +56,10 @@ _CHECK_REST = 50
 """The variables in the notebook are compared again after this multiple of the time that it takes."""
 _END_THE_LOOP = (StepTimeoutError, NodeLostError, CancelledError, ClusterStoppedError)
 """Other errors of a step without a packet mean that its work could not begin."""
+_MAY_LACK = (
+    "This ran in another process. If the cell works without the magic, that process lacks a setting of a library: "
+    "make it in the function that needs it"
+)
 TOO_BRIEF = Reason(0, "has iterations that take less time than sending them", "brief")
 
 
@@ -92,6 +96,7 @@ class Journey:
         self._returned: deque[tuple[Trace, Any]] = deque()
         self._results: MapResults[Packet] | None = None
         self._has_failed = False
+        self._error_of_work: Exception | None = None
         self._has_warned = False
         self._lasting = "its work runs on threads" if prepared.circumstances.on_threads else ""
         self._slots = prepared.options.slots(self._home)
@@ -238,6 +243,9 @@ class Journey:
             self._player.play(iteration, trace)
         except BaseException as error:
             self._add_notes(error)
+            is_first_of_node = error is self._error_of_work and not self._progress.replayed
+            if is_first_of_node and not self._prepared.circumstances.on_threads:
+                add_note(error, _MAY_LACK)
             raise
         ended_s = runtime.monotonic()
         self._replay_s += ended_s - began_s
@@ -269,7 +277,8 @@ class Journey:
                 raise
             if note is None:
                 return self._cannot_return("", f"cannot be sent: {message_of(raised)}", "cluster", has_begun=False)
-            packet, error = note.packet, raised
+            packet = note.packet
+            error = self._error_of_work = raised
             self._remove_notes(raised)
         count = self._tasks.popleft()
         self._progress.steps += 1
@@ -376,6 +385,7 @@ class Journey:
     def close(self, error: BaseException | None) -> None:
         """Cancel the remaining iterations, and undo what was done ahead for them."""
         self.is_closed = True
+        self._error_of_work = None
         try:
             if self._results is not None:
                 self._end_results()

@@ -27,6 +27,7 @@ _REMEDIES = {
     "result": "Keep only plain data of it, such as a text or a list",
     "cluster": "",
     "dependent": "",
+    "laps": "Read the clock at the start and at the end of each iteration",
     "files": "Give each iteration its own files",
     FIGURE: "Compute the data in one line, and draw it in another",
     FILES: "Give each iteration its own file, or write in the last line",
@@ -42,6 +43,8 @@ def remedy_for(reason: Reason) -> str:
         return _REMEDIES.get(reason.name, "")
     if reason.text.startswith("draws from"):
         return "Draw the numbers in a line of their own, or make a generator in each iteration"
+    if reason.text.startswith("uses the order"):
+        return f"Make a list of it before the loop, such as sorted({reason.name})"
     if "cannot be" in reason.text:
         return f"Create {reason.name!r} in the function that uses it. For a client of a service, add --threads"
     return f"If the iterations are independent, do the slow work in a line that does not use {reason.name!r}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
-from types import FunctionType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from mpreg_lab.cells.loops import kinds
@@ -13,6 +13,7 @@ from mpreg_lab.cells.loops.division import Division, Reason, Stage, divide, line
 from mpreg_lab.cells.loops.rewriting import ADD
 from mpreg_lab.cells.loops.stages import PLAN, RUN, Origin, compile_work
 from mpreg_lab.cells.loops.variables import Circumstances
+from mpreg_lab.cells.reading.library_variables import assigned_to_libraries
 from mpreg_lab.cells.reading.liveness import bound_by
 from mpreg_lab.cells.reading.touches import FIGURE, FOLDERS, GENERATORS, Cost
 from mpreg_lab.engine.calling.change_check import ChangeCheck
@@ -23,6 +24,7 @@ from mpreg_lab.workflow.steps.blocks import STANDS_FOR, with_globals
 
 from .options import CellOptions
 from .reach import Reach
+from .sets import sets_read_in_order
 
 
 class StaysError(Exception):
@@ -86,7 +88,7 @@ class Prepared:
             if (reason := why_in_order(self.division, is_forced=options.always)) is not None:
                 raise StaysError(reason)
             self.outer = self._values(self.division.work.reads)
-            found = self._other_names() or self._incomparable()
+            found = self._other_names() or self._ordered_sets() or self._incomparable()
             if not found:
                 break
             if found.keys() <= circumstances.learned.keys() or not found.keys() <= self.division.variables.whole.reads:
@@ -125,6 +127,18 @@ class Prepared:
                     found[name] = f"uses {name!r}, which the loop changes through {other!r}"
         return found
 
+    def _ordered_sets(self) -> dict[str, str]:
+        """Return the variables of the work with a set whose order it would get wrong."""
+        if self.circumstances.on_threads or self.options.independent:
+            return {}
+
+        def codes() -> Iterator[CodeType]:
+            yield compile_work(self.division, self.origin, ())
+            yield from own_code(self.outer, self.circumstances.namespace)
+
+        names = sets_read_in_order(self.outer, codes())
+        return {name: f"uses the order of the set {name!r}, which differs in other processes" for name in names}
+
     def _incomparable(self) -> dict[str, str]:
         """Note the state of what the work reads, and return the variables of which that is not possible."""
         self._scope = self._own_scope()
@@ -160,6 +174,7 @@ class Prepared:
             private=tuple(sorted(temporaries | self.targets)) if self.is_private else (),
             seeds=tuple(sorted(self.seeds)),
             is_checked=not (self.circumstances.on_threads or self.options.independent),
+            of_libraries=() if self.circumstances.on_threads else assigned_to_libraries(self.circumstances.home),
         )
         # A module that is named without an attribute would be compared as a whole.
         mentioned = [name for name, value in self.outer.items() if not isinstance(value, ModuleType)]

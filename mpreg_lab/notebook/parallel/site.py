@@ -29,6 +29,7 @@ _BRIEF_S = 0.01
 _REST_S = 0.1
 """A loop that has taken less than `_BRIEF_S` is not watched if it begins again within this time."""
 _OUR_MODULES = (f"{__package__}.", "mpreg_lab.engine.iterations.", "mpreg_lab.client.")
+_OTHER_LOOPS = ("map", "filter", "transform", "agg", "aggregate", "apply_along_axis")
 _ANNOTATIONS = 0x1000000
 """The flag of `from __future__ import annotations` in code."""
 
@@ -48,9 +49,10 @@ class Cell:
         self._began_s = runtime.monotonic()
         calls = [node for node in ast.walk(tree) if isinstance(node, ast.Call)]
         self._called = {call.func.id: call.lineno for call in calls if isinstance(call.func, ast.Name)}
+        self._other_loops = [call for call in calls if call.args and _name_of(call) in _OTHER_LOOPS]
 
     def end(self, namespace: Mapping[str, Any]) -> None:
-        """Say so if the time may have gone into a loop inside a function, where the magic cannot reach it."""
+        """Say so if the time may have gone into a loop of a function or a library, which the magic cannot reach."""
         if self.has_slow_loop or runtime.monotonic() - self._began_s < 2 * loops.SLOW_S:
             return
         for name, line in self._called.items():
@@ -61,6 +63,18 @@ class Cell:
                     line, f"{name}() has run in order, because only loops outside of functions travel. {remedy}"
                 )
                 return
+        for call in self._other_loops:
+            given = call.args[0]
+            if isinstance(given, ast.Lambda) or is_own_function(namespace.get(getattr(given, "id", ""))):
+                remedy = "If that is slow, write a for loop or a comprehension, or use apply of a table or its groups"
+                messages.say(call.lineno, f"{_name_of(call)}() calls its function in order. {remedy}")
+                return
+
+
+def _name_of(call: ast.Call) -> str:
+    """Return the name of a function, or of a method other than the `map` of a table."""
+    name: str = getattr(call.func, "id", "") or getattr(call.func, "attr", "")
+    return "" if name == "map" and isinstance(call.func, ast.Attribute) else name
 
 
 def _has_loop(code: CodeType) -> bool:

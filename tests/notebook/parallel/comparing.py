@@ -18,7 +18,7 @@ from IPython.core.interactiveshell import InteractiveShell
 from IPython.utils.capture import capture_output
 
 from mpreg_lab import running_clusters
-from mpreg_lab.notebook.parallel.loop import UNREADABLE, forget_loops
+from mpreg_lab.notebook.parallel.loop import UNREADABLE, Loop, forget_loops
 from mpreg_lab.notebook.settings import reset
 
 PRELUDE = """
@@ -39,6 +39,7 @@ class Seen:
     Attributes:
         said: The standard error.
         here: The calls of `slow` in this process.
+        reasons: Why loops have run in order. A brief one does not say so.
     """
 
     variables: dict
@@ -48,6 +49,7 @@ class Seen:
     files: dict
     said: str = ""
     here: int = 0
+    reasons: tuple[str, ...] = ()
 
     def differences(self, plain: "Seen") -> list[str]:
         """Return how it differs from the plain cell. Variables that a message calls missing do not count."""
@@ -60,7 +62,7 @@ class Seen:
         if plain.error is None:  # Otherwise, later iterations may have written theirs.
             pairs["files"] = plain.files, self.files
         found = [f"{name}: {wanted} -> {got}" for name, (wanted, got) in sorted(pairs.items()) if wanted != got]
-        return found + [self.said] * (UNREADABLE in self.said)
+        return found + [reason for reason in self.reasons if UNREADABLE in reason]
 
 
 def _overlap(other, array):
@@ -117,8 +119,11 @@ class Notebook:
     def run(self, cell: str) -> Seen:
         """Run a cell with the variables of the earlier ones."""
         quiet = mock.patch.object(self.shell, "showtraceback")
-        with mock.patch("os.times", wraps=os.times) as calls, capture_output() as output, quiet, chdir(self.folder):
+        staying = mock.patch.object(Loop, "stay", autospec=True, side_effect=Loop.stay)
+        counting = mock.patch("os.times", wraps=os.times)
+        with counting as calls, staying as stays, capture_output() as output, quiet, chdir(self.folder):
             done = self.shell.run_cell(textwrap.dedent(cell).lstrip("\n"), store_history=True)
+        reasons = tuple(call.args[1].text for call in stays.call_args_list)
         names = {name: value for name, value in self.shell.user_ns.items() if name not in self._own and name[0] != "_"}
         owners = {}
         # What the set-up has made comes first, so that the same variable owns each object in both runs.
@@ -128,7 +133,7 @@ class Notebook:
         error = done.error_before_exec or done.error_in_exec
         value = described(done.result, owners, "_")
         printed = re.sub(r"Out\[\d+\]", "Out", output.stdout)
-        return Seen(variables, printed, value, error, files, output.stderr, calls.call_count)
+        return Seen(variables, printed, value, error, files, output.stderr, calls.call_count, reasons)
 
     def begin(self, setup: str = "") -> None:
         """Forget all earlier cells, and run these."""

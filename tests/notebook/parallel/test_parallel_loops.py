@@ -1,5 +1,7 @@
 """`%%mpreg_parallel` gives Python's result: in parallel if the iterations are independent, and otherwise in order."""
 
+import calendar
+
 import pytest
 
 from tests.oracle import loops
@@ -35,6 +37,17 @@ INDEPENDENT = {
         "for i in range(5):\n  try:\n    out.append(1 / slow(i))\n  except ZeroDivisionError as error:\n"
         "    print(error)",
     ),
+    "a constant after a failure": (
+        "out = []",
+        "for i in range(5):\n  try:\n    out.append(1 / slow(i))\n  except Exception:\n    out.append(None)",
+    ),
+    "constants": ("out = []", "for i in range(5):\n  if slow(i) > 1:\n    out.append(1)\n  else:\n    out.append(0)"),
+    "new columns": (TABLE, "for i in range(4):\n  table[f'c{i}'] = slow(table['x'] + i)"),
+    "members of a set": (
+        "stop = set('abcdefgh')\ndef f(w):\n  return slow(len(stop)), w in stop, sorted(stop), len({w} & stop)",
+        "found = [f(w) for w in 'axb']",
+    ),
+    "a set of numbers": ("sizes = {1, 2, 3}", "found = [[slow(k + i) for k in sizes] for i in range(3)]"),
     "concat": ("all_ = pd.DataFrame()", "for i in range(4):\n  all_ = pd.concat([all_, pd.DataFrame([slow(i)])])"),
     "loc": (TABLE, "for i in table.index:\n  table.loc[i, 'y'] = slow(table.loc[i, 'x'])"),
     "iterrows": (TABLE, "for i, row in table.iterrows():\n  table.loc[i, 'y'] = slow(row['x'])"),
@@ -149,6 +162,19 @@ SEEN_IN_THE_TEXT = {
     "timed line": (
         "import time\nx, out = 1, []\ndef f(x):\n  return slow(x)",
         "for i in range(3):\n  t = time.time()\n  y = f(i)\n  x = f(x + y)\n  out.append(time.time() >= t)\ndel t",
+    ),
+    "the order of a set": (
+        "words = set('abcdefgh')\ndef f(text):\n  return [slow(w in text) for w in words]",
+        "found = [f(text) for text in ('ab', 'c', 'h')]",
+    ),
+    "a list of a set": (
+        "words, out = set('abcdefgh'), []",
+        "for i in range(3):\n  out.append(slow(ord(list(words)[i])))",
+    ),
+    "laps": (
+        "import time\nlaps = []",
+        "last = time.time()\nfor i in range(3):\n  y = slow(i)\n  now = time.time()\n  laps.append(now >= last)\n"
+        "  last = now\ndel last, now",
     ),
     "break": ("out = []", "for i in range(9):\n  out.append(slow(i))\n  if sum(out) > 2:\n    break"),
 }
@@ -322,6 +348,31 @@ def test_a_failure_leaves_the_variables_and_the_generator_as_python_does(noteboo
     assert type(seen.error) is ZeroDivisionError
     assert seen.printed == "0\n1\n2\n3\n"
     assert seen.here == 0
+
+
+def test_the_work_sees_what_cells_have_assigned_to_libraries_and_later_steps_do_not(notebook, monkeypatch):
+    monkeypatch.setattr(calendar, "EPOCH", 1970)
+    monkeypatch.setattr(calendar.Calendar, "twice", None, raising=False)
+    setup = """
+        import calendar
+        calendar.EPOCH = 2000
+        calendar.Calendar.twice = lambda self, n: 2 * n
+        def f(i):
+            return slow(i), calendar.EPOCH, getattr(calendar.Calendar(), "twice", abs)(i)
+    """
+
+    seen = notebook.compare(setup, "found = [f(i) for i in range(4)]")
+    notebook.run("import mpreg_lab\nlater = {row[1:] for row in mpreg_lab.parallel_map(f, [1] * 8)}")
+
+    assert (seen.here, seen.said) == (0, "")
+    assert notebook.shell.user_ns["later"] == {(1970, 1)}
+
+
+@pytest.mark.parametrize("first_failure", [0, 1])
+def test_if_no_iteration_succeeds_on_a_node_the_error_says_that_it_may_lack_a_setting(notebook, first_failure):
+    seen = notebook.compare("", f"for i in range(3):\n  y = slow(i) / (i - {first_failure})")
+
+    assert ("lacks a setting" in " ".join(seen.error.__notes__)) is (first_failure == 0)
 
 
 def test_the_traceback_has_the_frames_of_the_user_and_no_others(notebook):

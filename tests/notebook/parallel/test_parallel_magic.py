@@ -178,6 +178,16 @@ def test_a_slow_cell_whose_loop_is_in_a_function_says_so(notebook, monkeypatch, 
     assert "line 2: all_of() has run in order" in slow.said
 
 
+@pytest.mark.parametrize("call", ["list(map(slow, [1]))", "pd.Series([1]).groupby([0]).transform(lambda g: slow(1))"])
+def test_a_slow_cell_that_hands_its_function_to_another_loop_says_so(notebook, monkeypatch, call):
+    brief = notebook.compare("", f"found = {call}", "")
+    monkeypatch.setattr(loop, "SLOW_S", 0)
+    slow = notebook.compare("", f"found = {call}", "")
+
+    assert brief.said == ""
+    assert "() calls its function in order" in slow.said
+
+
 def test_only_a_bounded_number_of_iterations_runs_ahead(notebook):
     notebook.begin("import itertools\nitems = itertools.count()\ndef f(i):\n  return slow(i) / (40 - i)")
 
