@@ -186,7 +186,7 @@ class ProcessHandle(Handle):
         finally:
             for memory in filter(None, (self._journal, self._probed)):
                 memory.hide()
-        await self.relocate(Location.here().since(self._location))
+        await self._move(Location.here())  # A process does not inherit the settings.
 
     async def prepare(self, libraries: tuple[str, ...]) -> None:
         """Let the open process import libraries before it is launched. Raises ClusterError if it ends."""
@@ -291,9 +291,14 @@ class ProcessHandle(Handle):
             await self._update_member()
 
     async def relocate(self, location: Location) -> None:
+        if location != self._location:
+            await self._move(location)
+
+    async def _move(self, location: Location) -> None:
         own = {key_of(name) for name, _ in self.spec.environment}
-        changes = {name: value for name, value in location.environment.items() if name not in own}
+        changes = {name: value for name, value in location.since(self._location).environment.items() if name not in own}
         await self.inform(msgspec.structs.replace(location, environment=changes))
+        self._location = location
 
     async def reload_modules(self) -> None:
         try:

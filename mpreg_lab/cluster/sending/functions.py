@@ -59,6 +59,8 @@ class FunctionRegistry:
         self._kept = weakref.WeakKeyDictionary[Function, tuple[FunctionName, int | None]]()
         """The functions of calls that wait for others, if the registered version is the same."""
         self._location = Location.here() if by_code else None
+        self._next_location = self._location
+        """The same, but set before the nodes are told. It holds for a node that starts meanwhile."""
         self._placed: dict[FunctionName, Registration] = {}
         self._packed = SentFunctions({})
         """The functions that were last sent together, because nodes are often restarted together."""
@@ -221,6 +223,9 @@ class FunctionRegistry:
         Returns:
             The functions that it has now.
         """
+        if given is not None and self._next_location is not None:
+            # It has the location of the moment of its start. Steps expect that of the latest submission.
+            await handle.relocate(self._next_location)
         placed_now = dict(self._placed)
         new = {
             name: placed
@@ -346,8 +351,8 @@ class FunctionRegistry:
     async def _relocate(self) -> None:
         """Update the location of the nodes to match this process."""
         if self._location is not None and self._location != (here := Location.here()):
-            changes = here.since(self._location)
-            await self._launcher.on_each({handle: handle.relocate(changes) for handle in self._launcher.alive})
+            self._next_location = here
+            await self._launcher.on_each({handle: handle.relocate(here) for handle in self._launcher.alive})
             self._location = here
 
 

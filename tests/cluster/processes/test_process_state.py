@@ -202,3 +202,14 @@ def test_an_option_of_pandas_that_an_item_sets_inside_a_range_reaches_no_other()
         assert cluster.submit(work, 0, "").result() == 3  # The import would end a range.
         for change in changes:
             assert list(cluster.map(work, range(100), [change] * 100, chunksize=100)) == [3] * 100, change
+
+
+def test_a_node_that_restarts_while_the_notebook_is_elsewhere_for_a_moment_follows_it_back(tmp_path, monkeypatch):
+    state, _, _ = define()
+    with LocalCluster(1, processes=True) as cluster:
+        before = cluster.submit(state).result()
+        with contextlib.chdir(tmp_path), monkeypatch.context() as moment:
+            moment.setenv("MPREG_TEST_MODE", "for a moment")
+            cluster.restart(next(iter(cluster.nodes)))
+
+        assert cluster.submit(state).result() == before
