@@ -68,9 +68,10 @@ class Conflicts:
             return Conflict(_DRAWS_UNSEEN)
         needs_folder = FOLDERS in self._prepared.division.work.reads
         is_of_folder = needs_folder and isinstance(error, FileExistsError | FileNotFoundError)
-        if (is_of_folder or isinstance(error, _NODE_LACKS)) and not any(
-            outside and outside.lasting for outside in packet.outside
-        ):
+        # A pickle can name a class of the notebook that the work does not.
+        is_of_class = type(error) is AttributeError and "'__main__'" in str(error)
+        may_be_of_node = is_of_folder or is_of_class or isinstance(error, _NODE_LACKS)
+        if may_be_of_node and not any(outside and outside.lasting for outside in packet.outside):
             name = getattr(error, "name", None) or ""
             if isinstance(error, NameError) and name in self._prepared.division.variables.assigned:
                 return Conflict(Reason(0, f"needs {name!r} from the iteration before", name))

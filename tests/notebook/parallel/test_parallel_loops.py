@@ -375,6 +375,14 @@ def test_if_no_iteration_succeeds_on_a_node_the_error_says_that_it_may_lack_a_se
     assert ("lacks a setting" in " ".join(seen.error.__notes__)) is (first_failure == 0)
 
 
+def test_work_that_unpickles_a_class_which_only_the_notebook_has_returns_there(notebook):
+    setup = "import pickle\nclass Saved:\n  size = 3\ndata = pickle.dumps(Saved())"
+
+    seen = notebook.compare(setup, "found = [slow(pickle.loads(data).size + i) for i in range(3)]")
+
+    assert "raised AttributeError on a node" in seen.said
+
+
 def test_the_traceback_has_the_frames_of_the_user_and_no_others(notebook):
     setup = "def f(i):\n  return slow(i) / (2 - i)\nout = []\ns = pd.Series(range(4))"
     for cell in ("for i in range(4):\n  y = 1\n  out.append(f(i))", "y = 1\n\nv = [f(i) for i in range(4)]"):
