@@ -68,6 +68,7 @@ LOST = [
     ("n = hide_first(cells.t)\nm = cells.t.map(len)", "", "line 2 has changed a copy of 'cells', so line 3"),
 ]
 UNSEEN = [
+    ("a = load()\nw = {'x': a}\nn = count(a)\ne, a = a, 0\ne.append(1)\nm = str(w)", ""),
     ("a, e = evens([load(), 0, load()])\ne.append(2)\nn = count(a)", "--assign"),
     ("a, e = pair()\nn = count(a)\nm = str(e)", "--assign"),
     ("n = masked.filled()\nm = repr(masked)", "--assign"),

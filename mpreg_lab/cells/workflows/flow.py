@@ -61,6 +61,7 @@ class Statement:
         inputs: The version of each variable that it needs. None: the value is in the notebook.
         changed: The variables that it changes in place.
         foreseen: The variables whose changes it is known to make. Each gets a new version or a message, or is unused.
+        reached: The objects in each variable that it reads or assigns.
         late: The global variables of the functions that it may call.
         changed_globals: Those of them that it changes or assigns, if it is a `for` loop.
         detached: The functions that must see the variables of the cell instead of their own global ones.
@@ -81,6 +82,7 @@ class Statement:
     outputs: dict[str, Version] = field(default_factory=dict)
     changed: list[str] = field(default_factory=list)
     foreseen: set[str] = field(default_factory=set)
+    reached: dict[str, set[Object]] = field(default_factory=dict)
     late: set[str] = field(default_factory=set)
     changed_globals: list[str] = field(default_factory=list)
     detached: set[str] = field(default_factory=set)
@@ -230,7 +232,7 @@ class Flow:
             is_certain = name in effects.certain or name in statement.inputs
             statement.outputs[name] = Version(name, statement, is_certain, self.latest.get(name))
         self.latest |= statement.outputs
-        reached = {name: reach(self._reader.variable(name)) for name in statement.outputs}
+        reached = statement.reached = {name: reach(self._reader.variable(name)) for name in statement.outputs}
         written = statement.returned = set[Object]().union(*reached.values())
         for name in statement.inputs:
             reached[name] = reached.get(name, set()) | reach(self._before(name))
@@ -426,6 +428,8 @@ class Flow:
         if not self.latest.keys() >= {*names}:  # A step has returned a copy of what the notebook still has.
             sharing.update(each for each in self.steps if not each.returned.isdisjoint(changes))
         statement.joined |= sharing
+        for earlier in sharing:  # Their step makes this change, also of variables that have been assigned again since.
+            earlier.foreseen.update(name for name, held in earlier.reached.items() if not held.isdisjoint(changes))
         # A name that was assigned again gets no new version, but its earlier readers must not see the change.
         replaced = {old for each in sharing for name, old in each.outputs.items() if self.latest[name] is not old}
         statement.joined.update(each for each in self.steps if not replaced.isdisjoint(each.inputs.values()))
