@@ -153,7 +153,10 @@ class WorkflowCell:
                 workflow = self._build(draft, name, keep, is_dry=check, assign=assign and not check)
             except NotationError as error:
                 raise self._advised(error, draft, self._cluster) from error.__cause__
-            if self._outcome.ran_here and not check and not any(every_step(workflow)):
+            is_done = self._outcome.ran_here or (assign and bool(workflow.groups))
+            if is_done and not check and not any(every_step(workflow)):
+                empty = self._outcome.end_without_steps()
+                notebook.names.update(empty if assign else {})
                 cell_names(notebook.names).add(BuiltCell(self._outcome, assign, None, self._out_of_order), None)
                 cell_names(notebook.names).update()
                 return self._outcome.last if self._outcome.has_value else None

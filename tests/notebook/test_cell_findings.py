@@ -309,6 +309,14 @@ def test_a_variable_that_is_not_assigned_keeps_its_old_value(notebook):
     assert run(notebook, "old, 'new' in dir()") == ([1], False)
 
 
+def test_a_cell_whose_only_fan_out_has_no_items_assigns_its_empty_list(notebook):
+    assert said(notebook, "files = []\ncounts = [count(x) for x in files]") == []
+    assert said(notebook, "sizes = [count(x) for x in files]") == []
+    assert said(notebook, "by_name = {x: count(x) for x in files}") == []
+    assert run(notebook, "counts, sizes, by_name") == ([], [], {})
+    assert run(notebook, "%%mpreg --assign\n[count(x) for x in files]") == []
+
+
 def test_a_cell_without_a_statement_does_nothing(shell):
     assert said(shell, "# n = 1\n\n# print(n)") == []
     assert not running_clusters()

@@ -171,7 +171,7 @@ _BLOCKS = (
     *("if i % 3 == 1:\n  continue\n{-}", "if total > 3:\n  continue\n{-}", "if total > 6:\n  break\n{-}"),
     *("for j in range(i % 3):\n{0}", "for j in range(3):\n{0}\n  if j == i:\n    break\nelse:\n{1}"),
     "for j in range(2):\n  if total > 4:\n    continue\n{0}",
-    "j = 0\nwhile j < 2:\n  j += 1\n{0}",
+    "turn = 0\nwhile turn < 2:\n  turn += 1\n{0}",
     *("try:\n{0}\nexcept (KeyError, ZeroDivisionError) as error:\n  print(repr(error))\n{1}",) * 2,
     *("try:\n{0}\nexcept Exception:\n  continue\nelse:\n{1}", "try:\n{0}\nfinally:\n{1}"),
     *("with np.errstate(all='ignore'):\n{0}", "with contextlib.suppress(KeyError):\n{0}"),

@@ -9,6 +9,7 @@ from typing import Any
 
 from mpreg_lab.workflow.model import ParameterValue, Ref, follow, substitute
 from mpreg_lab.workflow.steps.blocks import Missing, set_generators
+from mpreg_lab.workflow.steps.containers import find
 
 from .uses import Uses
 from .views import View
@@ -84,6 +85,16 @@ class Outcome:
     def value(self, result_of: ResultOf) -> Any:
         """Return the value of the last statement. None if a notebook would not show it."""
         return substitute(self.last, lambda ref: follow(result_of(ref.step), ref)) if self.has_value else None
+
+    def end_without_steps(self) -> dict[str, Any]:
+        """Take all results for those of fan-outs without items, which need no run. Return their variables."""
+        empty: ResultOf = cache(lambda _fan_out: [])
+        found = {name: value for name, value in self.variables(empty)[0].items() if name in self.results}
+        if find(((self.last,),), Ref):
+            self.last = self.value(empty)
+        self.values |= found
+        self.results = {}
+        return found
 
     def finish(self, result_of: ResultOf) -> None:
         """Let the seeded generators of this process continue where the steps have left theirs."""
