@@ -20,6 +20,7 @@ MAY_NAME = {
     # They call adapters.
     *(
         "values.copies.class_rules",
+        "values.comparing.sharing",
         "engine.calling.step_watch",
         "engine.settings.caller_context",
         "engine.settings.process_marks",
@@ -54,7 +55,7 @@ MAY_NAME = {
     # Below the adapters too. They have tables of public names, for reading cells.
     *("cells.reading.conventions", "cells.reading.seeds", "cells.reading.objects", "workflow.steps.blocks"),
     # They recognize the public classes and the global generators that decide how a loop is divided and checked.
-    *("cells.reading.touches", "cells.loops.ahead", "cells.loops.division", "cells.loops.kinds"),
+    *("cells.reading.touches", "cells.loops.ahead", "cells.loops.division", "cells.reading.kinds"),
     *(f"engine.iterations.{module}" for module in ("packet", "places", "seeding", "trace")),
 }
 PATCHED = {"matplotlib._pylab_helpers"}

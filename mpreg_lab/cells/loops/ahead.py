@@ -10,6 +10,7 @@ import ast
 from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 
+from mpreg_lab.cells.reading import kinds
 from mpreg_lab.cells.reading.liveness import header_of, jumps_in, statements_in
 from mpreg_lab.cells.reading.objects import defines
 from mpreg_lab.cells.reading.scopes import Definition, free_names
@@ -17,7 +18,6 @@ from mpreg_lab.cells.reading.touches import Cost, Touches, evaluated_parts, vari
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.values.copies.copying import IMMUTABLE
 
-from . import kinds
 from .variables import LoopVariables
 
 Simple = ast.Assign | ast.AugAssign | ast.Expr

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from functools import cache, cached_property
 from typing import Any
 
-from mpreg_lab.cells.reading import conventions
+from mpreg_lab.cells.reading import conventions, kinds
 from mpreg_lab.cells.reading.liveness import bound_by, header_of, jumps_in, liveness, statements_in
 from mpreg_lab.cells.reading.objects import is_array
 from mpreg_lab.cells.reading.scopes import Definition
@@ -25,8 +25,6 @@ from mpreg_lab.cells.reading.touches import (
     sets_parameters,
     variable_in,
 )
-
-from . import kinds
 
 _NONE: frozenset[str] = frozenset()
 _WRAPS_ITEMS = ("zip", "enumerate", "sorted", "reversed", "list")

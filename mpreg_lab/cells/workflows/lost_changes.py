@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
-from mpreg_lab.cells.loops.kinds import is_client
+from mpreg_lab.cells.reading.kinds import is_client
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.workflow.model import Ref

@@ -8,7 +8,7 @@ from itertools import chain, repeat
 from operator import itemgetter
 from typing import Any
 
-from mpreg_lab.cells.loops import kinds
+from mpreg_lab.cells.reading import kinds
 from mpreg_lab.cells.reading.scopes import free_names
 
 _SEQUENCES = (list, tuple, range)

@@ -8,11 +8,11 @@ from dataclasses import replace
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-from mpreg_lab.cells.loops import kinds
 from mpreg_lab.cells.loops.division import Division, Reason, Stage, divide, lines_in, sets_module, times_both_stages
 from mpreg_lab.cells.loops.rewriting import ADD
 from mpreg_lab.cells.loops.stages import PLAN, RUN, Origin, compile_work
 from mpreg_lab.cells.loops.variables import Circumstances
+from mpreg_lab.cells.reading import kinds
 from mpreg_lab.cells.reading.library_variables import assigned_to_libraries
 from mpreg_lab.cells.reading.liveness import bound_by
 from mpreg_lab.cells.reading.touches import FIGURE, FOLDERS, GENERATORS, Cost

@@ -9,7 +9,7 @@ from enum import Enum
 from types import BuiltinFunctionType, CodeType, FunctionType, GeneratorType, ModuleType
 from typing import Any
 
-from mpreg_lab.cells.loops import kinds
+from mpreg_lab.cells.reading import kinds
 from mpreg_lab.cells.reading.objects import is_array
 from mpreg_lab.values.comparing.snapshots import LEAVES
 from mpreg_lab.values.inspection.libraries import is_library, module_of

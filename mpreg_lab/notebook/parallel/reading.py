@@ -9,9 +9,9 @@ from contextlib import contextmanager, redirect_stdout
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from mpreg_lab.cells.loops import kinds
 from mpreg_lab.cells.loops.division import Reason
 from mpreg_lab.cells.loops.stages import compile_expression, compile_statement, input_name
+from mpreg_lab.cells.reading import kinds
 from mpreg_lab.cells.reading.touches import GENERATORS, Cost
 from mpreg_lab.engine.iterations.places import Places, is_constant
 from mpreg_lab.engine.iterations.work import InVariables

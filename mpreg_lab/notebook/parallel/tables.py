@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
 from typing import Any, NamedTuple
 
-from mpreg_lab.cells.loops import kinds
+from mpreg_lab.cells.reading import kinds
 from mpreg_lab.cells.reading.touches import is_trivial
 from mpreg_lab.engine.iterations.work import with_name
 from mpreg_lab.values.inspection.libraries import module_of

@@ -284,3 +284,11 @@ def _at(tree: Options, name: str, default: Any) -> Any:
     for group in groups:
         tree = tree.get(group, _NONE)
     return tree.get(key, default)
+
+
+def columns_of_objects(table: Any) -> list[Any]:
+    """Return the arrays of Python objects in a DataFrame or a Series."""
+    is_series = table.ndim == 1
+    kinds = [table.dtype] if is_series else list(table.dtypes)
+    positions = [position for position, kind in enumerate(kinds) if kind == object]  # noqa: E721  # It is a dtype.
+    return [(table if is_series else table.iloc[:, position]).to_numpy() for position in positions]

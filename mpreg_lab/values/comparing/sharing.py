@@ -8,7 +8,7 @@ from enum import Enum
 from types import FunctionType, ModuleType
 from typing import Any
 
-from mpreg_lab.values.copies.class_rules import package_of, rules_of
+from mpreg_lab.values.copies.class_rules import adapter, package_of, rules_of
 from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.findings import Path
@@ -49,11 +49,9 @@ def cells_of(table: Any) -> list[Any] | None:
     """Return the objects in a table, which its copies and its columns share with it. None for other values."""
     if type(table).__name__ not in ("DataFrame", "Series") or package_of(type(table)) != "pandas":
         return None
-    is_series = table.ndim == 1
-    kinds = [table.dtype] if is_series else list(table.dtypes)
-    positions = [position for position, kind in enumerate(kinds) if kind == object]  # noqa: E721  # It is a dtype.
-    columns = [table if is_series else table.iloc[:, position] for position in positions]
-    return [cell for column in columns for cell in column.to_numpy() if type(cell) not in LEAVES]
+    return [
+        cell for column in adapter("pandas").columns_of_objects(table) for cell in column if type(cell) not in LEAVES
+    ]
 
 
 def figure_of(value: Any) -> Any:
