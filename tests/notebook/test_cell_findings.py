@@ -3,8 +3,9 @@
 import pytest
 from IPython.utils.capture import capture_output
 
+from mpreg_lab.cells.workflows.observed import Observed
 from mpreg_lab.cluster.local import running_clusters
-from mpreg_lab.errors import UnserialisableResultError
+from mpreg_lab.errors import MpregError, UnserialisableResultError
 from mpreg_lab.notebook import cell_findings
 from mpreg_lab.values.comparing import sharing
 from tests.notebook import test_magics
@@ -209,6 +210,25 @@ def test_a_link_that_a_class_drops_from_its_pickle_is_named(notebook):
     (message,) = said(notebook, "a = load()\nb = Lossy(a)")
 
     assert "'b' shares objects with 'a'" in message
+
+
+@pytest.mark.parametrize(
+    ("text", "name", "gone"),
+    [
+        ("a = load()\nd = vars(wrap(a)).copy()\nd['y'] = 1", "d", "d (1)"),
+        ("a = load()\nw = wrap(a)\nif not count(a):\n    w = 0", "w", "w (1)"),
+    ],
+)
+def test_a_variable_whose_earlier_version_is_gone_is_named(notebook, monkeypatch, text, name, gone):
+    def result_of(self, holder, fetch, original=Observed.result_of):
+        if holder == gone:
+            raise MpregError("the node of this result was lost")
+        return original(self, holder, fetch)
+
+    assert said(notebook, text) == []
+    monkeypatch.setattr(Observed, "result_of", result_of)
+
+    assert [f"{name!r} may share objects" in message for message in said(notebook, text)] == [True]
 
 
 def test_a_link_that_cannot_be_repaired_is_named(notebook):

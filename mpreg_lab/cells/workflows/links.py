@@ -5,12 +5,11 @@ The result of `both = [train, test]` arrives with copies of its tables. The note
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from mpreg_lab.cells.reading.objects import is_array
-from mpreg_lab.errors import MpregError
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.comparing.sharing import figure_of, part_at, places_in, shared_parts, with_part
 from mpreg_lab.workflow.model import Ref
@@ -106,11 +105,11 @@ class Links:
         else:
             raise _NotAvailableError
         before = value
-        with suppress(_NotAvailableError, MpregError):  # The run need not have kept the earlier version.
+        with self._naming_failure(holder, holder):
             value = self._as_passed_on(holder, value)
         for step, link, place in links:
             if link.in_argument == () and self._has_changed(step, link):
-                with suppress(Exception):  # The old version can be gone. Then the parts stay copies.
+                with self._naming_failure(step, holder):
                     value = self._with_unchanged_parts(value, place.path or (), step, link)
                 continue
             if place.path is None or link.in_argument is None:
@@ -132,6 +131,21 @@ class Links:
         elif value is not before:
             self._values.update({name: value for name, held in self._values.items() if held is before})
         return value
+
+    @contextmanager
+    def _naming_failure(self, step: str, holder: str) -> Iterator[None]:
+        """Say so if a value keeps its copies, because its earlier version is gone or cannot be searched."""
+        try:
+            yield
+        except _NotAvailableError:
+            pass
+        except Exception:  # noqa: BLE001  # Fetching and comparing run code of the values' classes.
+            name = self._observed.name_of(("step", holder)) or holder
+            self._messages[name, ""] = (
+                f"line {self._observed.statements_of(step)[0].line}: in Python, {name!r} may share objects with other "
+                "variables. Here it has copies, because its earlier version cannot be read. If that matters, run the "
+                "line in a plain cell"
+            )
 
     def _as_passed_on(self, holder: str, value: Any) -> Any:
         """Return the earlier version of a variable, if a value is only its copy."""
