@@ -14,7 +14,7 @@ from nbformat.v4 import new_markdown_cell
 from sphinx.application import Sphinx
 from sphinx.pycode import ModuleAnalyzer
 
-from mpreg_lab.public import MODULES, public_members
+from mpreg_lab.support.public import MODULES, public_members
 from scripts.lite import UNSUITABLE
 
 HERE = Path(__file__).parent
@@ -97,14 +97,14 @@ def show_code(app: Sphinx, what: str, name: str, told: object, options: object, 
 
 def omit_overloads(app: Sphinx) -> None:
     """Show one signature for each verb. Its many overloads are for type checkers."""
-    for module in ("client.options", "client.verbs", "cluster.automatic", "engine.per_node"):
+    for module in ("client.options", "client.verbs", "cluster.parallel_map", "engine.per_node"):
         analyzer = ModuleAnalyzer.for_module(f"mpreg_lab.{module}")  # Sphinx keeps it.
         analyzer.analyze()
         analyzer.overloads.clear()
 
 
 def skip_plumbing(app: Sphinx, what: str, name: str, member: object, skip: bool, options: object) -> bool | None:
-    """Leave out the members that mpreg_lab/public.py does not list. None: Sphinx decides."""
+    """Leave out the members that mpreg_lab/support/public.py does not list. None: Sphinx decides."""
     module = app.env.current_document.autodoc_module
     if what == "module":
         listed = set(MODULES[module.removeprefix("mpreg_lab.")].split())

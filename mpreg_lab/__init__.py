@@ -16,7 +16,7 @@ if _IN_BROWSER:
     browser.install()  # before other modules import threads
 
 from mpreg_lab.client.frontend import Frontend, install_frontend
-from mpreg_lab.patches import after_import
+from mpreg_lab.support.patches import after_import
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -32,9 +32,9 @@ if TYPE_CHECKING:
     from mpreg_lab.client.runs.failed_items import debug, results_so_far
     from mpreg_lab.client.runs.run import Run
     from mpreg_lab.client.sync import Client
-    from mpreg_lab.cluster.automatic import apply, options, parallel_map
     from mpreg_lab.cluster.dask import DaskCluster
     from mpreg_lab.cluster.local import LocalCluster, find_cluster, running_clusters
+    from mpreg_lab.cluster.parallel_map import apply, options, parallel_map
     from mpreg_lab.engine.inline import InlineEngine
     from mpreg_lab.engine.per_node import per_node, per_thread
     from mpreg_lab.errors import (
@@ -117,7 +117,7 @@ _MODULES = {
     "client.cache.prediction": ("Prediction",),
     "client.runs.run": ("Run",),
     "client.sync": ("Client",),
-    "cluster.automatic": ("apply", "options", "parallel_map"),
+    "cluster.parallel_map": ("apply", "options", "parallel_map"),
     "cluster.dask": ("DaskCluster",),
     "cluster.local": ("LocalCluster", "find_cluster", "running_clusters"),
     "engine.inline": ("InlineEngine",),
@@ -138,7 +138,7 @@ _MODULES = {
 def load_ipython_extension(shell: InteractiveShell) -> None:
     """Add the magic commands `%%mpreg_parallel`, `%%mpreg_workflow`, `%%mpreg_functions` and `%mpreg`."""
     from mpreg_lab.errors import require
-    from mpreg_lab.frames import without_collections
+    from mpreg_lab.support.frames import without_collections
 
     libraries = ("anywidget", "ipykernel", "ipywidgets", "nest_asyncio2")
     require("notebook", *libraries, what="%load_ext mpreg_lab")

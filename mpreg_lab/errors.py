@@ -9,7 +9,7 @@ from pathlib import Path
 from pickle import PicklingError
 from typing import Any
 
-from mpreg_lab.public import MODULES
+from mpreg_lab.support.public import MODULES
 from mpreg_lab.system import IN_BROWSER
 
 _NOT_THEIRS = str(Path(__file__).parent)

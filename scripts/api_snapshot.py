@@ -1,6 +1,6 @@
 """Write a snapshot of the public interface: `python scripts/api_snapshot.py tests/compatibility/api/VERSION.json`.
 
-The public interface is what `__all__` and mpreg_lab/public.py list, the fixtures of the pytest plugin, the magics, the
+The public interface is what `__all__` and support/public.py list, the fixtures of the pytest plugin, the magics, the
 options of steps and the command line. Each release adds a snapshot, and tests/compatibility/test_api.py compares the
 code with all of them. Those up to 0.3.0 also have the plumbing of their time.
 """
@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from mpreg_lab.public import MODULES, public_members
+from mpreg_lab.support.public import MODULES, public_members
 
 Entry = dict[str, Any]
 """What programs can rely on for one name: its "kind", and details such as "parameters"."""

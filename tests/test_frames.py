@@ -6,7 +6,7 @@ from pathlib import Path
 
 PROGRAM = """
 import gc, threading
-from mpreg_lab.frames import current_frames
+from mpreg_lab.support.frames import current_frames
 
 def look():
     return current_frames()

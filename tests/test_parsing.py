@@ -5,7 +5,7 @@ import gc
 
 import pytest
 
-from mpreg_lab.parsing import literal_value, parse_expression, parse_module
+from mpreg_lab.support.parsing import literal_value, parse_expression, parse_module
 
 LONG = f"[{'[1], ' * 3000}]"
 

@@ -10,7 +10,7 @@ from types import ModuleType
 
 import pytest
 
-from mpreg_lab.patches import Patch, Patches
+from mpreg_lab.support.patches import Patch, Patches
 
 BEFORE_AND_AFTER = """
 import concurrent.futures.process, concurrent.futures.thread, io, logging, random, ssl, sys, threading

@@ -15,7 +15,7 @@ from types import ModuleType
 from typing import NoReturn
 from unicodedata import normalize
 
-from mpreg_lab import __version__, files, terminal, tutorials
+from mpreg_lab import __version__, terminal, tutorials
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.cluster.base_cluster import status_text
 from mpreg_lab.cluster.local import LocalCluster
@@ -26,6 +26,7 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MpregError, require
 from mpreg_lab.examples import EXAMPLES, load, offer
 from mpreg_lab.protocol.messages import Described
+from mpreg_lab.support import files
 from mpreg_lab.system import loops
 from mpreg_lab.system.machine import tune_memory_for_steps
 from mpreg_lab.system.processes import is_root

@@ -17,9 +17,9 @@ from types import ModuleType
 from typing import Any, NamedTuple
 from unicodedata import normalize
 
-from mpreg_lab import files
 from mpreg_lab.engine.settings.assignments import AssignmentError, assignments
 from mpreg_lab.examples import Functions
+from mpreg_lab.support import files
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
 from .usage import UsageError

@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager, redirect_stdout, suppress
 from types import ModuleType
 from typing import Literal, NoReturn
 
-from mpreg_lab import files, terminal
+from mpreg_lab import terminal
 from mpreg_lab.cells.workflows.notation import format_error, parse, parse_workflow
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.sync import Client
@@ -24,6 +24,7 @@ from mpreg_lab.engine.settings.assignments import AssignmentError, assignments, 
 from mpreg_lab.errors import NotationError
 from mpreg_lab.examples import offer
 from mpreg_lab.protocol.mpreg import plain
+from mpreg_lab.support import files
 from mpreg_lab.system import console
 from mpreg_lab.view.formats.style import line
 from mpreg_lab.view.reports.log import RunLog

@@ -14,7 +14,6 @@ from weakref import WeakSet
 import msgspec
 
 from mpreg_lab import runtime
-from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext, contexts
@@ -41,7 +40,8 @@ from mpreg_lab.protocol.messages import (
     Submit,
 )
 from mpreg_lab.protocol.mpreg import RPCCommand, workflow_of
-from mpreg_lab.public import public_dir
+from mpreg_lab.support.deprecation import warn_deprecated
+from mpreg_lab.support.public import public_dir
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.auth import token_for
 from mpreg_lab.transport.base import OPEN_TIMEOUT_S, Connection

@@ -15,8 +15,8 @@ from typing import Any, ParamSpec, TypeVar
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import MpregError, WrongThreadError
-from mpreg_lab.loop_thread import on_node_loop
 from mpreg_lab.step_context import release_slot
+from mpreg_lab.support.loop_thread import on_node_loop
 
 from .frontend import Waitable, frontend
 
@@ -28,7 +28,6 @@ _OURS = tuple(
     str(place)
     for place in (
         *(folder for folder in _PACKAGE.iterdir() if folder.is_dir() and folder.name != "examples"),
-        _PACKAGE / "loop_thread.py",
         Path(asyncio.__file__).parent,
         Path(concurrent.futures.__file__).parent,
         Path(asyncio.__file__).parents[1] / "bdb.py",

@@ -22,7 +22,7 @@ from typing import Any
 
 import msgspec
 
-from mpreg_lab import files, terminal
+from mpreg_lab import terminal
 from mpreg_lab.engine.settings.seeds import Seed, seed_of, seeded
 from mpreg_lab.errors import (
     DebugError,
@@ -31,6 +31,7 @@ from mpreg_lab.errors import (
     UnserialisableResultError,
 )
 from mpreg_lab.step_context import CurrentStep, enter_step, leave_step
+from mpreg_lab.support import files
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.parts import variables_of
 from mpreg_lab.values.copies.copying import copied_arguments

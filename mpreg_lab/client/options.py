@@ -22,7 +22,7 @@ from typing import (
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.program import program
-from mpreg_lab.public import public_dir
+from mpreg_lab.support.public import public_dir
 from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.types import Fallback, Result
 from mpreg_lab.values.blocks import TableBlocks

@@ -1,6 +1,6 @@
 """Deprecated aliases of the classes in `mpreg_lab.view.cluster_status`."""
 
-from mpreg_lab.deprecation import moved
+from mpreg_lab.support.deprecation import moved
 
 __all__ = ["Belief", "ClusterStatus", "FunctionStatus", "Life", "LinkFault", "NodeState", "NodeStatus"]  # noqa: F822
 

@@ -9,9 +9,9 @@ from functools import partial
 from typing import Any, Self
 
 from mpreg_lab import runtime
-from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.protocol.mpreg import RPCCommand, workflow_of
+from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.view.cluster_status import ClusterStatus
 

@@ -8,10 +8,10 @@ from concurrent.futures import Executor
 from functools import partial
 from typing import Any, Literal, Never, ParamSpec, Self, TypeVar, Unpack, overload
 
-from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings import unfinished_imports
-from mpreg_lab.public import public_dir
+from mpreg_lab.support.deprecation import warn_deprecated
+from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import Fallback
 from mpreg_lab.workflow.model import GrowingWorkflow, Keep, Step, Workflow
 

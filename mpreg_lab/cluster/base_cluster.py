@@ -27,9 +27,9 @@ from mpreg_lab.client.watch import StatusWatch
 from mpreg_lab.engine.per_node import PerNode, clear_here, family_to_clear, per_node
 from mpreg_lab.engine.settings import unfinished_imports
 from mpreg_lab.errors import ClusterSpecError, ClusterStoppedError
-from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.node.functions import BUILTINS, function_name, is_async
 from mpreg_lab.protocol.messages import Described, Member, is_mpreg_server
+from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.system import after_fork
 from mpreg_lab.transport.auth import TokenFile
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource

@@ -13,8 +13,8 @@ from mpreg_lab import runtime
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.loop.settings import MOST_THREADS
 from mpreg_lab.client.sync import Client
-from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.step_context import release_slot
+from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.types import ClusterId, NodeName
 
 from .inprocess import InProcessLauncher

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, TypeVar
 import msgspec
 
 from mpreg_lab import runtime
-from mpreg_lab.deprecation import user_line
 from mpreg_lab.errors import ClusterError, ClusterSpecError, ConnectError, FunctionError
 from mpreg_lab.node.connections import Dial
 from mpreg_lab.node.execution import journal, stack_probe
@@ -32,6 +31,7 @@ from mpreg_lab.protocol.messages import (
     Register,
     Unregister,
 )
+from mpreg_lab.support.deprecation import user_line
 from mpreg_lab.system.children import Child, describe_end, interrupt, start_python
 from mpreg_lab.system.crash_memory import CrashMemory
 from mpreg_lab.system.environment import key_of

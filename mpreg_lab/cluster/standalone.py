@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from mpreg_lab import files, runtime
+from mpreg_lab import runtime
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.reconnection import pauses
 from mpreg_lab.errors import ClusterSpecError, ConnectError, ConnectionLostError
@@ -24,6 +24,7 @@ from mpreg_lab.node.node import Node
 from mpreg_lab.node.router import JOINED_NODES
 from mpreg_lab.protocol.messages import Described, Member, Reach
 from mpreg_lab.protocol.version import PROTOCOL
+from mpreg_lab.support import files
 from mpreg_lab.system import permissions
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.auth import LOOPBACK, TokenFile, token_for

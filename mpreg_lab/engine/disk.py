@@ -14,11 +14,11 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.system.files import TemporaryFile, temporary_folders
 from mpreg_lab.system.machine import is_in_memory
 from mpreg_lab.system.permissions import make_folder
 from mpreg_lab.values.mappings import Region
-from mpreg_lab.weak_set import WeakSet
 
 _RESERVE_BYTES = 200_000_000
 """This much of a disk always stays free."""

@@ -9,7 +9,7 @@ from functools import wraps
 from typing import Any
 
 from mpreg_lab.inline_figures import displayed_forms
-from mpreg_lab.patches import Patch, Patches
+from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.workflow.steps.text import DISPLAY_KEY, FIGURE, display_mark, figure_mark, whole
 
 from .figures import painter

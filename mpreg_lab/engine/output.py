@@ -17,10 +17,10 @@ from itertools import groupby
 from types import MappingProxyType, TracebackType
 from typing import Any, TextIO
 
-from mpreg_lab.patches import Patch, Patches
+from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.system import after_fork
 from mpreg_lab.values.copies.step_warnings import issued, lines_of_warning
-from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.record import Failure, Progress
 from mpreg_lab.workflow.steps.notices import DATA, Notice, NoticeKind
 from mpreg_lab.workflow.steps.text import figure_mark, marked, whole

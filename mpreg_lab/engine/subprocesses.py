@@ -15,7 +15,7 @@ from functools import wraps
 from typing import Any
 
 from mpreg_lab import runtime
-from mpreg_lab.patches import Patch, Patches
+from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.system.processes import as_system_status
 
 from .output import Printed, current_output, file_behind

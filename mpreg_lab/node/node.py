@@ -14,7 +14,6 @@ from mpreg_lab.engine.memory import Memory
 from mpreg_lab.errors import (
     ProtocolError,
 )
-from mpreg_lab.loop_thread import node_loops
 from mpreg_lab.protocol.messages import (
     Attach,
     Cancel,
@@ -34,6 +33,7 @@ from mpreg_lab.protocol.messages import (
     Unregister,
     Watched,
 )
+from mpreg_lab.support.loop_thread import node_loops
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource

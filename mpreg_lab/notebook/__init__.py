@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from importlib.util import find_spec
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from .shell import notebook_shell as notebook_shell
 
@@ -86,6 +86,15 @@ class NotebookFrontend:
         from .cluster_display import ClusterDisplay
 
         return ClusterDisplay(cluster)
+
+    def load_progress(self) -> None:
+        if self.has_widgets():
+            from . import progress_display  # noqa: F401
+
+    def cluster_named(self, name: str, variables: dict[str, Any]) -> Any:
+        from .clusters import Notebook
+
+        return Notebook(variables).cluster(name)
 
     def debugger(self) -> Pdb:
         import pdb

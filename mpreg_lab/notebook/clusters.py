@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from mpreg_lab.client.history import Runs, SavedRun
 from mpreg_lab.client.sync import Client
-from mpreg_lab.cluster.automatic import automatic_cluster
+from mpreg_lab.cluster.automatic_cluster import automatic_cluster
 from mpreg_lab.cluster.local import AUTOMATIC, Launched, LocalCluster, find_cluster, running_clusters
 from mpreg_lab.errors import MagicError, RoutingError
 from mpreg_lab.protocol.messages import Member

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from mpreg_lab import examples, files
+from mpreg_lab import examples
 from mpreg_lab.client.history import Runs, SavedRun
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.client.sync import Client
@@ -25,6 +25,7 @@ from mpreg_lab.cluster.faults import Action, Faults, Playing
 from mpreg_lab.cluster.local import Launched, LocalCluster, running_clusters
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, require
+from mpreg_lab.support import files
 from mpreg_lab.system import children
 from mpreg_lab.system.bare_children import without_debugger
 from mpreg_lab.view.formats.style import counted

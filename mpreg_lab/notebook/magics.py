@@ -34,7 +34,7 @@ from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, MpregError, NoClusterError, NotationError
-from mpreg_lab.parsing import parse_module
+from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.inspection.bytecode import mentions

@@ -29,14 +29,14 @@ from mpreg_lab.client.runs.saved_run import DRAWING, OtherRun
 from mpreg_lab.client.runs.stuck import RunningStep, step_at
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import MpregError
-from mpreg_lab.loop_thread import uninterrupted
+from mpreg_lab.support.loop_thread import uninterrupted
+from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import counted, line
 from mpreg_lab.view.formats.values import Rendered, rendered
 from mpreg_lab.view.reports.html import note_html, run_html, timing, without_math
 from mpreg_lab.view.reports.state import headline
 from mpreg_lab.view.summaries.cell_lines import by_lines
-from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.growth import sketch
 from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.plan import levels, validate

@@ -26,7 +26,7 @@ from typing import Any
 from mpreg_lab.client import blocking
 from mpreg_lab.client.blocking import plain_wait
 from mpreg_lab.client.frontend import Waitable
-from mpreg_lab.loop_thread import LoopThread
+from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.values.inspection.libraries import imported
 
 _WAITS = (LoopThread.wait.__code__, blocking.wait.__code__)

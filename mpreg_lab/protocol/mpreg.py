@@ -27,7 +27,7 @@ from mpreg_lab.errors import (
     UnserialisableResultError,
     WorkflowError,
 )
-from mpreg_lab.parsing import literal_value
+from mpreg_lab.support.parsing import literal_value
 from mpreg_lab.types import ClusterId, Frame, FunctionName, Resource, RunId, StepName
 from mpreg_lab.values.payload import Payload, message_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow, with_references

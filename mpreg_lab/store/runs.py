@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 import msgspec
 
 from mpreg_lab.errors import StoreError
-from mpreg_lab.public import public_dir
+from mpreg_lab.support.public import public_dir
 from mpreg_lab.system.files import remove
 from mpreg_lab.types import RunId
 from mpreg_lab.values.payload import Packed, Payload

@@ -25,7 +25,7 @@ from mpreg_lab.cluster.faults import Pause as Pause
 from mpreg_lab.cluster.faults import Reorder as Reorder
 from mpreg_lab.cluster.faults import Restart as Restart
 from mpreg_lab.cluster.faults import Resume as Resume
-from mpreg_lab.public import MODULES
+from mpreg_lab.support.public import MODULES
 
 
 def random_script(

@@ -16,7 +16,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from mpreg_lab.cluster.local import AUTOMATIC, AUTOMATIC_THREADS, running_clusters
-from mpreg_lab.frames import current_frames
+from mpreg_lab.support.frames import current_frames
 from mpreg_lab.system.processes import open_sockets
 
 from .clients import connected_clients

@@ -164,7 +164,7 @@ def client_factory(no_leaks: None) -> Iterator[Callable[..., Awaitable[ServerCli
 @pytest.fixture
 def test_context(request: pytest.FixtureRequest, no_leaks: None) -> Iterator[AsyncTestContext]:
     """An AsyncTestContext that is closed on the loop of the test, as soon as the test function has ended."""
-    from mpreg_lab.loop_thread import LoopThread
+    from mpreg_lab.support.loop_thread import LoopThread
 
     from .context import AsyncTestContext
 

@@ -26,10 +26,10 @@ from mpreg_lab.cluster.inprocess import InProcessHandle, InProcessLauncher
 from mpreg_lab.cluster.launcher import ListenConfig, cluster_token
 from mpreg_lab.cluster.spec import NodeSpec, default_slots, resource_names
 from mpreg_lab.errors import ClusterError, ClusterSpecError, MpregError, UnknownNodeError
-from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.node.functions import Function, function_name
 from mpreg_lab.node.node import Node
 from mpreg_lab.protocol.messages import Member
+from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.transport.auth import TokenFile
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.websocket import url_of

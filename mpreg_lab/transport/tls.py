@@ -12,8 +12,8 @@ from tempfile import TemporaryDirectory
 import msgspec
 from msgspec.structs import force_setattr
 
-from mpreg_lab import files
 from mpreg_lab.errors import ClusterSpecError
+from mpreg_lab.support import files
 
 
 class Tls(msgspec.Struct, frozen=True):

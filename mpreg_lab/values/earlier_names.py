@@ -54,7 +54,21 @@ _SINCE_0_5 = {
     for name in names.split()
 }
 """Modules of 0.5.0 that have moved, and their current names."""
-_IN_KEYS = {new: old for old, new in _SINCE_0_5.items()} | _IN_0_4
+
+_WORKER = "mpreg_lab.parallel_loops.worker"
+_ONCE_AT_ROOT = "deprecation files frames loop_thread parsing patches public weak_set"
+_SINCE_0_6 = {
+    **{f"mpreg_lab.{name}": f"mpreg_lab.support.{name}" for name in _ONCE_AT_ROOT.split()},
+    **{f"mpreg_lab.engine.iterations.{name}": f"{_WORKER}.{name}" for name in ("places", "trace", "work")},
+    "mpreg_lab.engine.iterations.packet": f"{_WORKER}.results",
+    "mpreg_lab.cluster.automatic": "mpreg_lab.cluster.parallel_map",
+}
+"""The same for 0.6.0."""
+_RENAMED_CLASSES = {
+    ("mpreg_lab.engine.iterations.packet", "Packet"): "BatchResult",
+    ("mpreg_lab.engine.iterations.work", "Task"): "Batch",
+}
+_IN_KEYS = {new: old for old, new in (_SINCE_0_5 | _SINCE_0_6).items()} | _IN_0_4
 
 _ONCE_IN_PROTOCOL = (
     *("blame", "code_pickling", "copying", "differences", "error_pickling", "fingerprint"),
@@ -76,17 +90,20 @@ _MOVED_FUNCTIONS = {
 """The functions that have left those modules, and their current modules."""
 
 _FIRST_NAMES = {"mpreg_lab.values.payload:_new_error": "mpreg_lab.protocol.payload:_new_error"}
-"""Functions that were part of cache keys before they got their name of 0.4.0."""
+"""Functions and classes that were part of cache keys under another name."""
+_FIRST_NAMES |= {f"{module}:{new}": f"{module}:{old}" for (module, old), new in _RENAMED_CLASSES.items()}
 
-MOVED = frozenset((*_BEFORE_0_4, *_SINCE_0_4, *_SINCE_0_5))
-"""The modules of earlier releases that have another name."""
+_MOVED_PACKAGES = ("mpreg_lab.workflow.cells", "mpreg_lab.engine.iterations")
+MOVED = frozenset((*_BEFORE_0_4, *_SINCE_0_4, *_SINCE_0_5, *_SINCE_0_6, *_MOVED_PACKAGES))
+"""The modules and packages of earlier releases that have another name."""
 
 
-def current_module(module: str, name: str) -> str:
-    """Return the module that has the function or class which a pickle names."""
+def current_name(module: str, name: str) -> tuple[str, str]:
+    """Return the current module and name of a function or class that a pickle names."""
+    name = _RENAMED_CLASSES.get((module, name), name)
     if module in _BEFORE_0_4:
         module = _MOVED_FUNCTIONS.get(name, _BEFORE_0_4[module])
-    return _SINCE_0_4.get(module) or _SINCE_0_5.get(module, module)
+    return _SINCE_0_4.get(module) or _SINCE_0_5.get(module) or _SINCE_0_6.get(module, module), name
 
 
 def name_in_keys(name: str) -> str:

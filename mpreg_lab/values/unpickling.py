@@ -7,7 +7,7 @@ import pickle
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from .earlier_names import MOVED, current_module
+from .earlier_names import MOVED, current_name
 from .mappings import writable
 
 Packed = tuple[bytes | memoryview, tuple[bytes | memoryview, ...]]
@@ -38,7 +38,7 @@ def load_with(data: bytes, objects: Sequence[Any], buffers: Sequence[Any] = ()) 
     """Unpickle a value whose persistent ids are the positions of these objects, or names such as "module:Class"."""
     from pkgutil import resolve_name  # Most values are loaded without it.
 
-    class Unpickler(pickle.Unpickler):
+    class Unpickler(_EarlierUnpickler):
         def persistent_load(self, place: int | str) -> Any:
             return resolve_name(place) if isinstance(place, str) else objects[place]
 
@@ -46,7 +46,7 @@ def load_with(data: bytes, objects: Sequence[Any], buffers: Sequence[Any] = ()) 
 
 
 class _EarlierUnpickler(pickle.Unpickler):
-    """Loads pickles that name modules which have moved. It is slower, so only these pickles use it."""
+    """Loads pickles that name modules which have moved. It is slower than `pickle.loads`."""
 
     def find_class(self, module: str, name: str) -> Any:
-        return super().find_class(current_module(module, name), name)
+        return super().find_class(*current_name(module, name))

@@ -6,7 +6,7 @@ from enum import StrEnum
 
 import msgspec
 
-from mpreg_lab.public import public_dir
+from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import FunctionName, NodeName, Resource
 from mpreg_lab.workflow.steps.text import plain
 

@@ -14,8 +14,8 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import astuple, force_setattr
 
 from mpreg_lab.errors import InvalidStepError, ReferenceValueError, UnknownStepError, WorkflowError
-from mpreg_lab.parsing import parse_expression
-from mpreg_lab.public import public_dir
+from mpreg_lab.support.parsing import parse_expression
+from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import ATOMS, FunctionName, NodeName, Resource, StepName
 
 from .cell_lines import CellLines

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.errors import (
     CycleError,
     DuplicateStepError,
@@ -23,7 +22,8 @@ from mpreg_lab.errors import (
     UnknownStepError,
     WorkflowError,
 )
-from mpreg_lab.public import public_dir
+from mpreg_lab.support.deprecation import warn_deprecated
+from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import FunctionName, NodeName, StepName
 from mpreg_lab.workflow.steps.latest import latest_version
 

@@ -10,24 +10,17 @@ from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 
-from mpreg_lab.parsing import parse_module
+from mpreg_lab.support.parsing import parse_module
 
 PACKAGE = "mpreg_lab"
 
 LEVELS = {
-    "deprecation": 0,
     "errors": 0,
-    "files": 0,
-    "patches": 0,
-    "public": 0,
     "runtime": 0,
+    "support": 0,
     "system": 0,
     "types": 0,
-    "weak_set": 0,
-    "frames": 0,
-    "parsing": 0,
     "step_context": 0,
-    "loop_thread": 0,
     "workflow": 1,
     "inline_figures": 1,
     "values": 2,
@@ -42,22 +35,24 @@ LEVELS = {
     "client": 5,
     "browser": 5,
     "cluster": 6,
-    "notebook": 7,
-    "testing": 7,
-    "tutorials": 7,
-    "examples": 8,
-    "cli": 8,
-    "__main__": 8,
-    "__init__": 8,
+    "parallel_loops": 7,
+    "notebook": 8,
+    "testing": 8,
+    "tutorials": 8,
+    "examples": 9,
+    "cli": 9,
+    "__main__": 9,
+    "__init__": 9,
 }
 """The level of each module and package directly in `mpreg_lab`. These units may import units of lower levels."""
 
 INNER_LEVELS = {
     "workflow": ("steps", "*", "scheduling"),
-    "cells": ("*", "reading", "workflows", "loops"),
+    "cells": ("*", "reading", "workflows"),
+    "parallel_loops": ("worker", "*", "analysis", "runtime"),
     "values": ("inspection", "*", "copies", "comparing", "packing", "payload items blocks adapters"),
     "view": ("formats", "summaries", "drawing", "reports", "*"),
-    "engine": ("*", "settings", "set_ups", "calling", "iterations per_node driver inline"),
+    "engine": ("*", "settings", "set_ups", "calling", "per_node driver inline"),
     "client": (
         *("*", "runs", "session stored_runs history aio watch"),
         *("calls", "cache", "loop", "keywords options verbs sync"),
@@ -66,23 +61,22 @@ INNER_LEVELS = {
 }
 """The levels within a package, from the lowest. Each may import itself and those before it. "*": all other modules."""
 
-INDEPENDENT = {("node.mpreg", "node.entry"), ("cells.loops", "cells.workflows")}
+INDEPENDENT = {("node.mpreg", "node.entry")}
 """The first must not import the second in spite of their levels."""
 
 SENDING_SEES = ("cluster.sending", "cluster.launcher", "cluster.spec")
 """The parts of `cluster` that `cluster.sending` may import."""
 
-BASE = {"errors", "public", "runtime", "step_context", "system", "types"}
+BASE = {"errors", "runtime", "step_context", "system", "types"}
 """All units may import these, even those of level 0: loop_thread uses the exceptions in errors."""
 
 ALSO = {
     *(("cli", "examples"), ("cli", "__init__"), ("__main__", "cli")),
     *(("examples", "__init__"), ("__init__", "cli"), ("notebook", "examples")),
-    ("parsing", "frames"),
-    ("loop_thread", "deprecation"),
+    ("errors", "support"),
 }
 """Pairs of units. The first may import the second in spite of their levels: `%mpreg demo` runs the examples, and
-warnings on a loop point at the line that has started their task."""
+exceptions list their public names."""
 
 DOCUMENTED_PATHS = {"workflow.notation"}
 """These only offer names of a higher level under a path that users import. The package does not import them."""
@@ -107,7 +101,7 @@ LIBRARIES = {
     "joblib": ("cluster.joblib_backend",),
     "jupyter_client": ("notebook",),
     "marshal": (),
-    "matplotlib": ("engine.pyplot", "notebook", "view.reports.figures"),
+    "matplotlib": ("engine.pyplot", "notebook", "parallel_loops.runtime.replay", "view.reports.figures"),
     "msgpack": ("cluster.dask_pool.agent.pipe",),
     "nest_asyncio2": ("notebook.waiting",),
     "numpy": (*_APPLY, "examples.ml_inference", "testing", "view"),
@@ -135,6 +129,8 @@ PURE = (
     "workflow",
     "values",
     "cells",
+    "parallel_loops.analysis",
+    "parallel_loops.policy",
     "protocol",
     "node.router",
     "node.peers.membership",
@@ -168,7 +164,7 @@ STORED_NAMES = {
 RUNTIME = {"queue", "random", "secrets", "threading", "time"}
 RUNTIME_USERS = (
     *("client", "cluster", "engine", "node", "protocol", "transport", "values", "workflow"),
-    *("loop_thread", "step_context", "system"),
+    *("parallel_loops", "support.loop_thread", "step_context", "system"),
 )
 """These parts must use `mpreg_lab.runtime` instead of the libraries in RUNTIME, so that tests can replace it."""
 
@@ -193,7 +189,7 @@ SEES_ONLY = {
         "workflow.steps.text",
         "workflow.model",
         "errors",
-        "public",
+        "support.public",
         "types",
     ),
     "notebook.widgets": (

@@ -11,7 +11,7 @@ from typing import TypeGuard
 
 import pytest
 
-from mpreg_lab.parsing import parse_module
+from mpreg_lab.support.parsing import parse_module
 from tests.architecture.imports import Module, read_tree, tree_of
 
 ROOT = Path(__file__).parents[2] / "mpreg_lab"

@@ -55,7 +55,7 @@ def test_the_package_is_found_at_all():
             "from mpreg_lab.transport import base",
             "engine (level 4) must not import transport (level 4)",
         ),
-        ("client/sync.py", "from mpreg_lab import Client", "client (level 5) must not import __init__ (level 8)"),
+        ("client/sync.py", "from mpreg_lab import Client", "client (level 5) must not import __init__ (level 9)"),
         ("client/sync.py", "from mpreg_lab import cluster", "client (level 5) must not import cluster (level 6)"),
         (
             "client/sync.py",
@@ -161,7 +161,7 @@ def test_a_wrong_import_is_found_with_file_and_line(path: str, line: str, proble
 @pytest.mark.parametrize(
     ("path", "line"),
     [
-        ("loop_thread.py", "from mpreg_lab.errors import WrongThreadError"),
+        ("support/loop_thread.py", "from mpreg_lab.errors import WrongThreadError"),
         ("client/sync.py", "from mpreg_lab import errors, types"),
         ("client/sync.py", "from mpreg_lab.workflow.model import Ref\nfrom .aio import AsyncClient"),
         ("transport/websocket.py", "import websockets.asyncio.client\nfrom mpreg_lab import runtime"),
@@ -212,13 +212,13 @@ def test_a_private_name_stays_in_its_package():
 def test_a_pure_module_must_not_import_a_clock_indirectly():
     tree = tree_of(
         {
-            "loop_thread.py": "import asyncio",
-            "types.py": "import mpreg_lab.loop_thread",
+            "support/loop_thread.py": "import asyncio",
+            "types.py": "import mpreg_lab.support.loop_thread",
             "workflow/scheduler.py": "\nfrom mpreg_lab.types import StepName",
         }
     )
 
     assert (
-        "mpreg_lab/workflow/scheduler.py:2: workflow.scheduler is pure, but imports types -> loop_thread -> asyncio"
-        in violations(tree)
+        "mpreg_lab/workflow/scheduler.py:2: workflow.scheduler is pure, but imports "
+        "types -> support.loop_thread -> asyncio" in violations(tree)
     )

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from mpreg_lab.parsing import parse_module
+from mpreg_lab.support.parsing import parse_module
 from tests.architecture.imports import read_tree
 
 ROOT = Path(__file__).parents[2] / "mpreg_lab"
@@ -14,7 +14,7 @@ LIBRARY = r"(duckdb|jax|matplotlib|numpy|pandas|pint|polars|pyarrow|sklearn|torc
 ABOUT_LIBRARIES = ("values.adapters.", "engine.tracking.duckdb.", "engine.tracking.native.", "engine.pyplot.")
 """These may use internals. Tracking needs the ledger, which is above the level of the adapters."""
 USERS = ("view.", "notebook.", "examples.", "testing.", "cluster.pandas_apply.", "client.runs.saved_run.")
-USERS += ("client.loop.apply.", "client.loop.table_parts.", "client.loop.table_results.")
+USERS += ("parallel_loops.runtime.", "client.loop.apply.", "client.loop.table_parts.", "client.loop.table_results.")
 """These show values, or compute with the public functions of libraries."""
 MAY_NAME = {
     # They call adapters.
@@ -55,8 +55,13 @@ MAY_NAME = {
     # Below the adapters too. They have tables of public names, for reading cells.
     *("cells.reading.conventions", "cells.reading.seeds", "cells.reading.objects", "workflow.steps.blocks"),
     # They recognize the public classes and the global generators that decide how a loop is divided and checked.
-    *("cells.reading.touches", "cells.loops.ahead", "cells.loops.division", "cells.reading.kinds"),
-    *(f"engine.iterations.{module}" for module in ("packet", "places", "seeding", "trace")),
+    *(
+        "parallel_loops.analysis.accesses",
+        "parallel_loops.analysis.ahead",
+        "parallel_loops.analysis.division",
+        "cells.reading.kinds",
+    ),
+    *(f"parallel_loops.worker.{module}" for module in ("results", "places", "seeding", "trace")),
 }
 PATCHED = {"matplotlib._pylab_helpers"}
 """The private modules in the tables of patches."""

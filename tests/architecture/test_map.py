@@ -4,7 +4,7 @@ import ast
 import re
 from pathlib import Path
 
-from mpreg_lab.parsing import parse_module
+from mpreg_lab.support.parsing import parse_module
 
 ROOT = Path(__file__).parents[2]
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import mpreg_lab
-from mpreg_lab.parsing import parse_module
+from mpreg_lab.support.parsing import parse_module
 
 _NAMESPACE = re.compile(r"sys\.modules|vars\([^()]*(\([^()]*\))?\)|globals\(\)|[\w.]+\.(__dict__|__globals__|user_ns)")
 _VIEW = re.compile(r"\.(items|keys|values)\(\)$")

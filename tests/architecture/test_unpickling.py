@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from mpreg_lab.parsing import parse_module
+from mpreg_lab.support.parsing import parse_module
 
 ROOT = Path(__file__).parents[2] / "mpreg_lab"
 UNPICKLERS = {"load", "loads", "Unpickler", "_Unpickler", "_loads", "_load", "read_pickle"}
@@ -52,7 +52,6 @@ def test_there_is_exactly_one_module_that_unpickles():
     assert sorted(found) == [
         # It runs in Dask's workers, which lack this package and unpickle each task.
         "cluster/dask_pool/agent/host.py: call, classes = cloudpickle.loads",
-        "values/unpickling.py: class Unpickler",
         "values/unpickling.py: class _EarlierUnpickler",
         "values/unpickling.py: load_plain = pickle.loads",
         "values/unpickling.py: return pickle.loads",

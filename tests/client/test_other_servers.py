@@ -15,7 +15,7 @@ from mpreg_lab import Client, LocalCluster, Step, Workflow
 from mpreg_lab.cli import main
 from mpreg_lab.client import reconnection
 from mpreg_lab.errors import ConnectError, MpregError
-from mpreg_lab.loop_thread import LoopThread
+from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.types import StepName

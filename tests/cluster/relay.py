@@ -8,7 +8,7 @@ from types import TracebackType
 from typing import Self
 from urllib.parse import urlsplit
 
-from mpreg_lab.loop_thread import LoopThread
+from mpreg_lab.support.loop_thread import LoopThread
 
 
 class Relay:

@@ -27,7 +27,7 @@ from mpreg_lab.errors import (
     UnknownNodeError,
     WrongThreadError,
 )
-from mpreg_lab.frames import current_frames
+from mpreg_lab.support.frames import current_frames
 from mpreg_lab.workflow.model import Group, Ref, Step, Workflow
 from mpreg_lab.workflow.record import StepStatus
 from tests.cluster.ledger import Hanging, until

@@ -1,4 +1,4 @@
-"""Public names are chosen: mpreg_lab/public.py lists them, and plumbing.txt the other members of public classes."""
+"""Public names are chosen: support/public.py lists them, and plumbing.txt the other members of public classes."""
 
 import abc
 import inspect
@@ -14,7 +14,7 @@ import mpreg_lab
 import mpreg_lab.testing.faults
 from mpreg_lab import Client, LocalCluster, Run, Step, Workflow, parse_workflow
 from mpreg_lab.client.runs.saved_run import OtherRun, SavedRun
-from mpreg_lab.public import MEMBERS, MODULES, public_dir, public_members
+from mpreg_lab.support.public import MEMBERS, MODULES, public_dir, public_members
 from scripts.api_snapshot import breaks, commands, current, describe, listed_api, listed_names
 
 ROOT = Path(__file__).parents[2]
@@ -42,7 +42,7 @@ def shown(value):
 def test_each_member_of_a_public_class_is_listed_as_public_or_as_plumbing():
     found = sorted(f"{kind.__name__}.{name}" for kind in CLASSES for name in undecided(kind))
 
-    assert not found, "Begin these with an underscore, or list them in mpreg_lab/public.py or in plumbing.txt"
+    assert not found, "Begin these with an underscore, or list them in mpreg_lab/support/public.py or in plumbing.txt"
 
 
 def test_a_new_member_is_noticed_and_neither_shown_nor_frozen(monkeypatch):

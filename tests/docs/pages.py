@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 import matplotlib
 from IPython.core.interactiveshell import InteractiveShell
 
-from mpreg_lab.parsing import parse_module
+from mpreg_lab.support.parsing import parse_module
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").glob("*.md")])

@@ -8,7 +8,7 @@ import matplotlib.pyplot as plt
 import pytest
 
 from mpreg_lab import find_cluster
-from mpreg_lab.notebook.parallel import loop
+from mpreg_lab.parallel_loops.runtime import loop
 from tests.docs.pages import ROOT, blocks
 from tests.notebook.parallel.comparing import open_notebook
 

@@ -1,6 +1,6 @@
 """The recorder of an iteration notices changes to what it has given to the notebook."""
 
-from mpreg_lab.engine.iterations.trace import Recorder
+from mpreg_lab.parallel_loops.worker.trace import Recorder
 
 
 def test_a_value_that_cannot_be_read_counts_as_changed(monkeypatch):

@@ -9,10 +9,11 @@ from pathlib import Path
 import pytest
 import trustme
 
-from mpreg_lab import Client, LocalCluster, Run, Step, Workflow, files
+from mpreg_lab import Client, LocalCluster, Run, Step, Workflow
 from mpreg_lab.cli import main
 from mpreg_lab.cluster.standalone import read_token, write_token
 from mpreg_lab.errors import ClusterSpecError, SavedRunError
+from mpreg_lab.support import files
 from mpreg_lab.transport.tls import Tls
 from mpreg_lab.types import Secret
 from tests.each import each

@@ -57,7 +57,7 @@ BLOCKING = {
 }
 STACK = """
     import sys, traceback
-    from mpreg_lab.frames import current_frames
+    from mpreg_lab.support.frames import current_frames
     def stack(): return "".join(traceback.format_stack(current_frames()[threading.main_thread().ident]))
 """
 UNTIL_MAIN_THREAD_WAITS = f"{STACK}\n    while 'in plain_wait' not in stack(): pass"

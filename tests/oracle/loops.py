@@ -15,8 +15,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from mpreg_lab.cells.reading.liveness import bound_by
-from mpreg_lab.parsing import parse_module
+from mpreg_lab.parallel_loops.analysis.liveness import bound_by
+from mpreg_lab.support.parsing import parse_module
 from tests.notebook.parallel.comparing import Notebook, open_notebook
 from tests.thresholds.override import Override
 
@@ -185,14 +185,14 @@ _EXPRESSIONS = (
     *("found = frame[['x']].map(lambda x: {x})", "found = frame.groupby('k')[['x']].apply(lambda group: {group})"),
 )
 _THRESHOLDS = {
-    "notebook.parallel.journey._FIRST_TASK_S": (0, 0.01, 10),
-    "notebook.parallel.journey._TASK_S": (0, 10),
-    "notebook.parallel.journey.TASKS_PER_SLOT": (1, 16),
-    "notebook.parallel.journey._CHECK_REST": (0,),
-    "notebook.parallel.loop.TASKS_PER_SLOT": (1, 16),
-    "notebook.parallel.loop._BRIEFEST_S": (0,),
-    "notebook.parallel.loop._WORTH_SENDING_S": (0,),
-    "notebook.parallel.loop._STRETCH_S": (0, 0.01),
+    "parallel_loops.runtime.parallel_run._FIRST_TASK_S": (0, 0.01, 10),
+    "parallel_loops.runtime.parallel_run._TASK_S": (0, 10),
+    "parallel_loops.runtime.parallel_run.TASKS_PER_SLOT": (1, 16),
+    "parallel_loops.runtime.parallel_run._CHECK_REST": (0,),
+    "parallel_loops.runtime.loop.TASKS_PER_SLOT": (1, 16),
+    "parallel_loops.runtime.loop._BRIEFEST_S": (0,),
+    "parallel_loops.runtime.loop._WORTH_SENDING_S": (0,),
+    "parallel_loops.runtime.loop._STRETCH_S": (0, 0.01),
 }
 
 

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import mpreg_lab
 from mpreg_lab import LocalCluster
-from mpreg_lab.parsing import parse_module
+from mpreg_lab.support.parsing import parse_module
 from tests.thresholds import override
 from tests.thresholds.drawing import DRAWN, REASONS, TABLE, draw, needed
 
 PACKAGE = Path(mpreg_lab.__file__).parent
-WITHOUT_PATHS = ("cli.", "examples.", "notebook.", "system.windows.", "testing.", "view.")
+WITHOUT_PATHS = ("cli.", "examples.", "notebook.", "parallel_loops.runtime.", "system.windows.", "testing.", "view.")
 """The oracle and the simulator do not compare what these packages do."""
 
 

@@ -11,10 +11,10 @@ from types import ModuleType, SimpleNamespace
 import pytest
 
 from mpreg_lab.engine.settings.caller_context import CallerContext
+from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.inspection.libraries import own_modules
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.weak_set import WeakSet
 
 
 def test_modules_can_be_imported_while_the_own_ones_are_searched(monkeypatch: pytest.MonkeyPatch) -> None:

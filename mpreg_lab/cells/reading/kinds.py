@@ -6,11 +6,12 @@ import io
 from collections.abc import Iterator
 from typing import Any
 
-from mpreg_lab.cells.reading.objects import defines, is_array
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.blocks import is_local, parts_in
+
+from .objects import defines, is_array
 
 _OF_THE_NOTEBOOK = ("_csv", "csv", "sqlite3", "tqdm", "ipywidgets", "plotly", "bokeh", "IPython", "mpreg_lab")
 """Objects of these packages are of no use on other threads either."""

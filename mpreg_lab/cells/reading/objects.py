@@ -17,7 +17,7 @@ from pathlib import PurePath
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
-from mpreg_lab.parsing import parse_module
+from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.system.installed import is_installed
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.blocks import is_local, parts_in

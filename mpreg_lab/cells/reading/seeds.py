@@ -10,7 +10,7 @@ from functools import cache, reduce
 from pathlib import Path
 from types import FunctionType
 
-from mpreg_lab.parsing import parse_expression, parse_module
+from mpreg_lab.support.parsing import parse_expression, parse_module
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
 from . import conventions

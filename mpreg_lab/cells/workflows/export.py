@@ -20,7 +20,7 @@ import msgspec
 
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.errors import WorkflowError
-from mpreg_lab.parsing import parse_expression
+from mpreg_lab.support.parsing import parse_expression
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import (
     EACH,

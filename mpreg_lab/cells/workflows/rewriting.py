@@ -18,7 +18,7 @@ from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.objects import defines
 from mpreg_lab.cells.reading.scopes import Definition, assigned_names, free_names, names_in, root_of
 from mpreg_lab.cells.reading.trees import copied_tree
-from mpreg_lab.parsing import parse_module
+from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.limits import MAX_STEPS

@@ -20,7 +20,7 @@ from typing import Any, Literal, NamedTuple, NoReturn, Self, cast
 from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.errors import NotationError
-from mpreg_lab.parsing import parse_module
+from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
 from mpreg_lab.workflow.steps.limits import MAX_STEPS

@@ -24,7 +24,7 @@ from mpreg_lab.cells.reading.objects import Trait, has
 from mpreg_lab.cells.reading.scopes import assigned_names, free_names, names_in, root_of
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.errors import NotationError
-from mpreg_lab.parsing import parse_expression
+from mpreg_lab.support.parsing import parse_expression
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref
 from mpreg_lab.workflow.steps.blocks import (

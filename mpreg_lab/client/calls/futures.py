@@ -18,11 +18,11 @@ from mpreg_lab.client.blocking import hide_internal_frames
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.runs.step_queue import SubmittedStep, when_ended
-from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.errors import RemoteError, StepNotFinishedError, UnserialisableRunError
-from mpreg_lab.loop_thread import uninterrupted
-from mpreg_lab.public import public_dir
 from mpreg_lab.step_context import cancel_with_step
+from mpreg_lab.support.deprecation import warn_deprecated
+from mpreg_lab.support.loop_thread import uninterrupted
+from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import Result
 from mpreg_lab.values.copies.copying import are_immutable
 from mpreg_lab.values.copies.differences import warn_again

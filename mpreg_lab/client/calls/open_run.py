@@ -16,8 +16,8 @@ from mpreg_lab.client.runs.rerun import Rerun
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.client.runs.run import Run, note_functions
 from mpreg_lab.client.runs.step_queue import SubmittedStep
-from mpreg_lab.deprecation import warn_deprecated
 from mpreg_lab.errors import RunCancelledError, RunFailedError, RunNotFinishedError
+from mpreg_lab.support.deprecation import warn_deprecated
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import ParameterValue, Ref, Step
 from mpreg_lab.workflow.ranges import ItemNames

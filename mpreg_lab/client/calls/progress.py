@@ -17,8 +17,8 @@ from mpreg_lab import runtime, terminal
 from mpreg_lab.client.blocking import wait
 from mpreg_lab.client.frontend import Waitable, frontend
 from mpreg_lab.client.runs.stuck import NotedWait, StuckWatch, running_note
-from mpreg_lab.loop_thread import on_node_loop
 from mpreg_lab.step_context import is_in_step
+from mpreg_lab.support.loop_thread import on_node_loop
 from mpreg_lab.view.summaries.progress import Counts, ProgressLine, progress_bar, progress_line
 from mpreg_lab.workflow.record import StepStatus
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Any
 
-from mpreg_lab.deprecation import warn_caller
+from mpreg_lab.support.deprecation import warn_caller
 from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint
 from mpreg_lab.values.copies.reducers import CopyWarning
 

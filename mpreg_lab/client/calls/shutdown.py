@@ -10,8 +10,8 @@ from contextlib import suppress
 from mpreg_lab import runtime
 from mpreg_lab.client.blocking import plain_wait, wait
 from mpreg_lab.client.runs.rows import RowRun
+from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.values.inspection.libraries import imported
-from mpreg_lab.weak_set import WeakSet
 
 from .futures import CALLBACK_THREAD, CallFuture, print_output
 from .submitter import Submitter

@@ -16,8 +16,8 @@ from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext
-from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.protocol.messages import Member
+from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.types import FunctionName
 from mpreg_lab.workflow.cache_options import with_cache

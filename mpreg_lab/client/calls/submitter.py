@@ -31,16 +31,16 @@ from mpreg_lab.errors import (
     UnserialisableArgumentError,
     WorkflowError,
 )
-from mpreg_lab.loop_thread import LoopThread, uninterrupted
 from mpreg_lab.protocol.messages import Each, NewSteps, OfLoop, SharedArgument
 from mpreg_lab.step_context import has_seed, is_in_step
+from mpreg_lab.support.loop_thread import LoopThread, uninterrupted
+from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.values.blocks import Block, Original, TableBlocks, are_constants, blocks_of, blocks_of_parts
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.copies.copying import SubmittedMemo, copied_arguments, is_handle_class
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.payload import CannotTravelError, Payload
-from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.model import Group, Ref, Step, Workflow, references, with_references
 from mpreg_lab.workflow.plan import (
     EARLIER_RESULT,

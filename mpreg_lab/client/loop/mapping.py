@@ -34,14 +34,14 @@ from mpreg_lab.client.runs.failed_items import results_note, set_note
 from mpreg_lab.client.runs.items import Items
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.client.runs.stuck import running_note
-from mpreg_lab.deprecation import warn_caller
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.engine.settings.seeds import seed_of_inner_loop
 from mpreg_lab.errors import DebugError, UnserialisableResultError
-from mpreg_lab.loop_thread import on_node_loop
 from mpreg_lab.protocol.messages import OfLoop
-from mpreg_lab.public import public_dir
+from mpreg_lab.support.deprecation import warn_caller
+from mpreg_lab.support.loop_thread import on_node_loop
+from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import FunctionName, Result, RunId, StepName
 from mpreg_lab.values.blocks import BlockKind, Blocks, TableBlocks
 from mpreg_lab.values.copies.differences import noting_generators, warn_again

@@ -10,8 +10,8 @@ from typing import Any, Protocol, TypeVar
 
 from msgspec.structs import replace
 
-from mpreg_lab.deprecation import warn_caller
 from mpreg_lab.errors import MpregError
+from mpreg_lab.support.deprecation import warn_caller
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Plan, kept_steps
 from mpreg_lab.workflow.record import RunRecord

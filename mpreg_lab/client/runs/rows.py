@@ -18,8 +18,8 @@ from mpreg_lab.errors import (
     StepNotFinishedError,
     StepSkippedError,
 )
-from mpreg_lab.loop_thread import uninterrupted
 from mpreg_lab.protocol.messages import RunDone, Supply
+from mpreg_lab.support.loop_thread import uninterrupted
 from mpreg_lab.types import FunctionName, RunId, StepName
 from mpreg_lab.values.items import SmallResult, payload_of
 from mpreg_lab.values.payload import Payload, add_note, loaded_error

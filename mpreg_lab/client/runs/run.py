@@ -14,11 +14,10 @@ from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from msgspec.structs import replace
 
-from mpreg_lab import files, runtime, terminal
+from mpreg_lab import runtime, terminal
 from mpreg_lab.cells.workflows.export import python_script
 from mpreg_lab.client.blocking import hide_internal_frames, in_a_thread, wait, wait_async
 from mpreg_lab.client.frontend import frontend
-from mpreg_lab.deprecation import user_line, warn_caller, warn_deprecated
 from mpreg_lab.engine.driver import LIVE_S
 from mpreg_lab.engine.memory import SMALL_BYTES
 from mpreg_lab.engine.program import program
@@ -42,6 +41,8 @@ from mpreg_lab.errors import (
 from mpreg_lab.protocol.messages import RemoteResult, RunDone
 from mpreg_lab.protocol.mpreg import raised
 from mpreg_lab.step_context import CurrentStep, cancel_with_step
+from mpreg_lab.support import files
+from mpreg_lab.support.deprecation import user_line, warn_caller, warn_deprecated
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
 from mpreg_lab.values.copies.differences import warn_again
 from mpreg_lab.values.payload import Payload, add_note, loaded_error, message_of

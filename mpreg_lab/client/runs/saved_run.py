@@ -9,12 +9,13 @@ from contextvars import copy_context
 from os import PathLike
 from typing import TYPE_CHECKING, Any
 
-from mpreg_lab import files, runtime
+from mpreg_lab import runtime
 from mpreg_lab.client.blocking import hide_internal_frames
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.errors import DebugError, MpregError, SavedRunError, UnknownStepError, require
 from mpreg_lab.protocol.messages import Message, RunDone, RunUpdate
-from mpreg_lab.public import public_dir
+from mpreg_lab.support import files
+from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.view.drawing.graph import page_scene, svg

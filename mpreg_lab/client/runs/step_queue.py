@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from mpreg_lab import runtime
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.errors import ConnectionLostError, MpregError
-from mpreg_lab.loop_thread import uninterrupted
 from mpreg_lab.protocol.messages import Append, NewSteps, Supply
+from mpreg_lab.support.loop_thread import uninterrupted
 from mpreg_lab.types import FunctionName, RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.columns import LazyColumn

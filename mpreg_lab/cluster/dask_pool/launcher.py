@@ -20,11 +20,11 @@ from mpreg_lab.cluster.launcher import Handle, Launcher, ListenConfig, Location,
 from mpreg_lab.cluster.sending.functions import FunctionRegistry
 from mpreg_lab.cluster.sending.sent_functions import Registration
 from mpreg_lab.cluster.spec import NodeSpec
-from mpreg_lab.deprecation import user_line
 from mpreg_lab.errors import ClusterError, MpregError
 from mpreg_lab.node.execution.journal import Crash
 from mpreg_lab.node.functions import describe
 from mpreg_lab.protocol.messages import FunctionInfo, Member
+from mpreg_lab.support.deprecation import user_line
 from mpreg_lab.system.children import describe_end
 from mpreg_lab.transport.base import Connection as NodeConnection
 from mpreg_lab.transport.peer import Peer

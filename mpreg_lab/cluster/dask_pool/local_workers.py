@@ -17,7 +17,7 @@ from mpreg_lab import runtime
 from mpreg_lab.cluster.node_start import MATPLOTLIB_BACKEND, abandon, late_start, start_limit_s, starts_in_time
 from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import ClusterError
-from mpreg_lab.patches import Patch, Patches
+from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.system import processes as system
 from mpreg_lab.system.bare_children import without_debugger
 from mpreg_lab.system.machine import allow_open_files

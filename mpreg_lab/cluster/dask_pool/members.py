@@ -12,12 +12,12 @@ from mpreg_lab import runtime
 from mpreg_lab.cluster.launcher import Handle, Location
 from mpreg_lab.cluster.sending.sent_functions import SentFunctions
 from mpreg_lab.cluster.spec import NodeSpec
-from mpreg_lab.deprecation import user_line
 from mpreg_lab.errors import ClusterError, ConnectionLostError, FunctionError
 from mpreg_lab.node.execution.module_copies import Differences
 from mpreg_lab.node.functions import BUILTINS, describe, function_name
 from mpreg_lab.node.gauge import Gauge
 from mpreg_lab.protocol.messages import FunctionInfo, Member, Register
+from mpreg_lab.support.deprecation import user_line
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.inspection.libraries import version_of
 from mpreg_lab.values.packing.module_state import Place

@@ -54,11 +54,11 @@ from mpreg_lab.protocol.messages import (
     Outcome,
     RemoteResult,
 )
+from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.types import POOL, FunctionName, NodeName, RunId, StepName
 from mpreg_lab.values.inspection.libraries import unimportable
 from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.values.shared_memory import SHARED_BYTES
-from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.scheduling.failures import lost_in_progress

@@ -24,7 +24,6 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.errors import MpregError
-from mpreg_lab.loop_thread import LoopThread, node_loops
 from mpreg_lab.node.background import Background
 from mpreg_lab.node.cache.cache import Cache
 from mpreg_lab.node.execution.batches import BatchCalls, calls_of
@@ -48,6 +47,7 @@ from mpreg_lab.protocol.messages import (
     Message,
     Outcome,
 )
+from mpreg_lab.support.loop_thread import LoopThread, node_loops
 from mpreg_lab.types import NodeName, RunId, StepName
 from mpreg_lab.values.inspection.libraries import version_of
 from mpreg_lab.values.payload import Payload

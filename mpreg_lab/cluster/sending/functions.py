@@ -15,16 +15,16 @@ from mpreg_lab import runtime
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.cluster.launcher import Handle, Launcher, Location
 from mpreg_lab.errors import FunctionError, MpregError
-from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.node.functions import BUILTINS, Function, describe
 from mpreg_lab.step_context import release_slot
+from mpreg_lab.support.loop_thread import LoopThread
+from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, Fingerprint, ReadOnce, only_references
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.snapshots import Snapshots
 from mpreg_lab.values.inspection.libraries import is_importable
 from mpreg_lab.values.payload import CannotTravelError, Payload, is_plain
-from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from mpreg_lab.workflow.steps.attributes import attribute_of

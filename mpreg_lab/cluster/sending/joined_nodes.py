@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from mpreg_lab.cluster.launcher import Launcher
-from mpreg_lab.deprecation import user_line
 from mpreg_lab.node.router import JOINED_NODES
+from mpreg_lab.support.deprecation import user_line
 from mpreg_lab.types import FunctionName, NodeName
 
 from .sent_functions import Registration

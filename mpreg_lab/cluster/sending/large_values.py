@@ -19,8 +19,8 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.lent_values import KEPT_S, lend, parts_of_values, reduced, value_at
-from mpreg_lab.loop_thread import LoopThread
 from mpreg_lab.node.functions import Function
+from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.values import shared_memory
 from mpreg_lab.values.comparing.fingerprint import LARGE, Fingerprint, ReadOnce, modifiable_in
 from mpreg_lab.values.comparing.parts import Part, Parts, State, named_in

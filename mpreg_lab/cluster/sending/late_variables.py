@@ -9,8 +9,8 @@ from collections.abc import Callable
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
-from mpreg_lab.deprecation import warn_caller
 from mpreg_lab.step_context import is_in_step
+from mpreg_lab.support.deprecation import warn_caller
 from mpreg_lab.system.environment import key_of, variables
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS
 from mpreg_lab.values.comparing.parts import Parts

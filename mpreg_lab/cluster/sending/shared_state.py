@@ -15,13 +15,13 @@ from typing import NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.cluster.launcher import Handle, Launcher
-from mpreg_lab.deprecation import user_line
+from mpreg_lab.support.deprecation import user_line
+from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.comparing.fingerprint import ReadOnce
 from mpreg_lab.values.comparing.parts import Parts, State
 from mpreg_lab.values.inspection.libraries import is_importable
 from mpreg_lab.values.packing.module_state import Content, Place, content_at, places_in
-from mpreg_lab.weak_set import WeakSet
 
 from .module_files import ModuleFiles, Version
 from .update import Update

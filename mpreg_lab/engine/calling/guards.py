@@ -71,7 +71,7 @@ class Guards:
 
 
 def is_checked(function: Any) -> bool:
-    """Whether a function finds its own changes, and its caller acts on them: see `engine/iterations`."""
+    """Whether a function finds its own changes, and its caller acts on them: see `parallel_loops/worker`."""
     return type(function) is FunctionType and CHECKS_ITSELF in function.__dict__
 
 

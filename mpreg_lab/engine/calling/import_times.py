@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from mpreg_lab import runtime
-from mpreg_lab.patches import Patch, Patches
+from mpreg_lab.support.patches import Patch, Patches
 
 _KEPT = 64
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from mpreg_lab import runtime
-from mpreg_lab.frames import current_frames
+from mpreg_lab.support.frames import current_frames
 
 _Result = TypeVar("_Result")
 

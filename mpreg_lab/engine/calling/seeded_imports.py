@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from types import ModuleType
 from typing import Any
 
-from mpreg_lab.parsing import parse_module
+from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.values.comparing.library_names import library_names
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.copies.reducers import library_generators

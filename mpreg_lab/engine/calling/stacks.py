@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Protocol
 
 from mpreg_lab.engine.output import with_cell_names
+from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.types import NodeName, RunId
-from mpreg_lab.weak_set import WeakSet
 
 Place = tuple[str, int, str]
 """The file, the line and the function of a frame."""

@@ -10,7 +10,7 @@ from typing import Protocol
 from mpreg_lab import runtime
 from mpreg_lab.engine.output import Printed, capture_with
 from mpreg_lab.engine.set_ups.per_node_values import WorkerValues
-from mpreg_lab.loop_thread import uninterrupted
+from mpreg_lab.support.loop_thread import uninterrupted
 
 _MOST_IDLE = 16
 """The maximum number of idle threads. Any further thread ends when it becomes idle."""

@@ -21,8 +21,8 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.tracking import KeptFiles
+from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.weak_set import WeakSet
 from mpreg_lab.workflow.record import SetUp
 
 from .definitions import Definition, family_of

@@ -21,7 +21,7 @@ from pathlib import PurePath
 from types import CodeType, ModuleType
 from typing import Any
 
-from mpreg_lab.parsing import literal_value, parse_module
+from mpreg_lab.support.parsing import literal_value, parse_module
 from mpreg_lab.system.installed import is_installed
 
 _LITERALS = (bool, int, float, list, tuple, dict, set)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection
 from functools import cache, partial
 from typing import Any, Literal, NamedTuple
 
-from mpreg_lab.patches import after_import
+from mpreg_lab.support.patches import after_import
 from mpreg_lab.system.environment import variables
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.copies.differences import generator_state

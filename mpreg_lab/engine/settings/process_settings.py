@@ -20,8 +20,8 @@ from typing import Any
 from mpreg_lab.engine.displays import display
 from mpreg_lab.engine.figures import is_in_kernel, painter
 from mpreg_lab.inline_figures import Formats, current_formats
-from mpreg_lab.patches import Patch, Patches, after_import
 from mpreg_lab.step_context import is_in_step
+from mpreg_lab.support.patches import Patch, Patches, after_import
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import imported
 from mpreg_lab.values.packing.code_pickling import code_pickler

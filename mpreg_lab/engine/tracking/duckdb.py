@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from mpreg_lab.patches import Define, Patch
+from mpreg_lab.support.patches import Define, Patch
 from mpreg_lab.system.paths import SEPARATORS, has_separator
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.inspection.libraries import imported, module_of

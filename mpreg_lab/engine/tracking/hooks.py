@@ -19,8 +19,8 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from mpreg_lab import runtime
-from mpreg_lab.patches import Define, Patch
 from mpreg_lab.protocol.file_states import Aspect
+from mpreg_lab.support.patches import Define, Patch
 from mpreg_lab.system import after_fork, paths
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
@@ -43,6 +43,7 @@ _OF_DATA = ("pandas.io.", "numpy.", "scipy.io.", "PIL.Image.", "joblib.numpy_pic
 _BOOKKEEPING = tuple(f"{__package__}.{name}" for name in ("digests", "states", "ledger", "memoized", "watch"))
 _CALLERS = (
     "mpreg_lab.engine.",
+    "mpreg_lab.parallel_loops.worker.",
     "mpreg_lab.node.execution.caller",
     "mpreg_lab.node.execution.awaiting",
     "mpreg_lab.examples",

@@ -12,7 +12,7 @@ import re
 from types import CodeType, FrameType
 from typing import Any
 
-from mpreg_lab.patches import Define
+from mpreg_lab.support.patches import Define
 
 from .duckdb import on_query
 from .hooks import Origin, functions, methods, path_of

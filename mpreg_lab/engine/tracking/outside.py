@@ -24,14 +24,14 @@ class Outside(NamedTuple):
         read: The files that it has read or looked for, as they were then.
         listed: The folders that it has listed.
         rereads: Whether it has read a file that it had written.
-        lasting: What must not happen twice, such as "used the network". Empty: nothing.
+        irreversible: What must not happen twice, such as "used the network". Empty: nothing.
     """
 
     read: dict[str, Stamp]
     listed: set[str]
     written: set[str]
     rereads: bool
-    lasting: str
+    irreversible: str
 
 
 def stamp_of(path: str) -> Stamp:
@@ -53,7 +53,7 @@ class OutsideLedger(Ledger):
         self._written: set[str] = set()
         self._databases: list[str] = []
         self._rereads = False
-        self._lasting = ""
+        self._irreversible = ""
 
     @contextmanager
     def watching(self) -> Iterator[None]:
@@ -74,12 +74,12 @@ class OutsideLedger(Ledger):
             if name in self._read and stamp_of(name) != self._read[name]:
                 self._written.add(name)
         used = [f"used {what}" for what in (NETWORK, SUBPROCESS) if what in self.untracked]
-        taken = Outside(self._read, self._listed, self._written, self._rereads, used[0] if used else self._lasting)
+        taken = Outside(self._read, self._listed, self._written, self._rereads, used[0] if used else self._irreversible)
         self._read = {}
         self._listed = set()
         self._written = set()
         self._rereads = False
-        self._lasting = ""
+        self._irreversible = ""
         self.untracked.clear()
         return taken
 
@@ -102,7 +102,7 @@ class OutsideLedger(Ledger):
         self.read_all(path, own=True)
 
     def connect(self, path: str) -> None:
-        self._lasting = self._lasting or f"opened the database {path}"
+        self._irreversible = self._irreversible or f"opened the database {path}"
         self.read(path, own=True)
         self._databases.append(self._path(path, own=True))
 
@@ -122,7 +122,7 @@ class OutsideLedger(Ledger):
         if what == "kind" and not is_file:  # Each iteration may make the same folder.
             return
         if what == "log" or what == "kind" or name in self._read:
-            self._lasting = self._lasting or f"changed the file {path}"
+            self._irreversible = self._irreversible or f"changed the file {path}"
         self._written.add(name)
 
     def move(self, source: str, target: str) -> None:

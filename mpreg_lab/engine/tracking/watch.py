@@ -11,8 +11,8 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from mpreg_lab.patches import Patches
 from mpreg_lab.protocol.file_states import Observed
+from mpreg_lab.support.patches import Patches
 from mpreg_lab.system.paths import NATIVE_TESTS
 from mpreg_lab.values.comparing.library_names import library_names
 from mpreg_lab.values.comparing.parts import Parts

@@ -19,8 +19,8 @@ from mpreg_lab.engine.set_ups.per_node_values import Attempt
 from mpreg_lab.engine.settings.caller_context import Options
 from mpreg_lab.engine.settings.process_settings import is_importing
 from mpreg_lab.errors import NoStepError
-from mpreg_lab.patches import Patch, after_import
 from mpreg_lab.step_context import current_step
+from mpreg_lab.support.patches import Patch, after_import
 from mpreg_lab.system.environment import DIRECTORY_SETTERS, key_of, set_variable, variables
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.copies.step_warnings import warn_of_step

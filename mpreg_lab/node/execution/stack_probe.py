@@ -20,7 +20,7 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.stacks import Place, is_ours
 from mpreg_lab.engine.settings.caller_context import awaited_in
-from mpreg_lab.frames import current_frames
+from mpreg_lab.support.frames import current_frames
 from mpreg_lab.system.crash_memory import attach
 from mpreg_lab.system.processes import offer_dumps, request_dump
 from mpreg_lab.types import RunId

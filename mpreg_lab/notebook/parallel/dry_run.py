@@ -9,25 +9,26 @@ from collections.abc import Iterator
 from types import CodeType, FunctionType
 from typing import Any
 
-from mpreg_lab.cells.loops.division import Reason, Stage, divide, lines_in
-from mpreg_lab.cells.loops.rewriting import ADD, WrittenLoop, rewrite
-from mpreg_lab.cells.loops.variables import Circumstances
 from mpreg_lab.cells.reading import conventions
-from mpreg_lab.cells.reading.liveness import bound_by
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.cells.reading.seeds import seeded_before
-from mpreg_lab.cells.reading.touches import TouchReader
-from mpreg_lab.parsing import parse_module
-
-from . import messages
-from .options import CellOptions
-from .preparation import why_in_order
+from mpreg_lab.parallel_loops.analysis.accesses import AccessReader
+from mpreg_lab.parallel_loops.analysis.division import Stage, divide, lines_in
+from mpreg_lab.parallel_loops.analysis.liveness import bound_by
+from mpreg_lab.parallel_loops.analysis.rewriting import ADD, WrittenLoop, rewrite
+from mpreg_lab.parallel_loops.analysis.variables import LoopContext
+from mpreg_lab.parallel_loops.reasons import Reason
+from mpreg_lab.parallel_loops.runtime import messages
+from mpreg_lab.parallel_loops.runtime.options import CellOptions
+from mpreg_lab.parallel_loops.runtime.preparation import why_in_order
+from mpreg_lab.parallel_loops.scope import Scope
+from mpreg_lab.support.parsing import parse_module
 
 _LEGEND = "before and after: in order, in the notebook. work: in parallel, if the loop is slow and passes its checks."
 _WIDEST = 50
 
 
-def describe(source: str, filename: str, home: dict[str, Any], options: CellOptions) -> str:
+def describe(source: str, filename: str, globals_: dict[str, Any], options: CellOptions) -> str:
     """Return the report on a cell, whose magics IPython has translated. Its text must be in `linecache`."""
     loops: list[WrittenLoop] = []
 
@@ -42,11 +43,11 @@ def describe(source: str, filename: str, home: dict[str, Any], options: CellOpti
     texts = source.split("\n")
     report = []
     for loop in sorted(loops, key=lambda loop: loop.node.lineno):
-        namespace = dict(home)
+        namespace = dict(globals_)
         for statement in statements:
             if statement.lineno < loop.node.lineno:
                 _pretend(statement, namespace, filename)
-        report += [*_report(loop, namespace, home, options, texts), ""]
+        report += [*_report(loop, namespace, globals_, options, texts), ""]
     return "\n".join([*report, _LEGEND])
 
 
@@ -88,27 +89,27 @@ def _is_of_sklearn(function: ast.expr, namespace: dict[str, Any]) -> bool:
 
 
 def _report(
-    loop: WrittenLoop, namespace: dict[str, Any], home: dict[str, Any], options: CellOptions, texts: list[str]
+    loop: WrittenLoop, namespace: dict[str, Any], globals_: dict[str, Any], options: CellOptions, texts: list[str]
 ) -> Iterator[str]:
     # The functions of earlier cells have the real variables, and those of this cell the pretended ones.
     for name, value in list(namespace.items()):
-        if type(value) is FunctionType and value.__globals__ is home:
+        if type(value) is FunctionType and value.__globals__ is globals_:
             namespace[name] = FunctionType(value.__code__, namespace, name, value.__defaults__, value.__closure__)
-    seeded = () if options.seed is not None else seeded_before(home)
+    seeded = () if options.seed is not None else seeded_before(globals_)
     node = loop.node
     if loop.obstacle is not None:
         yield _in_order(loop, loop.obstacle)
         return
     if loop.kind == "method":
-        touches = TouchReader(namespace, namespace, []).of(node.args[0])
-        shared = sorted((touches.changes | touches.rebinds) & {*touches.reads, *(n.id for n in free_names(node))})
-        reason = Reason(0, f"changes {shared[0]!r}", shared[0]) if shared else None
+        accesses = AccessReader(namespace, namespace, []).of(node.args[0])
+        shared = sorted((accesses.changes | accesses.rebinds) & {*accesses.reads, *(n.id for n in free_names(node))})
+        reason = Reason(0, f"changes {shared[0]!r}", variable=shared[0]) if shared else None
         yield _in_order(loop, reason) if reason else f"{loop.title}: parallel, if it is a method of pandas"
         return
-    variables = namespace if loop.kind == "for" else {**namespace, ADD: []}
+    scope = Scope.of_cell(namespace) if loop.kind == "for" else Scope.of_comprehension(namespace, {ADD: []})
     has_own_items = ast.unparse(node.iter).endswith(".iterrows()") or ".groupby(" in ast.unparse(node.iter)
-    circumstances = Circumstances(variables, namespace, seeded, {}, options.runs_here(home), has_own_items)
-    division = divide(node.body, bound_by(node.target), circumstances)
+    context = LoopContext(scope, seeded, {}, options.runs_here(globals_), has_own_items)
+    division = divide(node.body, bound_by(node.target), context)
     reason = why_in_order(division)
     yield f"{loop.title}: parallel" if reason is None else _in_order(loop, reason)
     rows: dict[int, tuple[list[str], str]] = {}

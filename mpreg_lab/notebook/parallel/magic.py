@@ -17,13 +17,12 @@ from mpreg_lab import runtime, terminal
 from mpreg_lab.errors import MagicError, MpregError
 from mpreg_lab.notebook import settings
 from mpreg_lab.notebook.command_line import Command, Parameter, number_above_zero, signed, whole
-
-from .options import CellOptions
+from mpreg_lab.parallel_loops.runtime.options import CellOptions
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
-    from .site import Cell
+    from mpreg_lab.parallel_loops.runtime.site import Cell
 
 MAGIC = "%%mpreg_parallel"
 _RUN_PYTHON = ("%%time", "%%capture")
@@ -174,9 +173,8 @@ class Transformers(ast.NodeTransformer):
                 return cell
         if self._shell.ast_node_interactivity == "all":  # It would show the value of each line of a loop.
             return cell
-        from mpreg_lab.cells.loops.rewriting import CLOCK, SITES, rewrite
-
-        from .site import Cell, Site
+        from mpreg_lab.parallel_loops.analysis.rewriting import CLOCK, SITES, rewrite
+        from mpreg_lab.parallel_loops.runtime.site import Cell, Site
 
         running = Cell(_options_in(mark.removeprefix(MAGIC), self._shell), cell)
         self._running = running

@@ -12,7 +12,7 @@ from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
-from mpreg_lab.deprecation import warn_caller
+from mpreg_lab.support.deprecation import warn_caller
 from mpreg_lab.values.inspection.bytecode import instructions
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, is_repeat, without_notices
 from mpreg_lab.workflow.steps.wrappers import contents_of, layers_of, user_function

@@ -7,7 +7,7 @@ import re
 from itertools import islice
 from typing import Any
 
-from mpreg_lab.parsing import parse_expression
+from mpreg_lab.support.parsing import parse_expression
 
 _IDENTIFIER = re.compile(r"(?<![\w.])[^\W\d]\w*")
 _MARKED = re.compile(r"(?<![\w.])@([^\W\d]\w*)|(?<![\w.])([^\W\d]\w*)\(")

@@ -18,6 +18,7 @@ from weakref import WeakKeyDictionary
 
 from msgspec import Struct
 
+from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.values.comparing.parts import global_names
 from mpreg_lab.values.copies.class_rules import registrations
 from mpreg_lab.values.copies.reducers import reducer_of
@@ -26,7 +27,6 @@ from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.lazy_imports import LAZY_IMPORT
 from mpreg_lab.values.inspection.libraries import is_always_code, is_library, is_variable_of_module, unimportable
 from mpreg_lab.values.inspection.structs import struct_fields, struct_options
-from mpreg_lab.weak_set import WeakSet
 
 from . import arriving_classes
 from .main_module import note_quoted, note_received

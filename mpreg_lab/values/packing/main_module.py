@@ -17,7 +17,7 @@ from types import FrameType, FunctionType, ModuleType
 from typing import Any
 from weakref import WeakValueDictionary
 
-from mpreg_lab.frames import current_frames
+from mpreg_lab.support.frames import current_frames
 
 _received: WeakValueDictionary[tuple[str, str], Any] = WeakValueDictionary()
 

@@ -20,7 +20,7 @@ from mpreg_lab.cells.workflows.export import python_script
 from mpreg_lab.cells.workflows.syntax import WITH_ITEMS, Source
 from mpreg_lab.cells.workflows.translation import translate
 from mpreg_lab.errors import NotationError, WorkflowError
-from mpreg_lab.parsing import parse_expression
+from mpreg_lab.support.parsing import parse_expression
 from mpreg_lab.workflow.cache_options import with_cache
 from mpreg_lab.workflow.notation import parse, to_notation
 from mpreg_lab.workflow.plan import validate

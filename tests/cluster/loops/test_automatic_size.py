@@ -8,7 +8,7 @@ import pytest
 
 import mpreg_lab
 from mpreg_lab import find_cluster, parallel_map, running_clusters
-from mpreg_lab.cluster import automatic, automatic_size
+from mpreg_lab.cluster import automatic_cluster, automatic_size
 
 from .test_on_threads import draw
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(autouse=True)
 def two_processors(monkeypatch):
-    monkeypatch.setattr(automatic, "usable_processors", lambda: 2)
+    monkeypatch.setattr(automatic_cluster, "usable_processors", lambda: 2)
     monkeypatch.setattr(automatic_size, "IDLE_S", 3600)
     monkeypatch.setattr(automatic_size, "_LOOK_S", 0.02)
     for cluster in running_clusters():

@@ -25,7 +25,7 @@ from joblib import Parallel, delayed, parallel_config
 from mpreg_lab import DaskCluster, LocalCluster, current_step
 from mpreg_lab.cluster.joblib_backend import MpregBackend
 from mpreg_lab.errors import NoClusterError, NodeLostError, RunCancelledError
-from mpreg_lab.frames import current_frames
+from mpreg_lab.support.frames import current_frames
 from mpreg_lab.types import StepName
 from mpreg_lab.values import shared_memory
 from tests.cluster.launching import ON_DASK, launched

@@ -11,7 +11,7 @@ from typing import Any, Self
 
 from websockets.asyncio.server import Server, ServerConnection, serve
 
-from mpreg_lab.loop_thread import LoopThread
+from mpreg_lab.support.loop_thread import LoopThread
 
 Functions = dict[str, Callable[..., Any]]
 Entry = dict[str, Any]

@@ -18,8 +18,8 @@ from IPython.core.interactiveshell import InteractiveShell
 from IPython.utils.capture import capture_output
 
 from mpreg_lab import running_clusters
-from mpreg_lab.notebook.parallel.loop import UNREADABLE, Loop, forget_loops
 from mpreg_lab.notebook.settings import reset
+from mpreg_lab.parallel_loops.runtime.loop import UNREADABLE, Loop, forget_loops
 
 PRELUDE = """
 import os, random

@@ -10,7 +10,7 @@ from IPython.core.completer import provisionalcompleter
 
 import mpreg_lab
 from mpreg_lab.errors import MagicError, StepTimeoutError
-from mpreg_lab.notebook.parallel import journey, loop
+from mpreg_lab.parallel_loops.runtime import loop, parallel_run
 
 LOOP = "for i in items:\n  y = loud(i)\n  out.append(y)"
 LOUD = "items, out = [1, 2, 3], []\ndef loud(i):\n  print('at', i)\n  return slow(i)"
@@ -110,7 +110,7 @@ def clock(monkeypatch):
             return self.step_s * getattr(os.times, "call_count", 0)
 
     monkeypatch.setattr(loop, "runtime", Clock())
-    monkeypatch.setattr(journey, "_JUDGED_AFTER_S", 3600)  # The nodes would find that `slow` takes no time.
+    monkeypatch.setattr(parallel_run, "_JUDGED_AFTER_S", 3600)  # The nodes would find that `slow` takes no time.
     return loop.runtime
 
 
@@ -134,7 +134,7 @@ def test_the_rest_of_a_loop_travels_if_it_is_long_enough(notebook, clock, share,
 
 @pytest.mark.parametrize(("own_s", "is_brief"), [(9, False), (11, True)])
 def test_reading_far_ahead_does_not_make_the_iterations_look_too_brief(own_s, is_brief):
-    assert journey.is_too_brief(saved_s=1, returned=10, own_s=own_s, sent=100) is is_brief
+    assert parallel_run.is_too_brief(saved_s=1, returned=10, own_s=own_s, sent=100) is is_brief
 
 
 def test_few_calls_of_a_function_travel_at_once(notebook):
@@ -196,7 +196,7 @@ def test_only_a_bounded_number_of_iterations_runs_ahead(notebook):
     assert type(seen.error) is ZeroDivisionError
     slots = cluster_of(notebook)._max_workers
     assert isinstance(items := notebook.shell.user_ns["items"], itertools.count)
-    assert 40 < next(items) <= 43 + slots * journey.TASKS_PER_SLOT
+    assert 40 < next(items) <= 43 + slots * parallel_run.TASKS_PER_SLOT
 
 
 @pytest.mark.parametrize(("size", "is_kept"), [(100_000, True), (20_000_000, False)])

@@ -4,7 +4,7 @@ import psutil
 import pytest
 
 from mpreg_lab import running_clusters
-from mpreg_lab.notebook.parallel import journey, loop
+from mpreg_lab.parallel_loops.runtime import loop, parallel_run
 from mpreg_lab.system.machine import usable_processors
 from tests.notebook.parallel.comparing import open_notebook
 
@@ -20,7 +20,7 @@ def test_a_loop_only_waits_so_long_for_its_nodes_and_leaves_no_unused_process(
     for name in ("_BRIEFEST_S", "_WORTH_SENDING_S", "_WORTH_STARTING_S"):
         monkeypatch.setattr(loop, name, 0)
     monkeypatch.setattr(loop, "_LONGEST_TRIAL_S", 3600)
-    monkeypatch.setattr(journey, "_JUDGED_AFTER_S", 3600)
+    monkeypatch.setattr(parallel_run, "_JUDGED_AFTER_S", 3600)
     monkeypatch.setattr(loop, "_LONGEST_START_S", longest_s)
     monkeypatch.setattr(loop, "is_template_importing", is_importing)
     before, started = {*psutil.Process().children()}, set()

@@ -15,7 +15,7 @@ from ipywidgets import Widget
 
 from mpreg_lab.notebook.widgets import run_view, script
 from mpreg_lab.notebook.widgets.run_view import RunView
-from mpreg_lab.parsing import parse_module
+from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.values import rendered
 from mpreg_lab.view.summaries.step_states import step_columns

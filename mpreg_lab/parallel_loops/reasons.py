@@ -1,0 +1,49 @@
+"""Why a line or a loop runs in order."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum, auto
+
+
+class Cause(Enum):
+    """The kinds of reason. `runtime/messages.py` has the remedy for each."""
+
+    VARIABLE = auto()
+    # The text of the loop.
+    AWAIT = auto()
+    BREAK = auto()
+    CONTINUE = auto()
+    DEFINITION = auto()
+    LAPS = auto()
+    NAMESPACE = auto()
+    TARGET = auto()
+    WHILE = auto()
+    # What its iterations share.
+    DEPENDENT = auto()
+    FILES = auto()
+    GLOBAL = auto()
+    ITEM = auto()
+    ITEMS = auto()
+    SETTING = auto()
+    # What cannot be done on a node, or costs too much.
+    BRIEF = auto()
+    CHECK = auto()
+    CLUSTER = auto()
+    RESULT = auto()
+
+
+@dataclass(frozen=True)
+class Reason:
+    """Why a line runs in order.
+
+    Attributes:
+        line: Its number in the cell. 0: the reason is one of the whole loop.
+        text: What the line does, such as "needs 'total' from the iteration before".
+        variable: The variable that is the cause, or state such as "<figure>". Empty: there is none.
+    """
+
+    line: int
+    text: str
+    cause: Cause = Cause.VARIABLE
+    variable: str = ""

@@ -1,0 +1,98 @@
+"""What the magic says about a loop that runs in order. The page "Why is my loop not parallel?" has the same words."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+
+from mpreg_lab import terminal
+from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FILES, GENERATORS, OUTPUT, PROCESS
+from mpreg_lab.parallel_loops.reasons import Cause, Reason
+
+_SEED = "For other numbers that are reproducible too, add --seed 0. Or make a generator in each iteration"
+_REMEDIES = {
+    Cause.BREAK: "Select the items before the loop, or use continue",
+    Cause.CONTINUE: "Select the items before the loop",
+    Cause.WHILE: "If the items are known, write a for loop over them",
+    Cause.AWAIT: "Use asyncio.gather, or mpreg_lab.parallel_map with an async function",
+    Cause.DEFINITION: "Move that line above the loop",
+    Cause.NAMESPACE: "Use a dict for the values, or a function in place of the magic",
+    Cause.SETTING: "Pass the value as an argument",
+    Cause.TARGET: "Use a variable",
+    Cause.ITEM: "Compute a new value instead, and store it in the last line",
+    Cause.GLOBAL: "Pass it as an argument",
+    Cause.ITEMS: "Make a list of the items before the loop",
+    Cause.BRIEF: "Use NumPy or pandas for them, or loop over larger parts of the data",
+    Cause.CHECK: "If the iterations are independent, add --independent, or --threads for a client of a service",
+    Cause.RESULT: "Keep only plain data of it, such as a text or a list",
+    Cause.CLUSTER: "",
+    Cause.DEPENDENT: "",
+    Cause.LAPS: "Read the clock at the start and at the end of each iteration",
+    Cause.FILES: "Give each iteration its own files",
+}
+_REMEDIES_FOR_STATE = {
+    FIGURE: "Compute the data in one line, and draw it in another",
+    FILES: "Give each iteration its own file, or write in the last line",
+    OUTPUT: "Compute the value in one line, and show it in another",
+    PROCESS: "Compare names or values instead",
+    **dict.fromkeys(GENERATORS, _SEED),
+}
+
+
+def remedy_for(reason: Reason) -> str:
+    """Return what to change. Empty: nothing helps."""
+    if reason.cause is not Cause.VARIABLE:
+        return _REMEDIES[reason.cause]
+    if reason.variable in _REMEDIES_FOR_STATE or not reason.variable:
+        return _REMEDIES_FOR_STATE.get(reason.variable, "")
+    if reason.text.startswith("draws from"):
+        return "Draw the numbers in a line of their own, or make a generator in each iteration"
+    if reason.text.startswith("uses the order"):
+        return f"Make a list of it before the loop, such as sorted({reason.variable})"
+    if "cannot be" in reason.text:
+        return f"Create {reason.variable!r} in the function that uses it. For a client of a service, add --threads"
+    return f"If the iterations are independent, do the slow work in a line that does not use {reason.variable!r}"
+
+
+def say_in_order(line: int, reason: Reason, flags: Sequence[str]) -> None:
+    """Say why a loop runs in order.
+
+    Args:
+        flags: Those of the cell that do not hold in the notebook.
+    """
+    without = f", without {' and '.join(flags)}" if flags else ""
+    _say(f"line {line}: the loop runs in order{without}, because {_cause(line, reason)}", remedy_for(reason))
+
+
+def say_repeated(line: int, reason: Reason, item: str, has_begun: bool) -> None:
+    """Say that a loop returns to the notebook."""
+    repeated = "That iteration, and later ones that had begun, run twice" if has_begun else ""
+    _say(
+        f"line {line}: from {item} on, the loop runs in order, because {_cause(line, reason)}",
+        repeated,
+        remedy_for(reason),
+    )
+
+
+def say_may_differ(line: int, reason: Reason, why_not_repeated: str) -> None:
+    """Warn that the results of a loop stay, although its iterations are not independent."""
+    _say(
+        f"line {line}: warning: the results may differ from Python's, because {_cause(line, reason)}",
+        f"Nothing was repeated, because {why_not_repeated}",
+        "For Python's results, run the cell without the magic",
+    )
+
+
+def say(line: int, text: str) -> None:
+    """Say something else about a loop."""
+    _say(f"line {line}: {text}")
+
+
+def _cause(line: int, reason: Reason) -> str:
+    return f"{'it' if reason.line in (0, line) else f'line {reason.line}'} {reason.text}"
+
+
+def _say(*sentences: str) -> None:
+    if sys.stdout is not None:
+        sys.stdout.flush()  # A kernel sends its two streams separately.
+    terminal.say(". ".join(filter(None, sentences)) + ".", sys.stderr)

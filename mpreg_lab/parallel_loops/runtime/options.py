@@ -1,0 +1,74 @@
+"""The flags of a `%%mpreg_parallel` cell."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from mpreg_lab.client.frontend import frontend
+from mpreg_lab.cluster import parallel_map
+from mpreg_lab.cluster.local import AUTOMATIC_THREADS, running_clusters
+from mpreg_lab.system import IN_BROWSER
+from mpreg_lab.system.machine import usable_processors
+
+if TYPE_CHECKING:
+    from mpreg_lab.client.options import CallOptions
+
+_FOR_EACH_ITEM = ("cache", "retries", "timeout", "rate", "seed")
+
+
+class CellOptions(NamedTuple):
+    """See `read_options` for the meaning of each."""
+
+    jobs: int | None = None
+    threads: bool = False
+    cache: bool = False
+    retries: int | None = None
+    timeout: float | None = None
+    rate: float | None = None
+    rate_per: float | None = None
+    seed: int | None = None
+    independent: bool = False
+    always: bool = False
+    cluster: str | None = None
+    dry_run: bool = False
+
+    @property
+    def for_each_item(self) -> list[str]:
+        """The flags that only hold for an iteration if it travels on its own."""
+        values = {name: getattr(self, name) for name in _FOR_EACH_ITEM}
+        return [f"--{name}" for name, value in values.items() if value is not None and value is not False]
+
+    def of_calls(self) -> dict[str, Any]:
+        """Return the keywords for `options`."""
+        names = "threads", "retries", "timeout", "rate", "rate_per", "seed"
+        given = {name: getattr(self, name) for name in names} | {"n_jobs": self.jobs, "cache": self.cache or None}
+        return {name: value for name, value in given.items() if value is not None}
+
+    def running_cluster(self, names: dict[str, Any]) -> Any:
+        """Return the cluster that a loop would use. None: one would have to start."""
+        if self.cluster is not None:
+            return frontend().cluster_named(self.cluster, names)
+        running = [cluster for cluster in running_clusters() if not cluster._is_inherited]
+        return running[-1] if running and (self.threads or running[-1].name != AUTOMATIC_THREADS) else None
+
+    def executor(self, names: dict[str, Any]) -> CallOptions:
+        """Return the executor for a loop. It starts a cluster if there is none."""
+        owner = parallel_map if self.cluster is None else frontend().cluster_named(self.cluster, names)
+        executor: CallOptions = owner.options(**self.of_calls())
+        return executor
+
+    def runs_here(self, names: dict[str, Any]) -> bool:
+        """Whether the work would run on threads of this process."""
+        if self.threads or IN_BROWSER:
+            return True
+        cluster = self.running_cluster(names)
+        return cluster is not None and not cluster.submitter.pickles_arguments()
+
+    def slots(self, names: dict[str, Any]) -> int:
+        """Return how many iterations would run at once."""
+        if self.jobs is not None and self.jobs > 0:
+            return self.jobs
+        if self.threads:
+            return min(32, usable_processors() + 4)
+        slots: int = getattr(self.running_cluster(names), "_max_workers", 0) or usable_processors()
+        return slots

@@ -1,0 +1,296 @@
+"""Reads the items of a loop ahead of their turn, and runs its `before` lines for them."""
+
+from __future__ import annotations
+
+import copy
+import io
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, redirect_stdout
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from mpreg_lab.cells.reading import kinds
+from mpreg_lab.engine.output import capture
+from mpreg_lab.parallel_loops.analysis.accesses import GENERATORS, Cost
+from mpreg_lab.parallel_loops.analysis.stages import compile_expression, compile_statement, input_name
+from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.parallel_loops.worker.places import Places, is_constant
+from mpreg_lab.parallel_loops.worker.work import InVariables
+from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint
+from mpreg_lab.values.comparing.lasting import LastingFingerprints
+from mpreg_lab.values.copies.copying import SubmittedMemo, copied
+from mpreg_lab.values.inspection.libraries import is_library, module_of
+from mpreg_lab.workflow.steps.blocks import generator_states, set_generators
+
+from .preparation import Prepared
+
+_ITEM_REUSED = Reason(0, "gets its items from a generator that changes them later", Cause.ITEMS)
+
+
+class RanAhead(NamedTuple):
+    """What a `before` line has printed, and the states of its generators before it ran."""
+
+    printed: str
+    states: dict[str, Any]
+
+
+@dataclass(slots=True)
+class Iteration:
+    """An iteration that has been read.
+
+    Attributes:
+        variables: Those of the `for`.
+        position: The number of items of the outermost loop up to this one.
+        inputs: The variables and the values that were computed ahead, as the notebook has them.
+        sent: What stands for them on the node. None: the iteration cannot travel.
+        marks: The state of the inputs that may be different by its turn.
+        ahead: Its `before` lines whose place the replay has not reached, in order.
+    """
+
+    variables: dict[str, Any]
+    position: int
+    printed: str = ""
+    inputs: dict[str, Any] = field(default_factory=dict)
+    sent: dict[str, Any] | None = None
+    marks: dict[str, Any] = field(default_factory=dict)
+    ahead: list[RanAhead] = field(default_factory=list)
+    fingerprints: LastingFingerprints | None = None
+
+    def mark_of(self, value: Any) -> Any:
+        """Return something that is equal for equal values."""
+        if type(value) is int or type(value) is str:
+            return type(value), value
+        if self.fingerprints is None:
+            self.fingerprints = LastingFingerprints(is_strict=True)
+        return self.fingerprints(value)
+
+    def has_changed(self, name: str, value: Any) -> bool:
+        """Whether a value differs from that of an input when it was read."""
+        noted, found = self.marks[name], self.mark_of(value)
+        if isinstance(noted, Fingerprint) and isinstance(found, Fingerprint):
+            return noted.digest != found.digest
+        return bool(noted != found)
+
+
+class Prefetcher:
+    """Reads iterations until the items end, or until one of them must run in the notebook.
+
+    Args:
+        items: Yields the position and the variables of each iteration.
+        is_lazy: Whether code of the user or of a library makes the items.
+        is_predicted: Whether they are only a prediction of the real ones.
+
+    Attributes:
+        error: The exception of `items`, which is raised when its turn has come.
+        reason: Why reading has ended early.
+        last_words: What the code that makes the items has printed after the last one.
+    """
+
+    def __init__(
+        self, prepared: Prepared, items: Iterator[tuple[int, dict[str, Any]]], *, is_lazy: bool, is_predicted: bool
+    ) -> None:
+        self._prepared = prepared
+        self._items = items
+        self._is_lazy = is_lazy
+        self._is_predicted = is_predicted
+        self.error: Exception | None = None
+        self.reason: Reason | None = None
+        self.has_ended = False
+        self.last_words = ""
+        division = prepared.division
+        self._variables = variables = division.variables
+        self._namespace = namespace = prepared.context.scope.variables
+        self.lookups = {name: compile_expression(node, prepared.origin) for name, node in division.lookups.items()}
+        self._lines = [(line, compile_statement(line.node, prepared.origin)) for line in division.before]
+        self._scope = dict(namespace) if self._lines or self.lookups else {}
+        self._counters = sorted(
+            {name for line in division.before for name in line.accesses.assigns} & {*variables.carried}
+        )
+        # The statements in the notebook fit the model itself, so the nodes get it as it is now.
+        self._models = {name: copy.deepcopy(namespace[name]) for name in variables.models}
+        self._refitted = {name for name in prepared.targets if variables.is_fitted_first(name)}
+        self._drawn = [GENERATORS[name] for name in variables.generators if name in GENERATORS]
+        self._places: Places | None = None
+        self._identities: set[int] = set()
+        self._known_code: dict[int, Any] = {}
+        self._last: Iteration | None = None
+
+    def read(self) -> Iteration | None:
+        """Return the next iteration. None: there is none, or it is not known."""
+        if self.has_ended or self.reason is not None:
+            return None
+        try:
+            iteration = self._next_lazily() if self._is_lazy else self._next()
+        except Exception as error:  # noqa: BLE001  # It is the user's, and is raised later.
+            self.error = error
+            iteration = None
+        if iteration is None:
+            self.has_ended = True
+        elif self.reason is None:
+            self._complete(iteration)
+        return iteration
+
+    def _next(self) -> Iteration | None:
+        found = next(self._items, None)
+        return None if found is None else Iteration(found[1], found[0])
+
+    def _next_lazily(self) -> Iteration | None:
+        states = fingerprint(generator_states(self._drawn)).digest if self._drawn else b""
+        with _printing() as printed:
+            try:
+                iteration = self._next()
+            finally:
+                self.last_words = printed.getvalue()
+        if iteration is not None:
+            iteration.printed, self.last_words = self.last_words, ""
+        if self._drawn and fingerprint(generator_states(self._drawn)).digest != states:
+            self.reason = Reason(
+                0, "draws from the same global generator as the code that makes its items", Cause.ITEMS
+            )
+        if self._last is not None and self.keep_as_read(self._last):
+            self.reason = _ITEM_REUSED
+        self._last = iteration
+        return iteration
+
+    def keep_as_read(self, iteration: Iteration) -> bool:
+        """Give an iteration the copies of its items if their generator has changed them. Return whether it has."""
+        sent = iteration.sent or {}
+        names = [name for name in iteration.marks if name in iteration.variables and name in sent]
+        changed = [name for name in names if iteration.has_changed(name, iteration.variables[name])]
+        if not changed or not self._is_lazy or any(type(sent[name]) is InVariables for name in changed):
+            return False
+        for name in changed:
+            iteration.variables[name] = iteration.inputs[name] = sent[name]
+            del iteration.marks[name]
+        return True
+
+    def _complete(self, iteration: Iteration) -> None:
+        inputs = iteration.inputs = dict(iteration.variables)
+        if self._scope:
+            try:
+                self._run_ahead(iteration)
+            except Exception as error:  # noqa: BLE001  # The notebook runs this iteration, and raises it again if it must.
+                self.undo([iteration])
+                self.reason = Reason(0, f"needs a value that does not exist yet ({type(error).__name__})")
+                return
+        sent = inputs
+        for name, value in inputs.items():
+            if is_constant(value):
+                if name in self.lookups or (self._is_predicted and name in iteration.variables):
+                    iteration.marks[name] = iteration.mark_of(value)
+            else:
+                sent = sent | {name: self._to_send(iteration, name, value)}
+        if self.reason is not None:
+            self.undo([iteration])
+            return
+        iteration.sent = sent | self._models
+        if self._models:
+            iteration.inputs = inputs | {name: self._namespace[name] for name in self._models}
+
+    def _to_send(self, iteration: Iteration, name: str, value: Any) -> Any:
+        """Note the state of an input that is an object, and return what travels for it."""
+        prepared = self._prepared
+        found = iteration.mark_of(value)
+        is_redone = name in self._refitted and kinds.forgets_fits(value)
+        if (name in iteration.variables or name in self.lookups) and not is_redone:
+            iteration.marks[name] = found
+        if found.unknown and not (prepared.context.on_threads or prepared.options.independent):
+            self.reason = Reason(
+                0, f"has a {found.unknown} in {name!r}, which cannot be checked for changes", Cause.CHECK
+            )
+        for code in found.references:
+            self._check_code(name, code)
+        if self._places is None:
+            self._places = Places(prepared.outer)
+            self._identities = {id(whole) for whole, _ in self._places.wholes if _has_identity(whole)}
+        if id(value) in self._identities:
+            return InVariables(self._places.path_of(value) or ())
+        if self._identities and not self._identities.isdisjoint(map(id, Places({name: value}).objects())):
+            self.reason = Reason(0, f"has objects in {name!r} that its work also reads under another name", Cause.ITEM)
+        return copied(value, SubmittedMemo()) if self._is_lazy and name in iteration.variables else value
+
+    def _check_code(self, name: str, code: Any) -> None:
+        """Read the functions and classes in an item, which the division has not seen."""
+        if id(code) in self._known_code:
+            return
+        self._known_code[id(code)] = code
+        variables = self._variables
+        accesses = variables.reader.of_value(code)
+        inside = set() if self._prepared.is_comprehension else variables.assigned | variables.given
+        late = inside | variables.models | variables.carried.keys()
+        for shared in sorted((accesses.reads & late) | accesses.changes | accesses.rebinds):
+            self.reason = Reason(0, f"calls code in {name!r} that uses {shared.strip('<>')!r}", Cause.GLOBAL)
+
+    # --- the lines that run ahead ---
+
+    def _run_ahead(self, iteration: Iteration) -> None:
+        scope, inputs = self._scope, iteration.inputs
+        scope.update(inputs)
+        for name, code in self.lookups.items():
+            scope[name] = inputs[name] = eval(code, scope)  # noqa: S307  # It is a part of the user's cell.
+        for name in self._counters:
+            inputs[name] = scope[name]
+        for line, code in self._lines:
+            states = {name: self._state_of(name) for name in line.accesses.reads & self._variables.generators}
+            iteration.ahead.append(RanAhead("", states))
+            if line.cost is Cost.HEAVY or line.accesses.in_functions:
+                with _printing() as printed:
+                    exec(code, scope)  # noqa: S102
+                iteration.ahead[-1] = RanAhead(printed.getvalue(), states)
+            else:
+                exec(code, scope)  # noqa: S102
+            for name in line.accesses.assigns:
+                inputs[input_name(line, name)] = scope[name]
+
+    def _state_of(self, name: str) -> Any:
+        if name in GENERATORS:
+            return generator_states([GENERATORS[name]])
+        generator = self._namespace[name]
+        if hasattr(generator, "bit_generator"):
+            return generator.bit_generator.state
+        return generator.getstate() if hasattr(generator, "getstate") else generator.get_state()
+
+    def undo(self, iterations: Iterable[Iteration]) -> None:
+        """Give the generators the states that they had before the first draw of these iterations."""
+        first: dict[str, Any] = {}
+        for iteration in iterations:
+            for ran in iteration.ahead:
+                first = ran.states | first
+            iteration.ahead.clear()
+        for name, state in first.items():
+            generator = self._namespace.get(name)
+            if name in GENERATORS or generator is None:
+                set_generators(state)
+            elif hasattr(generator, "bit_generator"):
+                generator.bit_generator.state = state
+            else:
+                (generator.setstate if hasattr(generator, "setstate") else generator.set_state)(state)
+
+    def first_changed(self, iteration: Iteration, actual: Mapping[str, Any] | None) -> str:
+        """Return an input that is not as it was read, now that the earlier iterations have ended. Empty: none."""
+        variables = iteration.variables if actual is None else actual
+        if self.lookups:
+            self._scope.update(variables)
+        for name in iteration.marks:
+            try:
+                value = eval(self.lookups[name], self._scope) if name in self.lookups else variables[name]  # noqa: S307
+            except Exception:  # noqa: BLE001  # The notebook runs this iteration, and raises it again.
+                return name
+            if iteration.has_changed(name, value):
+                return name
+            if name in self.lookups and not is_constant(value):
+                iteration.inputs[name] = value
+        return ""
+
+
+def _has_identity(value: Any) -> bool:
+    """Whether a value is an object of the user that is not equal to its copy."""
+    kind: Any = type(value)
+    return kind.__eq__ is object.__eq__ and not is_library(module_of(kind))
+
+
+@contextmanager
+def _printing() -> Iterator[io.StringIO]:
+    """Collect what this thread prints. Without `capture`, steps on other threads would print here too."""
+    with capture(), redirect_stdout(io.StringIO()) as printed:
+        yield printed

@@ -1,0 +1,263 @@
+"""Divides a loop with the variables that exist when it is about to travel, and makes the function for the nodes."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
+
+from mpreg_lab.cells.reading import kinds
+from mpreg_lab.engine.calling.change_check import ChangeCheck
+from mpreg_lab.engine.calling.guards import CHECKS_ITSELF
+from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FOLDERS, GENERATORS, Cost
+from mpreg_lab.parallel_loops.analysis.division import Division, Stage, divide, lines_in, sets_module, times_both_stages
+from mpreg_lab.parallel_loops.analysis.library_variables import assigned_to_libraries
+from mpreg_lab.parallel_loops.analysis.liveness import bound_by
+from mpreg_lab.parallel_loops.analysis.rewriting import ADD
+from mpreg_lab.parallel_loops.analysis.stages import PLAN, RUN, Origin, compile_work
+from mpreg_lab.parallel_loops.analysis.variables import LoopContext
+from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.parallel_loops.worker import work
+from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.workflow.steps.blocks import STANDS_FOR, with_globals
+
+from .options import CellOptions
+from .reach import Reach
+from .sets import sets_read_in_order
+
+
+class StaysError(Exception):
+    """A loop cannot travel."""
+
+    def __init__(self, reason: Reason) -> None:
+        super().__init__(reason.text)
+        self.reason = reason
+
+
+def reason_of(division: Division) -> Reason:
+    """Return why the slowest line that is no work runs in the notebook."""
+    ordered = [line for line in lines_in(division.lines) if line.stage is not Stage.WORK]
+    line = division.slowest_in_order or next(iter(ordered), None)
+    if line is None or line.reason is None:
+        return Reason(0, "has no work that could run elsewhere")
+    return line.reason
+
+
+def why_in_order(division: Division, *, is_forced: bool = False) -> Reason | None:
+    """Return why a division gains nothing.
+
+    Args:
+        is_forced: Whether any work is enough.
+    """
+    if (reason := sets_module(division) or times_both_stages(division)) is not None:
+        return reason
+    ordered = [line for line in lines_in(division.lines) if line.stage is Stage.AFTER]
+    has_work = any(line.stage is Stage.WORK or line.hoisted for line in lines_in(division.lines))
+    is_comprehension = division.variables.context.scope.is_comprehension
+    # The variables of a comprehension do not exist in the notebook.
+    if not has_work or (is_comprehension and not all(line.only_stores for line in ordered)):
+        return reason_of(division)
+    return None if is_forced or division.is_worthwhile else reason_of(division)
+
+
+class Prepared:
+    """A loop that is ready to travel. Raises StaysError if it cannot.
+
+    Args:
+        levels: The loop, and those inside it whose iterations travel one by one.
+
+    Attributes:
+        outer: The variables that the work reads.
+        shared: The addresses of the objects in them.
+        changing: The addresses of the objects that the statements in the notebook change.
+        function: What the nodes call.
+    """
+
+    def __init__(self, levels: list[ast.For], context: LoopContext, options: CellOptions, origin: Origin) -> None:
+        self.levels = levels
+        self.options = options
+        self.origin = origin
+        self.targets = {name for level in levels for name in bound_by(level.target)}
+        self.is_comprehension = context.scope.is_comprehension
+        while True:
+            self.context = context
+            self.division = divide(levels[-1].body, self.targets, context)
+            if (reason := why_in_order(self.division, is_forced=options.always)) is not None:
+                raise StaysError(reason)
+            self.outer = self._values(self.division.work.reads)
+            found = self._other_names() or self._ordered_sets() or self._incomparable()
+            if not found:
+                break
+            if found.keys() <= context.learned.keys() or not found.keys() <= self.division.variables.whole.reads:
+                raise StaysError(Reason(0, next(iter(found.values())), Cause.CHECK))
+            context = replace(context, learned={**context.learned, **found})
+        self.function = self._function()
+
+    def _values(self, names: Iterable[str]) -> dict[str, Any]:
+        variables = self.division.variables
+        namespace = self.context.scope.variables
+        outer = [name for name in sorted(names) if name in namespace and not variables.is_inside(name)]
+        return {name: namespace[name] for name in outer if name not in variables.models and name != ADD}
+
+    def _read_ahead(self) -> dict[str, Any]:
+        """Return the variables that the `before` lines read, except for their generators."""
+        reads = {name for line in self.division.before for name in line.accesses.reads}
+        return self._values(reads - self.division.variables.generators)
+
+    def _other_names(self) -> dict[str, str]:
+        """Return the variables of the work that share an object with one which the notebook changes."""
+        variables = self.division.variables
+        namespace = self.context.scope.variables
+        changing = {}
+        for name in sorted((variables.changed | variables.models | variables.generators) & namespace.keys()):
+            is_deep = name in variables.deep or name in variables.models
+            if name not in variables.given:
+                changing[name] = Reach([namespace[name]], is_deep=is_deep).addresses
+        self.changing: set[int] = set().union(*changing.values())
+        self.shared: set[int] = set()
+        found = {}
+        for name, value in (self.outer | self._read_ahead()).items():
+            addresses = Reach([value]).addresses
+            self.shared |= addresses
+            for other in changing:
+                if not addresses.isdisjoint(changing[other]):
+                    found[name] = f"uses {name!r}, which the loop changes through {other!r}"
+        return found
+
+    def _ordered_sets(self) -> dict[str, str]:
+        """Return the variables of the work with a set whose order it would get wrong."""
+        if self.context.on_threads or self.options.independent:
+            return {}
+
+        def codes() -> Iterator[CodeType]:
+            yield compile_work(self.division, self.origin, ())
+            yield from own_code(self.outer, self.context.scope.variables)
+
+        names = sets_read_in_order(self.outer, codes())
+        return {name: f"uses the order of the set {name!r}, which differs in other processes" for name in names}
+
+    def _incomparable(self) -> dict[str, str]:
+        """Note the state of what the work reads, and return the variables of which that is not possible."""
+        self._scope = self._own_scope()
+        watched = {name: self._scope[name] for name in self.outer} | self._read_ahead()
+        self._check = ChangeCheck({} if self.options.independent else watched, is_strict=True)
+        if self.context.on_threads:
+            return {}
+        return {name: f"uses {name!r}, which cannot be checked for changes" for name in self._check.incomparable}
+
+    def _own_scope(self) -> dict[str, Any]:
+        """Return the global variables of the work. The functions that read variables of the loop get them too."""
+        variables = self.division.variables
+        globals_ = self.context.scope.globals
+        scope = {"__name__": globals_.get("__name__", "__main__"), STANDS_FOR: id(globals_), **self.outer}
+        for name, value in self.outer.items() if not self.is_comprehension else ():
+            is_plain = type(value) is FunctionType and value.__globals__ is globals_
+            if is_plain and any(map(variables.is_inside, variables.reader.of_value(value).in_functions)):
+                scope[name] = with_globals(value, scope)
+        return scope
+
+    def _function(self) -> FunctionType:
+        variables = self.division.variables
+        done_ahead = {name for line in self.division.before for name in line.accesses.assigns}
+        temporaries = {name for name in (variables.assigned - done_ahead) | variables.own_items if name.isidentifier()}
+        if self.is_comprehension:
+            temporaries = variables.assigned
+        self.seeds = {GENERATORS[name] for name in variables.own_state if name != FIGURE}
+        self._scope[RUN] = work.run
+        self._scope[PLAN] = work.Plan(
+            temporaries=() if self.is_comprehension else tuple(sorted(self._sent(temporaries))),
+            certain=tuple(sorted(variables.certain & temporaries)),
+            own_items=tuple(sorted(variables.own_items)),
+            private=tuple(sorted(temporaries | self.targets)) if self.is_comprehension else (),
+            seeds=tuple(sorted(self.seeds)),
+            is_checked=not (self.context.on_threads or self.options.independent),
+            of_libraries=() if self.context.on_threads else assigned_to_libraries(self.context.scope.globals),
+        )
+        # A module that is named without an attribute would be compared as a whole.
+        mentioned = [name for name, value in self.outer.items() if not isinstance(value, ModuleType)]
+        function = FunctionType(compile_work(self.division, self.origin, mentioned), self._scope, "loop")
+        vars(function)[CHECKS_ITSELF] = True
+        return function
+
+    def _sent(self, temporaries: set[str]) -> set[str]:
+        """Leave out the items that the loop owns but does not change, because the notebook has them."""
+        variables = self.division.variables
+        return temporaries - (variables.own_items - variables.assigned - variables.whole.changes)
+
+    # --- checks in the notebook ---
+
+    def changed_here(self, *, has_run_work: bool) -> Reason | None:
+        """Return what has changed in the notebook since the preparation, although the work reads it.
+
+        Args:
+            has_run_work: Whether the work has run in this process too.
+        """
+        variables = self.division.variables
+        for change in self._check.changes():
+            if change.kind == "generator":
+                name = f"<{change.name}>"
+                is_known = name in variables.whole.reads or change.name not in self.context.seeded
+                if has_run_work and not is_known and not self.options.independent:
+                    return draws_from(change.name)
+            elif change.kind == "value" and change.name not in self._check.incomparable:
+                # Clients note their traffic, and are what threads are for.
+                if not (self.options.threads and kinds.is_client(self.outer.get(change.name))):
+                    return changes(change.name)
+            elif change.kind == "setting" and not (change.name == "rcParams" and FIGURE in variables.carried):
+                return Reason(0, f"changes {change.name}", Cause.SETTING)
+        return None
+
+    def why_not_ahead(self, items: Iterator[Any]) -> tuple[Reason | None, Reach]:
+        """Return why the items cannot be read before their iterations, and what they lead to."""
+        variables = self.division.variables
+        reach = Reach([items])
+        globals_ = self.context.scope.globals
+        for generator in reach.generators:
+            frame = generator.gi_frame
+            if frame is None or frame.f_globals is not globals_:
+                continue
+            accesses = variables.reader.of_code(generator.gi_code)
+            own = set() if self.is_comprehension else variables.assigned | self.targets
+            names = accesses.reads & (own | variables.carried.keys())
+            names |= (accesses.changes | accesses.rebinds) & variables.whole.reads
+            for name in sorted(names):
+                return Reason(0, f"shares {name.strip('<>')!r} with the generator of its items", Cause.ITEMS), reach
+        if not variables.changed.isdisjoint(self.targets) and not reach.addresses.isdisjoint(self.shared):
+            return Reason(0, "changes its items, which its work also reads under another name", Cause.ITEM), reach
+        return None, reach
+
+    def leaves_alone(self, values: Iterable[Any]) -> bool:
+        """Whether the statements in the notebook change nothing in some values."""
+        return Reach(values).addresses.isdisjoint(self.changing)
+
+    @property
+    def needs_no_first_iteration(self) -> bool:
+        """Whether the work looks slow, and its first iteration does not make a folder for the others."""
+        return self.division.work.cost is Cost.HEAVY and FOLDERS not in self.division.work.reads
+
+
+def changes(name: str) -> Reason:
+    """Return the reason for a change that the check has found."""
+    return Reason(0, f"changes {name!r}", variable=name)
+
+
+def draws_from(module: str) -> Reason:
+    """Return the reason for a draw that the check has found."""
+    return Reason(0, f"draws from the seeded generator of {module}", variable=f"<{module}>")
+
+
+def own_code(names: Iterable[str], namespace: Mapping[str, Any]) -> frozenset[Any]:
+    """Return the code of the functions that some variables lead to. What was learned of a loop holds only for this."""
+    found = set()
+    todo = list(names)
+    for name in todo:
+        value = namespace.get(name)
+        members = vars(value).values() if isinstance(value, type) else [value]
+        for function in members:
+            if type(function) is FunctionType and function.__code__ not in found:
+                found.add(function.__code__)
+                if function.__globals__.get("__name__") == namespace.get("__name__"):
+                    todo += mentions(function.__code__).variables
+    return frozenset(found)

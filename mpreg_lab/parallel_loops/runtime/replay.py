@@ -1,0 +1,194 @@
+"""Replays the trace of an iteration in the notebook. `analysis/stages.py` writes the code that calls a `Player`."""
+
+from __future__ import annotations
+
+import builtins
+import re
+import sys
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from types import FunctionType
+from typing import Any
+
+from mpreg_lab.parallel_loops.worker.places import set_state
+from mpreg_lab.parallel_loops.worker.trace import Event, Trace
+from mpreg_lab.workflow.steps.blocks import set_generators
+
+from .prefetch import Iteration, RanAhead
+
+_WARNING = re.compile(r".+:\d+: \w*Warning: ")
+_VALUE, _ERROR, _NEEDED, _OTHERS = map(int, (Event.VALUE, Event.ERROR, Event.NEEDED, Event.OTHERS))
+_BEHIND = int(Event.BEHIND)
+
+
+class Player:
+    """Runs the `after` statements of iterations, with what their work has recorded.
+
+    Args:
+        replay: The function with these statements.
+        certain: The temporaries that each iteration assigns.
+
+    Attributes:
+        inputs: Those of the current iteration.
+        has_diverged: Whether it has caught an exception of the notebook, and so left the path of its work.
+        missing: The temporaries that were deleted, because their values have stayed on a node.
+    """
+
+    def __init__(self, replay: FunctionType, certain: Collection[str]) -> None:
+        self._replay = replay
+        self._namespace = replay.__globals__
+        self._certain = certain
+        self.inputs: dict[str, Any] = {}
+        self.has_diverged = False
+        self.missing: set[str] = set()
+        self._trace: Trace = []
+        self._position = 0
+        self._ahead: list[RanAhead] = []
+        self._raised: BaseException | None = None
+        self._warnings: set[str] = set()
+
+    def play(self, iteration: Iteration, trace: Trace) -> None:
+        """Replay an iteration, whose variables the namespace already has. Raises its exception."""
+        self.inputs = iteration.inputs
+        self._ahead = iteration.ahead
+        self._trace = trace
+        self._position = 0
+        self.has_diverged = False
+        try:
+            self._replay(self)
+        except BaseException as error:
+            if error is self._raised and not self.has_diverged:
+                self._finish()
+            else:
+                self._forget_unsent()
+            raise
+        else:
+            if not self.has_diverged:
+                self._finish()
+        finally:
+            self._raised = None
+            self._trace = []
+
+    def _finish(self) -> None:
+        for event, value in self._trace[self._position :]:
+            self._apply(event, value)
+
+    def _forget_unsent(self) -> None:
+        """Delete the temporaries that may still have earlier values, unless the last statement has got them all."""
+        sent: set[str] = set()
+        for event, values in reversed(self._trace[: self._position]):
+            if event in (_OTHERS, Event.MISSING):
+                return
+            if event == _BEHIND:
+                break
+            sent.update(_names_in(event, values))
+        assigned = {name for event, values in self._trace for name in _names_in(event, values)}
+        assigned.update(name for event, values in self._trace if event == Event.MISSING for name in values[1])
+        self._forget({*self._certain, *assigned} - sent)
+
+    def _forget(self, names: Collection[str]) -> None:
+        self.missing.update(names)
+        for name in names:
+            self._namespace.pop(name, None)
+
+    # --- called by the replay ---
+
+    def take(self) -> Any:
+        """Go to the end of the next piece of the work, and return its value. Raises its exception."""
+        if self.has_diverged:
+            return None
+        trace = self._trace
+        while True:
+            event, value = trace[self._position]
+            self._position += 1
+            if event == _VALUE:
+                return value
+            if event == _ERROR:
+                self._raised = value
+                raise value
+            if event != _BEHIND:
+                self._apply(event, value)
+
+    def reach_ahead(self) -> None:
+        """Pass the place of a `before` line. Its draws are not undone any more."""
+        if printed := self._ahead.pop(0).printed:
+            sys.stdout.write(printed)
+
+    @contextmanager
+    def guard(self) -> Iterator[None]:
+        """Notice an exception that is not one of the work."""
+        try:
+            yield
+        except BaseException as error:
+            self.has_diverged |= error is not self._raised
+            raise
+
+    @contextmanager
+    def inside(self) -> Iterator[None]:
+        """Swallow an exception if a context of the work has done so."""
+        try:
+            yield
+        except BaseException as error:
+            following = (event for event, _ in self._trace[self._position :] if event <= Event.SUPPRESSED)
+            if error is not self._raised or next(following, None) != Event.SUPPRESSED:
+                raise
+
+    def _apply(self, event: int, value: Any) -> None:
+        if event in (_NEEDED, _OTHERS):
+            self._namespace.update(value)
+            return
+        match event:
+            case Event.STDOUT:
+                sys.stdout.write(value)
+            case Event.STDERR:
+                self._write_error(value)
+            case Event.MISSING:
+                self._namespace.update(value[0])
+                self._forget(value[1])
+            case Event.DELETED:
+                for name in value:
+                    self._namespace.pop(name, None)
+                self.missing.difference_update(value)
+            case Event.MODEL:
+                set_state(*value)
+            case Event.GENERATORS:
+                set_generators(value)
+            case Event.DISPLAY:
+                getattr(builtins, "display", print)(*value[0], **value[1])
+            case Event.FIGURES:
+                _open_figures(value)
+            case Event.SHOW:
+                _pyplot().show()
+
+    def _write_error(self, text: str) -> None:
+        # Python shows a warning once, and so does each node.
+        if _WARNING.match(text):
+            if text in self._warnings:
+                return
+            self._warnings.add(text)
+        sys.stderr.write(text)
+
+
+def _names_in(event: int, value: Any) -> Collection[str]:
+    if event in (_NEEDED, _OTHERS):
+        return list(value)
+    return list(value[0]) if event == Event.MISSING else ()
+
+
+def _pyplot() -> Any:
+    from matplotlib import pyplot as plt
+
+    return plt
+
+
+def _open_figures(figures: list[Any]) -> None:
+    """Register figures in pyplot, as unpickling does for those that were open when they were pickled."""
+    for figure in figures:
+        state = figure.__getstate__() | {"_restore_to_pylab": True}
+        state.pop("_repr_png_", None)
+        figure.__setstate__(state)
+
+
+def has_open_figures() -> bool:
+    """Whether pyplot has a figure on which code would draw."""
+    return "matplotlib.pyplot" in sys.modules and bool(_pyplot().get_fignums())

@@ -1,0 +1,130 @@
+"""`apply` and `map` of pandas as loops. pandas itself calls our function for each item, and builds the result.
+
+So only the items must be known ahead. They are predicted, and each is compared with what pandas really passes.
+"""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Callable, Iterator, Mapping
+from itertools import islice
+from typing import Any, NamedTuple
+
+from mpreg_lab.cells.reading import kinds
+from mpreg_lab.parallel_loops.analysis.accesses import is_trivial
+from mpreg_lab.parallel_loops.worker.work import with_name
+from mpreg_lab.values.inspection.libraries import module_of
+
+from .loop import Loop
+
+_FUNCTION, _ARGS, _KWARGS, _NAMED = "applied_function", "applied_args", "applied_kwargs", "with_group_name"
+
+
+class Applied(NamedTuple):
+    """A call of a method of pandas.
+
+    Attributes:
+        item: What its function receives: "value", "row", "column" or "group".
+    """
+
+    method: Any
+    name: str
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+    item: str
+    total: int
+
+    @property
+    def targets(self) -> str:
+        """The variables of its loop."""
+        return "name, group" if self.item == "group" else self.item
+
+    @property
+    def value(self) -> str:
+        """The expression for each result."""
+        argument = f"{_NAMED}(group, name)" if self.item == "group" else self.item
+        return f"{_FUNCTION}({argument}, *{_ARGS}, **{_KWARGS})"
+
+    def variables_for(self, item: Any) -> dict[str, Any]:
+        """Return the variables of an iteration."""
+        return {"name": item.name, "group": item} if self.item == "group" else {self.item: item}
+
+    def predicted(self) -> Iterator[Any]:
+        """Yield the items that the function will probably receive."""
+        table = self.method.__self__
+        if self.item == "row" and not self.kwargs.get("raw"):  # pandas passes one object again and again.
+            yield from (row for _, row in table.iterrows())
+            return
+        items: list[Any] = []
+
+        def record(item: Any, /, *_: Any, **__: Any) -> Any:
+            items.append(item)
+            return None if self.item == "group" else 0
+
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            getattr(table, self.name.removeprefix("progress_"))(record, *self.args, **self.kwargs)
+        yield from items
+
+
+def is_method_of_table(method: Any) -> bool:
+    """Whether a value is a method of a Series, a DataFrame or their groups."""
+    owner = getattr(method, "__self__", None)
+    names = {kind.__name__ for kind in type(owner).__mro__ if kind.__module__.startswith("pandas")}
+    return not names.isdisjoint(("Series", "DataFrame", "SeriesGroupBy", "DataFrameGroupBy"))
+
+
+def applied(method: Any, name: str, function: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Applied | None:
+    """Describe a call. None: it has no loop over a function that may be slow."""
+    # pandas knows many functions of these packages, and replaces them.
+    is_known = (
+        module_of(function).partition(".")[0] in ("builtins", "numpy", "pandas")
+        or kinds.package_of(function) == "numpy"
+    )
+    if not callable(function) or isinstance(function, type | Mapping) or is_known or is_trivial(function):
+        return None
+    if kwargs.get("engine") is not None or kwargs.get("by_row") is False:
+        return None
+    table = method.__self__
+    if type(table).__name__.endswith("GroupBy"):
+        return Applied(method, name, args, kwargs, "group", table.ngroups)
+    if table.ndim == 1 or "map" in name:
+        return Applied(method, name, args, kwargs, "value", table.size)
+    is_by_row = kwargs.get("axis", args[0] if args else 0) in (1, "columns")
+    return Applied(method, name, args, kwargs, "row" if is_by_row else "column", table.shape[not is_by_row])
+
+
+def private_variables(function: Any) -> dict[str, Any]:
+    """Return the variables of the loop of a call. pandas tells the further arguments with the first item."""
+    return {_FUNCTION: function, _ARGS: (), _KWARGS: {}, _NAMED: with_name}
+
+
+def in_loop(function: Callable[..., Any], call: Applied, loop: Loop, private: dict[str, Any]) -> Callable[..., Any]:
+    """Return what pandas calls in place of a function."""
+    here = 0
+    is_first = True
+
+    def each(item: Any, /, *args: Any, **kwargs: Any) -> Any:
+        nonlocal here
+        if here:
+            here -= 1
+            return function(item, *args, **kwargs)
+        return after_stretch(item, args, kwargs)
+
+    def after_stretch(item: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        nonlocal here, is_first
+        if loop.parallel_run is None:
+            private.update({_ARGS: args, _KWARGS: kwargs})
+            if loop.travels_at_once() if is_first else loop.travels_after_stretch():
+                predicted = enumerate(map(call.variables_for, islice(call.predicted(), loop.done, None)))
+                loop.begin_run(predicted, is_lazy=False, is_predicted=True)
+            is_first = False
+        parallel_run = loop.parallel_run
+        if parallel_run is not None and not parallel_run.is_closed:
+            if parallel_run.peek() is not None and parallel_run.replay(call.variables_for(item)):
+                return loop.values.pop()
+            loop.end_run(None)
+        here = loop.size - 1 if parallel_run is None else -1  # After a parallel run, it never comes back here.
+        return function(item, *args, **kwargs)
+
+    return each

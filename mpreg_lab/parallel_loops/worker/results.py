@@ -1,0 +1,220 @@
+"""The traces of some iterations on their way to the notebook, with what their check has found."""
+
+from __future__ import annotations
+
+import io
+import re
+from collections.abc import Callable, Mapping, Sequence
+from itertools import product
+from types import CellType, FunctionType
+from typing import Any, NamedTuple
+
+from mpreg_lab.engine.tracking.outside import Outside
+from mpreg_lab.values.comparing.snapshots import LEAVES
+from mpreg_lab.values.inspection.libraries import imported
+from mpreg_lab.values.packing.pickling import pack_value
+from mpreg_lab.values.unpickling import load_with
+
+from .places import Places, follow
+
+_INLINE_BYTES = 4096
+_FILES = (io.TextIOWrapper, io.BufferedReader, io.BufferedWriter, io.BufferedRandom)
+
+
+class Packed(NamedTuple):
+    """A pickle in which numbers stand for objects that the notebook has, or must make itself.
+
+    Attributes:
+        references: What each number means. The first item of each is its kind.
+    """
+
+    head: bytes
+    buffers: list[Any]
+    references: list[tuple[Any, ...]]
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the pickle."""
+        return len(self.head) + sum(map(len, self.buffers))
+
+
+class BatchResult(NamedTuple):
+    """The result of a batch.
+
+    Attributes:
+        traces: The list of the traces. None: `unsendable` says why there is none.
+        changed: What the work has changed although it should not, each with its kind as in `Change`.
+        outside: What each iteration has done outside of its process.
+        unsendable: The variable that the notebook needs but cannot get, and the reason.
+        other_s: The time that the node has spent on other things than the work.
+    """
+
+    traces: Packed | None
+    changed: list[tuple[str, str]]
+    outside: list[Outside | None]
+    has_figures: bool
+    unsendable: tuple[str, str] | None
+    work_s: float
+    other_s: float
+
+
+class BatchNote(str):
+    """The note of an exception that carries the result. Unlike attributes, notes survive any exception's pickling."""
+
+    __slots__ = ("result",)
+    result: BatchResult
+
+    def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
+        return note_with, (str(self), self.result)
+
+
+def note_with(text: str, result: BatchResult) -> BatchNote:
+    """Return a note that carries a result."""
+    note = BatchNote(text)
+    note.result = result
+    return note
+
+
+class CannotReturnError(Exception):
+    """A copy of a value would behave differently in the notebook."""
+
+
+class Packer:
+    """Pickles the values of a batch.
+
+    Args:
+        inputs: The places of the inputs of each iteration that has objects among them, by its position.
+        outer: Returns the places of the variables that the work reads.
+        scope: The global variables of the work.
+        private: Those of them that the notebook does not have, as the variables of a comprehension.
+    """
+
+    def __init__(
+        self, inputs: Mapping[int, Places], outer: Callable[[], Places], scope: dict[str, Any], private: Sequence[str]
+    ) -> None:
+        self._inputs = inputs
+        self._outer = outer
+        self._scope = scope
+        self._private = private
+        self._owners = {id(value): position for position, places in inputs.items() for value in places.objects()}
+        self.error: BaseException | None = None
+        """The exception that ends the batch. It travels on its own."""
+
+    def pack(self, value: Any, *, allows_gradients: bool = False) -> Packed:
+        """Pickle a value. Raises any exception if that is not possible."""
+        references: list[tuple[Any, ...]] = []
+        numbers: dict[int, int] = {}
+        kept: list[Any] = []  # The address of a temporary object could be used again.
+        # The second list grows while it is pickled, which pickle only notices if it has several items.
+        functions: list[Any] = [None, None]
+
+        def number_of(part: Any) -> int | None:
+            kind = type(part)
+            if kind in LEAVES or kind is tuple:
+                return None
+            if (number := numbers.get(id(part))) is not None:
+                return number
+            reference = self._reference_to(part, functions)
+            if reference is None:
+                if not allows_gradients and hasattr(kind, "grad_fn") and part.grad_fn is not None:
+                    raise CannotReturnError("the gradients of a tensor do not flow between processes")
+                return None
+            kept.append(part)
+            references.append(reference)
+            return numbers.setdefault(id(part), len(references) - 1)
+
+        head, buffers = pack_value((value, functions), _INLINE_BYTES, number_of)
+        numpy = imported("numpy")
+        # As arrays, they take the fast way of large results.
+        wrapped = [bytearray(buffer) if numpy is None else numpy.frombuffer(buffer, "B") for buffer in buffers]
+        return Packed(bytes(head), wrapped, references)
+
+    def _reference_to(self, value: Any, functions: list[Any]) -> tuple[Any, ...] | None:
+        if (position := self._owners.get(id(value))) is not None:
+            return "input", position, self._inputs[position].path_of(value)
+        if (path := self._outer().path_of(value)) is not None:
+            return "outer", None, path
+        if value is self.error:
+            return ("error",)
+        kind = type(value)
+        if kind is FunctionType and value.__globals__.get("__name__") == self._scope.get("__name__"):
+            if value.__globals__ is self._scope and not {*self._private}.isdisjoint(value.__code__.co_names):
+                raise CannotReturnError("a function uses a variable of the comprehension")
+            cells = [[cell.cell_contents] if cell != CellType() else [] for cell in value.__closure__ or ()]
+            attributes = {name: getattr(value, name) for name in _OF_FUNCTIONS}
+            functions.append((value, attributes, cells))
+            return "function", value.__code__
+        if kind is memoryview:
+            raise CannotReturnError("a memoryview would arrive as bytes")
+        if kind is re.Match:
+            return _match(value)
+        if kind in _FILES and value.closed and isinstance(value.name, str | bytes):
+            return "closed file", value.name, value.mode, getattr(value, "encoding", None)
+        return self._view(value) if kind.__name__ == "ndarray" and value.base is not None else None
+
+    def _view(self, view: Any) -> tuple[Any, ...] | None:
+        position = self._owners.get(id(view.base))
+        places = self._outer() if position is None else self._inputs[position]
+        found = places.array_around(view)
+        if found is None:
+            return None
+        whole, offset = found
+        # The data comes along, because the notebook's array can have another layout than its copy.
+        return "view", position, places.path_of(whole), whole.strides, offset, view.strides, view.copy()
+
+
+def _match(match: re.Match[Any]) -> tuple[Any, ...] | None:
+    """Return the call that gives an equal match, which cannot be pickled."""
+    for method, start in product(("search", "match", "fullmatch"), (match.pos, match.start())):
+        again = getattr(match.re, method)(match.string, start, match.endpos)
+        if again is not None and again.regs == match.regs:
+            return "match", match.re, method, match.string, start, match.endpos
+    return None
+
+
+_OF_FUNCTIONS = ("__name__", "__qualname__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__")
+
+
+def unpack(
+    packed: Packed,
+    inputs: Sequence[Mapping[str, Any]],
+    outer: Mapping[str, Any],
+    globals_: dict[str, Any],
+    closed_file: Callable[..., Any],
+    error: BaseException | None = None,
+) -> Any:
+    """Load a value in the notebook. Raises any exception if that is not possible.
+
+    Args:
+        globals_: The global variables of the functions in it.
+        closed_file: Returns a closed file with a name, a mode and an encoding.
+    """
+    objects: list[Any] = []
+    for kind, *details in packed.references:
+        match kind, details:
+            case "input" | "outer", [position, path]:
+                objects.append(follow(outer if position is None else inputs[position], path))
+            case "view", [position, path, *layout]:
+                objects.append(_view_of(follow(outer if position is None else inputs[position], path), *layout))
+            case "function", [code]:
+                objects.append(FunctionType(code, globals_, closure=tuple(CellType() for _ in code.co_freevars)))
+            case "match", [pattern, method, *arguments]:
+                objects.append(getattr(pattern, method)(*arguments))
+            case "closed file", _:
+                objects.append(closed_file(*details))
+            case _:
+                objects.append(error)
+    value, functions = load_with(packed.head, objects, packed.buffers)
+    for function, attributes, cells in filter(None, functions):
+        for name, attribute in attributes.items():
+            setattr(function, name, attribute)
+        for cell, content in zip(function.__closure__ or (), cells, strict=True):
+            if content:
+                cell.cell_contents = content[0]
+    return value
+
+
+def _view_of(whole: Any, layout: tuple[int, ...], offset: int, strides: tuple[int, ...], copy: Any) -> Any:
+    if whole.strides != layout or not whole.flags.forc:
+        return copy
+    return type(copy)(copy.shape, copy.dtype, whole if whole.flags.c_contiguous else whole.T, offset, strides)

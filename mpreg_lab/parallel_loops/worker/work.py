@@ -1,0 +1,269 @@
+"""Runs the work of some iterations, and checks that it has changed nothing but its own temporaries."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
+from dataclasses import dataclass
+from types import FunctionType
+from typing import Any, NamedTuple
+
+from mpreg_lab import runtime
+from mpreg_lab.engine.calling.change_check import ChangeCheck
+from mpreg_lab.engine.output import current_output
+from mpreg_lab.engine.tracking.outside import Outside, OutsideLedger
+from mpreg_lab.values.comparing.sharing import cells_of
+from mpreg_lab.values.copies.sizes import estimated_bytes
+from mpreg_lab.values.packing.error_pickling import message_of, notes_of
+from mpreg_lab.view.formats.values import item_text
+from mpreg_lab.workflow.steps.blocks import with_globals
+
+from .library_variables import with_assigned
+from .places import Path, Places, follow, is_constant, is_same_state, shallow_state
+from .results import BatchResult, Packed, Packer, note_with
+from .seeding import SeedWatch
+from .trace import Event, Recorder, Trace
+
+_SMALL_BYTES = 1 << 20
+_BYTES_PER_S = 20 << 20
+"""Temporaries that only a later failure would need are sent up to `_SMALL_BYTES`, and this for each second of work."""
+
+
+class Plan(NamedTuple):
+    """What a node must know about a loop besides its code.
+
+    Attributes:
+        temporaries: The variables that the work may assign. `certain` has those that each iteration assigns.
+        own_items: The inputs that the work may change, except for the objects in their cells.
+        private: The variables of a comprehension.
+        seeds: The modules whose global generators each iteration seeds.
+        is_checked: False if the work uses the notebook's own objects, or the user has said that it is independent.
+        of_libraries: What cells have assigned to modules and classes of libraries, each after its owner and its name.
+    """
+
+    temporaries: tuple[str, ...]
+    certain: tuple[str, ...]
+    own_items: tuple[str, ...]
+    private: tuple[str, ...]
+    seeds: tuple[str, ...]
+    is_checked: bool
+    of_libraries: tuple[tuple[Any, str, Any], ...]
+
+
+@dataclass(frozen=True)
+class InVariables:
+    """Stands for an input that is a part of the variables which the work reads, and must stay the same object."""
+
+    path: Path
+
+
+@dataclass(frozen=True)
+class Batch:
+    """Consecutive iterations.
+
+    Attributes:
+        inputs: The variables of the `for` in each, and the values that the notebook has computed ahead.
+        wants_temporaries: Whether the notebook needs those of the last one in any case.
+    """
+
+    inputs: list[dict[str, Any]]
+    wants_temporaries: bool
+
+    def __repr__(self) -> str:
+        shown = {name: value for name, value in self.inputs[0].items() if name.isidentifier()}
+        text = ", ".join(f"{name}={item_text(value)}" for name, value in shown.items())
+        return text if len(self.inputs) == 1 else f"{text}, and the next {len(self.inputs) - 1}"
+
+
+def run(work: FunctionType, plan: Plan, batch: Batch) -> BatchResult:
+    """Run a batch. If an iteration fails, raise its exception, with the result in a note."""
+    __tracebackhide__ = True
+    with with_assigned(plan.of_libraries):
+        started = _Running(work, plan)
+        error = started.run(batch)
+        result = started.result(batch, error)
+    if not isinstance(error, Exception):
+        return result
+    BaseException.__setattr__(error, "__notes__", [*notes_of(error), note_with("", result)])
+    try:
+        raise error
+    finally:
+        error = None  # The traceback has this frame.
+
+
+def with_name(group: Any, name: Any) -> Any:
+    """Return a group of a table with the name that pandas gives it. Pickles leave that out."""
+    object.__setattr__(group, "name", name)
+    return group
+
+
+class _Running:
+    def __init__(self, work: FunctionType, plan: Plan) -> None:
+        self._began_s = runtime.monotonic()
+        self._plan = plan
+        self._original = work.__globals__
+        # Each batch has its own variables. The functions that read those of the loop are given them too.
+        self._scope = dict(self._original)
+        for name, value in self._original.items():
+            if type(value) is FunctionType and value.__globals__ is self._original:
+                self._scope[name] = with_globals(value, self._scope)
+        self._outer = {name: value for name, value in self._scope.items() if not name.startswith(("<", "__"))}
+        self._work = FunctionType(work.__code__, self._scope)
+        self._check = ChangeCheck({"the loop": work}, is_strict=True) if plan.is_checked else None
+        self._recorder = Recorder(self._scope, plan.temporaries, plan.certain)
+        self._seeds = SeedWatch(plan.seeds)
+        self._places: dict[int, Places] = {}
+        self._traces: list[Trace] = []
+        self._outside: list[Outside | None] = []
+        self._optional: list[int] = []
+        self._changed: list[tuple[str, str]] = []
+        self._work_s = 0.0
+
+    def run(self, batch: Batch) -> BaseException | None:
+        """Run the iterations up to the first that fails, and return its exception."""
+        all_inputs = [self._resolved(inputs) for inputs in batch.inputs]
+        changes_of_inputs = self._watch_inputs(all_inputs)
+        ledger = OutsideLedger()
+        recorder = self._recorder
+        error = None
+        with self._recording(), ledger.watching():
+            began_s = runtime.monotonic()
+            for position, inputs in enumerate(all_inputs):
+                error = self._iteration(inputs, self._places.get(position))
+                trace, optional = recorder.end()
+                self._outside.append(ledger.take())
+                if self._traces and error is None:
+                    recorder.trim(self._traces[-1], self._optional)
+                self._traces.append(trace)
+                self._optional = optional
+                if error is not None:
+                    break
+            self._work_s = runtime.monotonic() - began_s
+        if self._check is not None:
+            # Each iteration has seeded these, or `drawn` says that it has not.
+            found = [change for change in self._check.changes() if change.name not in self._plan.seeds]
+            self._changed += [(change.name, change.kind) for change in found]
+            self._changed += [(module, "generator") for module in sorted(self._seeds.drawn)]
+            self._changed += [(name, "sent") for name in recorder.changed]
+        self._changed += [(name, "input") for name in changes_of_inputs()]
+        return error
+
+    def _resolved(self, inputs: dict[str, Any]) -> dict[str, Any]:
+        if InVariables not in map(type, inputs.values()):
+            return inputs
+        return {
+            name: follow(self._outer, value.path) if type(value) is InVariables else value
+            for name, value in inputs.items()
+        }
+
+    def _iteration(self, inputs: dict[str, Any], places: Places | None) -> BaseException | None:
+        __tracebackhide__ = True
+        recorder = self._recorder
+        self._scope.update(inputs)
+        recorder.begin(places)
+        if self._plan.seeds:
+            self._seeds.begin()
+        try:
+            self._work(recorder)
+        except (Exception, SystemExit) as error:  # noqa: BLE001  # The notebook raises it when its turn has come.
+            return error
+        finally:
+            if self._plan.seeds:
+                recorder.trace.append((Event.GENERATORS.value, self._seeds.end()))
+        return None
+
+    @contextmanager
+    def _recording(self) -> Iterator[None]:
+        printed = current_output()
+        with ExitStack() as stack:
+            if self._plan.seeds:
+                stack.enter_context(self._seeds.watching())
+            if printed is not None:  # Otherwise, a debugger has called the function.
+                stack.enter_context(redirect_stdout(self._recorder.stdout))
+                stack.enter_context(redirect_stderr(self._recorder.stderr))
+                printed.recorder = self._recorder
+                stack.callback(setattr, printed, "recorder", None)
+            yield
+
+    def _watch_inputs(self, all_inputs: list[dict[str, Any]]) -> Callable[[], list[str]]:
+        """Note the places and the state of the inputs. Return what names those that have changed, except for models."""
+        watched: dict[str, list[Any]] = {}
+        containers: list[tuple[str, Any, Any]] = []
+        for position, inputs in enumerate(all_inputs):
+            objects = {name: value for name, value in inputs.items() if not is_constant(value)}
+            for name in objects.keys() & self._plan.own_items:
+                if (cells := cells_of(objects[name])) is not None:
+                    watched.setdefault(name, []).extend(cell for cell in cells if not is_constant(cell))
+                    del objects[name]
+            if not objects:
+                continue
+            self._places[position] = all_places = Places(objects)
+            has_models = any(is_in_model for _, is_in_model in all_places.wholes)
+            for name, value in objects.items():
+                if not has_models:
+                    watched.setdefault(name, []).append(value)
+                    continue
+                places = Places({name: value})
+                watched.setdefault(name, []).extend([*places.leaves, *{type(whole) for whole, _ in places.wholes}])
+                others = [whole for whole, is_in_model in places.wholes if not is_in_model]
+                containers += [(name, whole, shallow_state(whole)) for whole in others]
+        if not any(watched.values()) and not containers:
+            return list
+        check = ChangeCheck(watched, process=False, is_strict=True)
+
+        def changes() -> list[str]:
+            names = [name for name, whole, state in containers if not is_same_state(shallow_state(whole), state)]
+            return [*names, *(change.name for change in check.changes())]
+
+        return changes
+
+    # --- the result ---
+
+    def result(self, batch: Batch, error: BaseException | None) -> BatchResult:
+        """Pickle the traces."""
+        last = self._traces[-1]
+        if not (batch.wants_temporaries or error is not None):
+            size_bytes = sum(estimated_bytes(last[position][1]) for position in self._optional[-1:])
+            if size_bytes > _SMALL_BYTES + self._work_s * _BYTES_PER_S:
+                self._recorder.trim(last, self._optional)
+        packer = Packer(self._places, functools.cache(lambda: Places(self._outer)), self._scope, self._plan.private)
+        packer.error = error if isinstance(error, Exception) else None
+        traces, unsendable = _packed(self._traces, packer)
+        # The functions in the scope refer to it, and the node uses its variables again only when they are free.
+        if error is None:  # Otherwise, a debugger may want them.
+            self._scope.clear()
+        other_s = runtime.monotonic() - self._began_s - self._work_s
+        has_figures = self._recorder.has_figures
+        return BatchResult(traces, self._changed, self._outside, has_figures, unsendable, self._work_s, other_s)
+
+
+def _packed(traces: list[Trace], packer: Packer) -> tuple[Packed | None, tuple[str, str] | None]:
+    """Return the pickle of some traces, or else the variable that prevents it and the reason."""
+    packed, problem = _tried(traces, packer)
+    if packed is not None:
+        return packed, None
+    for trace in traces:
+        for position, (event, value) in enumerate(trace):
+            if event in (Event.OTHERS, Event.MISSING):
+                trace[position] = _without_unsendable(event, value, packer)
+            elif event not in (Event.STDOUT, Event.STDERR):
+                for name, part in value.items() if event == Event.NEEDED else [("", value)]:
+                    if not is_constant(part) and (problem := _tried(part, packer)[1]):
+                        return None, (name, problem)
+    packed, problem = _tried(traces, packer, allows_gradients=True)
+    return packed, None if packed is not None else ("", problem)
+
+
+def _without_unsendable(event: int, value: Any, packer: Packer) -> tuple[int, Any]:
+    values: Mapping[str, Any]
+    values, missing = value if event == Event.MISSING else (value, ())
+    kept = {name: part for name, part in values.items() if _tried(part, packer, allows_gradients=True)[0] is not None}
+    return Event.MISSING.value, (kept, (*missing, *(values.keys() - kept.keys())))
+
+
+def _tried(value: Any, packer: Packer, *, allows_gradients: bool = False) -> tuple[Packed | None, str]:
+    try:
+        return packer.pack(value, allows_gradients=allows_gradients), ""
+    except Exception as error:  # noqa: BLE001  # It runs code of the value's class.
+        return None, message_of(error.__cause__ or error)
