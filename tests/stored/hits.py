@@ -1,6 +1,6 @@
-"""Run cached_work.py. As a script, let a commit of the package write the fixture of test_hits.py for this Python.
+"""Run the programs of test_hits.py. As a script, let a commit of the package write their fixtures for this Python.
 
-Usage: python tests/stored/hits.py COMMIT
+Usage: python tests/stored/hits.py COMMIT [PROGRAM]
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import zipfile
 from pathlib import Path
 
 HERE = Path(__file__).parent
-FOLDER = HERE / "fixtures" / "hits"
+FOLDERS = {"cached_work.py": HERE / "fixtures" / "hits", "cached_iterations.py": HERE / "fixtures" / "iterations"}
 WAYS = ("threads", "processes")
 # Keys contain the build of Python and the versions of libraries. These must not decide the test, also on the nodes.
 _SITE = """
@@ -29,9 +29,9 @@ importlib.metadata.version = lambda name: "1" if name in ("numpy", "pandas", "jo
 """
 
 
-def fixture_of(release: str) -> Path:
+def fixture_of(program: str, release: str) -> Path:
     """Return the place of the fixture that a release writes with this Python."""
-    return FOLDER / "{}-python{}.{}.zip".format(release, *sys.version_info)
+    return FOLDERS[program] / "{}-python{}.{}.zip".format(release, *sys.version_info)
 
 
 def answers_in(folder: Path, way: str) -> dict[str, list[str]]:
@@ -39,29 +39,28 @@ def answers_in(folder: Path, way: str) -> dict[str, list[str]]:
     return dict(json.loads((folder / f"{way}.json").read_bytes()))
 
 
-def run_in(folder: Path, way: str) -> None:
+def run_in(folder: Path, program: str, way: str) -> None:
     """Run the program with the store of a folder, and with its copy of the package if it has one."""
-    shutil.copy(HERE / "cached_work.py", folder)
+    shutil.copy(HERE / program, folder)
     (folder / "sitecustomize.py").write_text(_SITE)
     path = os.pathsep.join([str(folder), *filter(None, [os.environ.get("PYTHONPATH")])])
     environment = {**os.environ, "PYTHONPATH": path, "IPYTHONDIR": str(folder / "ipython")}
-    subprocess.run(
-        [sys.executable, "cached_work.py", way], cwd=folder, env=environment, check=True, stdout=subprocess.DEVNULL
-    )
+    subprocess.run([sys.executable, program, way], cwd=folder, env=environment, check=True, stdout=subprocess.DEVNULL)
 
 
-def main(commit: str) -> None:
+def write_fixture(program: str, commit: str) -> None:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         archive = ["git", "archive", "--output", f"{folder}/package.zip", commit, "mpreg_lab"]
         subprocess.run(archive, cwd=HERE.parents[1], check=True)
         shutil.unpack_archive(folder / "package.zip", folder)
         for way in WAYS:
-            run_in(folder, way)
-        with zipfile.ZipFile(fixture_of(commit), "x", zipfile.ZIP_DEFLATED) as fixture:
+            run_in(folder, program, way)
+        with zipfile.ZipFile(fixture_of(program, commit), "x", zipfile.ZIP_DEFLATED) as fixture:
             for path in sorted([*folder.glob("*.json"), *folder.glob("store/cache/*")]):
                 fixture.write(path, path.relative_to(folder))
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    for each in sys.argv[2:] or FOLDERS:
+        write_fixture(each, sys.argv[1])

@@ -185,7 +185,9 @@ def test_the_cached_items_of_a_map_are_used_after_an_upgrade(tmp_path):
         assert statuses == ["cached"] * 18
 
 
-@pytest.mark.parametrize("fixture", ["format-4-ranges", "format-5-ranges", "66c23634-loops", "8728cc5a-loops"])
+@pytest.mark.parametrize(
+    "fixture", ["format-4-ranges", "format-5-ranges", "66c23634-loops", "8728cc5a-loops", "1be54e67-loops"]
+)
 def test_the_ranges_of_store_4_can_be_read_and_run_again(fixture, tmp_path):
     with LocalCluster(1, store=copy_of_store(fixture, tmp_path)) as cluster:
         cluster.register(lambda x: x * x, name="square")
@@ -205,7 +207,7 @@ def test_the_ranges_of_store_4_can_be_read_and_run_again(fixture, tmp_path):
             assert objects.rerun()["predict"] == objects["predict"]
 
 
-@pytest.mark.parametrize("fixture", ["66c23634-loops", "8728cc5a-loops"])
+@pytest.mark.parametrize("fixture", ["66c23634-loops", "8728cc5a-loops", "1be54e67-loops"])
 def test_the_items_of_apply_and_joblib_can_be_read_and_run_again(fixture, tmp_path):
     saved = [squares(40), [False, True], [11, 41, 91], [6, 60], [(0, 40), (1, 20)], [[0], [1], [4], [9], [16]]]
     with LocalCluster(1, store=copy_of_store(fixture, tmp_path)) as cluster:

@@ -1,4 +1,4 @@
-"""What a release has cached is not computed again after an upgrade. See cached_work.py."""
+"""What a release has cached is not computed again after an upgrade. See cached_work.py and cached_iterations.py."""
 
 from __future__ import annotations
 
@@ -6,9 +6,10 @@ import shutil
 
 import pytest
 
-from tests.stored.hits import FOLDER, WAYS, answers_in, fixture_of, run_in
+from tests.stored.hits import FOLDERS, WAYS, answers_in, fixture_of, run_in
 
-RELEASES = ["66c23634", "8728cc5a"]
+RELEASES = ["66c23634", "8728cc5a", "1be54e67"]
+WITH_ITERATIONS = ["1be54e67"]
 
 
 def without_stamps(results):
@@ -18,19 +19,30 @@ def without_stamps(results):
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_cached_results_of_a_release_are_hits(release, way, tmp_path):
-    has_fixture = fixture_of(release).exists()
-    shutil.unpack_archive(fixture_of(release) if has_fixture else FOLDER / f"{release}-python3.11.zip", tmp_path)
+    assert_hits("cached_work.py", release, way, tmp_path)
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("release", WITH_ITERATIONS)
+def test_the_cached_iterations_of_a_release_are_hits(release, way, tmp_path):
+    assert_hits("cached_iterations.py", release, way, tmp_path)
+
+
+def assert_hits(program, release, way, tmp_path):
+    fixture = fixture_of(program, release)
+    has_fixture = fixture.exists()
+    shutil.unpack_archive(fixture if has_fixture else FOLDERS[program] / f"{release}-python3.11.zip", tmp_path)
     (tmp_path / "store").chmod(0o700)
     cached = answers_in(tmp_path, way)
     if not has_fixture:
         # Another Python has other keys. It must compute the same values in that store, and then find them.
-        run_in(tmp_path, way)
+        run_in(tmp_path, program, way)
         computed = answers_in(tmp_path, way)
         for case, results in cached.items():
             assert without_stamps(computed[case]) == without_stamps(results), case
         cached = computed
 
-    run_in(tmp_path, way)
+    run_in(tmp_path, program, way)
 
     found = answers_in(tmp_path, way)
     missed = [case for case, results in cached.items() if found.get(case) != results]
