@@ -19,7 +19,9 @@ from mpreg_lab.workflow.steps.notices import NoticeKind
 from .step_warnings import warn_of_step
 
 _T = TypeVar("_T")
-_ADAPTED = frozenset(("matplotlib", "numpy", "pandas", "pint", "polars", "pyarrow", "scipy", "sklearn", "torch"))
+_ADAPTED = frozenset(
+    ("matplotlib", "numpy", "pandas", "pint", "polars", "pyarrow", "rdkit", "scipy", "sklearn", "torch")
+)
 _NEVER_REDUCED = (type(None), bool, int, float, str, bytes, bytearray, list, tuple, dict, set, frozenset, object, type)
 
 
