@@ -10,7 +10,7 @@ from typing import Any
 from mpreg_lab.engine.output import current_output
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
-from mpreg_lab.values.comparing.fingerprint import CONSTANTS
+from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
 from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.comparing.sharing import figure_of, is_entangled, places_in, shared_parts
 from mpreg_lab.values.copies.class_rules import adapter, package_of
@@ -78,7 +78,7 @@ class StepWatch:
             return partial(self._compare, ChangeCheck({}, process=False), arguments, {})
         if ARGUMENTS not in self._watched:
             # No line will look at them again, but their code can change global variables.
-            code = [only_code(value).references for value in arguments.values()]
+            code = [_code_in(value) for value in arguments.values()]
             values = {f"<{position}>": value for position, value in enumerate(code) if value}
             return partial(self._compare, ChangeCheck(values, process=False), {}, {}) if values else None
         check = ChangeCheck({f"<{slot}>": value for slot, value in arguments.items()}, process=False)
@@ -110,6 +110,14 @@ def _call_watched(function: Callable[..., Any], watch: StepWatch, /, *args: Any,
     if compare is not None:
         compare(result)
     return result
+
+
+def _code_in(value: Any) -> tuple[Any, ...]:
+    """Return the functions and classes in a value, including the hooks and callbacks of its objects."""
+    try:
+        return only_references(value).references
+    except Exception:  # noqa: BLE001  # It runs code of the value's classes.
+        return only_code(value).references
 
 
 def _items(value: Any) -> list[Any] | None:
