@@ -51,9 +51,9 @@ MAY_NAME = {
     *("values.comparing.differing_parts", "values.comparing.lasting", "engine.calling.copied_generators"),
     "inline_figures",  # below the adapters; it finds the functions that IPython has for the class of figures
     "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
-    "workflow.steps.findings",  # below the adapters; it names the global generators
+    "support.global_generators",  # below the adapters; it names the global generators
     # Below the adapters too. They have tables of public names, for reading cells.
-    *("cells.reading.conventions", "cells.reading.seeds", "cells.reading.objects", "workflow.steps.blocks"),
+    *("cells.reading.conventions", "cells.reading.objects", "workflow.steps.blocks"),
     # They recognize the public classes and the global generators that decide how a loop is divided and checked.
     *(
         "parallel_loops.analysis.accesses",

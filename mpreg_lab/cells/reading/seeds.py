@@ -1,15 +1,16 @@
-"""Finds the global random generators that earlier cells have seeded. Only the history of IPython shows this."""
+"""Finds the global random generators that earlier cells have seeded. It reads the history of IPython."""
 
 from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import cache, reduce
 from pathlib import Path
 from types import FunctionType
 
+from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.support.parsing import parse_expression, parse_module
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
@@ -19,7 +20,7 @@ from .library_calls import Act
 from .objects import Existing
 from .scopes import Definition, root_of
 
-SEEDED = {"random.seed": "random", "np.random.seed": "numpy.random", "torch.manual_seed": "torch"}
+SEEDED = {generator.usual_call: module for module, generator in GLOBAL_GENERATORS.items()}
 _SEEDING = re.compile(r"[\w.]*seed(_everything|_all)?")
 _CALL = re.compile(r"(?<![\w.])([\w.]+) *\((\))?")
 _RUN = re.compile(r"^\s*%run (.*)", re.M)
@@ -28,8 +29,11 @@ _RUN = re.compile(r"^\s*%run (.*)", re.M)
 def seeded_before(namespace: Mapping[str, object]) -> tuple[str, ...]:
     """Return the modules whose generators cells have seeded, themselves or in the functions that they call."""
     cells = namespace.get("In")
-    if type(cells) is not list:
-        return ()
+    return seeded_in(cells, namespace) if type(cells) is list else ()
+
+
+def seeded_in(cells: Iterable[object], namespace: Mapping[str, object]) -> tuple[str, ...]:
+    """The same for the texts of any cells or modules that have run with these variables."""
     found: set[str] = set()
     reader = Reader(Existing(namespace), ())
     for name, is_command in {call for cell in cells for call in _calls(str(cell))}:

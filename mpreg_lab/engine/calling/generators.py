@@ -11,6 +11,7 @@ from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
+from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.comparing.library_names import library_names
 from mpreg_lab.values.comparing.parts import Parts
@@ -23,11 +24,6 @@ from mpreg_lab.workflow.steps.wrappers import name_of
 
 from .known_functions import MOST_FUNCTIONS, Known
 
-_GENERATORS = {
-    r"random\.seed": ("random", "random.Random(seed)"),
-    r"numpy\.random\.(mtrand\.)?seed": ("numpy.random", "np.random.default_rng(seed)"),
-    r"torch\.(cuda\.)?(random\.)?manual_seed(_all)?": ("torch", "torch.Generator().manual_seed(seed)"),
-}
 _SEEDS_ALL = re.compile(r".*\.(set_seed|set_random_seed|seed_everything)")
 """The functions of transformers, Keras, Lightning and others that seed all global generators."""
 _CURRENT_S = 1.0
@@ -35,7 +31,7 @@ _CURRENT_S = 1.0
 
 
 class Seeding(NamedTuple):
-    """A step and the generators that it seeds, as keys of _GENERATORS."""
+    """A step and the generators that it seeds, by their modules."""
 
     run: RunId
     step: StepName
@@ -77,14 +73,14 @@ def begin_seeding(seeding: Seeding) -> None:
             if (run, generator) in _warned:
                 continue
             _warned.add((run, generator))
-            module, remedy = _GENERATORS[generator]
+            remedy = GLOBAL_GENERATORS[generator].replacement
             warn_of_step(
                 NoticeKind.SHARED_GENERATORS,
-                (module,),
-                f"steps {other.step!r} and {seeding.step!r} seed the global generator of {module} and run at the same "
-                "time in one process. They share it, so their results depend on timing. Create a generator in each "
-                f"step: {remedy}. Or use LocalCluster(..., processes=True, slots=1). Or remove the seeding, and give "
-                "the loop a seed=",
+                (generator,),
+                f"steps {other.step!r} and {seeding.step!r} seed the global generator of {generator} and run at the "
+                "same time in one process. They share it, so their results depend on timing. Create a generator in "
+                f"each step: {remedy}. Or use LocalCluster(..., processes=True, slots=1). Or remove the seeding, and "
+                "give the loop a seed=",
                 RuntimeWarning,
                 seeding.function,
             )
@@ -101,5 +97,6 @@ def _seeded_by(function: Any) -> frozenset[str]:
     names = [use.name for use in library_names(Parts(only_code).follow(function)) if not use.is_bare]
     names = [name for name in names if "seed" in name]
     if any(_SEEDS_ALL.fullmatch(name) and not name.startswith("torch.") for name in names):
-        return frozenset([*_GENERATORS][:2])
-    return frozenset(pattern for pattern in _GENERATORS if any(re.fullmatch(pattern, name) for name in names))
+        return frozenset([*GLOBAL_GENERATORS][:2])
+    generators = GLOBAL_GENERATORS.items()
+    return frozenset(module for module, each in generators if any(re.fullmatch(each.seeders, name) for name in names))

@@ -11,10 +11,10 @@ from collections.abc import Callable, Collection
 from functools import cache, partial
 from typing import Any, Literal, NamedTuple
 
+from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.support.patches import after_import
 from mpreg_lab.system.environment import variables
 from mpreg_lab.values.copies.class_rules import adapter
-from mpreg_lab.values.copies.differences import generator_state
 from mpreg_lab.values.inspection.libraries import imported
 
 from .caller_context import CallerContext
@@ -37,12 +37,6 @@ class _Probe(NamedTuple):
     setters: tuple[str, ...] = ()
 
 
-def _numpy_state(module: Any) -> object:
-    state = module.get_state(legacy=False)
-    numbers = {name: item.tobytes() if hasattr(item, "tobytes") else item for name, item in state["state"].items()}
-    return state | {"state": numbers}
-
-
 _FILTERS = _Probe(
     "warnings.filters",
     "setting",
@@ -51,9 +45,7 @@ _FILTERS = _Probe(
     ("filterwarnings", "simplefilter", "resetwarnings"),
 )
 _PROBES = (
-    _Probe("random", "generator", "random", lambda module: module.getstate()),
-    _Probe("numpy.random", "generator", "numpy.random", _numpy_state),
-    _Probe("torch", "generator", "torch", lambda module: generator_state(module.default_generator)),
+    *(_Probe(name, "generator", name, generator.mark) for name, generator in GLOBAL_GENERATORS.items()),
     _Probe("rcParams", "setting", "matplotlib", lambda _: adapter("matplotlib").style()),
     _Probe("pandas options", "setting", "pandas", lambda _: adapter("pandas").all_options()),
     _Probe("os.environ", "setting", "os", lambda _: dict(variables()), ("environ", "putenv", "load_dotenv")),

@@ -23,6 +23,7 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.step_context import Lend, current_step, give_seed, lend_while_waiting, next_inner_loop
 from mpreg_lab.support.deprecation import user_line
 from mpreg_lab.support.frames import current_frames
+from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.support.patches import after_import
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.copies.step_warnings import warn_of_step
@@ -158,12 +159,26 @@ def warn_of_dask_worker() -> None:
     _warn_once("Dask worker", _IN_DASK_WORKER)
 
 
-class _Library(NamedTuple):
-    """How to use the global generator of a library. Each function receives the module first."""
+def seed_generator(name: str, module: Any, seed: Seed) -> None:
+    """Seed the global generator of a module."""
+    if name == "torch":
+        _seed_torch(module, seed)
+        return
+    generator = GLOBAL_GENERATORS[name]
+    getattr(module, generator.seeder)(generator.seed_from(seed.wide(name.partition(".")[0])))
 
-    seed: Callable[[Any, Seed], object]
-    get_state: Callable[[Any], Any]
-    set_state: Callable[[Any, Any], object]
+
+def saved_generator(name: str, module: Any) -> Callable[[], None]:
+    """Return a function that gives the global generator of a module its present state again."""
+    if name == "torch":
+        return partial(_call_all, _torch_state(module))
+    generator = GLOBAL_GENERATORS[name]
+    return partial(generator.restore, module, generator.state(module))
+
+
+def is_any_step_seeded() -> bool:
+    """Whether a step with a seed is using the global generators of this process."""
+    return bool(_holder)
 
 
 def _seed_torch(torch: Any, seed: Seed) -> None:
@@ -187,24 +202,10 @@ def _torch_state(torch: Any) -> list[Callable[[], object]]:
     return calls
 
 
-def _set_torch_state(_torch: Any, calls: list[Callable[[], object]]) -> None:
+def _call_all(calls: list[Callable[[], object]]) -> None:
     for restore in calls:
         restore()
 
-
-_LIBRARIES = {
-    "random": _Library(
-        lambda module, seed: module.seed(int.from_bytes(seed.wide("random"), "little")),
-        lambda module: module.getstate(),
-        lambda module, state: module.setstate(state),
-    ),
-    "numpy.random": _Library(
-        lambda module, seed: module.seed(struct.unpack("<8I", seed.wide("numpy"))),
-        lambda module: module.get_state(legacy=False),
-        lambda module, state: module.set_state(state),
-    ),
-    "torch": _Library(_seed_torch, _torch_state, _set_torch_state),
-}
 
 _holder: dict[None, Turn] = {}
 """The step whose turn it is. With a lock, an interrupted step could not tell whether it has acquired it."""
@@ -225,10 +226,10 @@ class Turn:
     def __init__(self, *, warns: bool = True) -> None:
         self._warns = warns
         self._seed = Seed(0, 0)
-        self._found: dict[str, Any] = {}
-        """The states to restore, by library."""
-        self._own: dict[str, Any] = {}
-        """The states of the step while it waits."""
+        self._found: dict[str, Callable[[], None]] = {}
+        """What restores the states that the step has found, by library."""
+        self._own: dict[str, Callable[[], None]] = {}
+        """The same for the states of the step while it waits."""
         self._lend_slot: Lend | None = None
         self._has_begun = False
         self._thread = runtime.current_thread()
@@ -265,13 +266,12 @@ class Turn:
 
     def use(self, name: str, module: Any) -> None:
         """Give the generator of a library the state of this step."""
-        library = _LIBRARIES[name]
         if name not in self._found:
-            self._found[name] = library.get_state(module)
+            self._found[name] = saved_generator(name, module)
         if name in self._own:
-            library.set_state(module, self._own[name])
+            self._own[name]()
         else:
-            library.seed(module, self._seed)
+            seed_generator(name, module, self._seed)
 
     def warn_if_stuck(self) -> None:
         """Warn if this step, which has the turn, does not move. Called by those that wait."""
@@ -289,7 +289,7 @@ class Turn:
     def _take(self) -> None:
         if _holder.get(None) is not self:  # Otherwise, it has kept the turn since the last item of its batch.
             self._wait()
-        for name in _LIBRARIES:
+        for name in GLOBAL_GENERATORS:
             if name in self._found:
                 self.use(name, sys.modules[name])
             elif name in sys.modules:
@@ -313,14 +313,14 @@ class Turn:
             return
         found, self._found = self._found, {}
         try:
-            for name, state in found.items():
-                _LIBRARIES[name].set_state(sys.modules[name], state)
+            for restore in found.values():
+                restore()
         finally:
             del _holder[None]
 
     def _lend(self) -> Callable[[], None]:
         """Let other steps have their turn, because this one may be waiting for them. See `lend_while_waiting`."""
-        self._own = {name: _LIBRARIES[name].get_state(sys.modules[name]) for name in self._found}
+        self._own = {name: saved_generator(name, sys.modules[name]) for name in self._found}
         _lending.add(self)
         self._pass_on()
         take_slot = None if self._lend_slot is None else self._lend_slot()
@@ -337,7 +337,7 @@ class Turn:
 @cache
 def _watch_imports() -> None:
     """Seed libraries that a function imports itself. NumPy imports `numpy.random` when it is first used."""
-    for name in _LIBRARIES:
+    for name in GLOBAL_GENERATORS:
         if name not in sys.modules:
             after_import(name, partial(_imported, name))
 

@@ -28,6 +28,7 @@ from weakref import WeakKeyDictionary, finalize
 
 from msgspec import Struct
 
+from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.values.inspection.compiled import may_be_compiled_function, name_of_compiled, name_without_module
 from mpreg_lab.values.inspection.dropped_attributes import is_unknown_to_base, may_drop_attributes
 from mpreg_lab.values.inspection.libraries import is_library, is_variable_of_module, own_variable
@@ -62,13 +63,15 @@ class CarefulPickler(pickle.Pickler):
         return NotImplemented if reducer is None else reducer(obj)
 
 
+_PLACES = [generator.place for generator in GLOBAL_GENERATORS.values() if generator.place is not None]
+
+
 def library_generators() -> dict[tuple[str, str], Any]:
     """Return the random generators behind functions such as `random.randint` and `numpy.random.normal`, by place.
 
     They are neither copied nor sent, because all calls would return the same numbers.
     """
-    places = ("random", "_inst"), ("numpy.random.mtrand", "_rand")
-    found = {place: getattr(sys.modules.get(place[0]), place[1], None) for place in places}
+    found = {place: getattr(sys.modules.get(place[0]), place[1], None) for place in _PLACES}
     return {place: generator for place, generator in found.items() if generator is not None}
 
 

@@ -14,6 +14,8 @@ from itertools import islice
 from types import FunctionType, MethodType, MethodWrapperType
 from typing import Any, NoReturn
 
+from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
+
 from .attributes import attribute_of
 from .wrappers import wrapper
 
@@ -31,11 +33,6 @@ STANDS_FOR = "<stands for>"
 """In the global variables that are made for one execution of a loop, the address of those of the notebook."""
 
 _DETACHED = "<detached>"
-_ACCESSORS = {
-    "random": ("getstate", "setstate"),
-    "numpy.random": ("get_state", "set_state"),
-    "torch": ("get_rng_state", "set_rng_state"),
-}
 _LOCAL_TYPES = ("generator", "coroutine", "Match", "callable_iterator", "DirEntry", "ScandirIterator", "memoryview")
 _LOCAL_PACKAGES = (
     "_csv",
@@ -207,16 +204,16 @@ def parts_in(value: Any) -> list[Any]:
     return [part for part in list(islice(parts, _MOST_PARTS)) if type(part) not in (int, float, str, bool, type(None))]
 
 
-def generator_states(modules: Collection[str] = tuple(_ACCESSORS)) -> dict[str, Any]:
+def generator_states(modules: Collection[str] = tuple(GLOBAL_GENERATORS)) -> dict[str, Any]:
     """Return the states of the global random generators of those modules that are imported."""
-    getters = {name: getattr(sys.modules.get(name), _ACCESSORS[name][0], None) for name in modules}
+    getters = {name: getattr(sys.modules.get(name), GLOBAL_GENERATORS[name].getter, None) for name in modules}
     return {name: getter() for name, getter in getters.items() if getter is not None}
 
 
 def set_generators(states: Mapping[str, Any]) -> None:
     """Restore the result of `generator_states`."""
     for name, state in states.items():
-        getattr(importlib.import_module(name), _ACCESSORS[name][1])(state)
+        GLOBAL_GENERATORS[name].restore(importlib.import_module(name), state)
 
 
 def _plain(state: Any) -> Any:

@@ -12,13 +12,14 @@ from typing import Literal
 
 import msgspec
 
+from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
+
 from .notices import FINDINGS_MARK, Notice, NoticeKind
 
 _FINDINGS = re.compile(f"{FINDINGS_MARK}([A-Za-z0-9+/=]*)\x1b\\\\")
 
 PROCESS, ARGUMENTS = "process", "arguments"
-GENERATORS = ("random", "numpy.random", "torch")
-EVERYTHING = (PROCESS, ARGUMENTS, *GENERATORS)
+EVERYTHING = (PROCESS, ARGUMENTS, *GLOBAL_GENERATORS)
 """What a node can watch during a step. PROCESS includes the variables of its functions."""
 
 Slot = int | str

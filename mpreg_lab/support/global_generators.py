@@ -1,0 +1,101 @@
+"""The one table of the random generators that libraries keep for a whole process. It imports none of them."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+
+class GlobalGenerator(NamedTuple):
+    """How to use the global generator of a module.
+
+    Attributes:
+        seeder: The function of the module that seeds it. `getter` and `setter` are those for its state.
+        getter_options: The keywords with which `getter` works for any kind of generator.
+        seed_from: Turns 32 random bytes into an argument for `seeder`. The numbers of `seed=` depend on it.
+        shows_seed: Receives the module, and returns whether the generator itself shows that it was seeded.
+        place: The module and the variable with the object whose methods the functions are. None: there is none.
+        usual_call: How cells usually spell `seeder`.
+        seeders: A pattern for the full names of all functions that seed it.
+        replacement: The code with which a user makes a separate generator.
+    """
+
+    seeder: str
+    getter: str
+    setter: str
+    getter_options: Mapping[str, Any]
+    seed_from: Callable[[bytes], Any]
+    shows_seed: Callable[[Any], bool]
+    place: tuple[str, str] | None
+    usual_call: str
+    seeders: str
+    replacement: str
+
+    def state(self, module: Any) -> Any:
+        """Return the state, for `restore`."""
+        return getattr(module, self.getter)(**self.getter_options)
+
+    def restore(self, module: Any, state: Any) -> None:
+        """Set the state."""
+        getattr(module, self.setter)(state)
+
+    def mark(self, module: Any) -> object:
+        """Return the state in a form that `==` can compare."""
+        return _comparable(self.state(module))
+
+
+def _comparable(state: Any) -> object:
+    if type(state) is dict:
+        return {name: _comparable(part) for name, part in state.items()}
+    if hasattr(state, "tobytes"):
+        return state.tobytes()
+    return state.tolist() if hasattr(state, "tolist") else state
+
+
+def _numpy_shows_seed(module: Any) -> bool:
+    # `np.random.seed` discards the entropy with which the generator began. Before NumPy 1.25, that is not public.
+    bits = module.get_bit_generator() if hasattr(module, "get_bit_generator") else None
+    return getattr(bits, "seed_seq", True) is None
+
+
+GLOBAL_GENERATORS = {
+    "random": GlobalGenerator(
+        seeder="seed",
+        getter="getstate",
+        setter="setstate",
+        getter_options={},
+        seed_from=lambda bits: int.from_bytes(bits, "little"),
+        shows_seed=lambda _: False,
+        place=("random", "_inst"),
+        usual_call="random.seed",
+        seeders=r"random\.seed",
+        replacement="random.Random(seed)",
+    ),
+    "numpy.random": GlobalGenerator(
+        seeder="seed",
+        getter="get_state",
+        setter="set_state",
+        getter_options={"legacy": False},
+        seed_from=lambda bits: struct.unpack("<8I", bits),
+        shows_seed=_numpy_shows_seed,
+        place=("numpy.random.mtrand", "_rand"),
+        usual_call="np.random.seed",
+        seeders=r"numpy\.random\.(mtrand\.)?seed",
+        replacement="np.random.default_rng(seed)",
+    ),
+    "torch": GlobalGenerator(
+        seeder="manual_seed",
+        getter="get_rng_state",
+        setter="set_rng_state",
+        getter_options={},
+        seed_from=lambda bits: int.from_bytes(bits[:8], "little"),
+        # Its own first seed has over 40 bits.
+        shows_seed=lambda module: module.initial_seed().bit_length() <= 40,
+        place=None,
+        usual_call="torch.manual_seed",
+        seeders=r"torch\.(cuda\.)?(random\.)?manual_seed(_all)?",
+        replacement="torch.Generator().manual_seed(seed)",
+    ),
+}
+"""By the names of their modules."""
