@@ -138,14 +138,12 @@ _MODULES = {
 def load_ipython_extension(shell: InteractiveShell) -> None:
     """Add the magic commands `%%mpreg_parallel`, `%%mpreg_workflow`, `%%mpreg_functions` and `%mpreg`."""
     from mpreg_lab.errors import require
-    from mpreg_lab.support.frames import without_collections
 
     libraries = ("anywidget", "ipykernel", "ipywidgets", "nest_asyncio2")
     require("notebook", *libraries, what="%load_ext mpreg_lab")
-    with without_collections():  # They would take a fifth of the time of these imports.
-        from mpreg_lab.notebook.extension import load
+    from mpreg_lab.notebook.extension import load
 
-        load(shell)
+    load(shell)
 
 
 def unload_ipython_extension(shell: InteractiveShell) -> None:

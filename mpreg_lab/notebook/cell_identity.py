@@ -6,13 +6,7 @@ from collections.abc import Iterable
 
 from mpreg_lab.values.comparing.fingerprint import combined
 
-_cell_id: str | None = None
-
-
-def begin_cell(cell_id: str | None) -> None:
-    """Note the id that the front end has given the cell that starts. Not all of them send one."""
-    global _cell_id  # A kernel runs one cell at a time.
-    _cell_id = cell_id
+from . import current_cell
 
 
 def identities_of(text: str, name: str, assigned: Iterable[str]) -> tuple[str, ...]:
@@ -25,6 +19,6 @@ def identities_of(text: str, name: str, assigned: Iterable[str]) -> tuple[str, .
     if name:
         return (f"cell named {name}",)
     by_text = f"cell with the text {combined(text.strip()).hex()}"
-    if _cell_id:
-        return f"cell {_cell_id}", by_text
+    if current_cell.cell_id:
+        return f"cell {current_cell.cell_id}", by_text
     return f"cell with the names {combined(*sorted(assigned)).hex()}", by_text

@@ -17,6 +17,7 @@ from mpreg_lab.view.cluster import ActionProgress, ActionRequest, cluster_html, 
 from mpreg_lab.view.cluster_status import ClusterStatus, NodeState
 from mpreg_lab.view.formats.style import line
 
+from .current_cell import release_with_cell
 from .shell import notebook_shell
 
 if TYPE_CHECKING:
@@ -38,8 +39,6 @@ class ClusterDisplay:
 
     def _ipython_display_(self) -> None:
         from IPython.display import display
-
-        from .run_display import release_with_cell
 
         if notebook_shell() is None:
             display({"text/plain": str(self.cluster)}, raw=True)  # type: ignore[no-untyped-call]

@@ -16,13 +16,15 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Any, NamedTuple, NoReturn
 
-from mpreg_lab.cells.workflows.typed import pasted_character, without_comment
+from mpreg_lab.cells.typed import pasted_character, without_comment
 from mpreg_lab.errors import MagicError
 from mpreg_lab.system.paths import ESCAPE
 from mpreg_lab.workflow.steps.names import normal_name
 
 _WIDTH = 80
 _COLUMN = 26
+_MEANS_JOBS = re.compile(r"-n$|--((n|num|max)[-_]?)?(workers|jobs|cores|cpus|processes|procs?)\b")
+"""What other tools call the option --jobs."""
 
 
 # --- values -------------------------------------------------------------------------------------------------------
@@ -363,6 +365,8 @@ class _Parser(argparse.ArgumentParser):
         """Called by argparse if the line is invalid."""
         unknown = message.removeprefix("unrecognized arguments: ").split()
         near = difflib.get_close_matches(unknown[0], self._flags, 1) if unknown and unknown[0].startswith("-") else []
+        if "--jobs" in self._flags and unknown and _MEANS_JOBS.match(unknown[0]):
+            near = ["--jobs"]
         hint = f" Did you mean {near[0]}?" if near else ""
         raise MagicError(f"{self.prog}: {message}.{hint} {self.prog} --help lists the options")
 

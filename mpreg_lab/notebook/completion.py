@@ -1,9 +1,6 @@
 """Completion (Tab) and descriptions (Shift-Tab) in cells and on lines of magics.
 
-The functions take a text and the position of the cursor, and return words. `Hints`, at the end, installs them in
-IPython: a matcher for Tab, and a wrapper of the kernel's `do_inspect` for Shift-Tab. The matcher has the highest
-priority, and IPython skips its other matchers where this one has an answer. The kernel looks up names without the cell
-around them, so `do_inspect` is wrapped.
+The functions take a text and the position of the cursor, and return words. `hints.py` installs them in IPython.
 """
 
 from __future__ import annotations
@@ -11,13 +8,10 @@ from __future__ import annotations
 import re
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import ExitStack
 from functools import cached_property
 from itertools import islice, pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
-
-from IPython.core.completer import SimpleCompletion, context_matcher
 
 from mpreg_lab.client.history import SavedRun
 from mpreg_lab.client.sync import Client
@@ -31,12 +25,10 @@ from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, option_name, sig
 from .clusters import Notebook, members
 from .command_line import Command, Parameter, names
 from .commands import COMMANDS
-from .magics import FUNCTIONS, WORKFLOW
-from .parallel.magic import PARALLEL
+from .magics import CELL_MAGICS, WORKFLOW
 from .settings import SETTINGS
 
 if TYPE_CHECKING:
-    from IPython.core.completer import CompletionContext, SimpleMatcherResult
     from IPython.core.interactiveshell import InteractiveShell
 
 T = TypeVar("T")
@@ -504,77 +496,37 @@ def _sections(sections: Mapping[str, str]) -> str:
 
 # --- in IPython ----------------------------------------------------------------------------------------------------
 
-_PRIORITY = 1000.0
 _MAGIC_LINE = re.compile(r"(%%\w+|\s*(?:[^\W\d]\w*\s*=\s*)?%mpreg) (.*)")
-_CELLS = {magic.magic: magic for magic in (WORKFLOW, PARALLEL, FUNCTIONS)} | {"%%mpreg": WORKFLOW}
 
 
-class _Exclusive(list[SimpleCompletion]):
-    """Completions that exclude those of other matchers, even if there are none: IPython checks the length."""
-
-    def __len__(self) -> int:
-        return max(1, super().__len__())
-
-
-class Hints:
-    """Tab and Shift-Tab of one shell."""
-
-    def __init__(self, shell: InteractiveShell) -> None:
-        self._shell = shell
-        self._inspect: Callable[..., dict[str, Any]] | None = None
-
-    def install(self, undo: ExitStack) -> None:
-        if self._shell.Completer is not None:
-            # A matcher has attributes, which a method cannot have.
-            matcher = context_matcher(identifier="mpreg_lab", priority=_PRIORITY)(
-                lambda context: self._matches(context)
-            )
-            self._shell.Completer.custom_matchers.append(matcher)
-            undo.callback(self._shell.Completer.custom_matchers.remove, matcher)
-        kernel = getattr(self._shell, "kernel", None)
-        if kernel is not None and hasattr(kernel, "do_inspect"):  # JupyterLite's kernel has none.
-            self._inspect = kernel.do_inspect
-            kernel.do_inspect = self._do_inspect
-            undo.callback(vars(kernel).pop, "do_inspect", None)  # The original is the method of the class.
-
-    def _matches(self, context: CompletionContext) -> SimpleMatcherResult:
-        lines = context.full_text.split("\n")
-        cursor = sum(len(line) + 1 for line in lines[: context.cursor_line]) + context.cursor_position
-        found = self._complete(context.full_text, cursor)
-        if found is None:
-            return {"completions": [], "matched_fragment": "", "suppress": False}
-        words = _Exclusive(SimpleCompletion(word.text, type=word.kind) for word in found.words)
-        fragment = context.full_text[cursor - found.length : cursor]
-        return {"completions": words, "matched_fragment": fragment, "suppress": True, "ordered": True}
-
-    def _complete(self, text: str, cursor: int) -> Completions | None:
-        """The completions in a cell; None outside of the magics of mpreg_lab."""
-        first, _, body = text.partition("\n")
-        magic = first.partition(" ")[0]
-        if magic in _CELLS and cursor > len(first):
-            if _CELLS[magic] is not WORKFLOW:
-                return None
-            return complete_cell(body, cursor - len(first) - 1, self._known_names(first))
-        line = _MAGIC_LINE.match(text[:cursor].rpartition("\n")[2])
-        if line is None:
+def complete(shell: InteractiveShell, text: str, cursor: int) -> Completions | None:
+    """The completions in a cell; None outside of the magics of mpreg_lab."""
+    first, _, body = text.partition("\n")
+    magic = first.partition(" ")[0]
+    if magic in CELL_MAGICS and cursor > len(first):
+        if CELL_MAGICS[magic] is not WORKFLOW:
             return None
-        known = self._known_names(line[2] + text[cursor:].partition("\n")[0])
-        if line[1] in _CELLS:
-            return complete_line(line[2], _CELLS[line[1]], known)
-        return None if line[1].startswith("%%") else complete_command(line[2], COMMANDS, known) or Completions(0)
+        return complete_cell(body, cursor - len(first) - 1, _known_names(shell, first))
+    line = _MAGIC_LINE.match(text[:cursor].rpartition("\n")[2])
+    if line is None:
+        return None
+    known = _known_names(shell, line[2] + text[cursor:].partition("\n")[0])
+    if line[1] in CELL_MAGICS:
+        return complete_line(line[2], CELL_MAGICS[line[1]], known)
+    return None if line[1].startswith("%%") else complete_command(line[2], COMMANDS, known) or Completions(0)
 
-    def _do_inspect(self, code: str, cursor_pos: int, detail_level: int = 0, omit_sections: Any = ()) -> dict[str, Any]:
-        first, _, body = code.partition("\n")
-        if _CELLS.get(first.partition(" ")[0]) is WORKFLOW and cursor_pos > len(first):
-            text = described(body, cursor_pos - len(first) - 1, self._known_names(first).members)
-            if text is not None:
-                return {"status": "ok", "found": True, "data": {"text/plain": text}, "metadata": {}}
-        assert self._inspect is not None
-        return self._inspect(code, cursor_pos, detail_level, omit_sections)
 
-    def _known_names(self, line: str) -> KnownNames:
-        """The names for the cluster that the line of a magic selects with -c."""
-        names, hidden = self._shell.user_ns, self._shell.user_ns_hidden
-        visible = [name for name in names.copy() if not name.startswith("_") and name not in hidden]
-        selected = (value for flag, value in pairwise(line.split()) if flag in ("-c", "--cluster"))
-        return KnownNames(names, next(selected, None), visible)
+def describe(shell: InteractiveShell, text: str, cursor: int) -> str | None:
+    """The description of the word at the cursor of a workflow cell; None if IPython should describe it."""
+    first, _, body = text.partition("\n")
+    if CELL_MAGICS.get(first.partition(" ")[0]) is not WORKFLOW or cursor <= len(first):
+        return None
+    return described(body, cursor - len(first) - 1, _known_names(shell, first).members)
+
+
+def _known_names(shell: InteractiveShell, line: str) -> KnownNames:
+    """The names for the cluster that the line of a magic selects with -c."""
+    names, hidden = shell.user_ns, shell.user_ns_hidden
+    visible = [name for name in names.copy() if not name.startswith("_") and name not in hidden]
+    selected = (value for flag, value in pairwise(line.split()) if flag in ("-c", "--cluster"))
+    return KnownNames(names, next(selected, None), visible)

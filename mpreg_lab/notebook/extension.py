@@ -1,28 +1,29 @@
-"""Load and unload the IPython extension, and stop clusters whose cell runs again."""
+"""Load and unload the IPython extension.
+
+Many notebooks load it and then run only brief cells. So the magics and hooks import their code on first use.
+"""
 
 from __future__ import annotations
 
-import gc
 import sys
-import weakref
-from collections.abc import Iterable
-from contextlib import ExitStack, suppress
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import IPython
+from IPython.core import magic as ipython
+from IPython.core.magic import Magics, cell_magic, line_magic, magics_class
 
-from mpreg_lab import runtime
-from mpreg_lab.client.calls.futures import CallFuture
-from mpreg_lab.client.runs.run import Run
-from mpreg_lab.cluster.local import Launched, running_clusters
-
-from .cell_identity import begin_cell
-from .cell_names import cell_names
-from .cluster_display import ClusterDisplay
-from .run_display import forget_outputs, release_views, release_with_cell
+from . import settings
+from .current_cell import begin_cell
+from .parallel.magic import Transformers, add_line_transformer
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionInfo, ExecutionResult, InteractiveShell
+
+    from .rebinding import Rebinding
+
+F = TypeVar("F", bound=Callable[..., Any])
 
 _MAGICS = (
     *(("cell", "mpreg_workflow"), ("cell", "mpreg"), ("cell", "mpreg_parallel"), ("cell", "mpreg_functions")),
@@ -36,34 +37,28 @@ _installed: dict[InteractiveShell, ExitStack] = {}
 
 def load(shell: InteractiveShell) -> None:
     """Register the magic commands, completion and help, and the hook that stops replaced clusters. Idempotent."""
-    from .magics import MpregMagics
-    from .parallel.magic import Transformers
-
     shell.register_magics(MpregMagics)
     if shell in _installed:
         return
     undo = _installed[shell] = ExitStack()
     for kind, name in _MAGICS:
         undo.callback(shell.magics_manager.magics[kind].pop, name, None)
-    shell.input_transformers_cleanup.append(_give_body)
-    undo.callback(shell.input_transformers_cleanup.remove, _give_body)
+    add_line_transformer(shell, _give_body, undo)
     Transformers(shell).install(undo)
     if IPython.version_info >= (8, 6):
-        from .completion import Hints
+        from .hints import Hints
 
         Hints(shell).install(undo)
     else:  # As in Colab.
         sys.stdout.write("Tab and Shift-Tab give no help for mpreg_lab here: that needs IPython 8.6 or later.\n")
-    Rebinding(shell).install(undo)
+    _CellHooks(shell).install(undo)
 
 
 def unload(shell: InteractiveShell) -> None:
     """Remove everything that `load` has added. Clusters keep running."""
-    from .settings import reset
-
     if undo := _installed.pop(shell, None):
         undo.close()
-    reset()
+    settings.reset()
 
 
 def _give_body(lines: list[str]) -> list[str]:
@@ -73,104 +68,103 @@ def _give_body(lines: list[str]) -> list[str]:
     return lines
 
 
-def _active_calls() -> list[CallFuture]:
-    """Return the futures of all calls in progress that were submitted to clusters of this process."""
-    calls = [call for cluster in running_clusters() for call in tuple(cluster._client.calls)]
-    return [call for call in calls if isinstance(call, CallFuture)]
+def _can_be_silenced(magic: F) -> F:
+    """Let IPython hide the result if the cell ends with a semicolon. Before version 8.11, it does so for all magics."""
+    mark: Callable[[F], F] = getattr(ipython, "output_can_be_silenced", lambda unmarked: unmarked)
+    return mark(magic)
 
 
-def _clear_our_frames(error: BaseException) -> None:
-    """Clear the local variables of this package's frames in a traceback. IPython keeps the last exception."""
-    chained: BaseException | None = error
-    while chained is not None:
-        place = chained.__traceback__
-        while place is not None:
-            if str(place.tb_frame.f_globals.get("__name__")).startswith("mpreg_lab."):
-                with suppress(RuntimeError):  # The frame is still running, for example in a callback.
-                    place.tb_frame.clear()
-            place = place.tb_next
-        chained = chained.__cause__ or chained.__context__
+def _with_help(name: str) -> Callable[[F], F]:
+    """Give a magic the text that IPython shows for `%%mpreg_workflow?`. It prefers `getdoc` to the docstring."""
+
+    def getdoc() -> str:
+        from .magics import help_of
+
+        return help_of(name)
+
+    def add(magic: F) -> F:
+        vars(magic)["getdoc"] = getdoc
+        return magic
+
+    return add
 
 
-class Rebinding:
-    """Stops clusters whose variable is assigned again, and releases the views of a cell that runs again.
+@magics_class
+class MpregMagics(Magics):
+    """The magics of the extension."""
 
-    If a cell is interrupted, its calls are cancelled.
-    """
+    shell: InteractiveShell
+
+    @_can_be_silenced
+    @_with_help("%%mpreg_workflow")
+    @cell_magic
+    def mpreg_workflow(self, line: str, cell: str) -> Any:
+        """Run the workflow in the cell, and show it."""
+        from .magics import run_workflow
+
+        return run_workflow(self.shell, line, cell)
+
+    @_can_be_silenced
+    @_with_help("%%mpreg")
+    @cell_magic("mpreg")
+    def short_workflow(self, line: str, cell: str) -> Any:
+        """The short form of %%mpreg_workflow."""
+        name = line.strip().partition(" ")[0]
+        if name in ("parallel", "functions"):
+            sys.stderr.write(f"This cell runs as a workflow named {name!r}. Did you mean %%mpreg_{name}?\n")
+        return self.mpreg_workflow(line, cell)
+
+    @_with_help("%%mpreg_parallel")
+    @cell_magic
+    def mpreg_parallel(self, line: str, cell: str) -> Any:
+        """Run the cell as Python does, with the work of its slow loops in parallel."""
+        from .magics import run_parallel
+
+        return run_parallel(self.shell, line, cell)
+
+    @_with_help("%%mpreg_functions")
+    @cell_magic
+    def mpreg_functions(self, line: str, cell: str) -> None:
+        """Define the functions in the cell, and register them on nodes."""
+        from .magics import run_functions
+
+        run_functions(self.shell, line, cell)
+
+    @_can_be_silenced
+    @_with_help("%mpreg")
+    @line_magic
+    def mpreg(self, line: str) -> Any:
+        """Run a command for clusters and runs. Without arguments, list the commands."""
+        from .magics import run_command
+
+        return run_command(self.shell, line)
+
+
+class _CellHooks:
+    """What runs before and after each cell."""
 
     def __init__(self, shell: InteractiveShell) -> None:
         self._shell = shell
-        self._named: list[weakref.ref[Launched]] = []
-        self._running: frozenset[int] = frozenset()
-        self._calls = weakref.WeakSet[CallFuture]()
-        self._made: dict[str, list[weakref.ref[Launched]]] = {}  # By cell.
+        self._rebinding: Rebinding | None = None
 
     def install(self, undo: ExitStack) -> None:
-        """Add hooks that run before and after each cell."""
         for event, hook in (("pre_run_cell", self._before), ("post_run_cell", self._after)):
             self._shell.events.register(event, hook)
             undo.callback(self._shell.events.unregister, event, hook)
 
     def _before(self, info: ExecutionInfo) -> None:
-        begin_cell(getattr(info, "cell_id", None))
-        forget_outputs()
-        cell_names(self._shell.user_ns).update()
-        for shown in release_views(getattr(info, "cell_id", None)):
-            self._forget_output(shown)
-        self._named = [weakref.ref(cluster) for cluster in self._in_variables()]
-        self._running = frozenset(id(cluster) for cluster in running_clusters())
-        self._calls = weakref.WeakSet(_active_calls())
+        released = begin_cell(getattr(info, "cell_id", None))
+        if rebinding := self._rebinding_if_needed():
+            rebinding.before_cell(released)
 
     def _after(self, result: ExecutionResult | None) -> None:
-        if result is not None and result.error_in_exec is not None:
-            if isinstance(result.error_in_exec, KeyboardInterrupt):
-                for call in _active_calls():
-                    if call not in self._calls and call.thread == runtime.current_thread().ident:
-                        call.cancel()
-            _clear_our_frames(result.error_in_exec)
-            cell_names(self._shell.user_ns).explain(result.error_in_exec)
-        cell_names(self._shell.user_ns).update()
-        if result is not None and isinstance(result.result, Run):
-            release_with_cell(weakref.ref(result.result))
-        cell = getattr(getattr(result, "info", None), "cell_id", None)
-        made = [cluster for cluster in running_clusters() if id(cluster) not in self._running]
-        before = self._made.get(cell, []) if cell and made else []
-        for held in (*self._named, *before):
-            self._let_go(held, {id(cluster) for cluster in (*self._in_variables(), *made)})
-        if cell and made:
-            self._made[cell] = [weakref.ref(cluster) for cluster in made]
+        if rebinding := self._rebinding_if_needed():
+            rebinding.after_cell(result)
 
-    def _let_go(self, held: weakref.ref[Launched], wanted: set[int]) -> None:
-        cluster = held()
-        if cluster is None or not cluster.running or id(cluster) in wanted:
-            return
-        name = cluster.name
-        self._forget_output(cluster)
-        del cluster
-        if held() is not None:
-            # Exceptions and widgets create reference cycles.
-            gc.collect()
-        if held() is None:
-            sys.stdout.write(f"The cluster {name!r} was stopped: no variable holds it any more.\n")
+    def _rebinding_if_needed(self) -> Rebinding | None:
+        # No cluster and no run exists before this module is imported, so there is nothing to clean up.
+        if self._rebinding is None and "mpreg_lab.client.runs.run" in sys.modules:
+            from .rebinding import Rebinding
 
-    def _in_variables(self) -> Iterable[Launched]:
-        names = self._shell.user_ns.copy()
-        return [value for name, value in names.items() if not name.startswith("_") and isinstance(value, Launched)]
-
-    def _forget_output(self, shown: object) -> None:
-        """Remove an object from the output history, and the result of `cluster.view()` if it is a cluster."""
-
-        def is_it(value: object) -> bool:
-            return value is shown or (isinstance(value, ClusterDisplay) and value.cluster is shown)
-
-        names, hidden = self._shell.user_ns, self._shell.user_ns_hidden
-        outputs: dict[int, Any] = names.get("_oh", {})
-        for number in [number for number, value in outputs.items() if is_it(value)]:
-            del outputs[number]
-        for known in (names, hidden):
-            for name in [name for name, value in known.copy().items() if name.startswith("_") and is_it(value)]:
-                del known[name]
-                if name in ("_", "__", "___"):
-                    # The names must exist and equal the values of the hook. Otherwise they are variables of the user.
-                    names[name] = ""
-                    setattr(self._shell.displayhook, name, "")
+            self._rebinding = Rebinding(self._shell)
+        return self._rebinding

@@ -1,4 +1,4 @@
-"""The magics of the extension, and the cells of %%mpreg_workflow and %%mpreg_functions."""
+"""What the magics do, and the cells of %%mpreg_workflow and %%mpreg_functions. `extension.py` registers them."""
 
 from __future__ import annotations
 import __future__
@@ -10,14 +10,12 @@ import re
 import tokenize
 import traceback
 import weakref
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 from types import CodeType, ModuleType
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
-from IPython.core import magic as ipython
-from IPython.core.magic import Magics, cell_magic, line_magic, magics_class
 
 from mpreg_lab import runtime, terminal
 from mpreg_lab.cells.workflows.notation import Draft, Nested, parse
@@ -63,8 +61,6 @@ from .run_display import WorkflowPreview, shown_if_slow, watch
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 _SLOW_S = 0.5
 """If the arguments of a cell take longer than this, the calls in them are reported."""
@@ -543,63 +539,48 @@ FUNCTIONS = Command(
         "%%mpreg_functions worker -r gpu": "on the node `worker`, which has the resource gpu",
     },
 )
+CELL_MAGICS = {magic.magic: magic for magic in (WORKFLOW, PARALLEL, FUNCTIONS)} | {"%%mpreg": WORKFLOW}
 
 
-def _can_be_silenced(magic: F) -> F:
-    """Let IPython hide the result if the cell ends with a semicolon. Before version 8.11, it does so for all magics."""
-    mark: Callable[[F], F] = getattr(ipython, "output_can_be_silenced", lambda unmarked: unmarked)
-    return mark(magic)
+def run_workflow(shell: InteractiveShell, line: str, cell: str) -> Any:
+    """Run `%%mpreg_workflow`."""
+    with _without_traceback():
+        return _run(WORKFLOW, line, WorkflowCell(_notebook(shell, cell), cell))
 
 
-def _as_short_cell(magic: F) -> F:
-    """Register a cell magic as `%%mpreg` too."""
-    register: Any = cell_magic("mpreg")
-    register(magic)
-    return magic
+def run_parallel(shell: InteractiveShell, line: str, cell: str) -> Any:
+    """Run `%%mpreg_parallel`, in the rare cases in which IPython calls it."""
+    with _without_traceback():
+        return run_as_magic(shell, line, cell)
 
 
-@magics_class
-class MpregMagics(Magics):
-    """The magics of the extension."""
+def run_functions(shell: InteractiveShell, line: str, cell: str) -> None:
+    """Run `%%mpreg_functions`."""
+    with _without_traceback():
+        _run(FUNCTIONS, line, FunctionsCell(_notebook(shell, cell), cell, shell))
 
-    @_can_be_silenced
-    @_as_short_cell
-    @cell_magic
-    def mpreg_workflow(self, line: str, cell: str) -> Any:
-        with _without_traceback():
-            return _run(WORKFLOW, line, WorkflowCell(self._notebook(cell), cell))
 
-    @cell_magic
-    def mpreg_parallel(self, line: str, cell: str) -> None:
-        with _without_traceback():
-            run_as_magic(self._shell, line, cell)
+def run_command(shell: InteractiveShell, line: str) -> Any:
+    """Run `%mpreg`."""
+    with _without_traceback():
+        line = typed_line("%mpreg", line)
+        name, rest, *_ = *line.strip().removesuffix(";").strip().split(maxsplit=1), "", ""
+        if name in ("", "--help"):
+            print(overview())
+            return None
+        return _run(command(name), rest, _notebook(shell, line))
 
-    @cell_magic
-    def mpreg_functions(self, line: str, cell: str) -> None:
-        with _without_traceback():
-            _run(FUNCTIONS, line, FunctionsCell(self._notebook(cell), cell, self._shell))
 
-    @_can_be_silenced
-    @line_magic
-    def mpreg(self, line: str) -> Any:
-        with _without_traceback():
-            line = typed_line("%mpreg", line)
-            name, rest, *_ = *line.strip().removesuffix(";").strip().split(maxsplit=1), "", ""
-            if name in ("", "--help"):
-                print(overview())
-                return None
-            return _run(command(name), rest, self._notebook(line))
+def help_of(magic: str) -> str:
+    """Return the help of a magic, such as "%%mpreg_workflow"."""
+    return overview() if magic == "%mpreg" else CELL_MAGICS[magic].help()
 
-    def _notebook(self, text: str) -> Notebook:
-        """Return the notebook, which shows nothing if the text ends with a semicolon."""
-        view = settings.current.view
-        plain, silent = view == "plain" or notebook_shell() is None, view == "none" or _ends_with_semicolon(text)
-        return Notebook(self._shell.user_ns, terminal.say, plain, silent)
 
-    @property
-    def _shell(self) -> InteractiveShell:
-        assert self.shell is not None
-        return self.shell
+def _notebook(shell: InteractiveShell, text: str) -> Notebook:
+    """Return the notebook, which shows nothing if the text ends with a semicolon."""
+    view = settings.current.view
+    plain, silent = view == "plain" or notebook_shell() is None, view == "none" or _ends_with_semicolon(text)
+    return Notebook(shell.user_ns, terminal.say, plain, silent)
 
 
 def _ends_with_semicolon(text: str) -> bool:
@@ -633,10 +614,3 @@ def _without_traceback() -> Iterator[None]:
         if isinstance(error, KeyboardInterrupt):
             raise displayed_as(error, interrupt_lines(error)) from None
         raise displayed_as(error, error_lines(error)) from None
-
-
-# IPython shows these texts for `%%mpreg_workflow?`.
-MpregMagics.mpreg_workflow.__doc__ = WORKFLOW.help()
-MpregMagics.mpreg_parallel.__doc__ = PARALLEL.help()
-MpregMagics.mpreg_functions.__doc__ = FUNCTIONS.help()
-MpregMagics.mpreg.__doc__ = overview()

@@ -18,7 +18,8 @@ from mpreg_lab.view.summaries.progress import ProgressLine
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.text import plain
 
-from .run_display import CellOutput, RunDisplay, in_progress, release_with_cell
+from .current_cell import release_with_cell
+from .run_display import CellOutput, RunDisplay, in_progress
 from .widgets.progress_view import ProgressView
 
 if TYPE_CHECKING:

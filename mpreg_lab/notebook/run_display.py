@@ -1,4 +1,7 @@
-"""Show the live view of a run in a cell, and its static output in saved notebooks."""
+"""Show the live view of a run in a cell, and its static output in saved notebooks.
+
+The progress line of a loop needs this module too, so what only workflow cells need is imported where it is used.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,6 @@ from IPython.core.getipython import get_ipython
 from IPython.display import display
 
 from mpreg_lab import runtime
-from mpreg_lab.cells.workflows.uses import Uses
 from mpreg_lab.client.calls.open_run import OpenRun
 from mpreg_lab.client.calls.progress import MOMENT_S, is_wanted
 from mpreg_lab.client.runs.previews import early_results, final_results
@@ -43,11 +45,7 @@ from mpreg_lab.workflow.plan import levels, validate
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
 
 from . import settings
-from .cell_findings import naming_slow_loops
-from .cell_names import cell_names
-from .earlier_runs import expression_for, is_refused, variable_of
-from .errors import displayed_as, error_lines
-from .step_output import StepOutput
+from .current_cell import release_with_cell, with_output
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -211,6 +209,8 @@ class RunDisplay:
         self._replace(*start_rerun(self._run, False, None, True, None), "Re-run of the outdated steps")
 
     def _replace(self, run: Run, reuse: Reuse, said: str) -> None:
+        from .cell_names import cell_names
+
         cell_names(self._names).add_rerun(self._run, run)
         if self._out:
             self._names[self._out] = run
@@ -258,38 +258,11 @@ def show_running(run: Run) -> None:
 
 def _variable_of(run: Run) -> tuple[str, dict[str, Any]]:
     """Return the name of the notebook's variable that holds a run, or an empty name, and all variables."""
+    from .earlier_runs import variable_of
+
     shell = get_ipython()
     names: dict[str, Any] = {} if shell is None else shell.user_ns
     return variable_of(run, names), names
-
-
-_views: list[Callable[[], object]] = []
-"""The functions that release the views of the current cell."""
-_views_by_cell: dict[str, list[Callable[[], object]]] = {}
-
-
-def release_with_cell(release: Callable[[], object]) -> None:
-    """Call this function when the current cell runs again. It returns the object that the view has shown."""
-    _views.append(release)
-
-
-_with_output = WeakSet[Run]()
-"""The runs whose output is in the current cell."""
-
-
-def forget_outputs() -> None:
-    """Note that another cell begins. A view in it cannot leave the last value to the output of the run."""
-    for run in tuple(_with_output):
-        run._has_output = False
-        _with_output.discard(run)
-
-
-def release_views(cell: str | None) -> list[object]:
-    """Release the views of a cell that starts, because the page removes its outputs. Return what they have shown."""
-    global _views
-    earlier = _views_by_cell.pop(cell, []) if cell else []
-    _views = _views_by_cell.setdefault(cell, []) if cell else []
-    return [shown for release in earlier if (shown := release()) is not None]
 
 
 AnyRun = Run | OtherRun
@@ -541,11 +514,19 @@ def watch(
     Raises:
         Exception: The exception of the run, shown with the line of its step and without our own frames.
     """
+    from mpreg_lab.cells.workflows.uses import Uses
+
+    from .cell_findings import naming_slow_loops
+    from .cell_names import cell_names
+    from .earlier_runs import expression_for, is_refused
+    from .errors import displayed_as, error_lines
+    from .step_output import StepOutput
+
     run.plain, run.cell = notebook.plain, cell
     run._is_folded = settings.current.finished == "folded"
     if not detach:
         run._has_output = True
-        _with_output.add(run)
+        with_output.add(run)
     outcome = cell_names(notebook.names).outcome_of(run)
     undo_if_refused = _keep_in(notebook.names, out, run) if out else lambda: None
     live = next(iter(shown), None)
@@ -588,6 +569,8 @@ def watch(
 
 def _keep_in(names: dict[str, Any], out: str, run: Run) -> Callable[[], None]:
     """Assign a run to a variable. Return a function that undoes this if the cluster has refused the run."""
+    from .earlier_runs import is_refused
+
     before = {out: names[out]} if out in names else {}
     names[out] = run
 

@@ -6,7 +6,6 @@ import argparse
 from types import SimpleNamespace
 
 from mpreg_lab.errors import MagicError
-from mpreg_lab.workflow.plan import did_you_mean
 
 from .command_line import Parameter, delay, identifier, seconds, whole
 
@@ -53,6 +52,8 @@ def reset(key: str | None = None) -> None:
 def setting_of(key: str) -> Parameter:
     """The setting of that name."""
     if key not in SETTINGS:
+        from mpreg_lab.workflow.plan import did_you_mean  # `%load_ext` needs no workflows.
+
         raise MagicError(f"there is no setting {key!r}. {did_you_mean(key, SETTINGS, 'Settings: ')}")
     return SETTINGS[key]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 _MOVES = {
     ("workflow", "workflow.steps"): "attributes containers limits names notices step_options text wrappers",
-    ("workflow", "cells.workflows"): "export notation statements syntax typed",
+    ("workflow", "cells.workflows"): "export notation statements syntax",
     ("workflow", "workflow.scheduling"): """
         batch_sizes fallbacks job_limit ready results retries rows scheduler throttles
     """,
@@ -45,7 +45,7 @@ _IN_0_4 = {new: old for old, new in _SINCE_0_4.items()}
 _ONCE_IN_CELLS = {
     "reading": "conventions effects library_calls objects seeds",
     "workflows": """
-        export flow joining outcome refitting reused_items rewriting statements syntax translation typed views
+        export flow joining outcome refitting reused_items rewriting statements syntax translation views
     """,
 }
 _SINCE_0_5 = {

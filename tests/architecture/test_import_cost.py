@@ -19,8 +19,8 @@ assert "mpreg" in shell.magics_manager.magics["line"], "no %mpreg"
 
 
 def loaded(code: str, home: Path) -> set[str]:
-    """Return the top-level names of all modules that are loaded after the code has run in a new interpreter."""
-    report = "\nimport sys\nprint('LOADED', *{name.partition('.')[0] for name in sys.modules})"
+    """Return the names of all modules that are loaded after the code has run in a new interpreter."""
+    report = "\nimport sys\nprint('LOADED', *sys.modules)"
     done = subprocess.run(
         [sys.executable, "-c", code + report],
         cwd=ROOT,
@@ -42,8 +42,22 @@ def test_a_cluster_outside_of_a_notebook_loads_no_notebook_libraries(tmp_path: P
     assert loaded("from mpreg_lab import Client, LocalCluster", tmp_path) & NOTEBOOK == set()
 
 
-def test_loading_the_extension_loads_no_matplotlib(tmp_path: Path):
-    assert loaded(LOAD_EXTENSION, tmp_path) & {"matplotlib", "distributed"} == set()
+def ours(names: str) -> set[str]:
+    return {f"mpreg_lab.{name}" for name in names.split()}
+
+
+def test_the_extension_loads_little_until_it_is_used(tmp_path: Path):
+    modules = loaded(LOAD_EXTENSION + "shell.run_cell('answer = 42')\nshell.complete('ans')", tmp_path)
+
+    assert modules & {"matplotlib", "distributed", "ipywidgets", "msgspec"} == set()
+    assert modules & ours("cells.workflows client.runs cluster engine node transport view") == set()
+    assert len([name for name in modules if name.startswith("mpreg_lab.")]) < 50
+
+
+def test_the_progress_line_loads_no_translation_of_workflow_cells(tmp_path: Path):
+    modules = loaded("from mpreg_lab.notebook import progress_display, rebinding", tmp_path)
+
+    assert modules & ours("cells.workflows.translation notebook.magics") == set()
 
 
 def test_a_heavy_import_would_be_seen(tmp_path: Path):

@@ -19,6 +19,7 @@ from typing import Any, Literal, NamedTuple, NoReturn, Self, cast
 
 from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.cells.typed import dedented, look_alike
 from mpreg_lab.errors import NotationError
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import FunctionName, StepName
@@ -35,8 +36,6 @@ from mpreg_lab.workflow.steps.step_options import (
     signatures,
 )
 from mpreg_lab.workflow.steps.text import plain
-
-from .typed import dedented, look_alike
 
 FILENAME = "<workflow>"
 """The file name of the text in tracebacks and warnings."""

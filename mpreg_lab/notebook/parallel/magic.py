@@ -9,19 +9,21 @@ from __future__ import annotations
 
 import ast
 import builtins
+from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
-from mpreg_lab import runtime, terminal
+from mpreg_lab import runtime
 from mpreg_lab.errors import MagicError, MpregError
 from mpreg_lab.notebook import settings
 from mpreg_lab.notebook.command_line import Command, Parameter, number_above_zero, signed, whole
-from mpreg_lab.parallel_loops.runtime.options import CellOptions
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
+    from mpreg_lab.parallel_loops.runtime.options import CellOptions
     from mpreg_lab.parallel_loops.runtime.site import Cell
 
 MAGIC = "%%mpreg_parallel"
@@ -62,6 +64,8 @@ def read_options(
         always: Send brief loops too
         dry_run: Run nothing, and show where each line of the loops would run
     """
+    from mpreg_lab.parallel_loops.runtime.options import CellOptions
+
     if rate_per is not None and rate is None:
         raise MagicError(f"{MAGIC}: --rate-per is the period of a rate. Add --rate")
     if jobs == 0:
@@ -103,6 +107,8 @@ def _options_in(line: str, shell: InteractiveShell) -> CellOptions:
 
 def run_as_magic(shell: InteractiveShell, line: str, cell: str) -> None:
     """Handle a cell that has reached the magic itself."""
+    from mpreg_lab import terminal
+
     if "--help" in PARALLEL.words(line):
         terminal.say(PARALLEL.help())
         return
@@ -118,6 +124,15 @@ def run_as_magic(shell: InteractiveShell, line: str, cell: str) -> None:
     terminal.say(describe(source, filename, shell.user_ns, options))
 
 
+def add_line_transformer(shell: InteractiveShell, transform: Callable[[list[str]], list[str]], undo: ExitStack) -> None:
+    """Let a function change the lines of each cell before IPython looks for magics."""
+    marked = partial(transform)
+    # With this attribute, IPython skips it when it decides whether Enter ends a cell, and so sees a cell magic.
+    vars(marked)["has_side_effects"] = True
+    shell.input_transformers_cleanup.append(marked)
+    undo.callback(shell.input_transformers_cleanup.remove, marked)
+
+
 class Transformers(ast.NodeTransformer):
     """The two steps of IPython at which a cell is changed."""
 
@@ -131,8 +146,7 @@ class Transformers(ast.NodeTransformer):
     def install(self, undo: ExitStack) -> None:
         """Add them to the shell."""
         shell = self._shell
-        shell.input_transformers_cleanup.append(self._mark)
-        undo.callback(shell.input_transformers_cleanup.remove, self._mark)
+        add_line_transformer(shell, self._mark, undo)
         shell.ast_transformers.insert(0, self)
         undo.callback(self._remove)
         undo.callback(self._undo.close)

@@ -1,0 +1,125 @@
+"""Clean up between cells: stop clusters that no variable holds, and release the views of a cell that runs again."""
+
+from __future__ import annotations
+
+import gc
+import sys
+import weakref
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from mpreg_lab import runtime
+from mpreg_lab.client.calls.futures import CallFuture
+from mpreg_lab.client.runs.run import Run
+from mpreg_lab.cluster.local import Launched, running_clusters
+from mpreg_lab.values.inspection.libraries import imported
+
+from .cluster_display import ClusterDisplay
+from .current_cell import release_with_cell
+
+if TYPE_CHECKING:
+    from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
+
+
+def _active_calls() -> list[CallFuture]:
+    """Return the futures of all calls in progress that were submitted to clusters of this process."""
+    calls = [call for cluster in running_clusters() for call in tuple(cluster._client.calls)]
+    return [call for call in calls if isinstance(call, CallFuture)]
+
+
+def _clear_our_frames(error: BaseException) -> None:
+    """Clear the local variables of this package's frames in a traceback. IPython keeps the last exception."""
+    chained: BaseException | None = error
+    while chained is not None:
+        place = chained.__traceback__
+        while place is not None:
+            if str(place.tb_frame.f_globals.get("__name__")).startswith("mpreg_lab."):
+                with suppress(RuntimeError):  # The frame is still running, for example in a callback.
+                    place.tb_frame.clear()
+            place = place.tb_next
+        chained = chained.__cause__ or chained.__context__
+
+
+class Rebinding:
+    """Stops clusters whose variable is assigned again, and releases the views of a cell that runs again.
+
+    If a cell is interrupted, its calls are cancelled.
+    """
+
+    def __init__(self, shell: InteractiveShell) -> None:
+        self._shell = shell
+        self._named: list[weakref.ref[Launched]] = []
+        self._running: frozenset[int] = frozenset()
+        self._calls = weakref.WeakSet[CallFuture]()
+        self._made: dict[str, list[weakref.ref[Launched]]] = {}  # By cell.
+
+    def before_cell(self, released: Iterable[object]) -> None:
+        """Note the state before a cell, and forget what the views of its last execution have shown."""
+        self._update_names()
+        for shown in released:
+            self._forget_output(shown)
+        self._named = [weakref.ref(cluster) for cluster in self._in_variables()]
+        self._running = frozenset(id(cluster) for cluster in running_clusters())
+        self._calls = weakref.WeakSet(_active_calls())
+
+    def after_cell(self, result: ExecutionResult | None) -> None:
+        """Clean up what the cell has left behind."""
+        if result is not None and result.error_in_exec is not None:
+            if isinstance(result.error_in_exec, KeyboardInterrupt):
+                for call in _active_calls():
+                    if call not in self._calls and call.thread == runtime.current_thread().ident:
+                        call.cancel()
+            _clear_our_frames(result.error_in_exec)
+        self._update_names(None if result is None else result.error_in_exec)
+        if result is not None and isinstance(result.result, Run):
+            release_with_cell(weakref.ref(result.result))
+        cell = getattr(getattr(result, "info", None), "cell_id", None)
+        made = [cluster for cluster in running_clusters() if id(cluster) not in self._running]
+        before = self._made.get(cell, []) if cell and made else []
+        for held in (*self._named, *before):
+            self._let_go(held, {id(cluster) for cluster in (*self._in_variables(), *made)})
+        if cell and made:
+            self._made[cell] = [weakref.ref(cluster) for cluster in made]
+
+    def _update_names(self, error: BaseException | None = None) -> None:
+        """Take the names of the workflow cells that have ended. A notebook without such cells imports nothing."""
+        if module := imported("mpreg_lab.notebook.cell_names"):
+            names = module.cell_names(self._shell.user_ns)
+            names.explain(error)
+            names.update()
+
+    def _let_go(self, held: weakref.ref[Launched], wanted: set[int]) -> None:
+        cluster = held()
+        if cluster is None or not cluster.running or id(cluster) in wanted:
+            return
+        name = cluster.name
+        self._forget_output(cluster)
+        del cluster
+        if held() is not None:
+            # Exceptions and widgets create reference cycles.
+            gc.collect()
+        if held() is None:
+            sys.stdout.write(f"The cluster {name!r} was stopped: no variable holds it any more.\n")
+
+    def _in_variables(self) -> Iterable[Launched]:
+        names = self._shell.user_ns.copy()
+        return [value for name, value in names.items() if not name.startswith("_") and isinstance(value, Launched)]
+
+    def _forget_output(self, shown: object) -> None:
+        """Remove an object from the output history, and the result of `cluster.view()` if it is a cluster."""
+
+        def is_it(value: object) -> bool:
+            return value is shown or (isinstance(value, ClusterDisplay) and value.cluster is shown)
+
+        names, hidden = self._shell.user_ns, self._shell.user_ns_hidden
+        outputs: dict[int, Any] = names.get("_oh", {})
+        for number in [number for number, value in outputs.items() if is_it(value)]:
+            del outputs[number]
+        for known in (names, hidden):
+            for name in [name for name, value in known.copy().items() if name.startswith("_") and is_it(value)]:
+                del known[name]
+                if name in ("_", "__", "___"):
+                    # The names must exist and equal the values of the hook. Otherwise they are variables of the user.
+                    names[name] = ""
+                    setattr(self._shell.displayhook, name, "")
