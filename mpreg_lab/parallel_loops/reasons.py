@@ -17,6 +17,7 @@ class Cause(Enum):
     DEFINITION = auto()
     LAPS = auto()
     NAMESPACE = auto()
+    SHOWN = auto()
     TARGET = auto()
     WHILE = auto()
     # What its iterations share.

@@ -2,15 +2,17 @@
 
 A cell magic would have to imitate IPython: `await`, the last value, other magics, tracebacks. So the first line is
 replaced by a mark before IPython looks for magics, and the syntax tree of a marked cell is rewritten. Only a cell that
-asks for help, for a dry run, or with a wrong flag reaches the magic itself.
+asks for help or for a dry run, or has a wrong flag or the text of another magic, reaches the magic itself.
 """
 
 from __future__ import annotations
 
 import ast
 import builtins
+import sys
 from collections.abc import Callable
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any
@@ -27,6 +29,8 @@ if TYPE_CHECKING:
     from mpreg_lab.parallel_loops.runtime.site import Cell
 
 MAGIC = "%%mpreg_parallel"
+_MARK = "__mpreg_parallel__"
+_BEFORE_MAGIC = "__mpreg_before_magic__"
 _RUN_PYTHON = ("%%time", "%%capture")
 """The magics that let IPython transform their cell."""
 _MOST_SITES = 1024
@@ -105,23 +109,29 @@ def _options_in(line: str, shell: InteractiveShell) -> CellOptions:
     return options
 
 
-def run_as_magic(shell: InteractiveShell, line: str, cell: str) -> None:
+def run_as_magic(shell: InteractiveShell, line: str, cell: str) -> Any:
     """Handle a cell that has reached the magic itself."""
     from mpreg_lab import terminal
 
     if "--help" in PARALLEL.words(line):
         terminal.say(PARALLEL.help())
-        return
+        return None
     options = _options_in(line, shell)
+    first, _, rest = cell.lstrip().partition("\n")
+    other, _, other_line = first.rstrip().partition(" ")
+    if other.startswith("%%") and other not in _RUN_PYTHON and not options.dry_run:
+        _say(f"This cell runs in order, because {MAGIC} has no effect on {other}.")
+        return shell.run_cell_magic(other[2:], other_line, rest)  # type: ignore[no-untyped-call]
     if not options.dry_run:  # A program has called `run_cell_magic`.
         shell.run_cell(f"{MAGIC} {line}\n{cell}").raise_error()  # type: ignore[no-untyped-call]
-        return
+        return None
     from .dry_run import describe
 
     # The line of the magic counts, as in tracebacks.
     source: str = shell.transform_cell(f"#\n{cell}")  # type: ignore[no-untyped-call]
     filename = shell.compile.cache(source, shell.execution_count, raw_code=source)
     terminal.say(describe(source, filename, shell.user_ns, options))
+    return None
 
 
 def add_line_transformer(shell: InteractiveShell, transform: Callable[[list[str]], list[str]], undo: ExitStack) -> None:
@@ -141,6 +151,8 @@ class Transformers(ast.NodeTransformer):
         self._sites: dict[int, Any] = {}
         self._numbers = count()
         self._running: Cell | None = None
+        self._timed_line = 0
+        """The line of the `%time` whose code IPython transforms next. 0: there is none."""
         self._undo = ExitStack()
 
     def install(self, undo: ExitStack) -> None:
@@ -150,20 +162,22 @@ class Transformers(ast.NodeTransformer):
         shell.ast_transformers.insert(0, self)
         undo.callback(self._remove)
         undo.callback(self._undo.close)
+        self._add_builtins({_MARK: _say_not_rewritten})
         shell.events.register("post_run_cell", self._after_cell)
         undo.callback(shell.events.unregister, "post_run_cell", self._after_cell)
 
     def _remove(self) -> None:
-        if self in self._shell.ast_transformers:  # IPython removes a transformer that has raised.
+        if self in self._shell.ast_transformers:  # Another extension may have replaced the list.
             self._shell.ast_transformers.remove(self)
 
     def _after_cell(self, _result: object) -> None:
+        self._timed_line = 0
         running, self._running = self._running, None
         if running is not None:
             running.end(self._shell.user_ns)
 
     def _mark(self, lines: list[str]) -> list[str]:
-        """Replace the line of the magic with a string. This must have no effect, because IPython also only asks."""
+        """Replace the line of the magic with the mark. This must have no effect, because IPython also only asks."""
         name, _, line = lines[0].strip().partition(" ") if lines else ("", "", "")
         if name != MAGIC:
             return lines
@@ -174,37 +188,99 @@ class Transformers(ast.NodeTransformer):
             return lines
         position = next((at for at, text in enumerate(lines[1:], 1) if text.strip()), 0)
         if position and lines[position].startswith("%%"):
-            is_python = lines[position].split()[0] in _RUN_PYTHON
-            return [lines[position], *lines[:is_python], *lines[position + 1 :]]
-        return [f"{f'{MAGIC} {line}'!r};\n", *_dedented(lines[1:])]
+            if lines[position].split()[0] not in _RUN_PYTHON:
+                return lines
+            return [lines[position], lines[0], *lines[position + 1 :]]
+        body = _dedented(lines[1:])
+        if position == len(lines) - 1 and body:
+            # IPython accepts `ls` for `%ls` only in a cell of one line, and the mark is a second one.
+            python = self._shell.input_transformer_manager.transform_cell(body[-1])
+            body[-1] = self._shell.prefilter_manager.prefilter_lines(python) + "\n"
+        return [f"{_MARK}({line!r});\n", *body]
 
     def visit(self, cell: Any) -> Any:
-        """Return the syntax tree of a cell, with rewritten loops if it has the mark."""
+        """Return the syntax tree of a cell, with rewritten loops if it has the mark or is timed by such a cell."""
+        timed_line, self._timed_line = self._timed_line, 0
         match getattr(cell, "body", None):
-            case [ast.Expr(ast.Constant(str(mark))), *_] if mark.startswith(f"{MAGIC} "):
+            case [ast.Expr(ast.Call(ast.Name(name), [ast.Constant(str(flags))])), *_] if name == _MARK:
                 del cell.body[0]
+            case _ if timed_line and self._running is not None:
+                flags = None
+                ast.increment_lineno(cell, timed_line - 1)
             case _:
                 return cell
-        if self._shell.ast_node_interactivity == "all":  # It would show the value of each line of a loop.
+        try:
+            return self._rewritten(cell, flags)
+        except Exception as error:  # noqa: BLE001  # IPython would remove this transformer for all later cells.
+            _say(f"This cell runs in order, because {MAGIC} could not rewrite it: {error!r:.200}")
             return cell
+
+    def _rewritten(self, cell: ast.Module, flags: str | None) -> ast.Module:
+        """Return a rewritten copy of a cell. Without flags, it is the code of a `%time` in the running cell."""
+        from mpreg_lab.cells.reading.trees import copied_tree
         from mpreg_lab.parallel_loops.analysis.rewriting import CLOCK, SITES, rewrite
         from mpreg_lab.parallel_loops.runtime.site import Cell, Site
 
-        running = Cell(_options_in(mark.removeprefix(MAGIC), self._shell), cell)
-        self._running = running
+        from .shown_values import lines_with_values, reason_for
+
+        cell = copied_tree(cell)
+        shown_lines = []
+        if flags is not None:
+            self._running = Cell(_options_in(flags, self._shell), cell)
+            shown_lines = lines_with_values(cell, self._shell.ast_node_interactivity)
+        running = self._running
+        assert running is not None
         for oldest in list(self._sites)[:-_MOST_SITES]:
             del self._sites[oldest]
         if vars(builtins).get(SITES) is not self._sites:
-            for name, value in ((SITES, self._sites), (CLOCK, runtime.monotonic)):
-                setattr(builtins, name, value)
-                self._undo.callback(vars(builtins).pop, name, None)
+            self._add_builtins({SITES: self._sites, CLOCK: runtime.monotonic, _BEFORE_MAGIC: self._before_magic})
 
         def register(loop: Any) -> int:
+            if loop.kind == "for" and loop.obstacle is None:
+                loop = replace(loop, obstacle=reason_for(loop.node, shown_lines))
             number = next(self._numbers)
             self._sites[number] = Site(loop, running)
             return number
 
+        _announce_magics(cell)
         return rewrite(cell, register)
+
+    def _before_magic(self, magic: str, line: int, code: str) -> str:
+        """Note that a line magic is about to run some code, and return the code."""
+        if magic == "time":
+            self._timed_line = line
+        else:
+            _say(f"line {line}: %{magic} runs its code in order. To measure parallel loops, use %time.")
+        return code
+
+    def _add_builtins(self, values: dict[str, Any]) -> None:
+        for name, value in values.items():
+            setattr(builtins, name, value)
+            self._undo.callback(vars(builtins).pop, name, None)
+
+
+def _announce_magics(node: ast.AST) -> None:
+    """Pass the code of each line such as `%time f()` through `_before_magic`. The cell only has it as a string."""
+    match node:
+        case ast.For() | ast.While() | ast.FunctionDef() | ast.AsyncFunctionDef():
+            pass  # A loop with a magic says itself that it runs in order, and a function outlives the cell.
+        case ast.Call(ast.Attribute(_, "run_line_magic"), [ast.Constant("time" | "timeit" | "prun") as magic, code]):
+            arguments = [magic, ast.Constant(node.lineno), code]
+            node.args[1] = ast.copy_location(ast.Call(ast.Name(_BEFORE_MAGIC, ast.Load()), arguments, []), code)
+        case _:
+            for child in ast.iter_child_nodes(node):
+                _announce_magics(child)
+
+
+def _say_not_rewritten(_flags: str) -> None:
+    """What the mark calls. It only runs if the transformer has not seen the cell, as below `%%prun`."""
+    _say(f"This cell runs in order, because another magic or extension keeps {MAGIC} from rewriting it.")
+
+
+def _say(text: str) -> None:
+    from mpreg_lab import terminal
+
+    terminal.say(text, sys.stderr)
 
 
 def _dedented(lines: list[str]) -> list[str]:

@@ -18,6 +18,7 @@ _REMEDIES = {
     Cause.DEFINITION: "Move that line above the loop",
     Cause.NAMESPACE: "Use a dict for the values, or a function in place of the magic",
     Cause.SETTING: "Pass the value as an argument",
+    Cause.SHOWN: "Assign the value of that line to a variable",
     Cause.TARGET: "Use a variable",
     Cause.ITEM: "Compute a new value instead, and store it in the last line",
     Cause.GLOBAL: "Pass it as an argument",
