@@ -10,7 +10,7 @@ import ast
 import builtins
 import re
 import sys
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
 from pathlib import PurePath
@@ -27,7 +27,8 @@ from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.values.inspection.texts import names_in
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
-from .liveness import bound_by
+from .liveness import bound_by, unconditional_in
+from .switches import Switches, truth_of
 
 FIGURE, FILES, OUTPUT, PROCESS = "<figure>", "<files>", "<output>", "<process>"
 """The state outside of variables: pyplot's figures, files with a fixed path, the frontend, and identities."""
@@ -119,6 +120,14 @@ def is_trivial(function: object) -> bool:
     return isinstance(function, FunctionType) and is_own_function(function) and _body_of(function).cost is Cost.NONE
 
 
+def is_distribution(value: Any) -> bool:
+    """Whether a value is a distribution of SciPy, or a collection of them. Their `fit` only returns parameters."""
+    if type(value) is dict:
+        value = list(value.values())
+    parts = value if type(value) in (list, tuple) and value else [value]
+    return all(module_of(type(part)).startswith("scipy.stats") for part in parts)
+
+
 class AccessReader:
     """Reads statements with the variables that exist when their loop begins.
 
@@ -126,21 +135,31 @@ class AccessReader:
         namespace: These variables.
         globals_: The global variables of the notebook's functions.
         loop: The statements of the loop. The variables that they assign have unknown values.
+        is_hopeful: Whether to overlook the branches of functions that the loop does not seem to take.
     """
 
-    def __init__(self, namespace: Mapping[str, Any], globals_: Mapping[str, Any], loop: Iterable[ast.AST]) -> None:
+    def __init__(
+        self,
+        namespace: Mapping[str, Any],
+        globals_: Mapping[str, Any],
+        loop: Iterable[ast.AST],
+        *,
+        is_hopeful: bool = False,
+    ) -> None:
         self.namespace = namespace
         self._globals = globals_
         nodes = [node for statement in loop for node in ast.walk(statement)]
         self._attributes = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
         self._syntax = _Syntax(namespace, nodes, {name for statement in loop for name in bound_by(statement)})
         self.unknown = self._syntax.unknown
+        self._switches = Switches(nodes, namespace, self.unknown) if is_hopeful else None
         self._of_values: dict[str, Accesses] = {}
         self._of_nodes: dict[ast.AST, Accesses] = {}
 
     def with_loop(self, loop: Sequence[ast.AST]) -> AccessReader:
         """Return a reader for another version of the same loop, which need not look into the same values again."""
         reader = AccessReader(self.namespace, self._globals, loop)
+        reader._switches = self._switches
         reader._of_values = self._of_values
         reader._syntax.bodies = self._syntax.bodies
         return reader
@@ -213,12 +232,13 @@ class AccessReader:
         return used
 
     def _add_effects(self, function: FunctionType, accesses: Accesses) -> None:
-        body = _body_of(function)
+        body = _body_of(function, self._switches)
         accesses.reads.update(name for name in body.reads if name.startswith("<"))
         accesses.seeds |= body.seeds
         accesses.figure_acts += body.figure_acts
         if function.__globals__ is self._globals:
-            changed = (body.changes | body.fits) & self._variables_of(function)
+            fitted = {name for name in body.fits if not is_distribution(self._globals.get(name))}
+            changed = (body.changes | fitted) & self._variables_of(function)
             accesses.changes |= changed
             accesses.deep |= changed & (body.deep | body.fits)
 
@@ -246,7 +266,7 @@ def _statements_of(definition: Definition | None) -> list[ast.stmt]:
     return [] if definition is None else definition.body
 
 
-def _body_of(function: FunctionType) -> Accesses:
+def _body_of(function: FunctionType, switches: Switches | None = None) -> Accesses:
     """Return what the text of a function does, without following its calls."""
     definition = _definition(function)
     if definition is None:
@@ -254,6 +274,9 @@ def _body_of(function: FunctionType) -> Accesses:
     nodes = list(ast.walk(definition))
     local = {*function.__code__.co_varnames, *function.__code__.co_cellvars, *function.__code__.co_freevars}
     syntax = _Syntax(function.__globals__, nodes, local, is_function=True)
+    if switches is not None:
+        assigned = {name for statement in _statements_of(definition) for name in bound_by(statement)}
+        syntax.switches = switches.values_in(function, assigned)
     accesses = Accesses()
     for statement in _statements_of(definition):
         accesses.add(syntax.accesses(statement))
@@ -294,37 +317,6 @@ def sets_parameters(node: ast.AST, name: str) -> bool:
     return False
 
 
-def unconditional_in(node: ast.AST) -> Iterator[ast.AST]:
-    """Yield some code, and the parts of it that are evaluated exactly once."""
-    yield node
-    for part in evaluated_parts(node):
-        yield from unconditional_in(part)
-
-
-def evaluated_parts(node: ast.AST) -> list[ast.AST]:
-    """Return the direct parts of some code that are evaluated exactly once, in Python's order."""
-    match node:
-        case ast.Assign():
-            return [node.value, *node.targets]
-        case ast.AnnAssign():
-            return [] if node.value is None else [node.value, node.target]
-        case ast.Dict():
-            return [part for pair in zip(node.keys, node.values, strict=True) for part in pair if part is not None]
-        case ast.If() | ast.IfExp() | ast.Assert():
-            return [node.test]
-        case ast.For():
-            return [node.iter]
-        case ast.BoolOp():
-            return [node.values[0]]
-        case ast.Compare():
-            return [node.left, node.comparators[0]]
-        case ast.Lambda() | ast.ListComp() | ast.SetComp() | ast.DictComp() | ast.GeneratorExp():
-            return []
-        case ast.expr() | ast.keyword() | ast.Expr() | ast.AugAssign() | ast.Return():
-            return [part for part in ast.iter_child_nodes(node) if isinstance(part, ast.expr | ast.keyword)]
-    return []
-
-
 class _Syntax:
     """Reads the text of some code.
 
@@ -341,6 +333,8 @@ class _Syntax:
         self.unknown = unknown
         self._imports: dict[str, str] = {}
         self.bodies: dict[FunctionType, Accesses] = {}
+        self.switches: Mapping[str, Any] | None = None
+        """The variables that decide which branches count. None: all of them count."""
         self._defined = {node.name for node in nodes if isinstance(node, ast.FunctionDef)}
         for node in nodes:
             for alias in node.names if isinstance(node, ast.Import | ast.ImportFrom) else ():
@@ -368,6 +362,9 @@ class _Syntax:
     def _visit(self, node: ast.AST, accesses: Accesses, *, is_unused: bool) -> None:
         if type(node) is ast.Name and type(node.ctx) is not ast.Del:  # Most nodes are names.
             return
+        if isinstance(node, ast.If) and self.switches is not None:
+            self._branches(node, truth_of(node.test, self.switches), accesses)
+            return
         for part in ast.iter_child_nodes(node):
             self._visit(part, accesses, is_unused=isinstance(node, ast.Expr))
         match node:
@@ -388,6 +385,20 @@ class _Syntax:
                     accesses.reads.add(PROCESS)
             case ast.For() | ast.While() | ast.comprehension() | ast.MatMult():
                 accesses.cost = max(accesses.cost, Cost.SOME)
+
+    def _branches(self, node: ast.If, truth: bool | None, accesses: Accesses) -> None:
+        """Leave out a branch that is switched off, and the drawing in one that depends on the data."""
+        self._visit(node.test, accesses, is_unused=False)
+        for block, outcome in ((node.body, True), (node.orelse, False)):
+            branch = Accesses()
+            for statement in block:
+                self._visit(statement, branch, is_unused=False)
+            if truth is None:
+                branch.reads.discard(FIGURE)
+                branch.figure_acts.clear()
+            elif truth is not outcome:  # The check could not correct a wrong guess about these two.
+                branch = Accesses(reads=branch.reads & {FILES, PROCESS})
+            accesses.add(branch)
 
     def _store(self, owner: ast.expr, accesses: Accesses) -> None:
         while isinstance(owner, ast.Attribute) and conventions.indexer(owner.attr):
@@ -460,7 +471,7 @@ class _Syntax:
         needs_frontend = conventions.of_frontend(origin) or conventions.of_widgets(origin)
         if displays or needs_frontend or conventions.added_by_tqdm(name):
             accesses.reads.add(OUTPUT)
-        if origin in ("builtins.id", "builtins.hash", "os.getpid", "posix.getpid"):
+        if origin in ("builtins.id", "builtins.hash"):
             accesses.reads.add(PROCESS)
         if conventions.of_clock(origin) or origin == "time.process_time":
             accesses.reads.add(CLOCK)

@@ -16,8 +16,8 @@ from mpreg_lab.cells.reading.scopes import Definition, free_names
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.values.copies.copying import IMMUTABLE
 
-from .accesses import Accesses, Cost, evaluated_parts, variable_in
-from .liveness import header_of, jumps_in, statements_in
+from .accesses import Accesses, Cost, variable_in
+from .liveness import evaluated_parts, header_of, jumps_in, statements_in
 from .variables import LoopVariables
 
 Simple = ast.Assign | ast.AugAssign | ast.Expr
@@ -54,6 +54,7 @@ def with_lookups(variables: LoopVariables) -> Lookups:
         name for name in containers if name in namespace and not defines(type(namespace[name]), "__missing__")
     }
     containers -= _shifted(body)
+    containers -= {name for name in containers if kinds.is_figure(namespace[name])}  # The work would draw on a copy.
     constant_columns = _columns_only_read(body)
     names: dict[str, str] = {}
     expressions: dict[str, ast.expr] = {}

@@ -17,6 +17,7 @@ from enum import StrEnum
 from types import ModuleType
 
 from mpreg_lab.cells.reading import conventions
+from mpreg_lab.cells.reading.objects import is_array
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
@@ -28,12 +29,11 @@ from .accesses import (
     GENERATORS,
     Accesses,
     Cost,
-    evaluated_parts,
     is_own_function,
     variable_in,
 )
 from .ahead import replace_part, with_lookups, with_statements_ahead
-from .liveness import Compound, blocks_of, header_of, jumps_in, statements_in
+from .liveness import Compound, blocks_of, evaluated_parts, header_of, jumps_in, statements_in
 from .variables import LoopContext, LoopVariables
 
 HOISTED = "<hoisted>"
@@ -79,6 +79,12 @@ class Line:
     def may_raise(self) -> bool:
         """Whether it may raise an exception in the notebook, of which the work knows nothing."""
         return self.stage is Stage.AFTER and not (self.only_stores and isinstance(self.node, ast.Expr))
+
+    @property
+    def catches_own_errors(self) -> bool:
+        """Whether it has a `try` with a statement that may raise in the notebook."""
+        tries = [inner for inner in lines_in([self]) if isinstance(inner.node, ast.Try) and inner.blocks]
+        return any(part.may_raise for part in lines_in(tries))
 
     @property
     def has_ordered(self) -> bool:
@@ -161,6 +167,30 @@ def divide(body: Sequence[ast.stmt], targets: Collection[str], context: LoopCont
     Args:
         targets: The variables of its `for`.
     """
+    division = _settled_division(body, targets, context)
+    slowest = division.slowest_in_order
+    if slowest is None or slowest.cost < division.work.cost:
+        return division
+    # Work on threads cannot be repeated if the hope was wrong. Neither is a division that gains put at risk.
+    gains = division.is_worthwhile and division.work.cost >= slowest.cost
+    is_hopeful = not context.on_threads and not gains
+    plain_body = [WithoutAnnotations().visit(statement) for statement in copied_tree(list(body))]
+    other = _settled_division(plain_body, targets, replace(context, is_hopeful=is_hopeful))
+    return other if other._cost_in_order() < division._cost_in_order() else division
+
+
+class WithoutAnnotations(ast.NodeTransformer):
+    """The stages are functions, which cannot annotate a global variable."""
+
+    def visit_FunctionDef(self, node: ast.FunctionDef) -> ast.AST:
+        return node
+
+    def visit_AnnAssign(self, node: ast.AnnAssign) -> ast.AST:
+        self.generic_visit(node)
+        return ast.copy_location(ast.Pass() if node.value is None else ast.Assign([node.target], node.value), node)
+
+
+def _settled_division(body: Sequence[ast.stmt], targets: Collection[str], context: LoopContext) -> Division:
     may_own = {FIGURE, *GENERATORS}
     while True:
         division = _best_division(list(body), set(targets), context, may_own)
@@ -352,9 +382,8 @@ class _Divider:
         if isinstance(statement, ast.For | ast.While):
             # The notebook could leave the path that the work has taken, and has no iterator to go on with.
             has_jump = any(any(jumps_in([inner.node])) for inner in ordered)
-            tries = [inner for inner in lines_in([line]) if isinstance(inner.node, ast.Try) and inner.blocks]
-            may_raise = any(part.may_raise for part in lines_in(tries))
-            if has_jump or may_raise or statement.orelse:
+            cannot_go_on = line.catches_own_errors and not self._has_known_items(statement)
+            if has_jump or cannot_go_on or statement.orelse:
                 return ordered[0].reason
         if isinstance(statement, ast.With):
             # What it opens is closed by the time that the notebook could use it.
@@ -362,6 +391,22 @@ class _Divider:
             if users or not all(map(self._can_be_shared, statement.items)):
                 return (users or ordered)[0].reason
         return None
+
+    def _has_known_items(self, loop: ast.For | ast.While) -> bool:
+        """Whether the notebook can read the same items as the work, from variables that the loop leaves alone."""
+        variables = self._variables
+        namespace = variables.context.scope.variables
+        if isinstance(loop, ast.While) or variables.accesses(loop.target).changes:
+            return False
+        called = {ast.unparse(node.func) for node in ast.walk(loop.iter) if isinstance(node, ast.Call)}
+        names = {name.id for name in free_names(loop.iter)}
+        if called - {"range", "len", "enumerate", "zip"} or called & namespace.keys() or names & variables.assigned:
+            return False
+        if ast.unparse(loop.iter).startswith("range("):
+            return True
+        has_parts = any(isinstance(node, ast.Attribute | ast.Subscript | ast.Set) for node in ast.walk(loop.iter))
+        values = [None if name in variables.given else namespace.get(name) for name in names - called]
+        return not has_parts and all(type(value) in (list, tuple, range, dict) or is_array(value) for value in values)
 
     def _can_be_shared(self, item: ast.withitem) -> bool:
         """Whether a context is one of a library that neither catches exceptions nor captures output."""

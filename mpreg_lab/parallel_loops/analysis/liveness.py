@@ -6,7 +6,7 @@ import ast
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from mpreg_lab.cells.reading.scopes import assigned_names
+from mpreg_lab.cells.reading.scopes import assigned_names, free_names
 
 Compound = ast.If | ast.For | ast.While | ast.With | ast.Try
 _NAMING = (ast.ExceptHandler, ast.MatchAs, ast.MatchStar, ast.MatchMapping)
@@ -78,6 +78,37 @@ def bound_by(node: ast.AST) -> set[str]:
     return names
 
 
+def unconditional_in(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield some code, and the parts of it that are evaluated exactly once."""
+    yield node
+    for part in evaluated_parts(node):
+        yield from unconditional_in(part)
+
+
+def evaluated_parts(node: ast.AST) -> list[ast.AST]:
+    """Return the direct parts of some code that are evaluated exactly once, in Python's order."""
+    match node:
+        case ast.Assign():
+            return [node.value, *node.targets]
+        case ast.AnnAssign():
+            return [] if node.value is None else [node.value, node.target]
+        case ast.Dict():
+            return [part for pair in zip(node.keys, node.values, strict=True) for part in pair if part is not None]
+        case ast.If() | ast.IfExp() | ast.Assert():
+            return [node.test]
+        case ast.For():
+            return [node.iter]
+        case ast.BoolOp():
+            return [node.values[0]]
+        case ast.Compare():
+            return [node.left, node.comparators[0]]
+        case ast.Lambda() | ast.ListComp() | ast.SetComp() | ast.DictComp() | ast.GeneratorExp():
+            return []
+        case ast.expr() | ast.keyword() | ast.Expr() | ast.AugAssign() | ast.Return():
+            return [part for part in ast.iter_child_nodes(node) if isinstance(part, ast.expr | ast.keyword)]
+    return []
+
+
 class Liveness(NamedTuple):
     """The variables of the body of a loop.
 
@@ -128,6 +159,7 @@ class _Walk:
     def _statement(self, statement: ast.stmt, before: set[str]) -> _Assigned:
         inside = set(before)
         for part in header_of(statement):
+            inside |= named_first(part)
             self.live |= self._reads_of(part) - inside
             if not isinstance(part, ast.expr | ast.Match | ast.TryStar) or isinstance(statement, ast.For):
                 inside |= _always_bound(part)
@@ -150,6 +182,7 @@ class _Walk:
         return inside
 
     def _if(self, statement: ast.If, before: set[str], *, is_elif: bool) -> _Assigned:
+        before = before | named_first(statement.test)
         self.live |= self._reads_of(statement.test) - before
         taken = self.block(statement.body, before)
         match statement.orelse:
@@ -177,6 +210,25 @@ class _Walk:
         final = self.block(statement.finalbody, before)
         after = _in_all(paths)
         return None if after is None or final is None else after | final
+
+
+def named_first(node: ast.AST) -> set[str]:
+    """Return the variables that some code always assigns with `:=`, and does not read before that."""
+    named: set[str] = set()
+    read: set[str] = set()
+
+    def evaluate(part: ast.AST) -> None:
+        once = evaluated_parts(part)
+        for inner in once:
+            evaluate(inner)
+        if isinstance(part, ast.NamedExpr) and part.target.id not in read:
+            named.add(part.target.id)
+        read.update(name.id for name in free_names(part))
+
+    # An augmented assignment reads its target, and an assertion can be turned off.
+    if not isinstance(node, ast.AugAssign | ast.Assert) and ast.NamedExpr in map(type, ast.walk(node)):
+        evaluate(node)
+    return named
 
 
 def _always_bound(part: ast.AST) -> set[str]:

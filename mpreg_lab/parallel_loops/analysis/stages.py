@@ -17,7 +17,7 @@ from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.support.parsing import parse_module
 
 from .accesses import Cost
-from .division import HOISTED, Division, Line, Stage, lines_in
+from .division import HOISTED, Division, Line, Stage, WithoutAnnotations, lines_in
 from .liveness import bound_by, jumps_in
 
 Node = TypeVar("Node", bound=ast.AST)
@@ -75,7 +75,7 @@ def compile_plain(
         is_comprehension: Whether its variables are local ones, as in a comprehension.
     """
     shared = set() if is_comprehension else {name for statement in body for name in bound_by(statement)}
-    statements = [_WithoutAnnotations().visit(copied_tree(statement)) for statement in body]
+    statements = [WithoutAnnotations().visit(copied_tree(statement)) for statement in body]
     return _compiled(_function("body", parameters, _once(statements), shared), origin)
 
 
@@ -274,6 +274,10 @@ class _Replay:
             return [_at(node, _tell("take")), node] if _has_send(line) else [node]
         if isinstance(node, ast.Try) and _may_diverge(line):
             return [self._guarded(node, line)]
+        if isinstance(node, ast.For) and line.catches_own_errors:
+            # With its own iterator, the notebook can go on after it has left the path of the work.
+            body = [_tell("take"), self._either(line.blocks[0])]
+            return [_at(node, _tell("take")), _at(node, ast.For(node.target, node.iter, body, [_tell("take")]))]
         blocks = [self.block(block) for block in line.blocks]
         match node:
             case ast.If():
@@ -302,18 +306,7 @@ def _may_diverge(line: Line) -> bool:
     return bool(line.blocks) and any(inner.may_raise and inner.is_guarded for inner in lines_in([line]))
 
 
-class _WithoutAnnotations(ast.NodeTransformer):
-    """A function cannot annotate a global variable."""
-
-    def visit_FunctionDef(self, node: ast.FunctionDef) -> ast.AST:
-        return node
-
-    def visit_AnnAssign(self, node: ast.AnnAssign) -> ast.AST:
-        self.generic_visit(node)
-        return _at(node, ast.Pass() if node.value is None else ast.Assign([node.target], node.value))
-
-
-class _FromInputs(_WithoutAnnotations):
+class _FromInputs(WithoutAnnotations, ast.NodeTransformer):
     """Replaces the names of our own values, which must not become variables of the notebook."""
 
     def visit_Name(self, node: ast.Name) -> ast.AST:

@@ -23,6 +23,7 @@ from .accesses import (
     Accesses,
     AccessReader,
     Cost,
+    is_distribution,
     sets_parameters,
     variable_in,
 )
@@ -30,6 +31,10 @@ from .liveness import bound_by, header_of, jumps_in, liveness, statements_in
 
 _NONE: frozenset[str] = frozenset()
 _WRAPS_ITEMS = ("zip", "enumerate", "sorted", "reversed", "list")
+_USE_AT_ONCE = (
+    *("sum", "min", "max", "sorted", "sort", "any", "all", "join", "list", "tuple", "set", "frozenset", "Counter"),
+    *("apply", "agg", "transform", "minimize", "minimize_scalar", "curve_fit", "quad", "brentq", "solve_ivp", "odeint"),
+)
 _STATE = {
     FIGURE: "draws on the open figure",
     FILES: "writes to the same file in each iteration",
@@ -48,6 +53,7 @@ class LoopContext:
         learned: Variables that the loop is known to change or to be unable to send, each with the reason.
         on_threads: Whether the work will run in this process.
         has_own_items: Whether the items are made for the loop, as the groups of a table are.
+        is_hopeful: Whether to drop the suspicions that the check of the work can decide.
     """
 
     scope: Scope
@@ -55,6 +61,7 @@ class LoopContext:
     learned: Mapping[str, str] = field(default_factory=dict)
     on_threads: bool = False
     has_own_items: bool = False
+    is_hopeful: bool = False
 
 
 class LoopVariables:
@@ -91,9 +98,11 @@ class LoopVariables:
         self.own_items = {name for name in given if context.has_own_items and name.isidentifier()}
         targets = [ast.Name(name, ast.Store()) for name in given]
         loop = [*body, *targets]
-        self.reader = (
-            other.with_loop(loop) if other else AccessReader(context.scope.variables, context.scope.globals, loop)
-        )
+        scope = context.scope
+        if other is None:
+            self.reader = AccessReader(scope.variables, scope.globals, loop, is_hopeful=context.is_hopeful)
+        else:
+            self.reader = other.with_loop(loop)
         self._is_figure = cache(lambda name: kinds.is_figure(self._outer(name)))
         self._statements = list(statements_in(body))
         self._captured: dict[str, set[str]] = defaultdict(set)
@@ -126,6 +135,7 @@ class LoopVariables:
         """Return the variables outside of an iteration whose objects some code changes."""
         changed = {owner for name in accesses.changes for owner in self._outer_owners(name)}
         fitted = {owner for name in accesses.fits for owner in self._outer_owners(name)}
+        fitted = {name for name in fitted if not is_distribution(self._outer(name))}
         # The items bring their models back, and so do the models that are fitted anew.
         return (changed | (fitted - self.given)) - self.models
 
@@ -182,7 +192,7 @@ class LoopVariables:
                 for name in accesses.reads:
                     captured |= self._captured.get(name, set())
                 for node in (node for part in header for node in ast.walk(part)):
-                    if isinstance(node, Definition | ast.GeneratorExp) and not _is_used_at_once(node, statement):
+                    if isinstance(node, Definition | ast.GeneratorExp) and not is_used_at_once(node, statement):
                         captured |= self._reads(node)
                 # The result of a function that also draws is usually data.
                 if accesses.cost is Cost.HEAVY and not isinstance(statement, Definition):
@@ -275,6 +285,10 @@ class LoopVariables:
         # A variable that turns out to have no value raises a NameError, which sends the iteration back to the notebook.
         can_catch = any(isinstance(statement, ast.Try | ast.With) for statement in self._statements)
         live = liveness(self.body, self.given, self._reads, is_hopeful=not can_catch).live
+        if context.is_hopeful and not can_catch:
+            # What a variable has captured in one line need not be in the value that it has in another.
+            direct = liveness(self.body, self.given, lambda node: self.reader.of(node).reads, is_hopeful=True).live
+            live = direct.union(*(self._captured.get(name, _NONE) for name in direct))
         for name in sorted((live & self.assigned) | self.whole.rebinds):
             self.carried[name] = f"needs {name!r} from the iteration before"
         for statement in self._statements:
@@ -316,12 +330,12 @@ def _viewed_by(value: ast.expr) -> str:
     return ""
 
 
-def _is_used_at_once(function: ast.AST, statement: ast.stmt) -> bool:
+def is_used_at_once(function: ast.AST, statement: ast.AST) -> bool:
     """Whether a lambda or a generator is the argument of a call that is finished with it, such as `apply` or `sum`."""
     for node in ast.walk(statement):
         if isinstance(node, ast.Call) and function in [*node.args, *(keyword.value for keyword in node.keywords)]:
             name = getattr(node.func, "attr", None) or getattr(node.func, "id", "")
-            return name in ("apply", "sum", "min", "max", "sorted", "list", "any", "all", "join", "agg", "transform")
+            return name in _USE_AT_ONCE
     return False
 
 

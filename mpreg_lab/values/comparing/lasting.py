@@ -48,6 +48,8 @@ class LastingFingerprints:
         """Return the state from the pickle of an object, without the attributes that reading may have set."""
         if type(state) is tuple and len(state) == 2 and type(state[1]) is dict and type(state[0]) in (dict, type(None)):
             state = {**(state[0] or {}), **state[1]}  # The class has slots.
+        if isinstance(value, functools.partial) and type(state) is tuple and state[-1] == {}:
+            return *state[:-1], None  # It gets a dict when any code asks for one.
         if state is None:
             state = {}
         if type(state) is not dict:
