@@ -72,9 +72,6 @@ class Frontend(Protocol):
     def cluster_view(self, cluster: Watchable) -> Any:
         """An object that a cell displays as the live view of the cluster, and a terminal as text."""
 
-    def load_progress(self) -> None:
-        """Import what `show_progress` needs."""
-
     def cluster_named(self, name: str, variables: dict[str, Any]) -> Any:
         """Return the cluster that a variable of the notebook holds, or the one with this name."""
 

@@ -35,7 +35,7 @@ def automatic_cluster() -> Launched:
     return _cluster(ExitStack(), LoopSettings())
 
 
-def preparing_start(n_jobs: int | None) -> AbstractContextManager[None]:
+def _preparing_start(n_jobs: int | None) -> AbstractContextManager[None]:
     """Return a context in which the nodes of the automatic cluster import the package, before it is started."""
     processors = usable_processors()
     is_of_full_size = nodes_for(n_jobs, processors) >= processors
@@ -77,7 +77,7 @@ def _cluster(afterwards: ExitStack, settings: LoopSettings) -> Launched:
             starting.enter_context(_starting)
         if needs_processes and "mpreg_lab.cluster.base_cluster" not in sys.modules:
             # No cluster can be running. The nodes import the package while this process does.
-            starting.enter_context(preparing_start(settings.n_jobs))
+            starting.enter_context(_preparing_start(settings.n_jobs))
         with without_collections():  # They would take a fifth of the time of these imports.
             from .local import AUTOMATIC, AUTOMATIC_THREADS, LocalCluster, running_clusters
 

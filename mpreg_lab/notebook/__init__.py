@@ -87,10 +87,6 @@ class NotebookFrontend:
 
         return ClusterDisplay(cluster)
 
-    def load_progress(self) -> None:
-        if self.has_widgets():
-            from . import progress_display  # noqa: F401
-
     def cluster_named(self, name: str, variables: dict[str, Any]) -> Any:
         from .clusters import Notebook
 

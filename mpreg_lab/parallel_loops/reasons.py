@@ -31,6 +31,8 @@ class Cause(Enum):
     BRIEF = auto()
     CHECK = auto()
     CLUSTER = auto()
+    COSTLY = auto()
+    MEMORY = auto()
     RESULT = auto()
 
 

@@ -66,6 +66,27 @@ def usable_memory_bytes(root: Path = Path("/")) -> int | None:
     return min((limit for limit in limits if limit > 0), default=None)
 
 
+def free_memory_bytes(root: Path = Path("/")) -> int | None:
+    """Return how much more memory the machine and the container allow. None if that is unknown."""
+    found = []
+    if (available_kb := _number_after("MemAvailable:", root / "proc/meminfo")) is not None:
+        found.append(1024 * available_kb)
+    elif (library := psutil()) is not None:
+        found.append(library.virtual_memory().available)
+    for group in _control_groups(root, "memory"):
+        limits = [int(text) for name in _MEMORY_LIMITS if (text := _read_text(group / name).strip()).isdecimal()]
+        # The total of a group includes cached files, which the system gives up when it must.
+        kinds = ("anon", "shmem") if (group / "memory.max").exists() else ("total_rss", "total_shmem")
+        if limits:
+            found.append(min(limits) - sum(_number_after(kind, group / "memory.stat") or 0 for kind in kinds))
+    return min(found, default=None)
+
+
+def _number_after(word: str, path: Path) -> int | None:
+    words = _read_text(path).split()
+    return int(words[words.index(word) + 1]) if word in words else None
+
+
 _MEMORY_LIMITS = ("memory.max", "memory.high", "memory.limit_in_bytes")
 
 

@@ -49,6 +49,7 @@ MAY_NAME = {
         "workflow.parameters",
     ),
     *("values.comparing.differing_parts", "values.comparing.lasting", "engine.calling.copied_generators"),
+    "cluster.preloading",  # It has the libraries that are safe to fork.
     "inline_figures",  # below the adapters; it finds the functions that IPython has for the class of figures
     "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
     "support.global_generators",  # below the adapters; it names the global generators
@@ -61,7 +62,7 @@ MAY_NAME = {
         "parallel_loops.analysis.division",
         "cells.reading.kinds",
     ),
-    *(f"parallel_loops.worker.{module}" for module in ("results", "places", "seeding", "trace")),
+    *(f"parallel_loops.worker.{module}" for module in ("results", "rows", "places", "seeding", "trace")),
 }
 PATCHED = {"matplotlib._pylab_helpers"}
 """The private modules in the tables of patches."""

@@ -185,13 +185,15 @@ _EXPRESSIONS = (
     *("found = frame[['x']].map(lambda x: {x})", "found = frame.groupby('k')[['x']].apply(lambda group: {group})"),
 )
 _THRESHOLDS = {
-    "parallel_loops.runtime.parallel_run._FIRST_TASK_S": (0, 0.01, 10),
-    "parallel_loops.runtime.parallel_run._TASK_S": (0, 10),
-    "parallel_loops.runtime.parallel_run.TASKS_PER_SLOT": (1, 16),
+    "parallel_loops.policy.FIRST_BATCH_S": (0, 0.04, 10),
+    "parallel_loops.policy.BATCH_S": (0, 0.25, 10),
+    "parallel_loops.policy.BATCHES_PER_SLOT": (1, 16),
+    "parallel_loops.policy.ITERATION_OVERHEAD_S": (0,),
+    "parallel_loops.policy.LEAST_GAIN": (-1e9, -1e9, 0.15),
+    "parallel_loops.policy.LONG_ITERATION_S": (0, 0.1),
+    "parallel_loops.runtime.dispatch._JUDGED_AFTER_S": (0, 0.15),
+    "parallel_loops.runtime.meter.EVIDENCE_S": (0,),
     "parallel_loops.runtime.parallel_run._CHECK_REST": (0,),
-    "parallel_loops.runtime.loop.TASKS_PER_SLOT": (1, 16),
-    "parallel_loops.runtime.loop._BRIEFEST_S": (0,),
-    "parallel_loops.runtime.loop._WORTH_SENDING_S": (0,),
     "parallel_loops.runtime.loop._STRETCH_S": (0, 0.01),
 }
 

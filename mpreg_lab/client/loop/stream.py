@@ -1,23 +1,48 @@
-"""A `map` for a caller in this package that reads its items ahead and counts its progress itself."""
+"""A `map` for a caller in this package that adds the items, and counts the progress, itself."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
+from mpreg_lab.client.blocking import hide_internal_frames
 from mpreg_lab.client.calls.advice import advise
-from mpreg_lab.client.calls.progress import Progress
+from mpreg_lab.client.calls.progress import EVERY_S, Progress
 from mpreg_lab.client.calls.submitter import Submitter
+from mpreg_lab.client.runs.rows import RowRun
+from mpreg_lab.engine.settings.caller_context import CallerContext
+from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.workflow.record import RunRecord
 
-from .mapping import Mapping
+from .mapping import Mapping, MapResults, _AwaitedStep
 
-_REFILLS = 3
-"""Items are added when this part of the buffer is free: adding some costs little more than adding one."""
+
+class StreamedCall:
+    """The call for one item."""
+
+    def __init__(self, run: RowRun, key: int) -> None:
+        self.run = run
+        self.key = key
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether its outcome has arrived."""
+        return self.run.queue.has_ended(self.key)
+
+    @property
+    def result_bytes(self) -> int:
+        """The size of its result. 0: it is small, or not known."""
+        usage = self.run.table.usage.get(self.key)
+        return 0 if usage is None else usage.out_bytes or 0
 
 
 class Stream(Mapping):
-    """The calls of a `map` with a buffer that can grow. The function is sent as it is now, for all items."""
+    """Calls of a function as it is now. Ask for a result only if an item has been added for it.
+
+    Args:
+        packed: Stands for the function in the calls. None: the function is packed like any other.
+        while_waiting: Is called now and then during the wait for a result. It may add items.
+    """
 
     def __init__(
         self,
@@ -25,22 +50,55 @@ class Stream(Mapping):
         function: Callable[..., Any],
         iterables: Sequence[Iterable[Any]],
         *,
+        packed: Callable[..., Any] | None,
         progress: Progress,
+        context: CallerContext,
+        while_waiting: Callable[[], object],
         **how: Any,
     ) -> None:
-        # Otherwise, all its variables would be read again for each item that is added.
-        super().__init__(client, client.offered(function), iterables, **how)
+        super().__init__(client, packed or client.offered(function), iterables, **how)
+        if packed is not None:  # It hides its classes and modules, so that they are only compared this once.
+            client._prepare((self._step(function),), uses_earlier=False, doing="map()")
         self.progress = progress
-        self._places = self._buffered or 1
-        self._refill = max(1, self._places // _REFILLS)
+        self._context = self._runs.context = context
+        self._while_waiting: Callable[[], object] | None = while_waiting
+
+    def start(self) -> MapResults:
+        if self._client.with_cache(self._options).get("cache"):
+            self._watch_cookies()
+        return MapResults(self)
+
+    def add(self, items: list[Any], node: str | None = None) -> list[StreamedCall]:
+        """Add a call for each item, on a certain node or on any."""
+        self._client.check_accepts_calls()
+        if node is not None:
+            self._options = self._options | {"node": node}
+        self._add(FlatArguments(items, 1))
+        run, keys = self._ranges[-1]
+        return [StreamedCall(run, key) for key in keys]
+
+    def take_back(self) -> None:
+        """Let the next item have the position of the last one, and so its seed."""
+        self._runs.close()
+        self._count -= 1
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether a call has failed, so that the later ones are cancelled."""
+        return bool(self._stopped_after)
+
+    def close(self) -> None:
+        self._while_waiting = None
+        super().close()
+
+    @hide_internal_frames
+    def _wait(self, run: RowRun, key: int) -> None:
+        step = _AwaitedStep(self.cancel)
+        run.queue.listen(key, step.end)
+        while not self.progress.wait(step, step.ended, EVERY_S / 2):
+            if self._while_waiting is not None:
+                self._while_waiting()
 
     def _advise(self, record: RunRecord) -> None:
         # The other remedies rewrite a function that the user has not written.
         advise(record, may_use_threads=self._may_use_threads(record.now_s), kinds=("threads", "waiting"))
-
-    def widen(self) -> None:
-        """Make room for one more item in the buffer."""
-        if self._unread is not None:
-            self._read_next()
-            self._places += 1
-            self._refill = max(1, self._places // _REFILLS)

@@ -6,6 +6,7 @@ done it long before. The first item on each node, and again after each restart, 
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from collections.abc import Collection, Sequence
 from contextlib import suppress
@@ -28,6 +29,21 @@ class EarlyImports:
         self._libraries: frozenset[str] = frozenset()
         self._everywhere: frozenset[str] = frozenset()
         """Those of them that no paused node has missed."""
+        self._imported: frozenset[str] = frozenset()
+        """The packages of `load`."""
+        self.loading = asyncio.Lock()
+        """Steps wait for this: two threads that import one library can see each other's unfinished modules."""
+
+    def has(self, libraries: Collection[str]) -> bool:
+        """Whether `load` has imported these packages."""
+        return self._imported.issuperset(libraries) and not self.loading.locked()
+
+    async def load(self, modules: Sequence[str]) -> None:
+        """Let the present nodes import modules, for a loop that runs in the notebook until they have."""
+        async with self.loading:
+            awake = [handle for handle in self._launcher.alive if not handle.paused]
+            await self._launcher.on_each({handle: _import_on(handle, modules) for handle in awake})
+            self._imported |= {name.partition(".")[0] for name in modules}
 
     def missing(self, steps: Sequence[Step]) -> set[str]:
         """Return the further libraries that these steps need."""

@@ -69,7 +69,7 @@ class FunctionRegistry:
         self.clients: weakref.WeakSet[AsyncClient] = clients
         self._is_busy: Callable[[FunctionName], bool] = lambda name: any(client.uses(name) for client in tuple(clients))
         self._shared = SharedState(launcher, self._is_busy, self._versions.outdate) if by_code else None
-        self._imports = EarlyImports(launcher)
+        self.imports = EarlyImports(launcher)
         self._large = LargeValues(loop) if by_code else None
         self._snapshots = Snapshots[Fingerprint]()
         """Those of the variables that the last submitted functions of modules use."""
@@ -249,7 +249,7 @@ class FunctionRegistry:
                         await handle.register(SentFunctions({name: placed}))
         if self._shared is not None:
             await self._shared.send_classes(handle)
-            await self._imports.prepare(handle)
+            await self.imports.prepare(handle)
         return placed_now
 
     def is_current(self, steps: Sequence[Step], *, uses_earlier: bool = False) -> bool:
@@ -260,7 +260,7 @@ class FunctionRegistry:
             return False
         if self._shared is None:
             return True
-        if self._imports.missing(steps):
+        if self.imports.loading.locked() or self.imports.missing(steps):
             return False
         uses = self._uses(steps, walked, uses_earlier=uses_earlier or EARLIER_RESULT in names)
         return self._location == Location.here() and self._shared.is_current(uses)
@@ -302,7 +302,7 @@ class FunctionRegistry:
         if self._shared is not None:
             walked |= {name: parts_to_compare(function) for name, function in missing.items()}
             await self._shared.update(self._uses(workflow.steps, walked, objects.values(), uses_earlier=uses_earlier))
-            await self._imports.update(workflow.steps)
+            await self.imports.update(workflow.steps)
         busy = [name for name in changed if self._is_everywhere(name) and client.uses(name)]
         objects |= {name: self._sent(changed.pop(name)) for name in busy}
         if busy and self._shared is not None:
@@ -348,8 +348,15 @@ class FunctionRegistry:
             uses.append(Use(Parts().follow(*classes), ()))
         return uses
 
+    async def import_modules(self, modules: Sequence[str]) -> None:
+        """Let the nodes import modules of libraries, with the import path and the environment of this process."""
+        await self._relocate()
+        await self.imports.load(modules)
+
     async def _relocate(self) -> None:
-        """Update the location of the nodes to match this process."""
+        """Wait for the imports of the nodes, and update their location to match this process."""
+        async with self.imports.loading:
+            pass
         if self._location is not None and self._location != (here := Location.here()):
             self._next_location = here
             await self._launcher.on_each({handle: handle.relocate(here) for handle in self._launcher.alive})

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import functools
 import inspect
-import os
 import sys
 import weakref
 from collections.abc import Callable, Iterator
@@ -21,19 +20,18 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.lent_values import KEPT_S, lend, parts_of_values, reduced, value_at
 from mpreg_lab.node.functions import Function
 from mpreg_lab.support.loop_thread import LoopThread
-from mpreg_lab.values import shared_memory
 from mpreg_lab.values.comparing.fingerprint import LARGE, Fingerprint, ReadOnce, modifiable_in
 from mpreg_lab.values.comparing.parts import Part, Parts, State, named_in
 from mpreg_lab.values.comparing.snapshots import Snapshots
 from mpreg_lab.values.copies.copying import SubmittedMemo
-from mpreg_lab.values.inspection.libraries import module_of, unimportable
+from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.values.inspection.texts import texts_in
-from mpreg_lab.values.packing.moved_values import MovedValue, NoRoomError
-from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
+from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.values.stand_in import StandIn
 from mpreg_lab.workflow.steps.attributes import attribute_of, signature_of
 from mpreg_lab.workflow.steps.wrappers import name_of, wrapper
 
+from .packed_once import PackedOnce
 from .variables import with_current_variables
 
 _LARGE_BYTES = 64 << 10
@@ -42,32 +40,11 @@ _LARGE_EFFORT = 16 * LARGE
 _MOST_RECENT = 8
 
 
-class _PackedValues:
-    """One version of the large values of a function. Unpickling it gives a `Copy`.
-
-    Raises:
-        CannotTravelError: If one of them cannot be pickled.
-    """
-
-    def __init__(self, values: list[Any]) -> None:
-        self._token = os.urandom(16)
-        self._pack(values)
-
-    def _pack(self, values: list[Any]) -> None:
-        as_code = len(unimportable)
-        head, buffers = Payload(values).pack()
-        self._read: Callable[[], Packed]
-        try:
-            self._read = MovedValue([head], buffers, None, shared_memory.written).read
-        except NoRoomError:
-            copied = head, tuple([memoryview(bytearray(buffer)) for buffer in buffers])  # The program can modify them.
-            self._read = lambda: copied
-        self._as_code = as_code
+class _PackedValues(PackedOnce):
+    """One version of the large values of a function. Unpickling it gives a `Copy`."""
 
     def __reduce__(self) -> tuple[Any, ...]:
-        if self._as_code != len(unimportable):  # A node lacks a module of the user, to which the pickle may refer.
-            self._pack(Payload.packed(*self._read()).value())
-        return reduced(self._token, self._read())
+        return reduced(self.token, self.packed())
 
 
 @wrapper

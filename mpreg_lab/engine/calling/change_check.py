@@ -57,6 +57,7 @@ class ChangeCheck:
         incomparable: The names of the values with parts that cannot be compared, such as connections and iterators.
             Changes of their other parts are usually found.
         names: The names of variables and attributes in the code that the values reach.
+        libraries: The packages that they use.
     """
 
     def __init__(self, values: Mapping[str, object], *, process: bool = True, is_strict: bool = False) -> None:
@@ -87,6 +88,7 @@ class ChangeCheck:
         incomparable += [each.name for each in self._watched if each.noted.unknown]
         self.incomparable: tuple[str, ...] = tuple(dict.fromkeys(incomparable))
         self.names = frozenset(name for function in own_functions for name in mentions(function.__code__).names)
+        self.libraries = frozenset(parts.libraries)
         self._process = ProcessMarks() if process else None
 
     def changes(self) -> list[Change]:

@@ -44,6 +44,7 @@ _BOOKKEEPING = tuple(f"{__package__}.{name}" for name in ("digests", "states", "
 _CALLERS = (
     "mpreg_lab.engine.",
     "mpreg_lab.parallel_loops.worker.",
+    "mpreg_lab.parallel_loops.runtime.head_start",
     "mpreg_lab.node.execution.caller",
     "mpreg_lab.node.execution.awaiting",
     "mpreg_lab.examples",
@@ -115,12 +116,21 @@ def also_reporting_to(ledger: Ledger) -> Iterator[None]:
     with _lock:
         _install()
         _open.append(ledger)
+    try:
+        with reporting_once_watched(ledger):
+            yield
+    finally:
+        end(ledger)
+
+
+@contextmanager
+def reporting_once_watched(ledger: Ledger) -> Iterator[None]:
+    """The same, but only from the moment at which any thread installs the hooks. Until then, it costs nothing."""
     token = _also.set(ledger)
     try:
         yield
     finally:
         _also.reset(token)
-        end(ledger)
 
 
 def report(handler: Handler, frame: FrameType | None, *args: Any) -> None:

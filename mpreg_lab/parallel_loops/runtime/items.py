@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import chain, repeat
 from operator import itemgetter
 from typing import Any
@@ -12,6 +12,8 @@ from mpreg_lab.cells.reading import kinds
 from mpreg_lab.cells.reading.scopes import free_names
 
 _SEQUENCES = (list, tuple, range)
+_WITH_PLAIN_LENGTH = ("builtins", "collections", "numpy", "pandas", "torch")
+"""The `__len__` of the classes of other packages can do anything."""
 _PURE_FUNCTIONS = ("enumerate", "zip", "range", "len", "reversed", "list", "sorted", "product", "arange", "linspace")
 _PURE_METHODS = ("items", "keys", "values", "iterrows", "itertuples", "unique", "tolist", "groupby")
 
@@ -50,8 +52,7 @@ class Sources:
         package = kinds.package_of(items)
         is_iterrows = getattr(getattr(items, "gi_code", None), "co_qualname", "") == "DataFrame.iterrows"
         self.are_own |= (package == "pandas" and type(items).__name__.endswith("GroupBy")) or is_iterrows
-        # The `__len__` of other classes can do anything.
-        if package in ("builtins", "collections", "numpy", "pandas", "torch") and hasattr(type(items), "__len__"):
+        if package in _WITH_PLAIN_LENGTH and hasattr(type(items), "__len__"):
             self.lengths.append(_length_of(items))
         return items
 
@@ -113,3 +114,20 @@ def repeatable(items: ast.expr, namespace: Mapping[str, Any]) -> ast.expr | None
             return None
     values = [namespace.get(name.id) for name in free_names(items)]
     return None if any(kinds.stays_in_notebook(value, on_threads=True) for value in values) else items
+
+
+def expected_length(items: ast.expr, namespace: Mapping[str, Any], unknown: Collection[str]) -> int | None:
+    """Return how many items an inner loop will have. None: that cannot be seen without running code of the user."""
+    pure = repeatable(items, namespace)
+    while isinstance(pure, ast.Call) and getattr(pure.func, "id", "") in ("enumerate", "zip") and pure.args:
+        pure = pure.args[0]
+    if pure is None or any(name.id in unknown for name in free_names(pure)):
+        return None
+    values = {name.id: namespace[name.id] for name in free_names(pure) if name.id in namespace}
+    if any(callable(value) or kinds.package_of(value) not in _WITH_PLAIN_LENGTH for value in values.values()):
+        return None
+    try:
+        found = eval(compile(ast.fix_missing_locations(ast.Expression(pure)), "<items>", "eval"), values)  # noqa: S307
+    except Exception:  # noqa: BLE001  # The loop raises it when it gets there.
+        return None
+    return _length_of(found) if kinds.package_of(found) in _WITH_PLAIN_LENGTH else None

@@ -1,85 +1,45 @@
-"""One execution of a loop: decides which of its iterations run in the notebook, and runs the others."""
+"""One execution of a loop: gives the cell the items that run in the notebook, and runs the others."""
 
 from __future__ import annotations
 
-import ast
 import contextvars
 import sys
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from functools import cache, partial
 from itertools import islice
 from types import FunctionType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
 from mpreg_lab.cells.reading.scopes import free_names
-from mpreg_lab.cells.reading.seeds import seeded_before
-from mpreg_lab.client.frontend import frontend
-from mpreg_lab.cluster.automatic_cluster import preparing_start
-from mpreg_lab.cluster.node_start import is_template_importing
-from mpreg_lab.parallel_loops.analysis.accesses import AccessReader, Cost
-from mpreg_lab.parallel_loops.analysis.liveness import bound_by
-from mpreg_lab.parallel_loops.analysis.rewriting import ADD, has_plain_targets, levels_of
+from mpreg_lab.parallel_loops.analysis.rewriting import ADD
 from mpreg_lab.parallel_loops.analysis.stages import Origin, compile_expression, compile_plain, compile_unpacking
-from mpreg_lab.parallel_loops.analysis.variables import LoopContext
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.scope import Scope
-from mpreg_lab.values.packing.error_pickling import add_note
 
 from . import messages
 from .items import Sources, iterator_of, repeatable
+from .meter import Meter, Stopwatch
+from .nodes import Nodes
 from .options import CellOptions
-from .parallel_run import TASKS_PER_SLOT, TOO_BRIEF, ParallelRun
-from .prefetch import Prefetcher
-from .preparation import Prepared, StaysError, own_code
-from .progress import LoopProgress
+from .planner import Planner
+
+if TYPE_CHECKING:
+    from .parallel_run import ParallelRun
+    from .preparation import Prepared
 
 SLOW_S = 1.0
 """A loop that runs in order for so long says why."""
 _STRETCH_S = 0.01
 _MOST_IN_STRETCH = 4096
 """The notebook looks at the clock after about this time, and after at most so many iterations."""
-_BRIEFEST_S = 100e-6
-"""Sending an iteration and replaying it takes the notebook a part of this."""
-_WORTH_SENDING_S = 0.15
-_WORTH_STARTING_S = 0.6
-"""How long the rest of a loop must take, if there is a cluster and if one must start."""
-_LONGEST_TRIAL_S = 0.2
-_LONGEST_START_S = 2.0
-"""For at most so long, the notebook goes on with brief iterations while the nodes start."""
-_MOST_UNMEASURED = 1000
-"""With options for each item, a longer loop without a slow call is measured like any other."""
-_MOST_REMEMBERED = 256
-UNREADABLE = "cannot be examined"
 _END: Any = object()
 
 
 @dataclass
-class Remembered:
-    """What the earlier executions of a loop with the same text, code and flags have shown.
-
-    Attributes:
-        learned: The variables that it changes, each with the reason.
-        reason: Why it must run in order.
-    """
-
-    iteration_s: float | None = None
-    learned: dict[str, str] = field(default_factory=dict)
-    reason: Reason | None = None
-
-
-_remembered: dict[object, Remembered] = {}
-
-
-def forget_loops() -> None:
-    """Let all loops begin without knowledge of earlier executions."""
-    _remembered.clear()
-
-
-@dataclass
 class Nest:
-    """A loop and those inside it. Only one of them says why it runs in order, and none if one of them travels."""
+    """A loop and those inside it. Only one of them says why it runs in order, and none if one of them uses nodes."""
 
     is_explained: bool = False
     has_used_nodes: bool = False
@@ -93,7 +53,6 @@ class Loop:
         private: The further variables of a comprehension or a method. None for a `for` statement.
 
     Attributes:
-        done: The number of items so far.
         reason: Why the rest runs in the notebook.
     """
 
@@ -118,188 +77,55 @@ class Loop:
         self._private = private
         self.values: list[Any] = []
         """What the iterations of a comprehension have appended, as far as they did not run in the cell."""
-        self.done = 0
         self.size = 1
         """The number of items in the next stretch in the notebook."""
         self.reason: Reason | None = None
-        self.prepared: Prepared | None = None
+        self.nodes = Nodes(options, globals_)
+        self.planner = Planner(node, options, origin, sources, self._scope, self.nodes)
         self.parallel_run: ParallelRun | None = None
-        self._began_s = self._stretch_began_s = runtime.monotonic()
-        self._iteration_s: float | None = None
-        self._memory: Remembered | None = None
-        self._is_on_trial = False
+        self.has_used_nodes = False
+        self._missing: list[str] = []
+        self._began_s = runtime.monotonic()
+        self._stopwatch = Stopwatch()
+        self._next_explanation_s = self._began_s + SLOW_S
         self._is_complete = False
         self._over: runtime.Event | None = None
-        self._starting = ExitStack()
-        self._start_began_s: float | None = None
 
     # --- where iterations run ---
-
-    @property
-    def _few(self) -> int:
-        """With more items than this, one of them can run in the notebook without a noticeable loss."""
-        return TASKS_PER_SLOT * self._options.slots(self._globals)
-
-    @property
-    def _left(self) -> int | None:
-        total = self.sources.total
-        return None if total is None else total - self.done
 
     def _scope(self) -> Scope:
         if self._private is None:
             return Scope.of_cell(self._globals)
         return Scope.of_comprehension(self._globals, {**self._private, ADD: self.values})
 
-    def _remembered(self) -> Remembered:
-        if self._memory is None:
-            names = {name.id for name in free_names(self._node)}
-            key = ast.dump(self._node), own_code(names, self._scope().variables), self._options
-            self._memory = _remembered[key] = _remembered.pop(key, Remembered())
-            for oldest in list(_remembered)[:-_MOST_REMEMBERED]:
-                del _remembered[oldest]
-        return self._memory
+    def begins_in_parallel(self) -> bool:
+        """Decide before the first iteration. If the answer is yes, a parallel run can begin."""
+        return self._follow(self.reason is None and self.planner.begins_in_parallel())
 
-    def travels_at_once(self) -> bool:
-        """Decide before the first iteration. If the answer is yes, the loop is prepared."""
-        options = self._options
-        left = self._left
-        if left == 0 or self.reason is not None:
-            return False
-        if options.always:
-            return self._prepare()
-        reader = AccessReader(self._scope().variables, self._globals, [self._node])
-        cost = max(map(reader.cost_of, self._node.body))
-        if options.for_each_item:
-            is_long = left is not None and left > _MOST_UNMEASURED
-            return (cost is Cost.HEAVY or (cost is Cost.SOME and not is_long)) and self._prepare()
-        is_nest = len(levels_of(self._node)) > 1
-        if cost is Cost.NONE or (left is not None and (left > self._few or (left == 1 and not is_nest))):
-            return False
-        known_s = self._remembered().iteration_s
-        if known_s is not None:
-            self._iteration_s = known_s
-            return self._would_pay() and self._prepare()
-        return (
-            cost is Cost.HEAVY
-            and self._prepare()
-            and self.prepared is not None
-            and self.prepared.needs_no_first_iteration
-        )
+    def begin_stretch(self) -> None:
+        """Begin to measure the next `size` iterations in the notebook."""
+        self._stopwatch = Stopwatch()
 
-    def travels_after_stretch(self) -> bool:
-        """Decide after `size` iterations in the notebook. If the answer is yes, the loop is prepared."""
-        now_s = runtime.monotonic()
-        self.done += self.size
-        self._iteration_s = iteration_s = (now_s - self._stretch_began_s) / self.size
-        self.size = max(1, min(4 * self.size, _MOST_IN_STRETCH, int(_STRETCH_S / max(iteration_s, 1e-9))))
-        travels = self.reason is None and self._decide()
-        if self.reason is None and iteration_s < _BRIEFEST_S and now_s - self._began_s > SLOW_S:
-            self._explain(TOO_BRIEF)
-        self._stretch_began_s = runtime.monotonic()
-        return travels
+    def goes_parallel_after_stretch(self, item: Any) -> bool:
+        """Decide after these iterations, of which this is an item. If the answer is yes, a parallel run can begin."""
+        planner = self.planner
+        duration_s, processor_s = self._stopwatch.read()
+        count = min(self.size, planner.left or self.size)
+        planner.done += count
+        planner.meter.add_in_notebook(count, duration_s, processor_s)
+        self.size = max(1, min(4 * count, _MOST_IN_STRETCH, int(_STRETCH_S * count / max(duration_s, 1e-9))))
+        if self._follow(self.reason is None and planner.goes_parallel(item)):
+            return True
+        if self.reason is None and (now_s := runtime.monotonic()) >= self._next_explanation_s:
+            self._next_explanation_s = now_s + SLOW_S
+            if planner.meter.has_evidence and (reason := planner.why_no_gain()) is not None:
+                self._explain(reason)
+        return False
 
-    def _decide(self) -> bool:
-        if self._is_on_trial and self._would_wait_for_nodes():
-            return False
-        was_on_trial, self._is_on_trial = self._is_on_trial, False
-        if not self._would_pay():
-            return False
-        if was_on_trial:
-            assert self.prepared is not None
-            reason = self.prepared.changed_here(has_run_work=True)
-            if reason is None:
-                return True
-            self._learn(reason)
-        if not self._prepare():
-            return False
-        assert self._iteration_s is not None
-        self._begin_start()
-        left = self._left
-        # One more stretch shows the changes that the text does not, and nothing has to be repeated for that.
-        self._is_on_trial = self._iteration_s < (_STRETCH_S if left is None else _LONGEST_TRIAL_S * (left > self._few))
-        return not self._is_on_trial
-
-    def _would_pay(self) -> bool:
-        iteration_s, left = self._iteration_s, self._left
-        if iteration_s is None or iteration_s < _BRIEFEST_S or (left is not None and left < 2):
-            return False
-        rest_s = max(4 * iteration_s, runtime.monotonic() - self._began_s) if left is None else left * iteration_s
-        if rest_s < _WORTH_SENDING_S:
-            return False
-        return not self._needs_start() or rest_s >= _WORTH_STARTING_S
-
-    def _needs_start(self) -> bool:
-        return not self._options.threads and self._options.running_cluster(self._globals) is None
-
-    def _begin_start(self) -> None:
-        """Let the processes of a cluster begin, if there is none. `close` ends them if the loop has not travelled."""
-        if self._start_began_s is not None or not self._needs_start():
-            return
-        self._start_began_s = runtime.monotonic()
-        self._starting.enter_context(preparing_start(self._options.jobs))
-        frontend().load_progress()  # Later, it would take a processor from the work.
-
-    def _would_wait_for_nodes(self) -> bool:
-        began_s = self._start_began_s
-        return began_s is not None and runtime.monotonic() - began_s < _LONGEST_START_S and is_template_importing()
-
-    def _prepare(self) -> bool:
-        """Divide the loop with the present variables. Return whether it can travel."""
-        memory = self._remembered()
-        options = self._options
-        self.prepared = None
-        if memory.reason is not None:
-            self.stay(memory.reason)
-            return False
-        levels = self._levels()
-        context = LoopContext(
-            self._scope(),
-            seeded=() if options.seed is not None else seeded_before(self._globals),
-            learned=dict(memory.learned),
-            on_threads=options.runs_here(self._globals),
-            has_own_items=self.sources.are_own and self.sources.number <= 1 and len(levels) == 1,
-        )
-        try:
-            self.prepared = Prepared(levels, context, options, self._origin)
-            if len(levels) > 1 and not self._has_fixed_levels(self.prepared):
-                self.prepared = Prepared(levels[:1], context, options, self._origin)
-        except StaysError as error:
-            self.stay(error.reason)
-        except Exception as error:  # noqa: BLE001  # Looking at the variables runs code of their classes.
-            self.stay(Reason(0, f"{UNREADABLE} ({error!r:.200})"))
-        return self.reason is None
-
-    def _levels(self) -> list[ast.For]:
-        """Return the loop and the inner loops whose iterations travel one by one, if the loop alone has too few."""
-        levels = levels_of(self._node)
-        left = self._left
-        if not self._options.for_each_item and (left is None or left > self._few):
-            return levels[:1]
-        for depth, level in enumerate(levels[1:], 1):
-            if not has_plain_targets(level) or repeatable(level.iter, self._globals) is not level.iter:
-                return levels[:depth]
-        return levels
-
-    def _has_fixed_levels(self, prepared: Prepared) -> bool:
-        """Whether the body leaves the variables of the outer levels alone, and the items of the inner ones."""
-        variables = prepared.division.variables
-        names = {name.id for level in prepared.levels[1:] for name in free_names(level.iter)}
-        names.update(name for level in prepared.levels[:-1] for name in bound_by(level.target))
-        values = [prepared.context.scope.variables.get(name) for name in names - prepared.targets]
-        is_apart = prepared.leaves_alone(values) and len(prepared.targets) == sum(
-            len(bound_by(level.target)) for level in prepared.levels
-        )
-        return is_apart and names.isdisjoint(variables.assigned | variables.changed | variables.carried.keys())
-
-    def _learn(self, reason: Reason) -> None:
-        memory = self._remembered()
-        assert self.prepared is not None
-        variables = self.prepared.division.variables
-        is_variable = reason.variable in variables.whole.reads | variables.assigned and reason.variable.isidentifier()
-        if is_variable and reason.variable not in memory.learned and reason.variable not in variables.given:
-            memory.learned[reason.variable] = reason.text
-        else:
-            memory.reason = reason
+    def _follow(self, is_parallel: bool) -> bool:
+        if self.reason is None and self.planner.reason is not None:
+            self.stay(self.planner.reason)
+        return is_parallel
 
     # --- saying why ---
 
@@ -331,34 +157,34 @@ class Loop:
     # --- running ---
 
     def stretches(self, source: Iterable[Any]) -> Iterator[Iterator[Iterable[Any]] | None]:
-        """Run the iterations that travel.
+        """Run the iterations that the cell does not.
 
         Yields:
             The iterables with the items that the cell must run next. None after an iteration that it need not run.
         """
         items = iterator_of(source)
-        travels = self.travels_at_once()
+        is_parallel = self.begins_in_parallel()
         while not self._is_complete:
-            if travels:
-                yield from self._travel(items)
+            if is_parallel:
+                yield from self._in_parallel(items)
             if not self._is_complete:
                 yield self._in_notebook(items)
-                travels = True
+                is_parallel = True
 
     def _in_notebook(self, items: Iterator[Any]) -> Iterator[Iterable[Any]]:
         counted = self.sources.counted
-        self._stretch_began_s = runtime.monotonic()
         while (first := next(items, _END)) is not _END:
+            self.begin_stretch()  # Not before: nodes would not save the time of a slow generator.
             yield counted((first,))
-            del first
             if self.size > 1:
                 yield counted(islice(items, self.size - 1))
-            if self.travels_after_stretch():
+            if self.goes_parallel_after_stretch(first):
                 return
+            del first
         self._is_complete = True
 
-    def _travel(self, items: Iterator[Any]) -> Iterator[None]:
-        prepared = self.prepared
+    def _in_parallel(self, items: Iterator[Any]) -> Iterator[None]:
+        prepared = self.planner.prepared
         assert prepared is not None
         reason, reach = prepared.why_not_ahead(items)
         prediction = None
@@ -390,7 +216,7 @@ class Loop:
                     rest = [(begun, variables, "")]
                     break
                 yield None
-        self.end_run(None)
+        self.end_run(None, begun)
         yield from self._run_here(prepared, rest, unpacking, begun)
         if prediction is None:
             _print_again(parallel_run.reader.last_words)
@@ -403,26 +229,39 @@ class Loop:
     def _run_here(
         self, prepared: Prepared, rest: list[tuple[int, dict[str, Any], str]], unpacking: _Unpacking, begun: int
     ) -> Iterator[None]:
-        """Run the iterations that have been read but did not travel, and the remaining ones of their outer item."""
+        """Run the iterations that have been read but not sent, and the remaining ones of their outer item."""
         unpacking.stop()
-        is_comprehension = self._private is not None
-        parameters = [ADD, *sorted(prepared.targets)] if is_comprehension else []
-        code = compile_plain(prepared.levels[-1].body, parameters, self._origin, is_comprehension=is_comprehension)
-        body = FunctionType(code, self._globals)
+        body = self._plain_body(prepared)
         unread = ((position, variables, "") for position, variables in unpacking.iterations())
         for iterations in (rest, unread):
             for position, variables, printed in iterations:
                 _print_again(printed)
                 self.sources.count(position - begun)
                 begun = position
-                if is_comprehension:
-                    body(self.values, *map(variables.get, parameters[1:]))
-                else:
-                    self._globals.update(variables)
-                    body()
+                body(variables)()
                 yield None
         self.sources.count(unpacking.position - begun)
-        self.done += unpacking.position
+        self.planner.done += unpacking.position
+
+    def _plain_body(self, prepared: Prepared) -> Callable[[Mapping[str, Any]], Callable[[], object]]:
+        """See `Course.body`."""
+        private = None if self._private is None else {**self._private, ADD: self.values}
+        parameters = [] if private is None else sorted({*private, *prepared.targets})
+
+        @cache
+        def function() -> FunctionType:
+            code = compile_plain(
+                prepared.levels[-1].body, parameters, self._origin, is_comprehension=private is not None
+            )
+            return FunctionType(code, self._globals)
+
+        def body(variables: Mapping[str, Any]) -> Callable[[], object]:
+            if private is not None:
+                return partial(function(), *map({**private, **variables}.get, parameters))
+            self._globals.update(variables)
+            return function()
+
+        return body
 
     def _prediction(self, prepared: Prepared) -> Iterator[Any] | None:
         """Return a second iterator over the remaining items, which can be read ahead while the loop changes them."""
@@ -432,7 +271,7 @@ class Loop:
         if any(prepared.division.variables.is_inside(name.id) for name in free_names(expression)):
             return None
         try:
-            return islice(eval(compile_expression(expression, self._origin), self._globals), self.done, None)  # noqa: S307
+            return islice(eval(compile_expression(expression, self._origin), self._globals), self.planner.done, None)  # noqa: S307
         except Exception:  # noqa: BLE001  # The earlier iterations have changed what it needs.
             return None
 
@@ -440,30 +279,48 @@ class Loop:
         self, iterations: Iterator[tuple[int, dict[str, Any]]], *, is_lazy: bool, is_predicted: bool
     ) -> ParallelRun:
         """Return the parallel run of the prepared loop."""
-        prepared = self.prepared
+        # Most loops never need these.
+        from .parallel_run import Course, ParallelRun
+        from .prefetch import Prefetcher
+
+        planner = self.planner
+        prepared = planner.prepared
         assert prepared is not None
-        self._begin_start()
-        is_flat = len(prepared.levels) == 1
-        progress = LoopProgress(self._title, self.done * is_flat, self.sources.total if is_flat else None)
-        reader = Prefetcher(prepared, iterations, is_lazy=is_lazy, is_predicted=is_predicted)
-        self.parallel_run = ParallelRun(prepared, reader, progress, self._iteration_s if is_flat else None)
-        self._nest.has_used_nodes = True
+        if self.nodes.slots < self.nodes.all_slots and not self.has_used_nodes:
+            used = f"the loop uses {self.nodes.slots} of {self.nodes.all_slots} processes"
+            messages.say(
+                self._origin.line, f"{used}, because more copies of {planner.heaviest!r} would not fit in memory"
+            )
+        meter = planner.meter
+        course = Course(
+            self._title, planner.done, self.sources.total, self._plain_body(prepared), planner.sends_at_once
+        )
+        if len(prepared.levels) > 1:  # The run counts other iterations than the loop does.
+            meter = Meter(busy=meter.busy, variables_pass_s=meter.variables_pass_s, is_prepared=True)
+            course = course._replace(before=0, total=None)
+        expected = planner.iterations_left(prepared.levels)
+        reader = Prefetcher(prepared, iterations, is_lazy=is_lazy, is_predicted=is_predicted, expected=expected)
+        self.parallel_run = ParallelRun(prepared, reader, self.nodes, meter, course)
         return self.parallel_run
 
-    def end_run(self, error: BaseException | None) -> None:
-        """End the parallel run, if there is one, and run the rest in the notebook."""
-        parallel_run = self.parallel_run
-        if parallel_run is None or parallel_run.is_closed:
+    def end_run(self, error: BaseException | None, items: int = 1) -> None:
+        """End the parallel run, if there is one, after so many items. The loop goes on in the notebook."""
+        parallel_run, self.parallel_run = self.parallel_run, None
+        if parallel_run is None:
             return
         parallel_run.close(error)
-        assert self.prepared is not None
-        if len(self.prepared.levels) == 1:
-            self._iteration_s = parallel_run.iteration_s
+        planner = self.planner
+        if parallel_run.meter is not planner.meter:
+            planner.meter.add_inner(parallel_run.meter, items)
         if parallel_run.learned is not None:
-            self._learn(parallel_run.learned)
+            planner.learn(parallel_run.learned)
+        planner.discard()
+        self._missing += parallel_run.missing
         self._nest.is_explained |= parallel_run.is_explained
-        self.reason = parallel_run.reason or Reason(0, "has more items than it had at first")
-        if error is None and parallel_run.reason is not None and parallel_run.reason is not TOO_BRIEF:
+        dispatcher = parallel_run.dispatcher
+        self.has_used_nodes |= dispatcher is not None
+        self._nest.has_used_nodes |= dispatcher is not None and not dispatcher.is_loss
+        if error is None and parallel_run.reason is not None:
             self._nest.has_used_nodes = False
             self.stay(parallel_run.reason)
 
@@ -472,17 +329,19 @@ class Loop:
         try:
             self.end_run(error)
         finally:
-            self._starting.close()
+            self.nodes.close()
             if self._over is not None:
                 self._over.set()
             self.sources.close(is_complete=error is None)
-        if self._memory is not None and error is None:
-            self._memory.iteration_s = self._iteration_s
-        if self.parallel_run is not None and self._private is None and (missing := self.parallel_run.missing):
+        if error is None:
+            self.planner.close()
+        if self._private is None and (missing := sorted({*self._missing} - self._globals.keys())):
             text = f"{', '.join(map(repr, missing))} stayed on a node, and the notebook has no value for it"
             if error is None:
                 messages.say(self._origin.line, f"{text}, because it cannot be sent")
             else:
+                from mpreg_lab.values.packing.error_pickling import add_note
+
                 add_note(error, text)
 
 

@@ -25,6 +25,8 @@ _REMEDIES = {
     Cause.ITEMS: "Make a list of the items before the loop",
     Cause.BRIEF: "Use NumPy or pandas for them, or loop over larger parts of the data",
     Cause.CHECK: "If the iterations are independent, add --independent, or --threads for a client of a service",
+    Cause.COSTLY: "Keep the data in arrays or a table. If the loop does not change it, --independent saves the check",
+    Cause.MEMORY: "Keep the data in arrays, which all processes share, or pass each iteration only its part",
     Cause.RESULT: "Keep only plain data of it, such as a text or a list",
     Cause.CLUSTER: "",
     Cause.DEPENDENT: "",

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from mpreg_lab.client.frontend import frontend
-from mpreg_lab.cluster import parallel_map
-from mpreg_lab.cluster.local import AUTOMATIC_THREADS, running_clusters
 from mpreg_lab.system import IN_BROWSER
 from mpreg_lab.system.machine import usable_processors
 
@@ -34,9 +33,14 @@ class CellOptions(NamedTuple):
 
     @property
     def for_each_item(self) -> list[str]:
-        """The flags that only hold for an iteration if it travels on its own."""
+        """The flags that only hold for an iteration if it is sent on its own."""
         values = {name: getattr(self, name) for name in _FOR_EACH_ITEM}
         return [f"--{name}" for name, value in values.items() if value is not None and value is not False]
+
+    @property
+    def asks_for_nodes(self) -> bool:
+        """Whether the loop uses nodes even if that saves no time."""
+        return self.always or bool(self.for_each_item)
 
     def of_calls(self) -> dict[str, Any]:
         """Return the keywords for `options`."""
@@ -48,11 +52,17 @@ class CellOptions(NamedTuple):
         """Return the cluster that a loop would use. None: one would have to start."""
         if self.cluster is not None:
             return frontend().cluster_named(self.cluster, names)
+        if "mpreg_lab.cluster.base_cluster" not in sys.modules:
+            return None
+        from mpreg_lab.cluster.local import AUTOMATIC_THREADS, running_clusters
+
         running = [cluster for cluster in running_clusters() if not cluster._is_inherited]
         return running[-1] if running and (self.threads or running[-1].name != AUTOMATIC_THREADS) else None
 
     def executor(self, names: dict[str, Any]) -> CallOptions:
         """Return the executor for a loop. It starts a cluster if there is none."""
+        from mpreg_lab.cluster import parallel_map
+
         owner = parallel_map if self.cluster is None else frontend().cluster_named(self.cluster, names)
         executor: CallOptions = owner.options(**self.of_calls())
         return executor

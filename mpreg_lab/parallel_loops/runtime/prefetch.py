@@ -4,21 +4,26 @@ from __future__ import annotations
 
 import copy
 import io
-from collections.abc import Iterable, Iterator, Mapping
+import math
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, redirect_stdout
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from mpreg_lab import runtime
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.engine.output import capture
 from mpreg_lab.parallel_loops.analysis.accesses import GENERATORS, Cost
 from mpreg_lab.parallel_loops.analysis.stages import compile_expression, compile_statement, input_name
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.worker.places import Places, is_constant
+from mpreg_lab.parallel_loops.worker.rows import Row, RowReader, is_same_constant
 from mpreg_lab.parallel_loops.worker.work import InVariables
 from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.copies.copying import SubmittedMemo, copied
+from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.workflow.steps.blocks import generator_states, set_generators
 
@@ -42,8 +47,8 @@ class Iteration:
         variables: Those of the `for`.
         position: The number of items of the outermost loop up to this one.
         inputs: The variables and the values that were computed ahead, as the notebook has them.
-        sent: What stands for them on the node. None: the iteration cannot travel.
-        marks: The state of the inputs that may be different by its turn.
+        sent: What stands for them on the node. None: the iteration cannot be sent.
+        marks: The state of the inputs that may be different by its turn: a fingerprint, a row or a constant.
         ahead: Its `before` lines whose place the replay has not reached, in order.
     """
 
@@ -54,22 +59,14 @@ class Iteration:
     sent: dict[str, Any] | None = None
     marks: dict[str, Any] = field(default_factory=dict)
     ahead: list[RanAhead] = field(default_factory=list)
+    size_bytes: int = 0
     fingerprints: LastingFingerprints | None = None
 
-    def mark_of(self, value: Any) -> Any:
-        """Return something that is equal for equal values."""
-        if type(value) is int or type(value) is str:
-            return type(value), value
+    def fingerprint_of(self, value: Any) -> Fingerprint:
+        """Return a fingerprint that can be compared with the others of this iteration."""
         if self.fingerprints is None:
             self.fingerprints = LastingFingerprints(is_strict=True)
         return self.fingerprints(value)
-
-    def has_changed(self, name: str, value: Any) -> bool:
-        """Whether a value differs from that of an input when it was read."""
-        noted, found = self.marks[name], self.mark_of(value)
-        if isinstance(noted, Fingerprint) and isinstance(found, Fingerprint):
-            return noted.digest != found.digest
-        return bool(noted != found)
 
 
 class Prefetcher:
@@ -79,15 +76,26 @@ class Prefetcher:
         items: Yields the position and the variables of each iteration.
         is_lazy: Whether code of the user or of a library makes the items.
         is_predicted: Whether they are only a prediction of the real ones.
+        expected: Their number, which may be an estimate. None: it is not known.
 
     Attributes:
+        waiting: The iterations that have been read, and have not had their turn. `unsent` has the last of them.
+        waiting_bytes: The size of their inputs, and `item_bytes` that of the latest.
+        source_s: The processor time of the code that makes the items, and of the `before` lines.
+        libraries: The packages that the inputs use.
         error: The exception of `items`, which is raised when its turn has come.
         reason: Why reading has ended early.
         last_words: What the code that makes the items has printed after the last one.
     """
 
     def __init__(
-        self, prepared: Prepared, items: Iterator[tuple[int, dict[str, Any]]], *, is_lazy: bool, is_predicted: bool
+        self,
+        prepared: Prepared,
+        items: Iterator[tuple[int, dict[str, Any]]],
+        *,
+        is_lazy: bool,
+        is_predicted: bool,
+        expected: int | None,
     ) -> None:
         self._prepared = prepared
         self._items = items
@@ -96,6 +104,7 @@ class Prefetcher:
         self.error: Exception | None = None
         self.reason: Reason | None = None
         self.has_ended = False
+        self.has_wrong_draws = False
         self.last_words = ""
         division = prepared.division
         self._variables = variables = division.variables
@@ -114,11 +123,56 @@ class Prefetcher:
         self._identities: set[int] = set()
         self._known_code: dict[int, Any] = {}
         self._last: Iteration | None = None
+        self._rows = RowReader()
+        # The keys of cached iterations have the Series.
+        self._sends_rows = not prepared.options.cache
+        self._expected = expected
+        self._count = 0
+        self.waiting: deque[Iteration] = deque()
+        self.unsent: deque[Iteration] = deque()
+        self.waiting_bytes = 0
+        self.item_bytes = 0
+        self.source_s = 0.0
+        self.libraries: set[str] = set()
 
-    def read(self) -> Iteration | None:
-        """Return the next iteration. None: there is none, or it is not known."""
-        if self.has_ended or self.reason is not None:
-            return None
+    @property
+    def is_over(self) -> bool:
+        """Whether no further iteration will be read."""
+        return self.has_ended or self.reason is not None
+
+    @property
+    def unread(self) -> int | None:
+        """The number of further iterations. None: it is not known."""
+        if self.is_over:
+            return 0
+        return None if self._expected is None or self._count > self._expected else self._expected - self._count
+
+    @property
+    def code(self) -> list[Any]:
+        """The functions and classes of the user in the inputs so far."""
+        return list(self._known_code.values())
+
+    def read_ahead(self, count: int, most_bytes: float = math.inf) -> None:
+        """Read until so many iterations are unsent, or until at least two are and the new ones are this large."""
+        most_bytes += self.waiting_bytes
+        while len(self.unsent) < count and not self.is_over:
+            if self.waiting_bytes > most_bytes and len(self.unsent) > 1:
+                return
+            iteration = self._read()
+            if iteration is None:
+                return
+            self._count += 1
+            self.waiting.append(iteration)
+            self.item_bytes = iteration.size_bytes
+            self.waiting_bytes += iteration.size_bytes
+            if iteration.sent is not None:
+                self.unsent.append(iteration)
+
+    def end_turn(self) -> None:
+        """Forget the first of the waiting iterations."""
+        self.waiting_bytes -= self.waiting.popleft().size_bytes
+
+    def _read(self) -> Iteration | None:
         try:
             iteration = self._next_lazily() if self._is_lazy else self._next()
         except Exception as error:  # noqa: BLE001  # It is the user's, and is raised later.
@@ -137,9 +191,11 @@ class Prefetcher:
     def _next_lazily(self) -> Iteration | None:
         states = fingerprint(generator_states(self._drawn)).digest if self._drawn else b""
         with _printing() as printed:
+            began_s = runtime.thread_time()
             try:
                 iteration = self._next()
             finally:
+                self.source_s += runtime.thread_time() - began_s
                 self.last_words = printed.getvalue()
         if iteration is not None:
             iteration.printed, self.last_words = self.last_words, ""
@@ -156,19 +212,22 @@ class Prefetcher:
         """Give an iteration the copies of its items if their generator has changed them. Return whether it has."""
         sent = iteration.sent or {}
         names = [name for name in iteration.marks if name in iteration.variables and name in sent]
-        changed = [name for name in names if iteration.has_changed(name, iteration.variables[name])]
+        changed = [name for name in names if self._has_changed(iteration, name, iteration.variables[name])]
         if not changed or not self._is_lazy or any(type(sent[name]) is InVariables for name in changed):
             return False
         for name in changed:
-            iteration.variables[name] = iteration.inputs[name] = sent[name]
+            value = sent[name].series() if type(sent[name]) is Row else sent[name]
+            iteration.variables[name] = iteration.inputs[name] = value
             del iteration.marks[name]
         return True
 
     def _complete(self, iteration: Iteration) -> None:
         inputs = iteration.inputs = dict(iteration.variables)
         if self._scope:
+            began_s = runtime.thread_time()
             try:
                 self._run_ahead(iteration)
+                self.source_s += runtime.thread_time() - began_s
             except Exception as error:  # noqa: BLE001  # The notebook runs this iteration, and raises it again if it must.
                 self.undo([iteration])
                 self.reason = Reason(0, f"needs a value that does not exist yet ({type(error).__name__})")
@@ -176,8 +235,9 @@ class Prefetcher:
         sent = inputs
         for name, value in inputs.items():
             if is_constant(value):
+                iteration.size_bytes += estimated_bytes(value)
                 if name in self.lookups or (self._is_predicted and name in iteration.variables):
-                    iteration.marks[name] = iteration.mark_of(value)
+                    iteration.marks[name] = value
             else:
                 sent = sent | {name: self._to_send(iteration, name, value)}
         if self.reason is not None:
@@ -188,9 +248,17 @@ class Prefetcher:
             iteration.inputs = inputs | {name: self._namespace[name] for name in self._models}
 
     def _to_send(self, iteration: Iteration, name: str, value: Any) -> Any:
-        """Note the state of an input that is an object, and return what travels for it."""
+        """Note the state of an input that is an object, and return what is sent for it."""
         prepared = self._prepared
-        found = iteration.mark_of(value)
+        if self._sends_rows and (row := self._rows.read(value)) is not None:
+            if name in iteration.variables or name in self.lookups:
+                iteration.marks[name] = row
+            iteration.size_bytes += row.size_bytes
+            self.libraries.add("pandas")
+            return row
+        found = iteration.fingerprint_of(value)
+        iteration.size_bytes += found.size_bytes
+        self.libraries |= found.libraries
         is_redone = name in self._refitted and kinds.forgets_fits(value)
         if (name in iteration.variables or name in self.lookups) and not is_redone:
             iteration.marks[name] = found
@@ -201,7 +269,7 @@ class Prefetcher:
         for code in found.references:
             self._check_code(name, code)
         if self._places is None:
-            self._places = Places(prepared.outer)
+            self._places = Places(prepared.outer, is_lazy=True)
             self._identities = {id(whole) for whole, _ in self._places.wholes if _has_identity(whole)}
         if id(value) in self._identities:
             return InVariables(self._places.path_of(value) or ())
@@ -250,14 +318,37 @@ class Prefetcher:
             return generator.bit_generator.state
         return generator.getstate() if hasattr(generator, "getstate") else generator.get_state()
 
-    def undo(self, iterations: Iterable[Iteration]) -> None:
+    def undo(self, iterations: Sequence[Iteration]) -> None:
         """Give the generators the states that they had before the first draw of these iterations."""
-        first: dict[str, Any] = {}
+        self._set_states(_first_states(iterations))
         for iteration in iterations:
-            for ran in iteration.ahead:
-                first = ran.states | first
             iteration.ahead.clear()
-        for name, state in first.items():
+
+    @contextmanager
+    def rewound(self) -> Iterator[None]:
+        """Let the first waiting iteration make its draws again, because the notebook runs all of its lines.
+
+        If it draws more than its `before` lines did, the later iterations have wrong numbers. See `has_wrong_draws`.
+        """
+        first, *later = self.waiting
+        latest = {name: self._state_of(name) for name in _first_states([first])}
+        expected = latest | _first_states(later)
+        self.undo([first])
+        wrong = list(latest)
+        try:
+            yield
+            wrong = [name for name in latest if _digest(self._state_of(name)) != _digest(expected[name])]
+        finally:
+            if wrong:
+                self.has_wrong_draws = True
+                self.reason = Reason(0, f"draws from {wrong[0].strip('<>')!r} in its work", variable=wrong[0])
+                for iteration in later:
+                    iteration.ahead.clear()
+            else:
+                self._set_states(latest)
+
+    def _set_states(self, states: dict[str, Any]) -> None:
+        for name, state in states.items():
             generator = self._namespace.get(name)
             if name in GENERATORS or generator is None:
                 set_generators(state)
@@ -265,6 +356,24 @@ class Prefetcher:
                 generator.bit_generator.state = state
             else:
                 (generator.setstate if hasattr(generator, "setstate") else generator.set_state)(state)
+
+    def _has_changed(self, iteration: Iteration, name: str, value: Any) -> bool:
+        """Whether a value differs from that of an input when it was read."""
+        noted = iteration.marks[name]
+        if type(noted) is Row:
+            return not noted.equals(self._rows.read(value))
+        if type(noted) is Fingerprint:
+            return noted.digest != iteration.fingerprint_of(value).digest
+        return not is_same_constant(noted, value)
+
+    def are_unsent_as_read(self) -> bool:
+        """Whether the objects that would be sent for the items are still as they were."""
+        for iteration in self.unsent:
+            for name, value in (iteration.sent or {}).items():
+                is_original = name in iteration.marks and value is iteration.inputs[name]
+                if is_original and self._has_changed(iteration, name, value):
+                    return False
+        return True
 
     def first_changed(self, iteration: Iteration, actual: Mapping[str, Any] | None) -> str:
         """Return an input that is not as it was read, now that the earlier iterations have ended. Empty: none."""
@@ -276,11 +385,23 @@ class Prefetcher:
                 value = eval(self.lookups[name], self._scope) if name in self.lookups else variables[name]  # noqa: S307
             except Exception:  # noqa: BLE001  # The notebook runs this iteration, and raises it again.
                 return name
-            if iteration.has_changed(name, value):
+            if self._has_changed(iteration, name, value):
                 return name
             if name in self.lookups and not is_constant(value):
                 iteration.inputs[name] = value
         return ""
+
+
+def _first_states(iterations: Iterable[Iteration]) -> dict[str, Any]:
+    first: dict[str, Any] = {}
+    for iteration in iterations:
+        for ran in iteration.ahead:
+            first = ran.states | first
+    return first
+
+
+def _digest(state: Any) -> bytes:
+    return fingerprint(state).digest
 
 
 def _has_identity(value: Any) -> bool:

@@ -1,17 +1,19 @@
-"""Divides a loop with the variables that exist when it is about to travel, and makes the function for the nodes."""
+"""Divides a loop with the variables that exist when it is about to be sent, and makes the function for the nodes."""
 
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from functools import cached_property
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
+from mpreg_lab import runtime
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.guards import CHECKS_ITSELF
-from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FOLDERS, GENERATORS, Cost
+from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FOLDERS, GENERATORS
 from mpreg_lab.parallel_loops.analysis.division import Division, Stage, divide, lines_in, sets_module, times_both_stages
 from mpreg_lab.parallel_loops.analysis.library_variables import assigned_to_libraries
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
@@ -20,16 +22,20 @@ from mpreg_lab.parallel_loops.analysis.stages import PLAN, RUN, Origin, compile_
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.worker import work
-from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.comparing.fingerprint import only_references
+from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.payload import CannotTravelError
 from mpreg_lab.workflow.steps.blocks import STANDS_FOR, with_globals
 
+from .history import own_code
 from .options import CellOptions
 from .reach import Reach
+from .sent_work import SentWork
 from .sets import sets_read_in_order
 
 
 class StaysError(Exception):
-    """A loop cannot travel."""
+    """A loop must run in order."""
 
     def __init__(self, reason: Reason) -> None:
         super().__init__(reason.text)
@@ -63,16 +69,17 @@ def why_in_order(division: Division, *, is_forced: bool = False) -> Reason | Non
 
 
 class Prepared:
-    """A loop that is ready to travel. Raises StaysError if it cannot.
+    """A loop that is ready to be sent. Raises StaysError if it must run in order.
 
     Args:
-        levels: The loop, and those inside it whose iterations travel one by one.
+        levels: The loop, and those inside it whose iterations are sent one by one.
 
     Attributes:
         outer: The variables that the work reads.
         shared: The addresses of the objects in them.
         changing: The addresses of the objects that the statements in the notebook change.
         function: What the nodes call.
+        check_s: How long it has taken to read the variables of the work.
     """
 
     def __init__(self, levels: list[ast.For], context: LoopContext, options: CellOptions, origin: Origin) -> None:
@@ -142,7 +149,9 @@ class Prepared:
         """Note the state of what the work reads, and return the variables of which that is not possible."""
         self._scope = self._own_scope()
         watched = {name: self._scope[name] for name in self.outer} | self._read_ahead()
+        began_s = runtime.thread_time()
         self._check = ChangeCheck({} if self.options.independent else watched, is_strict=True)
+        self.check_s = runtime.thread_time() - began_s
         if self.context.on_threads:
             return {}
         return {name: f"uses {name!r}, which cannot be checked for changes" for name in self._check.incomparable}
@@ -185,6 +194,23 @@ class Prepared:
         """Leave out the items that the loop owns but does not change, because the notebook has them."""
         variables = self.division.variables
         return temporaries - (variables.own_items - variables.assigned - variables.whole.changes)
+
+    @cached_property
+    def libraries(self) -> frozenset[str]:
+        """The packages that the variables of the work use."""
+        if self.options.independent:
+            return frozenset(Parts(only_references).follow(self.function).libraries)
+        return self._check.libraries
+
+    @cached_property
+    def sent_work(self) -> SentWork | None:
+        """The function with its variables as they are at the first use of this. None: they are not packed here."""
+        if self.context.on_threads:
+            return None
+        try:
+            return SentWork(self.function, self.libraries)
+        except CannotTravelError:  # The submission names the variable.
+            return None
 
     # --- checks in the notebook ---
 
@@ -233,9 +259,9 @@ class Prepared:
         return Reach(values).addresses.isdisjoint(self.changing)
 
     @property
-    def needs_no_first_iteration(self) -> bool:
-        """Whether the work looks slow, and its first iteration does not make a folder for the others."""
-        return self.division.work.cost is Cost.HEAVY and FOLDERS not in self.division.work.reads
+    def needs_first_iteration(self) -> bool:
+        """Whether its first iteration may make a folder for the others."""
+        return FOLDERS in self.division.work.reads
 
 
 def changes(name: str) -> Reason:
@@ -246,18 +272,3 @@ def changes(name: str) -> Reason:
 def draws_from(module: str) -> Reason:
     """Return the reason for a draw that the check has found."""
     return Reason(0, f"draws from the seeded generator of {module}", variable=f"<{module}>")
-
-
-def own_code(names: Iterable[str], namespace: Mapping[str, Any]) -> frozenset[Any]:
-    """Return the code of the functions that some variables lead to. What was learned of a loop holds only for this."""
-    found = set()
-    todo = list(names)
-    for name in todo:
-        value = namespace.get(name)
-        members = vars(value).values() if isinstance(value, type) else [value]
-        for function in members:
-            if type(function) is FunctionType and function.__code__ not in found:
-                found.add(function.__code__)
-                if function.__globals__.get("__name__") == namespace.get("__name__"):
-                    todo += mentions(function.__code__).variables
-    return frozenset(found)

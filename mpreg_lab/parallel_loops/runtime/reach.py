@@ -11,13 +11,20 @@ from typing import Any
 
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.cells.reading.objects import is_array
-from mpreg_lab.values.comparing.snapshots import LEAVES
+from mpreg_lab.values.comparing.snapshots import LEAVES, addresses_of, containers_of_large
+from mpreg_lab.values.inspection.frontend import is_of_frontend
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 
 _CODE = (type, ModuleType, BuiltinFunctionType, CodeType, Enum)
 _CONTAINERS = (list, dict, set, deque, bytearray)
 _OF_THE_PROCESS = ("logging", "IPython", "ipykernel", "mpreg_lab", "matplotlib", "tqdm", "threading", "weakref")
 """Objects of these packages lead to nearly all others."""
+_MANY = 100
+
+
+def is_of_process(kind: type) -> bool:
+    """Whether a search must not enter the objects of a class, because they lead to nearly all others."""
+    return module_of(kind).partition(".")[0] in _OF_THE_PROCESS or is_of_frontend(kind)
 
 
 class Reach:
@@ -46,6 +53,10 @@ class Reach:
 
     def _visit(self, value: Any, *, is_deep: bool) -> list[Any]:
         kind = type(value)
+        is_long = is_deep and kind in (list, dict) and len(value) >= _MANY
+        if is_long and (inner := containers_of_large([value])) is not None:  # Plain data is searched in bulk.
+            self.addresses.update(addresses_of(tuple([each for each in inner if type(each) in _CONTAINERS])))
+            return []
         if kind is FunctionType:  # Its global variables count by their names.
             is_own = not is_library(value.__globals__.get("__name__"))
             return [value.__closure__, value.__defaults__, value.__kwdefaults__] if is_own and is_deep else []
@@ -65,7 +76,7 @@ class Reach:
             return []
         if isinstance(value, _CONTAINERS) or hasattr(kind, "__next__") or _has_attributes(value):
             self.addresses.add(id(value))
-        if not is_deep or kinds.is_table(value) or package in _OF_THE_PROCESS:
+        if not is_deep or kinds.is_table(value) or is_of_process(kind):
             return []
         return [part for part in gc.get_referents(value) if type(part) is not dict or "__builtins__" not in part]
 

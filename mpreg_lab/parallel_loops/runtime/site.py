@@ -199,8 +199,8 @@ class Site:
         loop.close(error)
         now_s = runtime.monotonic()
         options = self._cell.options
-        self._cell.has_slow_loop |= loop.parallel_run is not None or now_s - self._began_s >= loops.SLOW_S
-        if now_s - self._began_s < _BRIEF_S and loop.parallel_run is None and not options.always:
+        self._cell.has_slow_loop |= loop.has_used_nodes or now_s - self._began_s >= loops.SLOW_S
+        if now_s - self._began_s < _BRIEF_S and not loop.has_used_nodes and not options.always:
             self.brief_until_s = now_s + _REST_S
         if error is not None:
             is_statement = self._written.kind in ("for", "while")

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable, Iterator, Mapping
-from itertools import islice
 from typing import Any, NamedTuple
 
 from mpreg_lab.cells.reading import kinds
@@ -49,11 +48,11 @@ class Applied(NamedTuple):
         """Return the variables of an iteration."""
         return {"name": item.name, "group": item} if self.item == "group" else {self.item: item}
 
-    def predicted(self) -> Iterator[Any]:
-        """Yield the items that the function will probably receive."""
+    def predicted(self, start: int) -> Iterator[Any]:
+        """Yield the items that the function will probably receive, from a position on."""
         table = self.method.__self__
         if self.item == "row" and not self.kwargs.get("raw"):  # pandas passes one object again and again.
-            yield from (row for _, row in table.iterrows())
+            yield from (row for _, row in table.iloc[start:].iterrows())
             return
         items: list[Any] = []
 
@@ -64,7 +63,7 @@ class Applied(NamedTuple):
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
             getattr(table, self.name.removeprefix("progress_"))(record, *self.args, **self.kwargs)
-        yield from items
+        yield from items[start:]
 
 
 def is_method_of_table(method: Any) -> bool:
@@ -115,16 +114,17 @@ def in_loop(function: Callable[..., Any], call: Applied, loop: Loop, private: di
         nonlocal here, is_first
         if loop.parallel_run is None:
             private.update({_ARGS: args, _KWARGS: kwargs})
-            if loop.travels_at_once() if is_first else loop.travels_after_stretch():
-                predicted = enumerate(map(call.variables_for, islice(call.predicted(), loop.done, None)))
+            if loop.begins_in_parallel() if is_first else loop.goes_parallel_after_stretch(item):
+                predicted = enumerate(map(call.variables_for, call.predicted(loop.planner.done)))
                 loop.begin_run(predicted, is_lazy=False, is_predicted=True)
             is_first = False
-        parallel_run = loop.parallel_run
-        if parallel_run is not None and not parallel_run.is_closed:
+        if (parallel_run := loop.parallel_run) is not None:
             if parallel_run.peek() is not None and parallel_run.replay(call.variables_for(item)):
+                loop.planner.done += 1
                 return loop.values.pop()
             loop.end_run(None)
-        here = loop.size - 1 if parallel_run is None else -1  # After a parallel run, it never comes back here.
+        here = loop.size - 1
+        loop.begin_stretch()
         return function(item, *args, **kwargs)
 
     return each

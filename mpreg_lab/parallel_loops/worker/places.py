@@ -9,12 +9,13 @@ from itertools import islice
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
-from mpreg_lab.values.comparing.snapshots import LEAVES
+from mpreg_lab.values.comparing.snapshots import LEAVES, addresses_of, containers_of_large
 from mpreg_lab.values.inspection.libraries import imported, is_library, module_of
 
 Step = tuple[str, Any]
 """How to get from an object to a part of it: "item", "attribute", "key", "value" or "cell", with an argument."""
 Path = tuple[Step, ...]
+_MANY = 100
 
 
 def is_constant(value: Any) -> bool:
@@ -101,22 +102,35 @@ class _Place(NamedTuple):
 class Places:
     """The objects in some variables, each with its path from the dict of these variables.
 
+    Args:
+        is_lazy: Whether large plain data, such as a list of records, is only taken apart when `path_of` needs that.
+
     Attributes:
         wholes: The objects that were taken apart, each with whether it is a model or a part of one.
         leaves: The other objects.
     """
 
-    def __init__(self, variables: Mapping[Any, Any]) -> None:
+    def __init__(self, variables: Mapping[Any, Any], *, is_lazy: bool = False) -> None:
+        self.names = tuple(variables)
         self._places: dict[int, _Place] = {}
         self._arrays: dict[int, list[Any]] = {}
         """By the address of each array and of its base, which is the base of its views too."""
         self.wholes: list[tuple[Any, bool]] = []
         self.leaves: list[Any] = []
-        todo = deque(_Place(value, None, ("item", name), False) for name, value in variables.items())
+        self._deferred: dict[int, _Place] = {}
+        """The place of the plain data around each container that has no place of its own yet, by its address."""
+        self._add([_Place(value, None, ("item", name), False) for name, value in variables.items()], is_lazy=is_lazy)
+
+    def _add(self, places: list[_Place], *, is_lazy: bool) -> None:
+        todo = deque(places)
         while todo:
             place = todo.popleft()
             value = place.value
             if id(value) in self._places or is_constant(value):
+                continue
+            is_long = is_lazy and type(value) in (list, dict) and len(value) >= _MANY
+            if is_long and (inner := containers_of_large([value])) is not None:
+                self._deferred |= dict.fromkeys(addresses_of(tuple(inner)), place)
                 continue
             self._places[id(value)] = place
             parts = _parts_of(value)
@@ -140,7 +154,10 @@ class Places:
 
     def path_of(self, value: Any) -> Path | None:
         """Return the path of an object. None: it is not in the variables."""
-        place = self._places.get(id(value))
+        address = id(value)
+        if address in self._deferred and address not in self._places:
+            self._add([self._deferred[address]], is_lazy=False)
+        place = self._places.get(address)
         if place is None:
             return None
         steps = []

@@ -16,6 +16,7 @@ from mpreg_lab.values.packing.pickling import pack_value
 from mpreg_lab.values.unpickling import load_with
 
 from .places import Places, follow
+from .rows import Row, RowReader
 
 _INLINE_BYTES = 4096
 _FILES = (io.TextIOWrapper, io.BufferedReader, io.BufferedWriter, io.BufferedRandom)
@@ -46,7 +47,8 @@ class BatchResult(NamedTuple):
         changed: What the work has changed although it should not, each with its kind as in `Change`.
         outside: What each iteration has done outside of its process.
         unsendable: The variable that the notebook needs but cannot get, and the reason.
-        other_s: The time that the node has spent on other things than the work.
+        other_s: The time that the node has spent on the inputs and the results, and `check_s` that on the variables.
+        is_trimmed: Whether the last trace lacks large temporaries.
     """
 
     traces: Packed | None
@@ -56,6 +58,8 @@ class BatchResult(NamedTuple):
     unsendable: tuple[str, str] | None
     work_s: float
     other_s: float
+    check_s: float = 0.0
+    is_trimmed: bool = False
 
 
 class BatchNote(str):
@@ -84,18 +88,28 @@ class Packer:
 
     Args:
         inputs: The places of the inputs of each iteration that has objects among them, by its position.
-        outer: Returns the places of the variables that the work reads.
+        outer: The places of the variables that the work reads.
         scope: The global variables of the work.
         private: Those of them that the notebook does not have, as the variables of a comprehension.
+        has_rows: Whether small Series are packed as rows, which pays if there are several.
     """
 
     def __init__(
-        self, inputs: Mapping[int, Places], outer: Callable[[], Places], scope: dict[str, Any], private: Sequence[str]
+        self,
+        inputs: Mapping[int, Places],
+        outer: Places,
+        scope: dict[str, Any],
+        private: Sequence[str],
+        *,
+        has_rows: bool,
     ) -> None:
         self._inputs = inputs
         self._outer = outer
         self._scope = scope
         self._private = private
+        self._rows = RowReader() if has_rows else None
+        # The batch has its own copies of the functions that read variables of the loop.
+        self._functions = {id(scope[name]): name for name in outer.names if type(scope.get(name)) is FunctionType}
         self._owners = {id(value): position for position, places in inputs.items() for value in places.objects()}
         self.error: BaseException | None = None
         """The exception that ends the batch. It travels on its own."""
@@ -132,11 +146,17 @@ class Packer:
     def _reference_to(self, value: Any, functions: list[Any]) -> tuple[Any, ...] | None:
         if (position := self._owners.get(id(value))) is not None:
             return "input", position, self._inputs[position].path_of(value)
-        if (path := self._outer().path_of(value)) is not None:
+        if (path := self._outer.path_of(value)) is not None:
             return "outer", None, path
         if value is self.error:
             return ("error",)
         kind = type(value)
+        if kind is list or kind is dict:
+            return None
+        if self._rows is not None and (row := self._rows.read(value)) is not None:
+            return "row", *row
+        if kind is FunctionType and id(value) in self._functions:
+            return "outer", None, (("item", self._functions[id(value)]),)
         if kind is FunctionType and value.__globals__.get("__name__") == self._scope.get("__name__"):
             if value.__globals__ is self._scope and not {*self._private}.isdisjoint(value.__code__.co_names):
                 raise CannotReturnError("a function uses a variable of the comprehension")
@@ -154,7 +174,7 @@ class Packer:
 
     def _view(self, view: Any) -> tuple[Any, ...] | None:
         position = self._owners.get(id(view.base))
-        places = self._outer() if position is None else self._inputs[position]
+        places = self._outer if position is None else self._inputs[position]
         found = places.array_around(view)
         if found is None:
             return None
@@ -192,6 +212,8 @@ def unpack(
     objects: list[Any] = []
     for kind, *details in packed.references:
         match kind, details:
+            case "row", _:
+                objects.append(Row(*details).series())
             case "input" | "outer", [position, path]:
                 objects.append(follow(outer if position is None else inputs[position], path))
             case "view", [position, path, *layout]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
 from dataclasses import dataclass
@@ -12,6 +11,7 @@ from typing import Any, NamedTuple
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.output import current_output
+from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.engine.tracking.outside import Outside, OutsideLedger
 from mpreg_lab.values.comparing.sharing import cells_of
 from mpreg_lab.values.copies.sizes import estimated_bytes
@@ -20,8 +20,10 @@ from mpreg_lab.view.formats.values import item_text
 from mpreg_lab.workflow.steps.blocks import with_globals
 
 from .library_variables import with_assigned
+from .loaded import LoadedWork, running
 from .places import Path, Places, follow, is_constant, is_same_state, shallow_state
 from .results import BatchResult, Packed, Packer, note_with
+from .rows import Row
 from .seeding import SeedWatch
 from .trace import Event, Recorder, Trace
 
@@ -58,20 +60,33 @@ class InVariables:
     path: Path
 
 
+class Hints(NamedTuple):
+    """What a node must know about a batch, but what must not change the key of a cached iteration.
+
+    Attributes:
+        is_last: Whether the loop ends with it, so that the notebook needs all temporaries of its last iteration.
+    """
+
+    is_last: bool = False
+
+
 @dataclass(frozen=True)
 class Batch:
     """Consecutive iterations.
 
     Attributes:
         inputs: The variables of the `for` in each, and the values that the notebook has computed ahead.
-        wants_temporaries: Whether the notebook needs those of the last one in any case.
+        wants_temporaries: True if the result is for the cache, which keeps only small temporaries unless the loop ends
+            here. If it ends at such a result later, the iteration is sent with False. Cache keys contain this name.
     """
 
     inputs: list[dict[str, Any]]
     wants_temporaries: bool
+    mpreg_hints: Hints = Hints()  # noqa: RUF009  # It is a tuple.
 
     def __repr__(self) -> str:
         shown = {name: value for name, value in self.inputs[0].items() if name.isidentifier()}
+        shown |= {name: value.series() for name, value in shown.items() if type(value) is Row}
         text = ", ".join(f"{name}={item_text(value)}" for name, value in shown.items())
         return text if len(self.inputs) == 1 else f"{text}, and the next {len(self.inputs) - 1}"
 
@@ -79,8 +94,8 @@ class Batch:
 def run(work: FunctionType, plan: Plan, batch: Batch) -> BatchResult:
     """Run a batch. If an iteration fails, raise its exception, with the result in a note."""
     __tracebackhide__ = True
-    with with_assigned(plan.of_libraries):
-        started = _Running(work, plan)
+    with with_assigned(plan.of_libraries), running(work) as loaded:
+        started = _Running(work, plan, loaded)
         error = started.run(batch)
         result = started.result(batch, error)
     if not isinstance(error, Exception):
@@ -99,8 +114,10 @@ def with_name(group: Any, name: Any) -> Any:
 
 
 class _Running:
-    def __init__(self, work: FunctionType, plan: Plan) -> None:
-        self._began_s = runtime.monotonic()
+    def __init__(self, work: FunctionType, plan: Plan, loaded: LoadedWork) -> None:
+        if plan.is_checked and loaded.check is None:
+            loaded.check = ChangeCheck({"the loop": work}, process=False, is_strict=True)
+        self._loaded = loaded
         self._plan = plan
         self._original = work.__globals__
         # Each batch has its own variables. The functions that read those of the loop are given them too.
@@ -110,7 +127,7 @@ class _Running:
                 self._scope[name] = with_globals(value, self._scope)
         self._outer = {name: value for name, value in self._scope.items() if not name.startswith(("<", "__"))}
         self._work = FunctionType(work.__code__, self._scope)
-        self._check = ChangeCheck({"the loop": work}, is_strict=True) if plan.is_checked else None
+        self._process = ProcessMarks() if plan.is_checked else None
         self._recorder = Recorder(self._scope, plan.temporaries, plan.certain)
         self._seeds = SeedWatch(plan.seeds)
         self._places: dict[int, Places] = {}
@@ -119,11 +136,13 @@ class _Running:
         self._optional: list[int] = []
         self._changed: list[tuple[str, str]] = []
         self._work_s = 0.0
+        self._check_s = 0.0
+        self._began_s = runtime.monotonic()
 
     def run(self, batch: Batch) -> BaseException | None:
         """Run the iterations up to the first that fails, and return its exception."""
         all_inputs = [self._resolved(inputs) for inputs in batch.inputs]
-        changes_of_inputs = self._watch_inputs(all_inputs)
+        changes_of_inputs = self._watch_inputs(all_inputs, batch)
         ledger = OutsideLedger()
         recorder = self._recorder
         error = None
@@ -140,22 +159,27 @@ class _Running:
                 if error is not None:
                     break
             self._work_s = runtime.monotonic() - began_s
-        if self._check is not None:
+        check = self._loaded.check
+        if check is not None and self._process is not None:
+            began_s = runtime.monotonic()
+            self._changed += [(change.name, change.kind) for change in check.changes()]
+            self._loaded.is_spoiled = bool(self._changed)
             # Each iteration has seeded these, or `drawn` says that it has not.
-            found = [change for change in self._check.changes() if change.name not in self._plan.seeds]
-            self._changed += [(change.name, change.kind) for change in found]
+            self._changed += [each for each in self._process.changes(check.names) if each[0] not in self._plan.seeds]
+            self._check_s = runtime.monotonic() - began_s
             self._changed += [(module, "generator") for module in sorted(self._seeds.drawn)]
             self._changed += [(name, "sent") for name in recorder.changed]
         self._changed += [(name, "input") for name in changes_of_inputs()]
         return error
 
     def _resolved(self, inputs: dict[str, Any]) -> dict[str, Any]:
-        if InVariables not in map(type, inputs.values()):
-            return inputs
-        return {
-            name: follow(self._outer, value.path) if type(value) is InVariables else value
-            for name, value in inputs.items()
-        }
+        resolved = inputs
+        for name, value in inputs.items():
+            if type(value) is InVariables:
+                resolved = resolved | {name: follow(self._outer, value.path)}
+            elif type(value) is Row:
+                resolved = resolved | {name: value.series()}
+        return resolved
 
     def _iteration(self, inputs: dict[str, Any], places: Places | None) -> BaseException | None:
         __tracebackhide__ = True
@@ -186,14 +210,16 @@ class _Running:
                 stack.callback(setattr, printed, "recorder", None)
             yield
 
-    def _watch_inputs(self, all_inputs: list[dict[str, Any]]) -> Callable[[], list[str]]:
+    def _watch_inputs(self, all_inputs: list[dict[str, Any]], batch: Batch) -> Callable[[], list[str]]:
         """Note the places and the state of the inputs. Return what names those that have changed, except for models."""
         watched: dict[str, list[Any]] = {}
         containers: list[tuple[str, Any, Any]] = []
         for position, inputs in enumerate(all_inputs):
             objects = {name: value for name, value in inputs.items() if not is_constant(value)}
             for name in objects.keys() & self._plan.own_items:
-                if (cells := cells_of(objects[name])) is not None:
+                if type(batch.inputs[position][name]) is Row:  # Its cells are constants.
+                    del objects[name]
+                elif (cells := cells_of(objects[name])) is not None:
                     watched.setdefault(name, []).extend(cell for cell in cells if not is_constant(cell))
                     del objects[name]
             if not objects:
@@ -223,19 +249,35 @@ class _Running:
     def result(self, batch: Batch, error: BaseException | None) -> BatchResult:
         """Pickle the traces."""
         last = self._traces[-1]
-        if not (batch.wants_temporaries or error is not None):
-            size_bytes = sum(estimated_bytes(last[position][1]) for position in self._optional[-1:])
-            if size_bytes > _SMALL_BYTES + self._work_s * _BYTES_PER_S:
+        is_trimmed = False
+        if not batch.mpreg_hints.is_last and error is None:
+            size_bytes = max((estimated_bytes(last[position][1]) for position in self._optional), default=0)
+            allowed_s = 0.0 if batch.wants_temporaries else self._work_s
+            if size_bytes > _SMALL_BYTES + allowed_s * _BYTES_PER_S:
                 self._recorder.trim(last, self._optional)
-        packer = Packer(self._places, functools.cache(lambda: Places(self._outer)), self._scope, self._plan.private)
+                is_trimmed = any(last[position][0] == Event.MISSING for position in self._optional[-1:])
+        began_s = runtime.monotonic()
+        outer = self._loaded.places
+        self._began_s += runtime.monotonic() - began_s  # Only the first batch pays for them.
+        packer = Packer(self._places, outer, self._scope, self._plan.private, has_rows=len(self._traces) > 1)
         packer.error = error if isinstance(error, Exception) else None
         traces, unsendable = _packed(self._traces, packer)
         # The functions in the scope refer to it, and the node uses its variables again only when they are free.
         if error is None:  # Otherwise, a debugger may want them.
             self._scope.clear()
-        other_s = runtime.monotonic() - self._began_s - self._work_s
+        other_s = runtime.monotonic() - self._began_s - self._work_s - self._check_s
         has_figures = self._recorder.has_figures
-        return BatchResult(traces, self._changed, self._outside, has_figures, unsendable, self._work_s, other_s)
+        return BatchResult(
+            traces,
+            self._changed,
+            self._outside,
+            has_figures,
+            unsendable,
+            self._work_s,
+            other_s,
+            self._check_s,
+            is_trimmed,
+        )
 
 
 def _packed(traces: list[Trace], packer: Packer) -> tuple[Packed | None, tuple[str, str] | None]:

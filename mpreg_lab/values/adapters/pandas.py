@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import functools
 import gc
 import sys
 import weakref
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
 from types import MappingProxyType
 from typing import Any
 
+from mpreg_lab.values.comparing.snapshots import LEAVES
 from mpreg_lab.values.copies.class_rules import Rules, package_of
 from mpreg_lab.values.copies.copying import Memo, are_constant, copy_item, copy_object, share
 from mpreg_lab.values.inspection.libraries import changed_options
@@ -17,6 +19,9 @@ from mpreg_lab.values.inspection.libraries import changed_options
 _SMALL_BYTES = 1 << 16
 _BYTES_PER_USER = 1 << 12
 """Copying this much takes as long as checking one more frame that shares a column."""
+_MOST_CELLS = 2000
+"""The labels of a longer Series take longer to compare than to pickle."""
+_OF_EACH_SERIES = frozenset(("_mgr", "_attrs", "_flags", "_name", "_is_copy", "_item_cache"))
 
 
 def rules_for(kind: type) -> Rules | None:
@@ -61,6 +66,52 @@ def rows_of(table: Any) -> Iterator[Any]:
         applier.values.flags.writeable = True  # pandas 3 protects a table of one type.
     rows: Iterator[Any] = applier.series_generator
     return rows
+
+
+def cells_of_row(series: Any) -> bytes | tuple[Any, ...] | None:
+    """Return a copy of the data of a small Series, for `series_of`. None: it has more than constants and a name."""
+    values = series._values
+    if len(values) > _MOST_CELLS or series._attrs or not series._flags.allows_duplicate_labels:
+        return None
+    name = series._name
+    if not _OF_EACH_SERIES.issuperset(vars(series)) or not _are_scalars(name if type(name) is tuple else (name,)):
+        return None
+    is_array = type(values) is sys.modules["numpy"].ndarray
+    if is_array and values.dtype.kind in "biufc":
+        return bytes(values.tobytes())
+    if (is_array and values.dtype.kind == "O") or isinstance(values.dtype, sys.modules["pandas"].StringDtype):
+        cells = tuple(values.tolist())
+        return cells if _are_scalars(cells) else None
+    return None
+
+
+def _are_scalars(values: tuple[Any, ...]) -> bool:
+    return _scalar_types().issuperset(map(type, values))
+
+
+@functools.cache
+def _scalar_types() -> frozenset[type]:
+    pandas = sys.modules["pandas"]
+    numbers = [sys.modules["numpy"].dtype(code).type for code in "?bhilqBHILQefdFD"]
+    return LEAVES.union(numbers, (pandas.Timestamp, pandas.Timedelta, type(pandas.NA), type(pandas.NaT)))
+
+
+def key_of_labels(index: Any) -> Hashable | None:
+    """Return what is equal for indexes of texts or integers that differ at most in their names. None for others."""
+    pandas = sys.modules["pandas"]
+    if type(index) is pandas.RangeIndex:
+        return index.start, index.stop, index.step
+    if type(index) is not pandas.Index:
+        return None
+    labels = tuple(index.tolist())
+    return (labels, index.dtype) if {str, int}.issuperset(map(type, labels)) else None
+
+
+def series_of(index: Any, dtype: Any, name: Any, cells: bytes | tuple[Any, ...]) -> Any:
+    """Return the Series whose data `cells_of_row` has returned."""
+    numpy = sys.modules["numpy"]
+    values = numpy.frombuffer(cells, dtype).copy() if type(cells) is bytes else numpy.array(cells, object)
+    return sys.modules["pandas"].Series(values, index.view(), dtype, name, copy=False)
 
 
 def _has_no_objects(table: Any) -> bool:

@@ -54,6 +54,7 @@ from mpreg_lab.values.copies.reducers import (
 from mpreg_lab.values.earlier_names import name_in_keys
 from mpreg_lab.values.inspection.annotations import evaluated, has_scope, is_alias, limits_of
 from mpreg_lab.values.inspection.compiled import name_of_compiled
+from mpreg_lab.values.inspection.frontend import is_of_frontend, is_of_kernel
 from mpreg_lab.values.inspection.lazy_attributes import without_derived
 from mpreg_lab.values.inspection.lazy_imports import LAZY_IMPORT
 from mpreg_lab.values.inspection.libraries import is_library, is_of_library, module_of
@@ -67,6 +68,8 @@ from .tables import contents_of_table, is_container_of_library, is_table_of_data
 
 LARGE = 1 << 20
 """Above this `effort`, a fingerprint takes more than about 50 µs."""
+NOT_IN_KEYS = "mpreg_hints"
+"""An attribute of our own objects that does not count, because it does not change what a step computes."""
 
 _PLAIN_CONTAINERS = frozenset((list, tuple, dict))
 _MUTABLE = frozenset((list, dict, set))
@@ -363,6 +366,8 @@ class _Reader:
         if not self._reads_data and is_table_of_data(value, kind):
             self._libraries.add(module_of(kind).partition(".")[0])
             return b""
+        if not self._reads_data and is_of_frontend(kind):
+            return self._of(kind)
         if kind is MethodType and self._reads_data:
             value = _with_function_of_class(value)
         try:
@@ -575,6 +580,8 @@ def _contents(
         return ()
     if value is sys.stdout or value is sys.stderr or any(value is each for each in library_generators().values()):
         return ("shared by the process",)
+    if is_of_kernel(kind):
+        raise TypeError("it belongs to this process")
     if (table := contents_of_table(value, kind)) is not None:
         return table
     if reducer_of(kind) is reduce_compiled and (name := name_of_compiled(value)) is not None:
@@ -593,6 +600,8 @@ def _contents(
     make, args, state, items, pairs = (*reduced, None, None, None)[:5]
     if type(state) is dict and "_stop_words_id" in state:  # The vectorizers of scikit-learn keep an address there.
         state = {key: item for key, item in state.items() if key != "_stop_words_id"}
+    if type(state) is dict and NOT_IN_KEYS in state:
+        state = {key: item for key, item in state.items() if key != NOT_IN_KEYS}
     if type(state) is dict and not with_lazy:
         state = without_traffic(kind, without_derived(value, state, _apart_from))
     if state_of is not None:

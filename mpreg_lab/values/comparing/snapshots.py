@@ -78,7 +78,7 @@ class Snapshots(Generic[T]):
         key = type(container), digest_of(addresses_of(items)) + digest_of(addresses_of(values))
         known = self._taken.get(key) or self._earlier.get(key)
         if known is None or _contents(known.dicts, known.others)[1] != known.digest:
-            if (inner := _containers_of_large([*items, *values])) is None:
+            if (inner := containers_of_large([*items, *values])) is None:
                 return None
             dicts, others = _of_types(inner, frozenset((dict,))), _of_types(inner, CONTAINERS - {dict})
             objects, digest = _contents(dicts, others)  # First, because another thread may change it meanwhile.
@@ -97,7 +97,7 @@ def _contents(dicts: list[Any], others: list[Any]) -> tuple[tuple[Any, ...], byt
     return objects, digest_of(addresses_of(objects)) + digest_of(lengths)
 
 
-def _containers_of_large(items: list[Any]) -> list[Any] | None:
+def containers_of_large(items: list[Any]) -> list[Any] | None:
     """Return the containers among some items, at any depth. None if they are not plain data, or not much."""
     found: dict[int, Any] = {}
     count, has_long_text = 0, False

@@ -18,8 +18,11 @@ from IPython.core.interactiveshell import InteractiveShell
 from IPython.utils.capture import capture_output
 
 from mpreg_lab import running_clusters
+from mpreg_lab.cluster.node_start import discard_template
 from mpreg_lab.notebook.settings import reset
-from mpreg_lab.parallel_loops.runtime.loop import UNREADABLE, Loop, forget_loops
+from mpreg_lab.parallel_loops.runtime.history import forget_loops
+from mpreg_lab.parallel_loops.runtime.loop import Loop
+from mpreg_lab.parallel_loops.runtime.planner import UNREADABLE
 
 PRELUDE = """
 import os, random
@@ -176,6 +179,7 @@ def open_notebook(folder: Path, start: str = "") -> Iterator[Notebook]:
         shell.run_cell("%unload_ext mpreg_lab")
         for cluster in running_clusters():
             cluster.stop()
+        discard_template()
         reset()
         shell.history_manager.end_session()
         shell.restore_sys_module_state()

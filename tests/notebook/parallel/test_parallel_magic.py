@@ -2,7 +2,6 @@
 
 import io
 import itertools
-import os
 import pdb
 
 import pytest
@@ -10,7 +9,8 @@ from IPython.core.completer import provisionalcompleter
 
 import mpreg_lab
 from mpreg_lab.errors import MagicError, StepTimeoutError
-from mpreg_lab.parallel_loops.runtime import loop, parallel_run
+from mpreg_lab.parallel_loops import policy
+from mpreg_lab.parallel_loops.runtime import loop
 
 LOOP = "for i in items:\n  y = loud(i)\n  out.append(y)"
 LOUD = "items, out = [1, 2, 3], []\ndef loud(i):\n  print('at', i)\n  return slow(i)"
@@ -95,46 +95,26 @@ def test_a_dry_run_shows_the_stages_and_runs_nothing(notebook):
     assert (seen.here, "total" in seen.variables) == (0, False)
 
 
-# --- which loops travel ---
+# --- which loops use nodes ---
 
 
-@pytest.fixture
-def clock(monkeypatch):
-    """Lets the loop in the notebook see each stretch of iterations take `clock.step_s` for each call of `slow`."""
-
-    class Clock:
-        step_s = 0.0
-        Thread, Event = mpreg_lab.runtime.Thread, mpreg_lab.runtime.Event
-
-        def monotonic(self):
-            return self.step_s * getattr(os.times, "call_count", 0)
-
-    monkeypatch.setattr(loop, "runtime", Clock())
-    monkeypatch.setattr(parallel_run, "_JUDGED_AFTER_S", 3600)  # The nodes would find that `slow` takes no time.
-    return loop.runtime
-
-
-@pytest.mark.parametrize(("step_s", "here"), [(0.9 * loop._BRIEFEST_S, 5000), (1.1 * loop._BRIEFEST_S, 5)])
-def test_many_iterations_begin_in_the_notebook_and_travel_if_each_is_slow_enough(notebook, clock, step_s, here):
+@pytest.mark.parametrize(("step_s", "uses_nodes"), [(60e-6, False), (200e-6, True)])
+def test_many_iterations_begin_in_the_notebook_and_are_sent_if_each_is_slow_enough(notebook, clock, step_s, uses_nodes):
     clock.step_s = step_s
 
     seen = notebook.compare("out = []", "for i in range(5000):\n  out.append(slow(i))", "")
 
-    assert (seen.here, seen.said) == (here, "")
+    assert 0 < seen.here < 500 if uses_nodes else seen.here == 5000
+    assert seen.said == ""
 
 
-@pytest.mark.parametrize(("share", "travels"), [(0.9, False), (1.1, True)])
-def test_the_rest_of_a_loop_travels_if_it_is_long_enough(notebook, clock, share, travels):
-    clock.step_s = share * loop._WORTH_SENDING_S / 199
+@pytest.mark.parametrize(("total_s", "uses_nodes"), [(0.15, False), (0.3, True)])
+def test_the_rest_of_a_loop_is_sent_if_it_is_long_enough(notebook, clock, total_s, uses_nodes):
+    clock.step_s = total_s / 200
 
     seen = notebook.compare("out = []", "for i in range(200):\n  out.append(slow(i))", "")
 
-    assert (seen.here < 200) is travels
-
-
-@pytest.mark.parametrize(("own_s", "is_brief"), [(9, False), (11, True)])
-def test_reading_far_ahead_does_not_make_the_iterations_look_too_brief(own_s, is_brief):
-    assert parallel_run.is_too_brief(saved_s=1, returned=10, own_s=own_s, sent=100) is is_brief
+    assert (seen.here < 200) is uses_nodes
 
 
 def test_few_calls_of_a_function_travel_at_once(notebook):
@@ -196,7 +176,7 @@ def test_only_a_bounded_number_of_iterations_runs_ahead(notebook):
     assert type(seen.error) is ZeroDivisionError
     slots = cluster_of(notebook)._max_workers
     assert isinstance(items := notebook.shell.user_ns["items"], itertools.count)
-    assert 40 < next(items) <= 43 + slots * parallel_run.TASKS_PER_SLOT
+    assert 40 < next(items) <= 43 + slots * policy.BATCHES_PER_SLOT
 
 
 @pytest.mark.parametrize(("size", "is_kept"), [(100_000, True), (20_000_000, False)])

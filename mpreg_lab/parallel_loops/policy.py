@@ -1,0 +1,213 @@
+"""Decides from measured costs where the iterations of a loop run, and how they are sent.
+
+All functions are pure. The runtime measures, puts what it knows into `Costs`, and asks again when it knows more.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+
+ITERATION_OVERHEAD_S = 25e-6
+"""What an iteration with small inputs and results costs the notebook, and also a node, until that is measured."""
+ENTRY_OVERHEAD_S = 1.5e-6
+"""The same for each value that the work hands to a line in the notebook, as an inner loop does many times."""
+_BATCH_OVERHEAD_S = 0.003
+"""What sending a batch and receiving its result costs the notebook."""
+_RUN_OVERHEAD_S = 0.03
+"""What the first and the last message of a loop cost, during which no node works."""
+_START_OVERHEAD_S = 0.45
+"""What starting a cluster costs the notebook itself. It runs iterations during the rest of the start."""
+LEAST_GAIN = 0.15
+"""The share of its time that a loop must be expected to save. Work runs slower when all processors are busy."""
+_INVESTMENT = 0.1
+"""The share of a loop's expected time that may go into its preparation, which is lost if the loop has to stay."""
+BLIND_BUDGET_S = 0.2
+"""What a preparation may cost before anything is measured. The alternative is to run the first iteration alone."""
+LONG_ITERATION_S = 0.1
+"""From this duration on, nodes that become ready do not wait for the end of the notebook's current iteration."""
+
+BATCH_S = 0.25
+"""The duration of a batch. Its overhead is then about one percent, and the progress still moves smoothly."""
+FIRST_BATCH_S = 0.04
+"""The first batches are shorter, because they show whether the loop gains at all."""
+_WORK_PER_CHECK = 10
+"""A batch works so many times as long as its check takes, if the loop has enough iterations for that."""
+_GROWTH = 8
+"""A batch has at most so many times the iterations that were measured, because a few brief ones prove little."""
+BATCH_BYTES = 2 << 20
+"""The limit for the inputs and results of a batch with several iterations."""
+AHEAD_BYTES = 64 << 20
+"""The limit for the inputs and results that wait for their turn. Each slot gets a batch in any case."""
+BATCHES_PER_SLOT = 16
+"""How many batches may wait for their turn, so that one slow iteration does not leave the other slots idle."""
+_MEMORY_SHARE = 0.8
+"""The share of the free memory that copies of the variables may fill. The work needs the rest."""
+
+
+class NodeState(Enum):
+    """How far the nodes for a loop are."""
+
+    ABSENT = auto()
+    STARTING = auto()  # They may also be running, and only lack the libraries of the loop.
+    READY = auto()
+
+
+class Decision(Enum):
+    """What to do with the next iterations."""
+
+    STAY = auto()
+    START = auto()  # Let the nodes get ready, and go on in the notebook meanwhile.
+    SEND = auto()
+
+
+class Bottleneck(Enum):
+    """Why a loop does not gain."""
+
+    PROCESSORS = auto()
+    ITERATIONS = auto()  # Their overhead.
+    VARIABLES = auto()  # Sending and checking them.
+
+
+@dataclass(frozen=True)
+class Costs:
+    """What the rest of a loop would cost. Time that is already spent does not count.
+
+    Attributes:
+        left: The number of iterations.
+        slots: How many of them the nodes would run at once.
+        processors: Those that the notebook and the nodes share.
+        work_s: The work of one iteration.
+        busy: The share of that time in which it computes, and does not wait.
+        notebook_s: Reading one iteration ahead, sending it and replaying it.
+        node_s: Loading its inputs on a node, checking them, and packing its results.
+        prepare_s: Analysing the loop and packing its variables, in the notebook.
+        load_s: Loading the variables on one node.
+        check_s: Checking them after one batch.
+    """
+
+    left: int
+    slots: int
+    processors: int
+    work_s: float
+    busy: float = 1.0
+    notebook_s: float = 0.0
+    node_s: float = 0.0
+    prepare_s: float = 0.0
+    load_s: float = 0.0
+    check_s: float = 0.0
+
+    @property
+    def in_order_s(self) -> float:
+        """The expected time in the notebook."""
+        return self.left * self.work_s
+
+    @property
+    def parallel_s(self) -> float:
+        """The expected time on nodes that are ready: that of the busiest node, the notebook, or the processors."""
+        workers = max(1, min(self.slots, self.left))
+        share = math.ceil(self.left / workers)
+        batches = math.ceil(share / _full_batch(self))
+        fixed_s = self.load_s + batches * self.check_s
+        of_node_s = fixed_s + share * (self.work_s + self.node_s)
+        of_notebook_s = self.left * self.notebook_s + workers * batches * _BATCH_OVERHEAD_S
+        computed_s = of_notebook_s + workers * fixed_s + self.left * (self.busy * self.work_s + self.node_s)
+        return self.prepare_s + _RUN_OVERHEAD_S + max(of_node_s, of_notebook_s, computed_s / self.processors)
+
+
+def decide(costs: Costs, nodes: NodeState) -> Decision:
+    """Return what to do with the rest of a loop that runs in the notebook."""
+    if not _gains(costs) or costs.prepare_s > budget_s(costs.in_order_s):
+        return Decision.STAY
+    if nodes is NodeState.READY:
+        return Decision.SEND
+    if nodes is NodeState.ABSENT and costs.in_order_s - costs.parallel_s < _START_OVERHEAD_S:
+        return Decision.STAY
+    return Decision.START
+
+
+def should_return(costs: Costs) -> bool:
+    """Whether the rest of a loop that runs on nodes would be faster in the notebook."""
+    # The last iterations never gain, and their number says nothing about the loop.
+    endless = replace(costs, left=max(costs.left, costs.slots * BATCHES_PER_SLOT * _full_batch(costs)))
+    return endless.parallel_s > endless.in_order_s
+
+
+def bottleneck(costs: Costs) -> Bottleneck | None:
+    """Return why a loop stays in the notebook. None: it has too little work left, or it need not stay."""
+    ideal = Costs(costs.left, costs.slots, costs.processors, costs.work_s, costs.busy)
+    if not _gains(ideal):
+        has_one = min(costs.slots, costs.processors) == 1
+        return Bottleneck.PROCESSORS if has_one and _gains(replace(ideal, slots=2, processors=2)) else None
+    if not _gains(replace(ideal, notebook_s=costs.notebook_s, node_s=costs.node_s)):
+        return Bottleneck.ITERATIONS
+    return Bottleneck.VARIABLES if decide(costs, NodeState.READY) is Decision.STAY else None
+
+
+def budget_s(in_order_s: float) -> float:
+    """Return what the preparation of a loop with this expected time may cost."""
+    return max(BLIND_BUDGET_S, _INVESTMENT * in_order_s)
+
+
+def unpaid_s(wasted_s: float, since_s: float) -> float:
+    """Return how much of the time that was lost on loops which proved brief still reduces the blind budget."""
+    return max(0.0, wasted_s - _INVESTMENT * since_s)
+
+
+def is_few(left: int | None, slots: int) -> bool:
+    """Whether the other slots would lose noticeably if one iteration ran alone. None: the number is not known."""
+    return left is None or left <= BATCHES_PER_SLOT * slots
+
+
+def _gains(costs: Costs) -> bool:
+    return costs.left > 1 and costs.parallel_s <= (1 - LEAST_GAIN) * costs.in_order_s
+
+
+# --- batches ---
+
+
+def _full_batch(costs: Costs) -> int:
+    return _iterations_in(max(BATCH_S, _WORK_PER_CHECK * costs.check_s), costs)
+
+
+def _iterations_in(duration_s: float, costs: Costs) -> int:
+    return max(1, int(duration_s / max(costs.work_s + costs.node_s, 1e-6)))
+
+
+def batch_size(costs: Costs, *, returned: int, unsent: int | None, iteration_bytes: int) -> int:
+    """Return the number of iterations for the next batch.
+
+    Args:
+        returned: How many iterations the nodes have finished.
+        unsent: How many remain to be sent. None: that is not known.
+        iteration_bytes: The size of the inputs and the results of one.
+    """
+    shortest = _iterations_in(max(FIRST_BATCH_S, 2 * costs.check_s), costs)
+    size = min(_full_batch(costs), max(shortest, _GROWTH * returned))
+    if unsent is not None:  # Batches shrink towards the end, so that all slots end together.
+        size = min(size, max(shortest, unsent // (2 * costs.slots)), math.ceil((unsent + returned) / costs.slots))
+    return max(1, min(size, BATCH_BYTES // max(1, iteration_bytes)))
+
+
+def batches_to_send(*, slots: int, running: int, waiting: int, batch_s: float | None, batch_bytes: int) -> int:
+    """Return how many further batches to send now.
+
+    Args:
+        running: The batches that have been sent, and have not ended.
+        waiting: Those that have not been replayed, including the running ones.
+        batch_s: The duration of one. None: no batch has returned yet.
+        batch_bytes: The size of the inputs and the results of one.
+    """
+    # A slot has its next batch at hand. With brief batches, it needs several to outlast the notebook's other duties.
+    per_slot = 2 if batch_s is None else max(3, int(BATCH_S / max(batch_s, 1e-6)))
+    most = min(slots * BATCHES_PER_SLOT, max(slots + 1, AHEAD_BYTES // max(1, batch_bytes)))
+    wanted = min(slots * per_slot, most)
+    room = min(wanted - running, most - waiting)
+    # Sending several batches costs little more than sending one.
+    return room if room >= max(1, wanted // 3) else 0
+
+
+def copies_that_fit(copy_bytes: int, shared_bytes: int, free_bytes: int) -> int:
+    """Return how many slots can have a copy of the variables, beside the part of them that all nodes share."""
+    return max(0, int((_MEMORY_SHARE * free_bytes - shared_bytes) / max(1, copy_bytes)))

@@ -1,0 +1,241 @@
+"""Sends iterations to the nodes in batches, receives the results in order, and measures what that costs."""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from mpreg_lab import runtime
+from mpreg_lab.client.loop.stream import Stream, StreamedCall
+from mpreg_lab.client.runs.failed_items import ResultsNote
+from mpreg_lab.engine.settings.caller_context import CallerContext
+from mpreg_lab.parallel_loops import policy
+from mpreg_lab.parallel_loops.policy import Costs
+from mpreg_lab.parallel_loops.worker.results import BatchNote, BatchResult
+from mpreg_lab.parallel_loops.worker.work import Batch, Hints
+from mpreg_lab.values.packing.error_pickling import notes_of
+
+from .meter import Mean, Meter
+from .nodes import Nodes
+from .prefetch import Prefetcher
+from .preparation import Prepared
+from .progress import LoopProgress
+from .sent_work import SentBatch
+
+_JUDGED_AFTER_S = 0.15
+"""A loop returns to the notebook at the earliest after this time, counted from its first result."""
+
+
+class _Sent(NamedTuple):
+    batch: Batch
+    call: StreamedCall
+    node: str | None
+
+
+class Dispatcher:
+    """The batches of one parallel run. Raises any exception if its work cannot be sent. Call `close` in any case.
+
+    Attributes:
+        sent: The batches whose results have not been received.
+        is_stopped: Whether it sends no more.
+        is_loss: Whether it has stopped because the notebook would be faster.
+        error: Why a batch could not be sent. The earlier ones still have their results.
+    """
+
+    def __init__(
+        self,
+        prepared: Prepared,
+        reader: Prefetcher,
+        nodes: Nodes,
+        meter: Meter,
+        progress: LoopProgress,
+        context: CallerContext,
+        costs: Callable[[], Costs],
+    ) -> None:
+        self._prepared = prepared
+        self._reader = reader
+        self._meter = meter
+        self._costs = costs
+        self.progress = progress
+        self.sent: deque[_Sent] = deque()
+        self.is_stopped = False
+        self.is_loss = False
+        self.error: Exception | None = None
+        executor = nodes.executor()
+        self._slots = nodes.slots
+        self._allowed_nodes = nodes.allowed()
+        self._is_cached = prepared.options.cache
+        self._is_one_by_one = bool(prepared.options.for_each_item)
+        how = {"packed": prepared.sent_work, "progress": progress, "context": context, "while_waiting": self.send}
+        self._stream = executor._mapping(Stream, prepared.function, [], buffersize=1, **how)
+        self._results = self._stream.start()
+        self._returned = 0
+        self._result_bytes: int | None = None
+        """The size of the results of one iteration, lately."""
+        self._sending = Mean()
+        self._receiving = Mean()
+        self._on_node = Mean()
+        self._checking = Mean()
+        self._first_result_s = 0.0
+        self._receiving_began_s = 0.0
+
+    # --- sending ---
+
+    def send(self, *, may_read: bool = True) -> None:
+        """Send as many batches as there is room for.
+
+        Args:
+            may_read: False: only send iterations that have been read.
+        """
+        reader = self._reader
+        if self.is_stopped or self._stream.is_stopped or (reader.is_over and not reader.unsent):
+            return
+        began_s = runtime.thread_time() - reader.source_s
+        if may_read:
+            reader.read_ahead(1)  # It shows the size of the items.
+        batches: list[Batch] = []
+        for _ in range(self._room()):
+            is_full = reader.waiting_bytes > policy.AHEAD_BYTES and len(self.sent) + len(batches) > self._slots
+            batch = None if is_full else self._next_batch(may_read=may_read)
+            if batch is None:
+                break
+            batches.append(batch)
+        if not batches:
+            return
+        try:
+            self._submit(batches)
+        except Exception as error:  # noqa: BLE001  # Sending runs code of the items' classes.
+            self.error = error
+            self.is_stopped = True
+        if self._returned:  # The first batches have also paid for imports.
+            count = sum(len(batch.inputs) for batch in batches)
+            self._sending.add(max(0.0, runtime.thread_time() - reader.source_s - began_s), count)
+
+    def _room(self) -> int:
+        ended = [each for each in self.sent if each.call.has_ended]
+        sizes = [each.call.result_bytes // len(each.batch.inputs) for each in ended]
+        if sizes:
+            self._result_bytes = max(*sizes, self._result_bytes or 0)
+        size = self._size()
+        return policy.batches_to_send(
+            slots=self._slots,
+            running=len(self.sent) - len(ended),
+            waiting=len(self.sent),
+            batch_s=size * self._iteration_s() if self._returned else None,
+            batch_bytes=size * self._iteration_bytes,
+        )
+
+    def _iteration_s(self) -> float:
+        """Return how long a slot is busy with an iteration. A hit of the cache takes less time than its work did."""
+        observed_s = (runtime.monotonic() - self._first_result_s) * self._slots / self._returned
+        return observed_s if self._is_cached else self._meter.work_s or 0.0
+
+    @property
+    def _iteration_bytes(self) -> int:
+        return self._reader.item_bytes + (self._result_bytes or 0)
+
+    def _size(self) -> int:
+        if self._is_one_by_one or self._meter.work_s is None:
+            return 1
+        unread = self._reader.unread
+        unsent = None if unread is None else unread + len(self._reader.unsent)
+        size_bytes = self._iteration_bytes
+        return policy.batch_size(self._costs(), returned=self._returned, unsent=unsent, iteration_bytes=size_bytes)
+
+    def _next_batch(self, *, may_read: bool) -> Batch | None:
+        reader = self._reader
+        size = self._size()
+        if may_read:
+            reader.read_ahead(size + 1, policy.BATCH_BYTES)
+        # Only the next iteration shows whether one is the last.
+        size = min(size, len(reader.unsent) - (not reader.is_over))
+        if size <= 0:
+            return None
+        inputs: list[Any] = [reader.unsent.popleft().sent for _ in range(size)]
+        return Batch(inputs, self._is_cached, Hints(is_last=not reader.unsent))
+
+    def _submit(self, batches: list[Batch]) -> None:
+        if self._allowed_nodes is None:
+            self._add(batches, None)
+            return
+        for batch in batches:
+            running = Counter(each.node for each in self.sent if not each.call.has_ended)
+            self._add([batch], min(self._allowed_nodes, key=running.__getitem__))
+
+    def _add(self, batches: list[Batch], node: str | None) -> None:
+        calls = self._stream.add(list(map(self._as_item, batches)), node)
+        self.sent += [_Sent(batch, call, node) for batch, call in zip(batches, calls, strict=True)]
+
+    def _as_item(self, batch: Batch) -> Any:
+        if len(batch.inputs) == 1 or self._prepared.sent_work is None:
+            return batch
+        return SentBatch(batch, self._reader.code)
+
+    # --- receiving ---
+
+    def receive(self) -> BatchResult:
+        """Wait for the first of the batches. If it has failed, raise its exception, which may have a `BatchNote`."""
+        self._receiving_began_s = runtime.thread_time() - self._sending.all_s - self._reader.source_s
+        try:
+            result: BatchResult = next(self._results)
+        except BaseException:
+            self.is_stopped = True
+            raise
+        batch = self.sent.popleft().batch
+        if result.is_trimmed and batch.mpreg_hints.is_last:
+            # The cache has it from a longer loop, which did not need its temporaries.
+            self._stream.take_back()
+            self._submit([Batch(batch.inputs, False, batch.mpreg_hints)])
+            return self.receive()
+        return result
+
+    def measure(self, result: BatchResult, entries: int) -> None:
+        """Note the costs of a batch that was just received and loaded, and stop if the loop does not gain.
+
+        Args:
+            entries: The total length of its traces.
+        """
+        meter = self._meter
+        count = len(result.outside)
+        if not self._returned:
+            self._first_result_s = runtime.monotonic()
+        self._returned += count
+        size_bytes = 0 if result.traces is None else result.traces.size_bytes // count
+        self._result_bytes = max(size_bytes, (self._result_bytes or 0) // 2)
+        # Recording and replaying are mixed with the user's code, and a clock would take longer than they do.
+        tracing_s = entries * policy.ENTRY_OVERHEAD_S
+        meter.add_on_nodes(count, max(0.0, result.work_s - tracing_s))
+        if self.progress.steps <= self._slots:  # The first batch of a node has also paid for imports.
+            return
+        receiving_s = runtime.thread_time() - self._sending.all_s - self._reader.source_s - self._receiving_began_s
+        self._receiving.add(max(0.0, receiving_s) + tracing_s, count)
+        self._on_node.add(result.other_s + tracing_s, count)
+        self._checking.add(result.check_s, 1)
+        if self._is_one_by_one or self._prepared.options.always:
+            return
+        meter.variables_pass_s = self._checking.get()
+        if runtime.monotonic() - self._first_result_s < _JUDGED_AFTER_S:
+            return
+        meter.notebook_s = self._sending.get() + self._receiving.get() + meter.item_pass_s
+        meter.node_s = self._on_node.get()
+        if policy.should_return(self._costs()):
+            self.is_stopped = self.is_loss = True
+
+    def remove_notes(self, error: BaseException) -> None:
+        """Remove the notes that only mean something for `parallel_map`."""
+        notes = notes_of(error)
+        kept = [note for note in notes if not isinstance(note, BatchNote | ResultsNote) and note != self._stream.go_on]
+        if kept != notes:
+            BaseException.__setattr__(error, "__notes__", kept)
+
+    def close(self) -> None:
+        """Cancel the batches that have not been received."""
+        try:
+            self._stream.close()
+            if not self.sent:
+                next(self._results, None)  # It ends its run, which would otherwise count as cancelled.
+            self._results.close()
+        finally:
+            self.sent.clear()
+            self.progress.is_over = True

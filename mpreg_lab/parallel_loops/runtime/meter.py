@@ -1,0 +1,153 @@
+"""Collects what one execution of a loop has cost so far, for the policy and for the views."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from mpreg_lab import runtime
+from mpreg_lab.parallel_loops import policy
+from mpreg_lab.parallel_loops.policy import Costs
+
+_WINDOW_S = 0.5
+"""Earlier measurements count as if they had taken at most this long, because iterations can grow and shrink."""
+EVIDENCE_S = 0.02
+"""A shorter measurement may be a garbage collection, or a turn of another process."""
+_ANALYSIS_S = 0.02
+PASSES_TO_PREPARE = 5
+_PASSES_TO_LOAD = 4
+_PASSES_PER_ITEM = 4
+"""How often the variables are read in the notebook and on a node before a loop begins, and an item in each place."""
+
+
+class Stopwatch:
+    """Begins when it is created."""
+
+    def __init__(self) -> None:
+        self._began_s = runtime.monotonic()
+        self._processor_s = runtime.process_time()
+
+    def read(self) -> tuple[float, float]:
+        """Return the time so far, and the processor time of this process in it."""
+        return runtime.monotonic() - self._began_s, runtime.process_time() - self._processor_s
+
+
+class Mean:
+    """A duration for each iteration, in which the latest measurements count the most.
+
+    Attributes:
+        all_s: The sum of all measurements, and `total_s` the part of it that still counts.
+    """
+
+    def __init__(self) -> None:
+        self.all_s = 0.0
+        self.total_s = 0.0
+        self._count = 0.0
+
+    def add(self, duration_s: float, count: int) -> None:
+        """Note the total duration of some iterations."""
+        if self.total_s > _WINDOW_S:
+            self._count *= _WINDOW_S / self.total_s
+            self.total_s = _WINDOW_S
+        self.total_s += duration_s
+        self.all_s += duration_s
+        self._count += count
+
+    def get(self, default_s: float = 0.0) -> float:
+        """Return the mean, or the default if nothing was measured."""
+        return self.total_s / self._count if self._count else default_s
+
+
+@dataclass
+class Meter:
+    """The measurements of a loop. They begin with what its last execution has shown.
+
+    Attributes:
+        work_s: The work of one iteration, lately. None: it is not known.
+        busy: See `Costs`.
+        notebook_s: See `Costs`. None: no batch has shown it yet. The same holds for `node_s`.
+        item_pass_s: The time of one pass over an item, and `variables_pass_s` that over the variables of the work.
+        entries: How many values an iteration hands to lines in the notebook.
+        in_notebook: The number of iterations that ran in the notebook, and `in_notebook_s` their total time.
+        on_nodes: The number of those that nodes have returned, and `on_nodes_s` the total time of their work.
+    """
+
+    work_s: float | None = None
+    busy: float = 1.0
+    notebook_s: float | None = None
+    node_s: float | None = None
+    item_pass_s: float = 0.0
+    variables_pass_s: float = 0.0
+    entries: float = 0.0
+    is_prepared: bool = False
+    in_notebook: int = 0
+    in_notebook_s: float = 0.0
+    on_nodes: int = 0
+    on_nodes_s: float = 0.0
+
+    def __post_init__(self) -> None:
+        self._work = Mean()
+        self._processor_s = 0.0
+
+    def recall(self, last: Meter) -> None:
+        """Take over what the last execution has measured, as far as this one has not."""
+        self.notebook_s = last.notebook_s
+        self.node_s = last.node_s
+        self.item_pass_s = last.item_pass_s
+        self.entries = last.entries
+        if self.work_s is None:
+            self.work_s = last.work_s
+            self.busy = last.busy
+
+    def add_inner(self, inner: Meter, items: int) -> None:
+        """Add the iterations of inner loops that were sent one by one, which belong to so many items of this loop."""
+        self.in_notebook += inner.in_notebook
+        self.in_notebook_s += inner.in_notebook_s
+        self.on_nodes += inner.on_nodes
+        self.on_nodes_s += inner.on_nodes_s
+        self._processor_s += inner._processor_s
+        self.work_s = (inner.in_notebook_s + inner.on_nodes_s) / max(1, items)
+
+    def add_in_notebook(self, count: int, duration_s: float, processor_s: float) -> None:
+        """Note iterations that have run in the notebook."""
+        is_first = not self.in_notebook
+        self.in_notebook += count
+        self.in_notebook_s += duration_s
+        self._processor_s += processor_s
+        # Libraries whose threads spin would seem to use all processors, so one is the most.
+        self.busy = min(1.0, self._processor_s / max(self.in_notebook_s, 1e-9))
+        if is_first:  # It may have imported or compiled something, so it only counts until there is another.
+            self.work_s = duration_s / count
+        else:
+            self._work.add(duration_s, count)
+            self.work_s = self._work.get()
+
+    def add_on_nodes(self, count: int, work_s: float) -> None:
+        """Note iterations that a node has returned."""
+        self.on_nodes += count
+        self.on_nodes_s += work_s
+        self._work.add(work_s, count)
+        self.work_s = self._work.get()
+
+    @property
+    def has_evidence(self) -> bool:
+        """Whether `work_s` rests on enough time to invest in it."""
+        return self._work.total_s >= EVIDENCE_S or (self.work_s or 0.0) >= policy.LONG_ITERATION_S
+
+    def costs(self, left: int | None, slots: int, processors: int) -> Costs:
+        """Return the costs of the rest. Without a known end, a loop is expected to last as long again."""
+        if left is None:
+            left = max(4, self.in_notebook + self.on_nodes)
+        overhead_s = policy.ITERATION_OVERHEAD_S + _PASSES_PER_ITEM * self.item_pass_s
+        overhead_s += self.entries * policy.ENTRY_OVERHEAD_S
+        return Costs(
+            left,
+            slots,
+            processors,
+            work_s=self.work_s or 0.0,
+            busy=self.busy,
+            notebook_s=overhead_s if self.notebook_s is None else self.notebook_s,
+            node_s=overhead_s if self.node_s is None else self.node_s,
+            prepare_s=0.0 if self.is_prepared else _ANALYSIS_S + PASSES_TO_PREPARE * self.variables_pass_s,
+            load_s=0.0 if self.on_nodes else _PASSES_TO_LOAD * self.variables_pass_s,
+            check_s=self.variables_pass_s,
+        )

@@ -1,0 +1,181 @@
+"""Gets the nodes for a loop ready in the background, while the notebook runs iterations.
+
+This module imports the code of clusters only when it starts one, because most loops never need it.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+from mpreg_lab import runtime
+from mpreg_lab.parallel_loops.policy import NodeState
+from mpreg_lab.support.frames import without_collections
+from mpreg_lab.system.machine import usable_processors
+
+from .options import CellOptions
+
+if TYPE_CHECKING:
+    from mpreg_lab.client.options import CallOptions
+
+POLL_S = 0.02
+_NOT_IMPORTED = frozenset(("mpreg_lab", "IPython"))
+"""The `open` and the `display` of a notebook belong to IPython, but a node needs little else of it."""
+_SWITCH_S = 0.0002
+_switching = runtime.Lock()
+_switch_intervals_s: list[float] = []
+
+
+@contextmanager
+def sharing_the_interpreter() -> Iterator[None]:
+    """Let our threads proceed beside a loop in pure Python. Each of their system calls would wait 5 ms for the GIL."""
+    with _switching:
+        _switch_intervals_s.append(sys.getswitchinterval())
+        sys.setswitchinterval(_SWITCH_S)
+    try:
+        yield
+    finally:
+        with _switching:
+            sys.setswitchinterval(_switch_intervals_s.pop())
+
+
+class Nodes:
+    """The nodes that one loop would use. `start` can be called from any thread. Call `close` in any case.
+
+    Attributes:
+        start_s: The time from `start` until they were ready.
+        most_copies: How many copies of the variables fit in memory. None: enough.
+    """
+
+    def __init__(self, options: CellOptions, globals_: dict[str, Any]) -> None:
+        self._options = options
+        self._globals = globals_
+        self._libraries: set[str] = set()
+        self._has_begun = False
+        self._ready = runtime.Event()
+        self._closed = runtime.Event()
+        self._launching = runtime.Lock()
+        self.start_s = 0.0
+        self.most_copies: int | None = None
+
+    @cached_property
+    def all_slots(self) -> int:
+        """How many iterations they can run at once."""
+        return self._options.slots(self._globals)
+
+    @property
+    def slots(self) -> int:
+        """How many of these the memory allows."""
+        return self.all_slots if self.most_copies is None else max(1, min(self.all_slots, self.most_copies))
+
+    def allowed(self) -> list[str] | None:
+        """Return the names of the nodes that may load the variables. None: all."""
+        if self.slots == self.all_slots:
+            return None
+        members = self._options.running_cluster(self._globals).nodes
+        slots_of_one = max(member.slots for member in members.values())
+        return list(members)[: max(1, self.slots // slots_of_one)]
+
+    @cached_property
+    def are_on_this_machine(self) -> bool:
+        """Whether they certainly share the processors and the memory of the notebook."""
+        cluster = self._options.running_cluster(self._globals)
+        return cluster is None or isinstance(cluster, sys.modules["mpreg_lab.cluster.local"].LocalCluster)
+
+    @cached_property
+    def processors(self) -> int:
+        """How many processors they and the notebook have."""
+        return usable_processors() if self.are_on_this_machine else usable_processors() + self.slots
+
+    @property
+    def use_cache(self) -> bool:
+        """Whether the flag or the cluster caches the iterations."""
+        cluster = self._options.running_cluster(self._globals)
+        return self._options.cache or (cluster is not None and cluster.submitter.caches)
+
+    def need(self, libraries: Iterable[str]) -> None:
+        """Note packages that they must import before they count as ready."""
+        self._libraries |= {*libraries} - sys.stdlib_module_names - _NOT_IMPORTED
+
+    @property
+    def state(self) -> NodeState:
+        """How far they are."""
+        if self._has_begun:
+            return NodeState.READY if self._ready.is_set() else NodeState.STARTING
+        if self._options.runs_here(self._globals):
+            return NodeState.READY
+        cluster = self._options.running_cluster(self._globals)
+        if cluster is None:
+            return NodeState.ABSENT
+        registry = getattr(cluster, "_registry", None)  # A client of a cluster that runs elsewhere has none.
+        if registry is None or registry.imports.has(self._libraries):
+            return NodeState.READY
+        return NodeState.STARTING
+
+    def start(self) -> None:
+        """Begin to get them ready, unless that has begun."""
+        state = self.state
+        if self._has_begun or state is NodeState.READY:
+            return
+        self._has_begun = True
+        began_s = runtime.monotonic()
+        modules = self._modules()
+        if state is NodeState.ABSENT:
+            self._start_processes()
+        runtime.Thread(target=self._get_ready, args=(modules, began_s), name="mpreg-starts-nodes", daemon=True).start()
+
+    def _start_processes(self) -> None:
+        """Let the processes of a new cluster import the libraries, while this one imports what it needs itself."""
+        from mpreg_lab.cluster.node_start import start_template
+
+        if self.all_slots >= usable_processors():
+            start_template(self._modules())
+        with without_collections():  # They would take a fifth of the time of these imports.
+            import mpreg_lab.cluster.local  # noqa: F401
+
+    def executor(self) -> CallOptions:
+        """Return the executor for the batches. If there is no cluster, wait for the start of one."""
+        if self.state is not NodeState.ABSENT:
+            return self._options.executor(self._globals)
+        began_s = runtime.monotonic()
+        self._start_processes()
+        executor = self._options.executor(self._globals)
+        self.start_s = runtime.monotonic() - began_s
+        return executor
+
+    def wait(self, timeout_s: float) -> bool:
+        """Return whether they are ready within this time after `start`."""
+        return self.state is NodeState.READY or self._ready.wait(timeout_s)
+
+    def _modules(self) -> list[str]:
+        """Return the public modules of the libraries that the notebook has. Most packages import them on demand."""
+        return sorted(name for name in list(sys.modules) if "._" not in name and self._is_needed(name))
+
+    def _is_needed(self, module: str) -> bool:
+        return module.partition(".")[0] in self._libraries
+
+    def _get_ready(self, modules: list[str], began_s: float) -> None:
+        from mpreg_lab.cluster.node_start import is_template_importing
+
+        # If this fails, so does sending the first batch, which reports it.
+        with suppress(Exception):
+            while self._options.running_cluster(self._globals) is None and is_template_importing():
+                if self._closed.wait(POLL_S):
+                    return
+            with self._launching, sharing_the_interpreter():
+                if self._closed.is_set():
+                    return
+                self._options.executor(self._globals)
+            cluster = self._options.running_cluster(self._globals)
+            cluster._loop.call(cluster._registry.import_modules(modules))
+        self.start_s = runtime.monotonic() - began_s
+        self._ready.set()
+
+    def close(self) -> None:
+        """Launch no cluster any more. Imports that have begun go on, for the next loop."""
+        self._closed.set()
+        with self._launching:  # Later code of the user must not see a cluster appear.
+            pass

@@ -1,0 +1,110 @@
+"""Keeps the variables of a loop on a node from one batch to the next, with what is known about them.
+
+The state after one batch is the state before the next, so the variables are loaded once, and read once for each batch.
+Pickles name `take` and `load_batch`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cached_property
+from types import FunctionType
+from typing import Any
+
+from mpreg_lab import runtime
+from mpreg_lab.engine.calling.change_check import ChangeCheck
+from mpreg_lab.engine.lent_values import KEPT_S, PYTHON
+from mpreg_lab.engine.program import program
+from mpreg_lab.support.frames import without_collections
+from mpreg_lab.values.unpickling import loads
+
+from .places import Places
+
+
+class LoadedWork:
+    """One copy of the variables of a loop.
+
+    Attributes:
+        check: Has their state from before the first batch. None: no batch has begun.
+        is_spoiled: Whether a batch may have changed them.
+    """
+
+    def __init__(self, function: FunctionType) -> None:
+        self.function = function
+        self.check: ChangeCheck | None = None
+        self.is_spoiled = False
+        self.is_running = False
+        self.used_s = runtime.monotonic()
+
+    @cached_property
+    def places(self) -> Places:
+        """The objects in the variables."""
+        variables = self.function.__globals__
+        return Places({name: variables[name] for name in variables if not name.startswith(("<", "__"))}, is_lazy=True)
+
+
+_lock = runtime.Lock()
+_loaded: dict[object, tuple[bytes, LoadedWork]] = {}
+"""The latest loop of each thread. Threads share no copy, because work may change a variable and restore it."""
+
+
+def take(token: bytes, python: str, head: Any, *buffers: Any) -> Any:
+    """Return the function of a loop. See `lent_values.take` for the arguments."""
+    _check_version(python)
+    thread = runtime.current_thread()
+    known_token, known = _loaded.get(thread, (b"", None))
+    if known is not None and known_token == token and not known.is_spoiled:
+        return known.function
+    with without_collections():  # They would visit the new objects again and again.
+        function = loads((head, buffers), list)
+    if not program.is_here:
+        with _lock:
+            is_first = not _loaded
+            _loaded[thread] = token, LoadedWork(function)
+        if is_first:
+            runtime.Thread(target=_expire, name="mpreg-releases-loops", daemon=True).start()
+    return function
+
+
+def load_batch(python: str, head: bytes) -> Any:
+    """Return a batch that the notebook has packed."""
+    _check_version(python)
+    return loads((head, ()))
+
+
+def _check_version(python: str) -> None:
+    if python != PYTHON:  # A stored run can be opened by another version, which its bytecode would crash.
+        raise ValueError(f"it contains code of Python {python}, which Python {PYTHON} cannot run")
+
+
+@contextmanager
+def running(work: FunctionType) -> Iterator[LoadedWork]:
+    """Return what earlier batches have found out about the variables of some work."""
+    _, loaded = _loaded.get(runtime.current_thread(), (b"", None))
+    if loaded is None or loaded.is_spoiled or loaded.function.__globals__ is not work.__globals__:
+        loaded = LoadedWork(work)
+    loaded.is_running = True
+    try:
+        yield loaded
+    except BaseException:  # A timeout has ended the batch before its check.
+        loaded.is_spoiled = True
+        raise
+    finally:
+        loaded.used_s = runtime.monotonic()
+        loaded.is_running = False
+
+
+def _expire() -> None:
+    """Release the variables that no batch has used for a while, until there are none."""
+    is_empty = False
+    while not is_empty:
+        runtime.sleep(KEPT_S / 4)
+        with _lock:
+            removed = [_loaded.pop(thread) for thread in list(_loaded) if _has_expired(_loaded[thread][1])]
+            is_empty = not _loaded
+        removed.clear()  # Without the lock, because a value can have a `__del__`.
+
+
+def _has_expired(loaded: LoadedWork) -> bool:
+    return not loaded.is_running and runtime.monotonic() - loaded.used_s > KEPT_S
