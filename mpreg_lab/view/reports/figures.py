@@ -131,6 +131,8 @@ class _Pen:
             "linestyle": (0, tuple(dashes)) if dashes else "solid",
             "capstyle": style.get("stroke-linecap", "butt"),
         }
+        if look["capstyle"] == "round":
+            look["snap"] = False  # Snapping moves both ends of a dot to one pixel, and the dot vanishes.
         return tuple(look.items())
 
     def _write(self, text: str, style: dict[str, str]) -> None:
