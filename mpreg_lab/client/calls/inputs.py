@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import itertools
+import re
 from collections import OrderedDict, deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from types import GeneratorType
 from typing import Any
 
 from mpreg_lab.client.calls.futures import CallFuture, futures_in
-from mpreg_lab.client.calls.shared_inputs import FIRST_ITEMS, SharedItems
+from mpreg_lab.client.calls.shared_inputs import originals_if_unchanged
 from mpreg_lab.values.blocks import LARGEST_BYTES, MOST_ITEMS, Block, BlockKind, Original
 from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.copies.copying import IMMUTABLE, SubmittedMemo, copied
 from mpreg_lab.values.copies.sizes import estimated_bytes
+from mpreg_lab.values.inspection.bytecode import instructions
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.values.packing.blame import is_table
@@ -31,9 +34,17 @@ _OF_TUPLES = itertools.product, itertools.combinations, itertools.combinations_w
 _CONTAINERS = frozenset((list, tuple, range, str, bytes, set, frozenset, dict, deque, itertools.repeat, *_VIEWS))
 _EMPTY: tuple[Iterable[Any], ...] = [], (), range(0), set(), {}, {}.values(), {}.items()
 _ITERATORS = frozenset(type(iter(container)) for container in _EMPTY)
+_PASSIVE = re.compile(
+    r"(LOAD|STORE)_FAST|LOAD_(CONST|DEREF|GLOBAL)|BUILD_(TUPLE|LIST|MAP|CONST_KEY_MAP)|UNPACK_SEQUENCE|(POP|JUMP)_\w+"
+    r"|(GET|FOR)_ITER|END_FOR|YIELD_VALUE|RETURN_\w+|RESUME|RERAISE|COPY_FREE_VARS|CALL_INTRINSIC_1"
+)
+"""The instructions of a generator expression that only arranges objects which exist."""
+OnCopy = Callable[[Any, Any], object]
 
 
-def steady(iterables: Sequence[Iterable[Any]], *, is_pickled: bool, shared_ahead: int = 0) -> list[Iterable[Any]]:
+def steady(
+    iterables: Sequence[Iterable[Any]], *, is_pickled: bool, shares_values: bool = False, on_copy: OnCopy | None = None
+) -> list[Iterable[Any]]:
     """Return iterables whose items do not change when later ones are read.
 
     A generator can yield one list again and again, and change it in between. So can a loader with a length, and tqdm
@@ -41,17 +52,14 @@ def steady(iterables: Sequence[Iterable[Any]], *, is_pickled: bool, shared_ahead
 
     Args:
         is_pickled: Whether the nodes are in other processes.
-        shared_ahead: With `share_values`, the argument `ahead` of SharedItems. 0: the loop does not have that option.
+        on_copy: Receives each copy and its original, if the calls should get the caller's own objects.
     """
-    found: list[Iterable[Any]] = []
-    for items in iterables:
-        if _holds_its_items(items):
-            found.append(items)
-        elif shared_ahead:
-            found.append(SharedItems(iter(items), _Copies(is_pickled).copy, shared_ahead))
-        else:
-            found.append(_Copies(is_pickled).of(iter(items)))
-    return found
+    # One iterator could change the items of another.
+    if shares_values and all(map(_changes_nothing, iterables)):
+        return list(iterables)
+    if is_pickled or not shares_values:
+        on_copy = None
+    return [items if _holds_its_items(items) else _Copies(is_pickled, on_copy).of(iter(items)) for items in iterables]
 
 
 def read_arguments(
@@ -66,7 +74,12 @@ def read_arguments(
     most = most_mapped(iterables)
     if width == 1 and type(whole := iterables[0]) is range:
         return FlatArguments(whole, 1), None  # A list would have an object for each number.
-    steady_iterables = steady(iterables, is_pickled=is_pickled, shared_ahead=FIRST_ITEMS if shares_values else 0)
+    noted: list[tuple[Any, Any, bytes]] = []
+
+    def note(copy: Any, original: Any) -> None:
+        noted.append((copy, original, fingerprint(original).digest))
+
+    steady_iterables = steady(iterables, is_pickled=is_pickled, shares_values=shares_values, on_copy=note)
     if width == 1:
         found: Iterable[Any] = steady_iterables[0]
     else:
@@ -83,10 +96,7 @@ def read_arguments(
         values.clear()  # The traceback keeps this frame.
         raise too_many_calls(most)
     try:
-        for items in steady_iterables:
-            if type(items) is SharedItems:
-                items.warn_of_changes()
-        return FlatArguments(values, width), failure
+        return FlatArguments(originals_if_unchanged(values, noted), width), failure
     finally:
         del failure  # Its traceback refers to this frame.
 
@@ -160,10 +170,23 @@ def _holds_its_items(items: Iterable[Any]) -> bool:
     return owner in _CONTAINERS or owner in _OF_TUPLES or (is_table(items) and is_library(module_of(owner)))
 
 
+def _changes_nothing(items: Any) -> bool:
+    """Whether an iterator only passes on the items of a container, as `((table, n) for n in numbers)` does."""
+    if type(items) is not GeneratorType:
+        return type(items) in _ITERATORS or _holds_its_items(items)
+    if items.gi_code.co_name != "<genexpr>" or items.gi_frame is None:
+        return False
+    operations = [each.opname for each in instructions(items.gi_code)]
+    if operations.count("FOR_ITER") != 1 or not all(map(_PASSIVE.fullmatch, operations)):
+        return False
+    return _changes_nothing(items.gi_frame.f_locals.get(".0"))  # Python's name for what the loop reads.
+
+
 class _Copies:
     """Copies items. An object that occurs again and has not changed gets the same copy, so that it is sent once."""
 
-    def __init__(self, is_pickled: bool) -> None:
+    def __init__(self, is_pickled: bool, on_copy: OnCopy | None) -> None:
+        self._on_copy = on_copy
         self._is_pickled = is_pickled
         self._last: OrderedDict[int, tuple[Any, Any]] = OrderedDict()
 
@@ -186,6 +209,8 @@ class _Copies:
         memo = SubmittedMemo()
         memo.is_pickled = self._is_pickled
         copy = copied(value, memo)
+        if self._on_copy is not None and copy is not value:
+            self._on_copy(copy, value)
         self._last[id(value)] = value, copy  # The original, so that no other object gets its id.
         if len(self._last) > _REPEATED:
             self._last.popitem(last=False)

@@ -1,62 +1,77 @@
-"""Reads an iterator for a loop with `share_values=True`: its items are only copied if it changes them."""
+"""Reads an iterator for calls on threads with `share_values=True`.
+
+Such calls should get the caller's own objects, but also each item as it was when the iterator yielded it. So each item
+is copied, and gets its place back if it is unchanged when the iterator has ended. With a buffer, calls begin before
+that is known, and keep the copies.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from itertools import islice
+from collections import deque
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from mpreg_lab.support.deprecation import warn_caller
-from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint
+from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.copies.reducers import CopyWarning
 
-FIRST_ITEMS = 3
-"""A generator that fills one buffer again and again shows that within so many items."""
 
-
-class SharedItems:
-    """The items of an iterator.
+def originals_if_unchanged(items: list[Any], noted: Iterable[tuple[Any, Any, bytes]]) -> list[Any]:
+    """Replace copies in the items of iterators that have ended.
 
     Args:
-        copy: Returns a copy that later changes do not reach.
-        ahead: How many items may be read before the first one is used.
+        noted: Each copy, its original, and the digest that the original had at that time.
+    """
+    digests: dict[int, bytes] = {}
+    originals = {}
+    for copy, original, digest in noted:
+        if id(original) not in digests:
+            digests[id(original)] = fingerprint(original).digest
+        if digests[id(original)] == digest:
+            originals[id(copy)] = original
+
+    def restored(value: Any) -> Any:
+        if id(value) in originals:
+            return originals[id(value)]
+        return tuple(map(restored, value)) if type(value) is tuple else value
+
+    return list(map(restored, items)) if originals else items
+
+
+class LostChanges:
+    """Warns once if a call of a loop with a buffer has changed its copy of an item.
+
+    Args:
+        buffered: How many calls can be in progress.
     """
 
-    def __init__(self, items: Iterator[Any], copy: Callable[[Any], Any], ahead: int) -> None:
-        self._items = items
-        self._copy = copy
-        self._ahead = ahead
-        self._first: list[tuple[Any, Fingerprint]] = []
+    def __init__(self, buffered: int) -> None:
+        self._buffered = buffered
+        self._waiting: deque[list[tuple[Any, bytes]]] = deque()
+        """The new copies in the arguments of each call, with their digests."""
+        self._latest: list[tuple[Any, bytes]] = []
+        self._has_warned = False
 
-    def __iter__(self) -> Iterator[Any]:
-        copies = []
-        try:
-            for item in islice(self._items, self._ahead):
-                copies.append(self._copy(item))
-                self._first.append((item, fingerprint(item)))
-        except Exception:
-            yield from self._first_or(copies)  # As in a loop, the items before the exception have their results.
-            raise
-        first = self._first_or(copies)
-        are_copies = first is copies
-        del copies
-        yield from first
-        yield from map(self._copy, self._items) if are_copies else self._items
+    def note(self, copy: Any, _original: Any) -> None:
+        """Note a copy for the call that is being read."""
+        self._latest.append((copy, fingerprint(copy).digest))
 
-    def _first_or(self, copies: list[Any]) -> list[Any]:
-        if self._have_changed():
-            self._first = []
-            return copies
-        return [item for item, _ in self._first]
+    def watching(self, calls: Iterator[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
+        """Yield the arguments of the calls, and check those that have left the buffer."""
+        for arguments in calls:
+            self._waiting.append(self._latest)
+            self._latest = []
+            self.check(running=self._buffered)
+            yield arguments
 
-    def _have_changed(self) -> bool:
-        return any(fingerprint(item).digest != before.digest for item, before in self._first)
-
-    def warn_of_changes(self) -> None:
-        """Warn if the iterator has changed one of its first items later. Call it before any call has begun."""
-        if self._have_changed():
-            warn_caller(
-                "the iterator has changed a value after yielding it. With share_values=True, all calls get that value "
-                "as it is now. Yield a new object after each change, or leave the option out",
-                CopyWarning,
-            )
+    def check(self, running: int = 0) -> None:
+        """Check all calls, except for the latest ones that may be running."""
+        while len(self._waiting) > running:
+            copies = self._waiting.popleft()
+            if not self._has_warned and any(fingerprint(copy).digest != digest for copy, digest in copies):
+                self._has_warned = True
+                warn_caller(
+                    "a call has changed a copy of its item, because with buffersize, an iterator could change an item "
+                    "during its call. For share_values=True to pass your own objects, use a list, or no buffersize",
+                    CopyWarning,
+                )

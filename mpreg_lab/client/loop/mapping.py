@@ -27,7 +27,7 @@ from mpreg_lab.client.calls.advice import advise
 from mpreg_lab.client.calls.futures import futures_in
 from mpreg_lab.client.calls.inputs import read_arguments, steady, unpacked
 from mpreg_lab.client.calls.progress import Progress
-from mpreg_lab.client.calls.shared_inputs import FIRST_ITEMS
+from mpreg_lab.client.calls.shared_inputs import LostChanges
 from mpreg_lab.client.calls.submitter import Submitter, with_futures_as_references, with_keys
 from mpreg_lab.client.history import keep_failure
 from mpreg_lab.client.runs.failed_items import results_note, set_note
@@ -265,6 +265,7 @@ class Mapping:
         self._finalizer: weakref.finalize[..., MapResults] | None = None
         self._iterables = iterables
         self._cookies: CookieWatch | None = None
+        self._lost_changes: LostChanges | None = None
 
     def start(self) -> MapResults:
         """Add all calls, or as many as the buffer has room for."""
@@ -288,8 +289,11 @@ class Mapping:
                 self._packed_s = runtime.process_time() - before_s
                 self.close()
             else:
-                ahead = min(FIRST_ITEMS, self._buffered) if shares_values else 0
-                self._unread = zip(*steady(iterables, is_pickled=is_pickled, shared_ahead=ahead), strict=False)
+                lost = self._lost_changes = LostChanges(self._buffered)
+                inputs = steady(iterables, is_pickled=is_pickled, shares_values=shares_values, on_copy=lost.note)
+                self._unread = zip(*inputs, strict=False)
+                if shares_values and not is_pickled:
+                    self._unread = lost.watching(self._unread)
                 self._read(self._buffered)
         except BaseException:
             self.cancel()
@@ -345,10 +349,12 @@ class Mapping:
                 self._passed += len(keys)
                 if is_own(run) and not self._ranges and self._settings.progress:
                     self._advise(run.record)
+            if self._lost_changes is not None:
+                self._lost_changes.check()
             if self._error is not None:
                 raise self._error
         finally:
-            self._unread = self._error = None
+            self._unread = self._error = self._lost_changes = None
             if self._cookies is not None:
                 self._cookies.end()
             for run in self._watched:

@@ -10,7 +10,6 @@ import pandas as pd
 import pytest
 
 from mpreg_lab import LocalCluster
-from mpreg_lab.client.calls.shared_inputs import FIRST_ITEMS
 from mpreg_lab.values.copies.reducers import CopyWarning
 from mpreg_lab.values.shared_memory import SHARED_BYTES
 
@@ -187,12 +186,32 @@ def test_a_generator_may_fill_one_buffer_again_and_again(sharing):
     def first(batch):
         return batch["buffer"][0]
 
-    expected = list(map(first, batches(FIRST_ITEMS - 1)))
+    for first_change in (0, 5, 9):
+        expected = list(map(first, batches(first_change)))
+        for buffer in ({}, {"buffersize": 2}, {"buffersize": 20}):
+            assert list(sharing.map(first, batches(first_change), **buffer)) == expected
+            assert list(sharing.map(first, (batch for batch in batches(first_change)), **buffer)) == expected
 
-    assert list(sharing.map(first, batches(FIRST_ITEMS - 1))) == expected
-    assert list(sharing.map(first, batches(FIRST_ITEMS - 1), buffersize=5)) == expected
-    with pytest.warns(CopyWarning, match="changed a value after yielding it"):
-        list(sharing.map(first, batches(FIRST_ITEMS)))
+
+def test_an_expression_may_change_what_it_has_yielded(sharing):
+    seen = []
+
+    assert list(sharing.map(len, (seen.append(number) or seen for number in range(6)))) == [1, 2, 3, 4, 5, 6]
+
+
+def test_a_generator_gives_its_own_objects_except_with_a_buffer_which_warns(sharing):
+    def numbered(records):
+        yield from enumerate(records)
+
+    records = [{} for _ in range(8)]
+    list(sharing.map(lambda pair: mark(pair[1]), numbered(records)))
+    assert records == [{"done": True}] * 8
+
+    for changed in (0, 7):
+        records = [{"done": number != changed} for number in range(8)]
+        with pytest.warns(CopyWarning, match="buffersize") as warned:
+            list(sharing.map(lambda pair: mark(pair[1]), numbered(records), buffersize=2))
+        assert len(warned) == 1
 
 
 def test_the_exception_of_a_generator_follows_the_items_before_it(sharing):
