@@ -32,6 +32,7 @@ from mpreg_lab.workflow.scheduling.fallbacks import (
 )
 from mpreg_lab.workflow.scheduling.retries import asked_delay_s, kinds_of, notice_of_delay
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
+from mpreg_lab.workflow.scheduling.sites import is_one_of_several, site_of
 
 from .calling.invoke import Arguments, Invocation, arguments_of, invoke_async, is_of_function
 from .driver import Driver
@@ -157,7 +158,11 @@ class InlineRun:
                 kinds=kinds_of(type(error)) if is_of_function(error) else kinds_outside_function(error),
                 retry_after_s=asked_delay_s(error, runtime.time()),
             )
-            if text := notice_of_delay(step, piece.attempt, event.failure.type_name, event.kinds, event.retry_after_s):
+            if event.retry_after_s and (site := site_of(error)):
+                steps = self._scheduler.rows.steps
+                others = ((each.args, each.kwargs) for each in steps if each.function == step.function)
+                event = replace(event, has_other_sites=is_one_of_several(site, [step.args, step.kwargs], others))
+            if text := notice_of_delay(step, event):
                 user_line().warn(text)
         else:
             ended_s = driver.now_s

@@ -505,7 +505,7 @@ class EntryRun:
 
     def _warn_of_delay(self, event: Raised) -> None:
         step, asked_s = self._rows.steps[event.key], event.retry_after_s or 0.0
-        text = notice_of_delay(step, event.attempt, event.failure.type_name, event.kinds, asked_s)
+        text = notice_of_delay(step, event)
         if text and self._scheduler.attempts.is_current(event.key, event.attempt):
             self.warn(text, "no retry" if asked_s > LONGEST_DELAY_S else "late retry")
 

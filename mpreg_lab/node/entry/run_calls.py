@@ -39,7 +39,7 @@ from mpreg_lab.protocol.messages import (
     spans_of,
 )
 from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
-from mpreg_lab.values.blocks import InBlock, block_of, for_call
+from mpreg_lab.values.blocks import LARGEST_BYTES, InBlock, block_of, for_call
 from mpreg_lab.values.items import Item
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.cache_notes import ALWAYS_RUNS
@@ -63,6 +63,7 @@ from mpreg_lab.workflow.scheduling.events import (
 )
 from mpreg_lab.workflow.scheduling.fallbacks import Shortened, ShortenedLists, fallbacks_for
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
+from mpreg_lab.workflow.scheduling.sites import compared_keys, is_one_of_several, sites_in
 from mpreg_lab.workflow.steps.findings import EVERYTHING
 
 from .run_batches import ItemArguments, LargeInRanges, item_for, returned_many
@@ -571,8 +572,35 @@ class RunCalls:
                     usage,
                     kinds=outcome.kinds,
                     retry_after_s=outcome.retry_after_s,
+                    has_other_sites=bool(outcome.site) and self._has_other_sites(key, outcome.site),
                 )
         return None
+
+    def _has_other_sites(self, key: int, site: str) -> bool:
+        """Whether other items of a loop do not use the site that has refused one."""
+        if key >= len(self._arguments):  # The run has ended.
+            return False
+        steps = self._rows.steps
+        function = steps[key].function
+        keys = (other for other in compared_keys(key, len(self._arguments)) if steps[other].function == function)
+        return is_one_of_several(site, self._visible_items([key]), self._visible_items(keys))
+
+    def _visible_items(self, keys: Iterable[int]) -> Iterator[Any]:
+        """Yield the inputs of steps without unpickling them. Each site in a pickle counts as an item."""
+        seen = set()
+        for key in keys:
+            arguments = self._arguments[key]
+            own = arguments.block.value if isinstance(arguments, InBlock) else arguments
+            for payload in (own, *map(self._results.values.get, self._rows.needs[key])):
+                if not isinstance(payload, Payload) or payload in seen:
+                    continue
+                seen.add(payload)
+                if payload.is_loaded:
+                    value = payload.value()
+                    yield from value if type(value) is list else [value]  # A fan-out can be over a result.
+                elif payload.size_bytes <= LARGEST_BYTES:
+                    head, buffers = payload.pack()
+                    yield from sites_in(b" ".join([head, *buffers]).decode("latin-1"))
 
     def _could_discard(self, key: int) -> bool:
         """Whether `keep="returned"` would discard the result of a step, or one of its inputs."""

@@ -62,6 +62,7 @@ from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from mpreg_lab.workflow.record import MEASURED_S, Usage
 from mpreg_lab.workflow.scheduling.fallbacks import aligns, check_lengths, kinds_outside_function, with_fallbacks
 from mpreg_lab.workflow.scheduling.retries import asked_delay_s, kinds_of
+from mpreg_lab.workflow.scheduling.sites import site_of
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.text import whole
 
@@ -479,6 +480,7 @@ class Caller:
             is_ours = True
         self.explain(error)
         exception, description = reportable(error, (__file__, awaiting.__file__, *files))
+        asked_s = asked_delay_s(error, runtime.time())
         return CallFailed(
             call.key,
             call.attempt,
@@ -491,7 +493,8 @@ class Caller:
             None if ran_s < MEASURED_S else self._usage(job, began_s, ran_s),
             None if cached is None else cached.lookup(),
             kinds_outside_function(error) if is_ours else kinds_of(type(error)),
-            asked_delay_s(error, runtime.time()),
+            asked_s,
+            site_of(error) if asked_s else "",
         )
 
     def _usage(self, job: Job, began_s: float, ran_s: float) -> Usage:

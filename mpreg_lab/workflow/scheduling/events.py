@@ -122,6 +122,8 @@ class Raised(_Event, frozen=True):
     """The names of the class of the exception and of its bases. Empty: the function has not raised it."""
     retry_after_s: float | None = None
     """The delay that the exception asks for."""
+    has_other_sites: bool = False
+    """Whether other items of the loop do not use the site that asks for it."""
 
 
 class Lost(_Event, frozen=True):

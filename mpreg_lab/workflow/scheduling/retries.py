@@ -13,6 +13,8 @@ from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.step_options import RAISE, class_name
 
+from .events import Raised
+
 QUIET_DELAY_S = 60.0
 """If an exception asks for a longer delay, there is a warning."""
 LONGEST_DELAY_S = 86_400.0
@@ -58,19 +60,25 @@ def delay_s(step: Step, attempt: int, asked_s: float | None, chance: float) -> f
     return max(backoff_s, asked_s or 0.0) * (1 + step.jitter * chance)
 
 
-def pauses_loop(step: Step, attempt: int, type_name: str, kinds: Sequence[str], asked_s: float | None) -> bool:
+def pauses_loop(step: Step, event: Raised) -> bool:
     """Return whether the other items wait for the delay that an item asks for. They do if its loop goes on."""
-    if not asked_s or asked_s > LONGEST_DELAY_S or line_of(step.name) == step.name:
+    asked_s = event.retry_after_s
+    if not asked_s or asked_s > LONGEST_DELAY_S or event.has_other_sites or line_of(step.name) == step.name:
         return False
-    return step.on_error != RAISE or (attempt <= step.retries and is_retried(step, type_name, kinds))
+    return step.on_error != RAISE or _has_retry(step, event)
 
 
-def notice_of_delay(step: Step, attempt: int, type_name: str, kinds: Sequence[str], asked_s: float | None) -> str:
+def _has_retry(step: Step, event: Raised) -> bool:
+    return event.attempt <= step.retries and is_retried(step, event.failure.type_name, event.kinds)
+
+
+def notice_of_delay(step: Step, event: Raised) -> str:
     """Return the warning about a long delay that an exception asks for. Empty if there is none, or nothing waits."""
+    asked_s, type_name = event.retry_after_s, event.failure.type_name
     if asked_s is None or asked_s <= QUIET_DELAY_S:
         return ""
-    is_loop_paused = pauses_loop(step, attempt, type_name, kinds, asked_s)
-    if not is_loop_paused and (attempt > step.retries or not is_retried(step, type_name, kinds)):
+    is_loop_paused = pauses_loop(step, event)
+    if not is_loop_paused and not _has_retry(step, event):
         return ""
     asks = f"step {step.name!r} has raised {type_name}, whose Retry-After asks for a delay of {asked_s:,.0f} s"
     if asked_s > LONGEST_DELAY_S:
@@ -85,16 +93,21 @@ def asked_delay_s(error: BaseException, now: float) -> float | None:
     Args:
         now: Seconds since 1970, as the header can be a date.
     """
-    cause: Any = error
-    for _ in range(_MOST_CAUSES):
+    for cause in with_causes(error):
         for name, find in _PLACES.items():
             with suppress(Exception):  # attributes of a user's exception
                 attribute = getattr(cause, name, None)
                 if attribute is not None and math.isfinite(found_s := _seconds(find(attribute), now)):
                     return max(0.0, found_s)
-        if (cause := cause.__cause__) is None:
-            break
     return None
+
+
+def with_causes(error: BaseException) -> list[BaseException]:
+    """Return an exception and its first causes."""
+    found = [error]
+    while len(found) < _MOST_CAUSES and (cause := found[-1].__cause__) is not None:
+        found.append(cause)
+    return found
 
 
 def _header(headers: Any) -> Any:

@@ -536,7 +536,7 @@ class RunScheduler:
             self._fail(key, event.error, event.failure, event.now_s)
 
     def _pause(self, step: Step, event: Raised, asked_s: float) -> None:
-        if pauses_loop(step, event.attempt, event.failure.type_name, event.kinds, asked_s):
+        if pauses_loop(step, event):
             self._deadlines.pause(step.function, event.now_s + asked_s)
             self.record.paused_until_s = max(self._deadlines.pauses.values())
 

@@ -2,7 +2,10 @@
 
 import threading
 import time
+from types import SimpleNamespace
+from urllib.error import HTTPError
 
+import pandas as pd
 import pytest
 
 from mpreg_lab import Client, LocalCluster, current_step
@@ -84,3 +87,30 @@ def test_a_loop_does_not_pause_before_it_fails_nor_for_more_than_a_day(cluster):
         list(cluster.map("refuse_first", range(3), [3600] * 3))
 
     assert list(cluster.options(on_error=None).map("refuse_first", range(3), [LONGEST_DELAY_S + 1] * 3)) == [None, 1, 2]
+
+
+def visit(item):
+    """Stands for a request to the site that an item names."""
+    url = getattr(item, "url", item)
+    url = url if "://" in str(url) else f"https://shop-{url}.example/0"
+    if url == "https://shop-1.example/0" and current_step().attempt == 1:
+        raise HTTPError(url, 503, "closed", {"Retry-After": "0.01"}, None)
+    return True
+
+
+@pytest.mark.parametrize("processes", [False, True])
+def test_a_loop_pauses_for_its_only_site_but_not_for_one_of_several(processes):
+    one = [f"https://shop-1.example/{page}" for page in range(4)]
+    several = [*one, "https://shop-11.example/0"]
+    loops = {
+        "addresses": lambda executor, urls: executor.map(visit, urls),
+        "objects": lambda executor, urls: executor.map(visit, [SimpleNamespace(url=url) for url in urls]),
+        "rows": lambda executor, urls: executor.apply(pd.DataFrame({"url": urls}), visit, axis=1),
+        "numbers": lambda executor, urls: executor.map(visit, [1 if url in one else 2 for url in urls]),
+    }
+    with LocalCluster(1, slots=1, processes=processes) as cluster:
+        for name, loop in loops.items():
+            for options in ({"retries": 1}, {"on_error": True}):
+                for urls in (one, several):
+                    assert list(loop(cluster.options(**options), urls)) == [True] * len(urls)
+                    assert bool(cluster.runs[-1].record.paused_until_s) == (urls is one), (name, options, urls)
