@@ -358,6 +358,18 @@ def test_a_list_below_a_seed_has_the_numbers_of_python_and_a_frame(notebook):
     assert run(notebook, "last.frame('peaks')[['size', 'result']].values.tolist() == [[2, right[0]], [5, right[1]]]")
 
 
+@pytest.mark.parametrize("flags", ["", "--assign"])
+def test_a_loop_whose_function_memoizes_has_a_frame_and_its_items(notebook, flags):
+    run(notebook, "known = {}\ndef area(w, h): return known.setdefault((w, h), w * h)")
+    loop = "for w in widths:\n  for h in (5, 7):\n    areas.append(area(w, h))"
+
+    said(notebook, f"widths = [2, 3]\nareas = []\n{loop}\nbest = max(areas)", f"-o last {flags}")
+
+    rows = run(notebook, "last.frame('areas')[['w', 'h', 'result']].values.tolist()")
+    assert rows == [[2, 5, 10], [2, 7, 14], [3, 5, 15], [3, 7, 21]]
+    assert run(notebook, "last['areas', 3, 5]") == 15
+
+
 def test_without_a_cluster_a_cell_uses_the_automatic_one_or_says_how_to_start_nodes_with_resources(shell):
     with capture_output() as captured:
         shell.run_cell("%%mpreg\nn = abs(-1) @ ('gpu', 'model')")

@@ -325,9 +325,22 @@ def loops():
             joblib.Parallel(backend="mpreg", n_jobs=2)(joblib.delayed(pow)(x, exp=2) for x in range(5))
 
 
+def pickles():
+    """Pickle records and saved runs, as a user may."""
+    import pickle
+
+    from mpreg_lab.client.history import SavedRun
+
+    with launched() as cluster:
+        list(cluster.map(square, range(3)))
+        runs = [cluster.runs[-1], cluster.run(Workflow([Step("a", "square", (4,))]))]
+        pickled = [(run.record, SavedRun.from_json(run.to_json())) for run in runs]
+        Path("written/runs.pickle").write_bytes(pickle.dumps(pickled))
+
+
 PARTS = {
     part.__name__: part
-    for part in (values, errors, code, json, failure, cached, maps, ranges, applies, cached_map, loops)
+    for part in (values, errors, code, json, failure, cached, maps, ranges, applies, cached_map, loops, pickles)
 }
 
 if __name__ == "__main__":

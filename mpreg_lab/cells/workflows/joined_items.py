@@ -1,4 +1,4 @@
-"""The parameters of comprehensions that are one step, as below a seed. `run.frame` still lists their items."""
+"""The parameters of loops that are one step, as below a seed. `run.frame` still lists their items."""
 
 from __future__ import annotations
 
@@ -16,13 +16,18 @@ _ONLY_LIST = frozenset(("range", "zip", "enumerate", "sorted", "len", "items", "
 
 
 def joined_items(flow: Flow, scope: Mapping[str, Any]) -> dict[str, dict[str, tuple[ParameterValue, ...]]]:
-    """Return the parameters of each list that would be a fan-out without a seed or a figure. They can be unknown."""
+    """Return the parameters of each list that would be a fan-out if its items had no order. They can be unknown."""
     joined = {other for each in flow.steps if each.is_block or each.joined for other in (each, *each.joined)}
     found = {}
     for statement in joined:
         match statement.node:
             case ast.Assign([ast.Name(name)], ast.ListComp() as items) if flow.latest[name].maker is statement:
-                found[name] = _parameters(statement, items, scope) if not statement.changed else {}
+                found[name] = _parameters(statement, items, scope)
+    for statement in flow.steps:
+        if statement.written.collects is not None:
+            name, items = statement.written.collects
+            if name in flow.latest and flow.latest[name].maker is statement:
+                found[name] = _parameters(statement, items, scope)
     return found
 
 
@@ -37,6 +42,8 @@ def _parameters(
     if any(ast.unparse(function).rpartition(".")[2] not in _ONLY_LIST for function in called):
         return {}
     used = {name.id for name in free_names(loops)}
+    if not used.isdisjoint([*statement.changed, *statement.changed_globals]):
+        return {}
     if any(statement.inputs.get(name) or isinstance(scope.get(name), Iterator) for name in used):
         return {}
     try:

@@ -9,7 +9,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import reduce
 from types import ModuleType
 from typing import Any
@@ -47,6 +47,7 @@ class Written:
         functions: Those of them that are only called.
         loop: The loop that it replaces.
         start: The line `out = []` that it replaces too.
+        collects: If it is a loop that fills an empty list in order, that list and the comprehension for it.
     """
 
     node: ast.stmt
@@ -57,6 +58,7 @@ class Written:
     functions: set[str] = field(default_factory=set)
     loop: ast.For | None = None
     start: ast.stmt | None = None
+    collects: tuple[str, ast.ListComp] | None = None
 
     @property
     def is_fan_out(self) -> bool:
@@ -378,10 +380,15 @@ def with_fan_outs(
             case ast.Assign([ast.Name(name)], value):
                 sizes[name] = _number(value, sizes) or range(min(_length(value, sizes), MAX_STEPS))
         loop = each.node
-        if not isinstance(loop, ast.For) or loop in kept or (collected := _collected(loop, sizes)) is None:
+        if not isinstance(loop, ast.For) or (collected := _collected(loop, sizes)) is None:
             found.append(each)
             continue
         name, items = collected
+        last = next((other for other in reversed(found) if name in names_in(other.node)), None)
+        begins_empty = last is not None and ast.unparse(last.node) == f"{name} = []"
+        if loop in kept:
+            found.append(replace(each, collects=collected if begins_empty else None))
+            continue
         if loop in listed:
             iterable = items.generators[0].iter
             step = ast.unparse(iterable)
@@ -390,9 +397,8 @@ def with_fan_outs(
             items.generators[0].iter = at(loop.iter, ast.Name(step, ast.Load()))
         targets = set(assigned_names(loop))
         is_read_later = any(targets & _reads(later.node) for later in statements[position + 1 :])
-        last = next((other for other in reversed(found) if name in names_in(other.node)), None)
         start = None
-        if last is not None and ast.unparse(last.node) == f"{name} = []":
+        if last is not None and begins_empty:
             found.remove(last)
             start = last.node
             made: list[ast.stmt] = [ast.Assign([ast.Name(name, ast.Store())], items)]

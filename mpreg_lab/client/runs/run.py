@@ -291,7 +291,7 @@ class Run(SavedRun):
 
     def _item(self, name: str | tuple[Any, ...]) -> Any:
         if isinstance(name, tuple):
-            name = self._step_with(name)
+            return self._result_with(name, self._item)
         if (group := self.record.group(name)) is not None:
             return self._items(group)
         return self._result(StepName(name))

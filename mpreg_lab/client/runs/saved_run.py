@@ -35,7 +35,7 @@ from mpreg_lab.view.summaries.tables import (
     results_of_steps,
     sweep_frame,
 )
-from mpreg_lab.workflow.model import Group
+from mpreg_lab.workflow.model import Group, ParameterValue
 from mpreg_lab.workflow.parameters import step_with
 from mpreg_lab.workflow.plan import did_you_mean
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
@@ -77,13 +77,15 @@ class SavedRun:
 
     __dir__ = public_dir
 
+    # These are defaults of the class, because runs that earlier releases have pickled lack them.
+    _has_output = False
+    """Whether the current cell has the output of the steps and the last value, which its view then leaves out."""
+    _is_folded = False
+    """Whether a notebook shows only the first line of its view, if it has succeeded."""
+
     def __init__(self, record: RunRecord, results: Mapping[str, Any] | None = None) -> None:
         self.record = record
         self.plain = False
-        self._has_output = False
-        """Whether the current cell has the output of the steps and the last value, which its view then leaves out."""
-        self._is_folded = False
-        """Whether a notebook shows only the first line of its view, if it has succeeded."""
         self._results = dict(results or {})
 
     @classmethod
@@ -118,7 +120,9 @@ class SavedRun:
             UnknownStepError: If the run has no such step or fan-out.
             SavedRunError: If the result was not saved.
         """
-        name = self._step_with(name) if isinstance(name, tuple) else self.record.known(name)
+        if isinstance(name, tuple):
+            return self._result_with(name, self.__getitem__)
+        name = self.record.known(name)
         if name in self._results:
             return self._results[name]
         results = self.results
@@ -182,12 +186,9 @@ class SavedRun:
         """
         if fan_out is None:
             return sweep_frame(self.record, results_of_steps(self.record, self.shown_results()))
-        cell = self.record.cell
-        of_cell = None if cell is None else cell.lines.get(fan_out)
-        if of_cell is not None and of_cell.items is not None and self.record.group(fan_out) is None:
-            # Its items are one step, as below a seed.
+        if (parameters := self._joined_items(fan_out)) is not None:
             results = self[fan_out]
-            return items_frame(self.record, [StepName(fan_out)] * len(results), of_cell.items, dict(enumerate(results)))
+            return items_frame(self.record, [StepName(fan_out)] * len(results), parameters, dict(enumerate(results)))
         group = self._fan_out(fan_out)
         known = results_of_steps(self.record, self.loadable_results())
         found: dict[StepName, Any] = {}
@@ -425,10 +426,20 @@ class SavedRun:
             raise UnknownStepError(f"{name!r} is a single step, not a fan-out. Its result is run[{name!r}]")
         raise self._unknown(name)
 
-    def _step_with(self, key: tuple[Any, ...]) -> StepName:
-        """Return the step for a key that consists of the name of a fan-out and the values of its parameters."""
+    def _result_with(self, key: tuple[Any, ...], result_of: Callable[[str], Any]) -> Any:
+        """Return the result for a key that consists of the name of a fan-out and the values of its parameters."""
         name, *values = key or ("",)
-        return step_with(self._fan_out(name), values)
+        parameters = self._joined_items(name)
+        if parameters is None:
+            return result_of(step_with(self._fan_out(name), values))
+        results = result_of(name)
+        steps = tuple(StepName(f"{name}[{position}]") for position in range(len(results)))
+        return results[steps.index(step_with(Group(name, steps, parameters), values))]
+
+    def _joined_items(self, name: str) -> dict[str, tuple[ParameterValue, ...]] | None:
+        """Return the parameters of a list of a cell whose items are one step, as below a seed. None: it is none."""
+        line = None if self.record.cell is None else self.record.cell.lines.get(name)
+        return None if line is None or self.record.group(name) is not None else line.items
 
     def _unknown(self, name: object) -> UnknownStepError:
         known = [*self.record.steps, *(group.name for group in self.record.groups)]

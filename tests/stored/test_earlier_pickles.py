@@ -1,0 +1,22 @@
+"""Records and saved runs that users have pickled with a release can be copied and shown."""
+
+import pickle
+
+import pytest
+
+from mpreg_lab.client.history import SavedRun
+from tests.stored.copies import FIXTURES
+
+
+@pytest.mark.parametrize("release", ["8728cc5a", "1be54e67"])
+def test_the_pickled_runs_of_a_release_have_all_attributes_and_views(release):
+    pairs = pickle.loads((FIXTURES / f"{release}-pickles" / "runs.pickle").read_bytes())
+
+    for (record, saved), steps in zip(pairs, (3, 1), strict=True):
+        for run in (saved, SavedRun(record), SavedRun(record.copy())):
+            new = SavedRun.from_json(run.to_json())
+            for old, current in ((run, new), (run.record, new.record), (run.record.table, new.record.table)):
+                assert [name for name in vars(current) if not hasattr(old, name)] == []
+            assert list(run.frame()["status"]) == ["done"] * steps
+            assert "square" in run._repr_mimebundle_()["text/html"]
+    assert pairs[1][1]["a"] == 16
