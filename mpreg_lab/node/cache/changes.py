@@ -73,7 +73,13 @@ class Line(msgspec.Struct):
 
 
 def reasons_for(
-    lookup: Lookup, last: Line | None, *, is_member: bool, is_new: Callable[[StepName], bool], ttl_s: float | None
+    lookup: Lookup,
+    last: Line | None,
+    *,
+    is_member: bool,
+    is_new: Callable[[StepName], bool],
+    ttl_s: float | None,
+    members: int = 0,
 ) -> tuple[Reason, ...]:
     """Return why a step was not found in the cache. If some arguments are pending: why it will run in any case.
 
@@ -82,6 +88,7 @@ def reasons_for(
         is_member: Whether the step belongs to a fan-out.
         is_new: Returns whether another step of this run is new.
         ttl_s: The maximum age of its cached result.
+        members: The number of steps that its fan-out has now.
     """
     if any(argument.is_pending for argument in lookup.arguments):
         return () if last is None else _own_changes(lookup, last, is_member=is_member)
@@ -92,6 +99,11 @@ def reasons_for(
         return (Reason(ReasonKind.MISSING, f"not cached: {problem}" if problem else text),)
     changed = [argument for argument in lookup.arguments if argument.digest not in last.seen.get(argument.name, ())]
     if is_member and any(_makes_new_step(argument, last, is_new) for argument in changed):
+        return (NEW,)
+    # An object among the items may have been edited. But if there are more items than before, it is an added one.
+    earlier = len(last.seen.get(_KEYS, ()))
+    items = [each for each in changed if not each.inputs and len(last.seen.get(each.name, ())) >= min(2, earlier)]
+    if items and members > earlier:
         return (NEW,)
     unknown = NEW if is_member else Reason(ReasonKind.ARGUMENT, "its arguments or variables changed")
     return _described(lookup.parts, changed, last) or _added_or_removed(lookup, last) or (unknown,)

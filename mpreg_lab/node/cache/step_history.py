@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import count
 from typing import TYPE_CHECKING
@@ -181,6 +181,8 @@ class RunNotes:
         self.claimed: list[str] = []
         self._last: dict[StepName, Line | None] = {}
         self._now: dict[StepName, Line] = {}
+        self._members = Counter[StepName]()
+        self._counted = 0
         self._new: set[StepName] = set()
         self._groups = {step: group.name for group in record.groups for step in group.steps}
         self._draws: dict[str, Draws | None] = {}
@@ -262,13 +264,24 @@ class RunNotes:
             self._last[line] = next((run for run in earlier if run is not None), None)
         if not note.reasons and not is_hit:
             is_new, ttl_s = self._new.__contains__, options.cache_ttl_s
-            reasons = reasons_for(lookup, self._last[line], is_member=line != name, is_new=is_new, ttl_s=ttl_s)
+            last = self._last[line]
+            members = 0 if last is None else self._members_of(line)
+            reasons = reasons_for(lookup, last, is_member=line != name, is_new=is_new, ttl_s=ttl_s, members=members)
             note = msgspec.structs.replace(note, reasons=reasons)
             if reasons == (NEW,):
                 self._new.add(name)
         if note.reasons and self._cell is not None and (written := self._cell.of(name)) is not None:
             note = msgspec.structs.replace(note, reasons=in_words_of_cell(note.reasons, written, lookup.arguments))
         self._record.table.cache[key] = note
+
+    def _members_of(self, line: StepName) -> int:
+        """Return the number of steps that a line has so far."""
+        names = self._record.table.names
+        if self._counted < len(names):
+            added = names[self._counted :]
+            self._counted += len(added)
+            self._members.update(map(line_of, added))
+        return self._members[line]
 
     def _remember(self, name: StepName, options: Step, lookup: Lookup) -> None:
         """Add a step that has succeeded to its line, with which the next run is compared."""
