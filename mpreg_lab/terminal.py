@@ -46,12 +46,30 @@ _NO_NOTEBOOK = (
     "or return them"
 )
 _TOO_MANY = f"only the first {MOST_FIGURES} figures of a loop are shown. Save the others with savefig(), or return them"
+_ADVICE = (
+    '<div class="mpreg-advice tex2jax_ignore mathjax_ignore" '
+    'style="margin:4px 0;padding:2px 10px;border-left:3px solid #56b4e9;font-size:13px">{}</div>'
+)
 _NOT_ASCII = re.compile("[^ -~]")
 
 
 def say(text: str, stream: TextIO | None = None) -> None:
     """Write a message and a line end. Control codes in it are shown, so the terminal does not execute them."""
     write(plain(text) + "\n", stream)
+
+
+def advise(text: str) -> None:
+    """Give advice. A notebook shows standard error in red, which is for errors and for results that may be wrong."""
+    if sys.stdout is not None:
+        sys.stdout.flush()  # What the program has printed comes first.
+    display = _notebook_display()
+    if display is None:
+        say(text, sys.stderr)
+        return
+    from html import escape  # Nodes do not need it.
+
+    text = plain(text)
+    display({"text/plain": text, "text/html": _ADVICE.format(escape(text))}, raw=True)
 
 
 def write(text: str, stream: TextIO | None = None) -> None:

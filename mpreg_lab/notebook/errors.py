@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
@@ -30,6 +31,7 @@ from mpreg_lab.view.summaries.failures import failure_groups
 from mpreg_lab.workflow.record import StepRecord
 from mpreg_lab.workflow.steps.text import plain
 
+from .earlier_runs import words_for
 from .shell import notebook_shell
 from .step_output import line_of
 
@@ -106,7 +108,12 @@ def _failed(run: Run, cell: str, lines: Mapping[StepName, int], variable: str) -
     lines_only = by_lines(run.record)
     if skipped := [line(lines_only.title(step.name), 60) for step in lines_only.skipped]:
         shown.append(f"Skipped as a result: {listed(skipped, 8)}")
-    return [*shown, _kept(run), *map(plain, run._advice_for(variable))]
+    return [*shown, _kept(run), *map(plain, run._advice_for(variable)), _how_to_debug(run)]
+
+
+def _how_to_debug(run: Run) -> str:
+    command = shlex.join(["%mpreg", "debug", *words_for(run, {})])
+    return f"To debug the failed step with its variables: {plain(command)}"
 
 
 def _failed_step(run: Run, step: StepRecord, cell: str, lines: Mapping[StepName, int]) -> list[str]:

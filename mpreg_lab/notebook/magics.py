@@ -82,6 +82,7 @@ class WorkflowCell:
         # Replace the line of the magic by an empty line, so that errors contain the line numbers of the cell.
         self._text = "\n" + text
         self._stays = stays
+        self._began_at = runtime.time()
         self._lines: Mapping[StepName, int] = {}
         self._cluster: AnyCluster | None = None
         self._used = UsedResults()
@@ -181,6 +182,7 @@ class WorkflowCell:
             try:
                 with self._without_traceback(), shown_if_slow(notebook, preview, out) as shown:
                     run = target.submit(workflow, timeout=timeout or settings.current.timeout)
+                run.record.start_s = max(0.0, (run.record.began_at or 0.0) - self._began_at)
                 mark_outdated(run, outdated)
                 run.constants = self._outcome.values
                 cell_names(notebook.names).add(built, run)
@@ -193,7 +195,7 @@ class WorkflowCell:
             options: dict[str, Any] = {"cluster": cluster, "out": out, "timeout": timeout, "keep": keep, "cache": cache}
             return self._resume(built.rest, run, name, plain=plain, **options)
         if not notebook.silent:
-            advise(run.record)
+            advise(run.record, in_magic=True)
         return watched
 
     @contextlib.contextmanager

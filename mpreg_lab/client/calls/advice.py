@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Collection
 
 from mpreg_lab import terminal
@@ -17,13 +16,19 @@ _said: set[tuple[str, str]] = set()
 
 
 def advise(
-    record: RunRecord, packed_s: float = 0.0, *, may_use_threads: bool = False, kinds: Collection[str] = ()
+    record: RunRecord,
+    packed_s: float = 0.0,
+    *,
+    may_use_threads: bool = False,
+    kinds: Collection[str] = (),
+    in_magic: bool = False,
 ) -> None:
-    """Write the cause to standard error, unless it was given for the same function before.
+    """Give the cause, unless it was given for the same function before.
 
     Args:
         may_use_threads: Whether it is a loop that `threads=True` would let run more items at once.
         kinds: The only causes to give. Empty: all.
+        in_magic: Whether the user has written a magic, and needs its flags in place of Python's keywords.
     """
     if record.now_s + packed_s < SHORTEST_S or is_in_step() or not is_wanted():
         return
@@ -34,4 +39,4 @@ def advise(
         return
     if (found.kind, found.function) not in _said:
         _said.add((found.kind, found.function))
-        terminal.say(found.text, sys.stderr)
+        terminal.advise(found.text_for_magic(usable_processors()) if in_magic else found.text)

@@ -63,6 +63,8 @@ _TEXT_LIMIT = 400_000
 _RESULTS = 50
 _EVENTS = 500
 _SLOWEST = 10
+NOTABLE_START_S = 0.25
+"""A shorter start is part of the total, but is not named."""
 
 
 def headline(record: RunRecord, counts: Counter[StepStatus] | None = None) -> str:
@@ -94,11 +96,16 @@ def _delays(record: RunRecord) -> list[str]:
 
 
 def took(record: RunRecord) -> str:
-    """Return the duration of a run, and the total with the runs that it continues. Empty while it is in progress."""
+    """Return the time of a run with its start, and the total with the runs that it continues. Empty before its end."""
     if record.duration_s is None:
         return ""
-    total = f" ({duration(record.earlier_s + record.duration_s)} with the earlier runs)" if record.earlier_s else ""
-    return duration(record.duration_s) + total
+    total_s = record.start_s + record.duration_s
+    text = duration(total_s)
+    if record.start_s >= NOTABLE_START_S:
+        text += f" ({duration(record.start_s)} to start)"
+    if record.earlier_s:
+        text += f" ({duration(record.earlier_s + total_s)} with the earlier runs)"
+    return text
 
 
 def partial_line(record: RunRecord) -> str:
@@ -139,6 +146,7 @@ class RunState(msgspec.Struct, frozen=True):
     status: RunStatus
     headline: str
     counts: dict[str, int]
+    start_s: float
     now_s: float
     duration_s: float | None
     took: str
@@ -321,6 +329,7 @@ def state(
             status=record.status,
             headline=headline(record, counts),
             counts={status.value: counts[status] for status in StepStatus if counts[status]},
+            start_s=record.start_s,
             now_s=record.now_s,
             duration_s=record.duration_s,
             took=took(record),

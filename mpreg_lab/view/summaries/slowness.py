@@ -26,11 +26,32 @@ _MOST_ROWS = 20_000
 
 
 class Slowness(NamedTuple):
-    """A cause, the function that it concerns, and a message with its remedy."""
+    """A cause, the function that it concerns, and a message that leads up to its remedy."""
 
     kind: str
     function: str
-    text: str
+    finding: str
+
+    @property
+    def text(self) -> str:
+        """The message for a caller of the Python API."""
+        return self.finding + _REMEDIES[self.kind][0]
+
+    def text_for_magic(self, processors: int) -> str:
+        """Return the message for a cell with a magic."""
+        return self.finding + _REMEDIES[self.kind][1].format(processors=processors)
+
+
+_REMEDIES = {
+    "waiting": ("the options threads=True, n_jobs=32", "%%mpreg_parallel --threads --jobs 32"),
+    "threads": ("cluster = LocalCluster(-1, processes=True)", "%mpreg start {processors} --processes"),
+    "data": (
+        "parallel_map(lambda path: summarize(read(path)), paths), or use threads: cluster = LocalCluster(2)",
+        "[read_and_summarize(path) for path in paths], or use threads: %mpreg start 2",
+    ),
+    "step": ("", ""),
+}
+"""The end of the message for each kind, in Python and with magics."""
 
 
 def why_not_faster(record: RunRecord, processors: int, packed_s: float = 0.0) -> Slowness | None:
@@ -71,8 +92,7 @@ def mostly_waited(record: RunRecord) -> Slowness | None:
         return None  # The time went into something else than the items.
     text = (
         "The items of this loop mostly waited, and hardly used a processor. If they call a service and are "
-        "thread-safe, run more of them at once with the options threads=True, n_jobs=32, "
-        "or %%mpreg_parallel --threads --jobs 32"
+        "thread-safe, run more of them at once with "
     )
     return Slowness("waiting", table.functions[0], text)
 
@@ -105,7 +125,7 @@ def _took_turns(table: StepTable, span_s: float, ran_s: float) -> Slowness | Non
     function = table.functions[max(measured, key=lambda row: measured[row].cpu_s or 0.0, default=0)]
     text = (
         f"This was no faster than a loop: {ran_s / span_s:.0f} steps ran at once, but as threads that took turns for "
-        "the GIL on one processor. To use all processors: cluster = LocalCluster(-1, processes=True)"
+        "the GIL on one processor. To use all processors: "
     )
     return Slowness("threads", function, text)
 
@@ -128,7 +148,6 @@ def _moved_data(table: StepTable, ran_s: float, packed_s: float) -> Slowness | N
     text = (
         f"Moving at least {moved_bytes / 1e6:,.0f} MB between processes took {duration(moved_s)}, "
         f"and computing {duration(ran_s)}. Let one function load and reduce the data, as in "
-        "parallel_map(lambda path: summarize(read(path)), paths), or use threads: cluster = LocalCluster(2)"
     )
     return Slowness("data", table.functions[max(sizes, key=sizes.__getitem__)], text)
 
