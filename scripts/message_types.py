@@ -15,13 +15,20 @@ from mpreg_lab.view import cluster
 from mpreg_lab.view.drawing import graph
 from mpreg_lab.view.formats import values
 from mpreg_lab.view.reports import state
-from mpreg_lab.view.summaries import progress
+from mpreg_lab.view.summaries import item_tables, progress
 
 __all__ = ["declarations", "main"]
 
 FOLDER = Path(widgets.__file__).parent
 MESSAGES: dict[str, tuple[type[msgspec.Struct], ...]] = {
-    "run_messages.d.ts": (graph.Picture, state.RunState, state.RunDetail, values.Rendered, progress.ProgressLine),
+    "run_messages.d.ts": (
+        graph.Picture,
+        state.RunState,
+        state.RunDetail,
+        values.Rendered,
+        progress.ProgressLine,
+        item_tables.ItemPage,
+    ),
     "cluster_messages.d.ts": (
         cluster.ClusterScene,
         cluster.ClusterLoad,

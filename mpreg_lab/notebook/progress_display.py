@@ -160,7 +160,7 @@ class ProgressDisplay:
             self._details = RunDisplay(run) if is_open and run is not None else None
             if self._details is not None:
                 # The line cancels all runs. A re-run would not reach the code that has waited for the results.
-                self._details.view.actions = ["fetch", "stack"]
+                self._details.view.actions = ["fetch", "stack", "items"]
             self.box.children = [self.view] if self._details is None else [self.view, self._details.view]
             self.view.is_open = self._details is not None
 

@@ -24,6 +24,7 @@ from IPython.display import display
 from mpreg_lab import runtime
 from mpreg_lab.client.calls.open_run import OpenRun
 from mpreg_lab.client.calls.progress import MOMENT_S, is_wanted
+from mpreg_lab.client.runs.item_results import ItemResults
 from mpreg_lab.client.runs.previews import early_results, final_results
 from mpreg_lab.client.runs.reuse import Reuse
 from mpreg_lab.client.runs.run import Run, start_rerun
@@ -98,6 +99,7 @@ class RunDisplay:
         # A WorkflowPreview has no `cancel`. The page cannot request it before `follow`: the cell blocks the kernel.
         self._run = cast("Run", run)
         self._feed: RunFeed | None = None
+        self._items = ItemResults(self._run)
         self._out = out
         self._names = {} if names is None else names
         self.view = RunView(
@@ -111,6 +113,7 @@ class RunDisplay:
             rerun_outdated=self._rerun_outdated,
             step_at=lambda row: step_at(self._run, row),
             stack=lambda row: RunningStep(self._run, row).stack(),
+            items=lambda record: self._items.tables(record),
             refresh=self._refresh,
             folds_when_done=settings.current.finished == "folded",
         )
@@ -131,6 +134,7 @@ class RunDisplay:
         """Show the progress of a run from now on. Has no effect if the view already does this."""
         if self._feed is None or run is not self._run:
             self._run = run
+            self._items = ItemResults(run)
             self.view.has_output = run._has_output
             self._feed = RunFeed(run, self.view.update, partial(self.view.shows, "Results"))
 

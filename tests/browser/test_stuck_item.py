@@ -45,7 +45,7 @@ def test_a_stuck_item_has_its_value_its_clock_and_its_stack(lab: Lab):
     assert float(re.findall(r"([\d.]+) s\b", output.locator("tbody tr").inner_text())[-1]) >= float(before_s) - 0.2
 
     output.get_by_role("tab", name="Results").click()
-    expect(output).to_contain_text("of 5,000 results")
+    expect(output).to_contain_text("5,000 items, 200 are shown")
     output.get_by_role("tab", name="Timeline").click()
     output.locator('.mpreg-bar[title^="check[4999]"]').dispatch_event("click")
     output.locator(".mpreg-panel").get_by_role("button", name="Show stack").click()

@@ -39,7 +39,7 @@ def early_results(run: Run, record: RunRecord) -> dict[str, object]:
         if (group := record.group(name)) is not None:
             found[name] = _table(run, record, ranges_of([keys[step] for step in group.steps]))
         elif name in keys and table.status[keys[name]].succeeded:
-            found[name] = _small_result(run, StepRecord(table, keys[name]))
+            found[name] = small_result(run, StepRecord(table, keys[name]))
         if len(found) == _SHOWN:
             break
     return found
@@ -49,11 +49,11 @@ def _table(run: Run, record: RunRecord, members: Sequence[range]) -> ShownResult
     table = record.table
     done = [part for rows in members for part in ranges_where(table.status, rows, lambda status: status.succeeded)]
     steps = [StepRecord(table, row) for row in islice(chain(*done), _SHOWN)]
-    results = {record.title(step.name): _small_result(run, step) for step in steps}
+    results = {record.title(step.name): small_result(run, step) for step in steps}
     return first_results(results, sum(map(len, done)), sum(map(len, members)))
 
 
-def _small_result(run: Run, step: StepRecord) -> object:
+def small_result(run: Run, step: StepRecord) -> object:
     """Return a result without letting the run keep it. A view must not change what the caller receives later."""
     if (step.usage.out_bytes or 0) > _SMALL_BYTES:
         return _LARGE

@@ -5,7 +5,7 @@
 import { createButton, createTable, element, statusMark, svgElement } from "./dom.js";
 import { formatDuration } from "./text.js";
 
-/** @import { Bar, FaultBand, FunctionLatency, Lane, LoadLayer, Outage, Share, Span, Tick } from "./run_messages.d.ts" */
+/** @import { Bar, FaultBand, FunctionLatency, Lane, LoadLayer, Outage, Span, Tick } from "./run_messages.d.ts" */
 /** @import { Latency, Timeline } from "./run_messages.d.ts" */
 /** @import { RunView } from "./run_view.js" */
 
@@ -19,7 +19,14 @@ const SHORTEST_WINDOW_S = 1e-5;
 const DRAG_PX = 5;
 const SPAN_LAYERS = { waiting: 0, travelling: 1, running: 2 };
 const MARKED = ["failed", "retrying", "cancelled"];
-const PHASES = /** @type {const} */ (["waiting", "travelling", "computing", "running"]);
+/** @type {Record<string, string>} */
+const PHASES = {
+  queued: "The step was ready and a slot was free, but it had not begun: imports, a limit or a delay",
+  "in transit": "Its call or its result was being sent",
+  computing: "The function used a processor",
+  waiting: "The function had begun, and waited for a service, a file, a lock or a free processor",
+  running: "The function ran, and its processor time is not known",
+};
 
 /**
  * @param {number} part
@@ -395,8 +402,8 @@ export class TimelineTab {
       { class: "mpreg-legend" },
       ...colours.slice(0, 8).map(([name, colour]) => legendItem(name, "", `background:${colour}`)),
       ...[...marked].map((status) => legendItem(status, `mpreg-${status}`, "background:var(--stroke)")),
-      hasBars ? legendItem("waiting", "mpreg-key-waiting") : null,
-      hasBars ? legendItem("travelling", "mpreg-key-travelling") : null,
+      hasBars ? legendItem("queued", "mpreg-key-waiting") : null,
+      hasBars ? legendItem("in transit", "mpreg-key-travelling") : null,
       hasBars && timeline.critical.length ? legendItem("critical path", "mpreg-key-critical") : null,
     );
   }
@@ -415,6 +422,8 @@ export class LatencyTab {
     const { latency } = this.run.detail;
     if (this.shown === latency) return;
     this.shown = latency;
+    const longest = Math.max(0, ...(latency?.bars ?? []).map(({ name }) => name.length));
+    this.element.style.setProperty("--longest-name", `${7 * longest + 12}px`);
     if (!latency) this.element.replaceChildren(this.run.createPending());
     else if (latency.functions.length)
       this.element.replaceChildren(this.createCalls(latency), ...createShares(latency), ...this.createSlowest());
@@ -426,7 +435,7 @@ export class LatencyTab {
       element(
         "tr",
         {},
-        element("td", {}, this.run.createStepLink(row, name)),
+        element("td", { class: "mpreg-name" }, this.run.createStepLink(row, name)),
         element("td", { class: "mpreg-number" }, formatDuration(ran_s)),
         element("td", { title: value }, value),
       ),
@@ -439,15 +448,32 @@ export class LatencyTab {
   }
 
   /** @param {Latency} latency */
-  createCalls({ functions, ticks }) {
+  createCalls({ functions, ticks, numbers }) {
     const max_s = Math.max(...functions.map((latency) => latency.max_s));
     const { lines, labels } = createAxis(ticks, max_s);
-    const headings = ["p50", "p90", "p99", "max"].map((name) => element("span", { class: "mpreg-number" }, name));
+    const columns = Object.entries(numbers);
+    /** @param {(heading: string, texts: string[]) => string} read */
+    const createNumbers = (read) =>
+      element(
+        "div",
+        { class: "mpreg-numbers" },
+        ...columns.map(([heading, texts]) =>
+          element("span", { class: "mpreg-number", "data-column": heading }, read(heading, texts)),
+        ),
+      );
+    const headings = createNumbers((heading) => heading);
+    const rows = functions.map((latency, row) =>
+      this.createCallRow(
+        latency,
+        max_s,
+        createNumbers((_, texts) => texts[row]),
+      ),
+    );
     return element(
       "div",
       { class: "mpreg-chart mpreg-with-numbers" },
-      element("div", { class: "mpreg-lane mpreg-latency mpreg-muted" }, element("div"), element("div"), ...headings),
-      element("div", { class: "mpreg-rows" }, lines, ...functions.map((latency) => this.createCallRow(latency, max_s))),
+      element("div", { class: "mpreg-lane mpreg-latency mpreg-muted" }, element("div"), element("div"), headings),
+      element("div", { class: "mpreg-rows" }, lines, ...rows),
       labels,
     );
   }
@@ -455,9 +481,9 @@ export class LatencyTab {
   /**
    * @param {FunctionLatency} latency
    * @param {number} max_s
+   * @param {HTMLElement} numbers
    */
-  createCallRow(latency, max_s) {
-    const hasSeveral = latency.count > 1;
+  createCallRow(latency, max_s, numbers) {
     const { colour } = this.run.coloursOf(latency.function);
     /** @param {number} at_s */
     const left = (at_s) => `left:${percent(at_s, max_s)}`;
@@ -469,49 +495,38 @@ export class LatencyTab {
         style: `width:${percent(latency.max_s, max_s)}`,
       }),
       ...latency.runs_s.map((run_s) => element("i", { class: "mpreg-dot", style: left(run_s) })),
-      hasSeveral ? element("i", { class: "mpreg-median", style: left(latency.p50_s) }) : null,
+      latency.p50_s !== null ? element("i", { class: "mpreg-median", style: left(latency.p50_s) }) : null,
     );
-    const numbers = [latency.p50_s, latency.p90_s, latency.p99_s, latency.max_s];
-    return element(
-      "div",
-      { class: "mpreg-lane mpreg-latency" },
-      laneName(hasSeveral ? `${latency.function} (${latency.count.toLocaleString("en")})` : latency.function),
-      track,
-      ...numbers.map((value_s) => element("span", { class: "mpreg-number" }, formatDuration(value_s))),
-    );
+    return element("div", { class: "mpreg-lane mpreg-latency" }, laneName(latency.function), track, numbers);
   }
 }
 
 /**
- * How much of the time of the slots each function spent waiting, travelling, computing and running without computing.
+ * How the time of each function divides into phases.
  *
  * @param {Latency} latency
  */
-function createShares({ by_function }) {
-  /** @param {Share} share */
-  const total_s = (share) => share.waiting_s + share.travelling_s + share.running_s;
-  const max_s = Math.max(...by_function.map(total_s));
-  const rows = by_function.map((share) => {
-    const parts = PHASES.map((phase) => {
-      // Computing is a part of running.
-      const phase_s = share[`${phase}_s`] - (phase === "running" ? share.computing_s : 0);
-      const title = `${phase}: ${formatDuration(phase_s)}`;
-      return element("i", {
-        class: `mpreg-share-${phase}`,
+function createShares({ bars, phases }) {
+  /** @param {string} phase */
+  const classOf = (phase) => `mpreg-share-${phase.replace(" ", "-")}`;
+  const max_s = Math.max(...bars.map((bar) => bar.total_s));
+  const rows = bars.map(({ name, parts, text }) => {
+    const pieces = Object.entries(parts).map(([phase, phase_s]) =>
+      element("i", {
+        class: classOf(phase),
         style: `width:${percent(phase_s, max_s)}`,
-        title,
-      });
-    });
-    const running = total_s(share) > 0 ? Math.round((100 * share.running_s) / total_s(share)) : 0;
+        title: `${phase}: ${formatDuration(phase_s)}`,
+      }),
+    );
     return element(
       "div",
       { class: "mpreg-lane mpreg-latency" },
-      laneName(share.name),
-      element("div", { class: "mpreg-track mpreg-stack" }, ...parts),
-      element("span", { class: "mpreg-share-text" }, `${formatDuration(total_s(share))}, ${running}% running`),
+      laneName(name),
+      element("div", { class: "mpreg-track mpreg-stack" }, ...pieces),
+      element("span", { class: "mpreg-share-text" }, text),
     );
   });
-  const legend = PHASES.map((phase) => legendItem(phase, `mpreg-share-${phase}`));
+  const legend = phases.map((phase) => Object.assign(legendItem(phase, classOf(phase)), { title: PHASES[phase] }));
   return [
     element(
       "div",

@@ -2,6 +2,7 @@
 // How results and errors are shown, and the tab that lists them.
 
 import { createTable, element, statusMark } from "./dom.js";
+import { ItemTables } from "./item_tables.js";
 import { withTheme } from "./notebook_page.js";
 import { previewText, previewTitle } from "./text.js";
 
@@ -17,15 +18,20 @@ import { previewText, previewTitle } from "./text.js";
  * @param {Child[]} content
  */
 export function createSection(title, copied, ...content) {
-  const heading = element("div", { class: "mpreg-head" }, element("b", {}, title), copied ? copyButton(copied) : null);
+  const heading = element(
+    "div",
+    { class: "mpreg-head" },
+    element("b", {}, title),
+    copied ? copyButton(() => copied) : null,
+  );
   return element("section", { class: "mpreg-result" }, heading, ...content);
 }
 
-/** @param {string} text */
-function copyButton(text) {
+/** @param {() => string} read */
+function copyButton(read) {
   const button = element("button", { class: "mpreg-quiet", type: "button", "aria-label": "Copy" }, "Copy");
   button.addEventListener("click", async () => {
-    await copy(text);
+    await copy(read());
     button.textContent = "Copied";
     setTimeout(() => {
       button.textContent = "Copy";
@@ -175,25 +181,39 @@ export class ResultsTab {
   /** @param {RunView} run */
   constructor(run) {
     this.run = run;
-    this.element = element("div", { class: "mpreg-page" });
+    this.errors = element("div", { class: "mpreg-errors" });
+    this.items = new ItemTables(run, () => this.showOthers(), copyButton);
+    this.others = element("div");
+    this.element = element("div", { class: "mpreg-page" }, this.errors, this.items.element, this.others);
     /** @type {RunDetail | null} */
     this.shown = null;
     this.key = "";
   }
 
   update() {
-    const { detail, state, panel } = this.run;
-    const key = `${state.status} ${panel.answerCount} ${this.run.isDisconnected}`;
+    this.items.update();
+    this.showOthers();
+  }
+
+  /** Shows the errors, and the results that are not in a table of items. */
+  showOthers() {
+    const { detail, state, panel, isDisconnected } = this.run;
+    const { tables, error } = this.items;
+    const isWaiting = this.items.isWaiting && !tables.size && !detail.results.length;
+    const key = [state.status, panel.answerCount, isDisconnected, isWaiting, error, ...tables.keys()].join();
     if (this.shown === detail && this.key === key) return;
     this.shown = detail;
     this.key = key;
-    const sections = [...this.createErrors(), ...detail.results.map((result) => createResult(this.run, result))];
-    if (detail.withholds_results) sections.push(this.run.createPending());
-    if (!sections.length) {
+    this.errors.replaceChildren(...this.createErrors());
+    const results = detail.results.filter((result) => result.pictures.length || !tables.has(result.key));
+    const sections = results.map((result) => createResult(this.run, result));
+    if (error && !isDisconnected) sections.push(element("p", { class: "mpreg-error" }, error));
+    if (detail.withholds_results || isWaiting) sections.push(this.run.createPending());
+    if (!sections.length && !tables.size && !detail.failures.length) {
       const text = state.status === "running" ? "Results appear here as steps end." : "No results.";
       sections.push(element("p", { class: "mpreg-muted" }, text));
     }
-    this.element.replaceChildren(...sections);
+    this.others.replaceChildren(...sections);
   }
 
   createErrors() {

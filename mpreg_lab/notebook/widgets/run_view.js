@@ -16,7 +16,7 @@ import { formatClock, formatTimeLeft } from "./text.js";
 
 /** @import { Model } from "./notebook_page.js" */
 /** @import { StepStates } from "./steps.js" */
-/** @import { Picture, Rendered, RunDetail, RunState, TracePart } from "./run_messages.d.ts" */
+/** @import { ItemPage, Picture, Rendered, RunDetail, RunState, TracePart } from "./run_messages.d.ts" */
 
 /** @typedef {{ json?: string }} Encoded */
 
@@ -41,6 +41,7 @@ import { formatClock, formatTimeLeft } from "./text.js";
  * @property {boolean} [isWaiting]
  * @property {string} [hint]
  * @property {string} [error]
+ * @property {ItemPage[]} [items]
  * @property {Rendered} [result]
  * @property {string} [printed]
  * @property {string} [stack]
@@ -390,7 +391,7 @@ export class RunView {
     if (document.hidden || !this.root.offsetParent) return;
     const { at_least, left_s, now_s } = this.state;
     const now = this.now_s();
-    setText(this.clock, formatClock(now));
+    setText(this.clock, formatClock(now + this.state.start_s));
     // Counts down until the next estimate.
     setText(this.timeLeft, formatTimeLeft(left_s === null ? null : left_s - (now - now_s), at_least));
     this.tab.tick?.();
@@ -635,11 +636,19 @@ export class RunView {
    * @param {(answer: Answer) => void} onAnswer
    */
   ask(question, step, onAnswer) {
+    this.request({ kind: "ask", what: question, step }, onAnswer);
+  }
+
+  /**
+   * @param {object} content
+   * @param {(answer: Answer) => void} onAnswer
+   */
+  request(content, onAnswer) {
     this.questionCount += 1;
     const id = this.questionCount;
     const timeout = setTimeout(() => onAnswer({ isWaiting: true, hint: NO_ANSWER }), ANSWER_TIMEOUT_MS);
     this.questions.set(id, { onAnswer, timeout });
-    if (!this.send({ kind: "ask", id, what: question, step })) this.handleAnswer(id, { error: DISCONNECTED });
+    if (!this.send({ ...content, id })) this.handleAnswer(id, { error: DISCONNECTED });
   }
 
   /**

@@ -7,6 +7,7 @@ import contextvars
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import chain
 from typing import Any
 
@@ -21,6 +22,7 @@ from mpreg_lab.view.formats.values import encodable
 from mpreg_lab.view.reports import state as summary
 from mpreg_lab.view.reports.state import Estimate, Wanted
 from mpreg_lab.view.summaries.cell_lines import by_lines
+from mpreg_lab.view.summaries.item_tables import ItemQuery, ItemTable, item_page
 from mpreg_lab.view.summaries.step_states import MOST_LISTED, Squares, StepChanges, step_columns
 from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.model import Group, Step, Workflow
@@ -77,6 +79,7 @@ class RunView(View):
         debug: Returns the line for a cell that debugs a step.
         step_at: Returns the step of a row without building the whole workflow.
         stack: Returns the stack of the running step in a row.
+        items: Returns the tables of the tab Results for the record that is shown. Called on a separate thread.
         refresh: Asks for a call of `update`, because a page has opened something that the last one lacks.
         folds_when_done: Whether the view folds to its first line when the run has succeeded.
 
@@ -119,6 +122,7 @@ class RunView(View):
         rerun_outdated: Callable[[], object] | None = None,
         step_at: Callable[[int], Step | None] | None = None,
         stack: Callable[[int], str] | None = None,
+        items: Callable[[RunRecord], Sequence[ItemTable]] | None = None,
         refresh: Callable[[], object] = lambda: None,
         folds_when_done: bool = False,
     ) -> None:
@@ -126,6 +130,7 @@ class RunView(View):
         self._workflow = workflow
         self._step_of_run = step_at
         self._stack = stack
+        self._items = items
         self._refresh = refresh
         self._cancel, self._fetch, self._rerun, self._debug = cancel, fetch, rerun, debug
         self._rerun_failed, self._rerun_outdated = rerun_failed, rerun_outdated
@@ -160,6 +165,7 @@ class RunView(View):
             "debug": debug,
             "rerun_failed": rerun_failed,
             "stack": stack,
+            "items": items,
         }
         actions = [name for name, act in possible.items() if act is not None]
         super().__init__(actions=actions, folds_when_done=folds_when_done)
@@ -281,13 +287,25 @@ class RunView(View):
             case {"kind": "ask", "id": int(number), "what": str(what), "step": int(index)} if index in range(
                 self._count
             ):
-                self._answer_soon(number, what, index)
+                self._answer_soon(number, partial(self._answer, what, index))
+            case {"kind": "items", "id": int(number), "queries": queries}:
+                self._answer_soon(number, partial(self._item_pages, queries))
 
-    def _answer_soon(self, number: int, what: str, row: int) -> None:
+    def _item_pages(self, given: object) -> dict[str, Any]:
+        queries = msgspec.convert(given, dict[str, ItemQuery])
+        tables = () if self._items is None else self._items(self._record)
+        pages = [item_page(table, queries.get(table.name, ItemQuery())) for table in tables]
+        return {"items": msgspec.to_builtins(pages)}
+
+    def _answer_soon(self, number: int, find: Callable[[], dict[str, Any]]) -> None:
         """Reply from a separate thread, so that the kernel does not wait for a node."""
 
         def answer() -> None:
-            self.send({"kind": "answer", "id": number, **encodable(self._answer(what, row))})
+            try:
+                found = find()
+            except Exception as exc:  # noqa: BLE001 - unpickling, a user's function: the page shows it
+                found = {"error": f"{type(exc).__name__}: {line(str(exc), 500)}"}
+            self.send({"kind": "answer", "id": number, **encodable(found)})
 
         # The context identifies the message that is answered.
         here = contextvars.copy_context().run
@@ -295,32 +313,29 @@ class RunView(View):
 
     def _answer(self, what: str, row: int) -> dict[str, Any]:
         step = StepRecord(self._record.table, row)
-        try:
-            match what:
-                case "result" if self._fetch is not None:
-                    return {"result": msgspec.to_builtins(self._fetch(step.name))}
-                case "stack" if self._stack is not None:
-                    return {"stack": plain(self._stack(self._row_in_run(row)))}
-                case "alive":
-                    return {}
-                case "printed":
-                    return {"printed": plain(step.printed)}
-                case "rerun" if self._rerun is not None:
-                    self._rerun(step.name)
-                    return {}
-                case "rerun_failed" if self._rerun_failed is not None:
-                    self._rerun_failed()
-                    return {}
-                case "rerun_outdated" if self._rerun_outdated is not None:
-                    self._rerun_outdated()
-                    return {}
-                case "debug" if self._debug is not None:
-                    return {"command": self._debug(step.name)}
-                case "trace":
-                    failure = step.failure
-                    return {"trace": msgspec.to_builtins(trace_parts(plain(failure.traceback) if failure else ""))}
-        except Exception as exc:  # noqa: BLE001 - unpickling, a user's function: the page shows it
-            return {"error": f"{type(exc).__name__}: {line(str(exc), 500)}"}
+        match what:
+            case "result" if self._fetch is not None:
+                return {"result": msgspec.to_builtins(self._fetch(step.name))}
+            case "stack" if self._stack is not None:
+                return {"stack": plain(self._stack(self._row_in_run(row)))}
+            case "alive":
+                return {}
+            case "printed":
+                return {"printed": plain(step.printed)}
+            case "rerun" if self._rerun is not None:
+                self._rerun(step.name)
+                return {}
+            case "rerun_failed" if self._rerun_failed is not None:
+                self._rerun_failed()
+                return {}
+            case "rerun_outdated" if self._rerun_outdated is not None:
+                self._rerun_outdated()
+                return {}
+            case "debug" if self._debug is not None:
+                return {"command": self._debug(step.name)}
+            case "trace":
+                failure = step.failure
+                return {"trace": msgspec.to_builtins(trace_parts(plain(failure.traceback) if failure else ""))}
         return {"error": f"This view cannot answer {line(what, 40)!r}"}
 
     # --- helpers ---

@@ -221,7 +221,7 @@ export class StepPanel {
     const rows = [
       ["Queued", ready_s[step], "", null],
       ["Sent", sent_s[step], "waited", queued_s[step]],
-      ["Started", started_s[step], "travelled", travel_s[step]],
+      ["Started", started_s[step], "in transit", travel_s[step]],
       ["Finished", ended_s[step], "ran", ran_s[step]],
     ];
     return rows.flatMap(([name, at_s, verb, duration_s]) =>

@@ -357,16 +357,31 @@ class FunctionLatency(msgspec.Struct, frozen=True):
     """The run times of one function in seconds. Only the last attempt of each ended step counts.
 
     Attributes:
+        p50_s, p90_s, p99_s: None if there are too few calls for this percentile.
         runs_s: The run times, sorted. Of many, only those whose dots would not cover each other.
     """
 
     function: FunctionName
     count: int
-    p50_s: float
-    p90_s: float
-    p99_s: float
+    p50_s: float | None
+    p90_s: float | None
+    p99_s: float | None
     max_s: float
     runs_s: tuple[float, ...]
+
+
+class TimeBar(msgspec.Struct, frozen=True):
+    """A bar of "Where the time went".
+
+    Attributes:
+        parts: The seconds of each phase that is large enough to be seen.
+        text: The total, and the percentages of the two largest phases.
+    """
+
+    name: str
+    total_s: float
+    parts: dict[str, float]
+    text: str
 
 
 class Latency(msgspec.Struct, frozen=True):
@@ -376,6 +391,11 @@ class Latency(msgspec.Struct, frozen=True):
     by_function: tuple[Share, ...]
     ticks: tuple[Tick, ...]
     """From 0 to the slowest call."""
+    numbers: dict[str, list[str]]
+    """The columns beside the chart, by their headings. Each has a text for each function."""
+    bars: tuple[TimeBar, ...]
+    phases: tuple[str, ...]
+    """Those that the bars have, for the legend."""
 
 
 def latency(record: RunRecord) -> Latency:
@@ -385,21 +405,48 @@ def latency(record: RunRecord) -> Latency:
         if stretch.has_run:
             calls.setdefault(stretch.function, []).extend(stretch.ran_s)
     functions = tuple([_function(name, runs) for name, runs in calls.items()])
-    return Latency(functions, shares(record), ticks(max((f.max_s for f in functions), default=0.0)))
+    by_function = shares(record)
+    bars = tuple(map(_time_bar, by_function))
+    phases = tuple([phase for phase in _PHASES if any(phase in bar.parts for bar in bars)])
+    axis = ticks(max((f.max_s for f in functions), default=0.0))
+    return Latency(functions, by_function, axis, _numbers(functions), bars, phases)
 
 
+def _numbers(functions: Sequence[FunctionLatency]) -> dict[str, list[str]]:
+    if all(f.count == 1 for f in functions):
+        return {"time": [duration(f.max_s) for f in functions]}
+    columns = {"calls": [f"{f.count:,}" for f in functions]}
+    for heading in ("p50", "p90", "p99", "max"):
+        times_s = [getattr(f, f"{heading}_s") for f in functions]
+        columns[heading] = ["" if time_s is None else duration(time_s) for time_s in times_s]
+    return {heading: texts for heading, texts in columns.items() if any(texts)}
+
+
+def _time_bar(share: Share) -> TimeBar:
+    total_s = share.total_s
+    parts = {phase: part_s for phase, part_s in share.phases.items() if part_s > _LEAST_SHARE * total_s}
+    largest = sorted(parts, key=parts.__getitem__, reverse=True)[:2]
+    texts = [f"{parts[phase] / total_s:.0%} {phase}" for phase in largest]
+    return TimeBar(share.name, total_s, parts, ", ".join([duration(total_s), *texts]))
+
+
+_LEAST_SHARE = 0.005
+"""A smaller phase would read as 0%."""
+_FEWEST_CALLS = {50: 3, 90: 10, 99: 100}
+"""With fewer calls, a percentile says no more than the maximum."""
 _DOTS = 100
 
 
 def _function(name: FunctionName, runs: list[float]) -> FunctionLatency:
     runs.sort()
-    percentiles = quantiles(runs, n=100, method="inclusive") if len(runs) > 1 else runs * 99
+    cuts = quantiles(runs, n=100, method="inclusive") if len(runs) > 1 else []
+    p50_s, p90_s, p99_s = (cuts[rank - 1] if len(runs) >= fewest else None for rank, fewest in _FEWEST_CALLS.items())
     dots = runs
     if len(runs) > _DOTS:
         # By distance and not by rank, so that each outlier has a dot.
         places = {bisect_right(runs, runs[-1] * (dot / _DOTS)) - 1 for dot in range(_DOTS + 1)}
         dots = [runs[at] for at in sorted(places) if at >= 0]
-    return FunctionLatency(name, len(runs), percentiles[49], percentiles[89], percentiles[98], runs[-1], tuple(dots))
+    return FunctionLatency(name, len(runs), p50_s, p90_s, p99_s, runs[-1], tuple(dots))
 
 
 # --- SVG ----------------------------------------------------------------------------------------------------------
@@ -420,19 +467,26 @@ _STYLE = (
     ".o{font-size:10px;text-anchor:end}.m{fill:none;stroke-width:2;stroke-linecap:round;stroke-linejoin:round}"
 )
 _MARKED = (StepStatus.FAILED, StepStatus.RETRYING, StepStatus.CANCELLED)
-_PHASES = {"waiting": "#a9b2bd", "travelling": "#e69f00", "computing": "#0072b2", "running": "#7fb9dd"}
+_PHASES = {
+    "queued": "#a9b2bd",
+    "in transit": "#e69f00",
+    "computing": "#0072b2",
+    "waiting": "#7fb9dd",
+    "running": "#009e73",
+}
 """The colours of the parts of a step's time."""
 
 
 class Chart:
-    """An SVG document with a horizontal axis for the time from 0 to `end_s`, which ends at `right`."""
+    """An SVG document with a horizontal axis for the time from 0 to `end_s`, between `left` and `right`."""
 
-    def __init__(self, end_s: float, right: float) -> None:
+    def __init__(self, end_s: float, right: float, left: float = LEFT) -> None:
         self._end_s, self.right = end_s, right
+        self.left = left
         self._parts: list[str] = []
 
     def x(self, at_s: float) -> float:
-        return round(LEFT + (self.right - LEFT) * (at_s / self._end_s if self._end_s > 0 else 0.0), 1)
+        return round(self.left + (self.right - self.left) * (at_s / self._end_s if self._end_s > 0 else 0.0), 1)
 
     def add(self, kind: str, text: str = "", /, **attributes: float | str) -> None:
         """Add an element. An underscore in the name of an attribute stands for a hyphen, or follows a keyword."""
@@ -450,11 +504,11 @@ class Chart:
             self.add("text", tick.label, class_="c", x=x, y=bottom + 14)
 
     def label(self, text: str, top: float) -> None:
-        short = escape(shorten(text, LEFT - 12, _TEXT_PX))
+        short = escape(shorten(text, self.left - 12, _TEXT_PX))
         self._parts.append(f'<text class="b" x="0" y="{top + 14:g}">{short}<title>{escape(text)}</title></text>')
 
     def legend(self, colours: Mapping[str, str], y: float) -> None:
-        x = float(LEFT)
+        x = float(self.left)
         for text, colour in colours.items():
             name = shorten(text, 110, _TEXT_PX)
             self.add("rect", x=x, y=y - 9, width=10, height=10, rx=2, fill=colour)
@@ -585,46 +639,50 @@ def _draw_text(
 def latency_svg(record: RunRecord) -> str:
     """Draw the durations of each function's calls, and how the time of its steps divides."""
     drawn, colours = latency(record), _colours(record)
-    right = WIDTH - 236
-    columns = {name: right + 68 + 56 * i for i, name in enumerate(("p50", "p90", "p99", "max"))}
-    chart = Chart(max((f.max_s for f in drawn.functions), default=0.0), right)
+    right = WIDTH - _NUMBERS_PX
+    widest_px = max((text_width(line(bar.name), _TEXT_PX) for bar in drawn.bars), default=0.0)
+    # The names are bold, and so a tenth wider.
+    left = round(min(max(LEFT, 1.1 * widest_px + 16), right - _SHORTEST_AXIS_PX))
+    chart = Chart(max((f.max_s for f in drawn.functions), default=0.0), right, left)
     top = 22.0
     chart.axis(18, top + len(drawn.functions) * ROW)
-    for name, x in columns.items():
-        chart.add("text", name, class_="r", x=x, y=12)
+    for column, (heading, texts) in enumerate(drawn.numbers.items()):
+        x = right + 52 + 54 * column
+        chart.add("text", heading, class_="r", x=x, y=12)
+        for row, text in enumerate(texts):
+            chart.add("text", text, class_="r", x=x, y=top + row * ROW + 15)
     for f in drawn.functions:
-        middle, colour, median = top + ROW / 2, colours[f.function], chart.x(f.p50_s)
+        middle, colour = top + ROW / 2, colours[f.function]
         dots = "".join(f"M{chart.x(run_s):g} {middle:g}h0" for run_s in f.runs_s)
-        chart.label(f"{line(f.function)} ({f.count})" if f.count > 1 else line(f.function), top + 1)
+        chart.label(line(f.function), top + 1)
         chart.add(
-            "path", d=f"M{LEFT} {middle:g}H{chart.x(f.max_s):g}", stroke=colour, stroke_opacity=0.4, stroke_width=2
+            "path", d=f"M{left} {middle:g}H{chart.x(f.max_s):g}", stroke=colour, stroke_opacity=0.4, stroke_width=2
         )
         chart.add("path", d=dots, stroke=colour, stroke_opacity=0.6, stroke_width=8, stroke_linecap="round")
-        if f.count > 1:
-            chart.add("path", d=f"M{median:g} {middle - 8:g}v16", stroke=colour, stroke_width=2.5)
-        for x, value_s in zip(columns.values(), (f.p50_s, f.p90_s, f.p99_s, f.max_s), strict=True):
-            chart.add("text", duration(value_s), class_="r", x=x, y=top + 15)
+        if f.p50_s is not None:
+            chart.add("path", d=f"M{chart.x(f.p50_s):g} {middle - 8:g}v16", stroke=colour, stroke_width=2.5)
         top += ROW
     top += 48
     chart.add("text", "Where the time went", class_="b", x=0, y=top)
-    chart.legend(_PHASES, top)
-    longest_s = max((share.total_s for share in drawn.by_function), default=0.0)
-    for row, share in enumerate(drawn.by_function):
-        _draw_share(chart, share, top + 10 + row * ROW, longest_s)
-    return chart.document(top + 14 + len(drawn.by_function) * ROW, "Latency")
+    chart.legend({phase: _PHASES[phase] for phase in drawn.phases}, top)
+    longest_s = max((bar.total_s for bar in drawn.bars), default=0.0)
+    for row, bar in enumerate(drawn.bars):
+        _draw_time_bar(chart, bar, top + 10 + row * ROW, longest_s)
+    return chart.document(top + 14 + len(drawn.bars) * ROW, "Latency")
 
 
-def _draw_share(chart: Chart, share: Share, top: float, longest_s: float) -> None:
-    chart.label(line(share.name), top)
-    left = float(LEFT)
-    idle_s = share.running_s - share.computing_s
-    parts_s = (share.waiting_s, share.travelling_s, share.computing_s, idle_s)
-    for colour, part_s in zip(_PHASES.values(), parts_s, strict=True):
-        width = (WIDTH - 236 - LEFT) * (part_s / longest_s if longest_s > 0 else 0.0)
-        chart.add("rect", x=round(left, 1), y=top + 4, width=round(width, 1), height=14, fill=colour)
+_NUMBERS_PX = 270
+_SHORTEST_AXIS_PX = 180
+
+
+def _draw_time_bar(chart: Chart, bar: TimeBar, top: float, longest_s: float) -> None:
+    chart.label(line(bar.name), top)
+    left = chart.left
+    for phase, part_s in bar.parts.items():
+        width = (chart.right - chart.left) * part_s / longest_s
+        chart.add("rect", x=round(left, 1), y=top + 4, width=round(width, 1), height=14, fill=_PHASES[phase])
         left += width
-    told = f"{duration(share.total_s)}, {share.running_s / (share.total_s or 1.0):.0%} running"
-    chart.add("text", told, x=WIDTH - 236 + 12, y=top + 15)
+    chart.add("text", bar.text, x=chart.right + 12, y=top + 15)
 
 
 def _colours(record: RunRecord) -> dict[str, str]:

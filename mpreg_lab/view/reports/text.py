@@ -248,14 +248,16 @@ def _latencies(record: RunRecord, width: int) -> list[str]:
     if not functions:
         return []
     most_s = max(f.max_s for f in functions)
-    names = [f"{line(f.function, 24)} ({f.count})" if f.count > 1 else line(f.function, 24) for f in functions]
+    longest = max(24, width - 55)
+    names = [line(f.function, longest) + f" ({f.count})" * (f.count > 1) for f in functions]
     room = max(map(len, names))
     bars = max(10, width - room - 4 - 3 * 10)
     head = f"{'Latency':{room}}  {'':{bars}}{'p50':>10}{'p90':>10}{'max':>10}"
     lines = []
     for name, f in zip(names, functions, strict=True):
-        numbers = "".join(f"{duration(seconds):>10}" for seconds in (f.p50_s, f.p90_s, f.max_s))
-        lines.append(f"{name:{room}}  {_painted(f'{_bar(f.p50_s, most_s, bars):{bars}}', '34')}{numbers}")
+        texts = ["" if seconds is None else duration(seconds) for seconds in (f.p50_s, f.p90_s, f.max_s)]
+        numbers = "".join(f"{text:>10}" for text in texts)
+        lines.append(f"{name:{room}}  {_painted(f'{_bar(f.p50_s or f.max_s, most_s, bars):{bars}}', '34')}{numbers}")
     return [_painted(head.rstrip(), "2"), *lines]
 
 

@@ -28,6 +28,7 @@ class Share(msgspec.Struct):
         travelling_s: A slot was free while a call or a result was in transit, or between the items of a batch.
         running_s: The function ran.
         computing_s: That part of `running_s` in which it used a processor, as far as that is known.
+        unmeasured_s: That part of `running_s` of which it is not known, as for an async function.
     """
 
     name: str
@@ -35,10 +36,22 @@ class Share(msgspec.Struct):
     travelling_s: float = 0.0
     running_s: float = 0.0
     computing_s: float = 0.0
+    unmeasured_s: float = 0.0
 
     @property
     def total_s(self) -> float:
         return self.waiting_s + self.travelling_s + self.running_s
+
+    @property
+    def phases(self) -> dict[str, float]:
+        """The seconds of each phase, by its name in charts. They add up to `total_s`."""
+        return {
+            "queued": self.waiting_s,
+            "in transit": self.travelling_s,
+            "computing": self.computing_s,
+            "waiting": max(0.0, self.running_s - self.computing_s - self.unmeasured_s),
+            "running": self.unmeasured_s,
+        }
 
 
 class _Stay(NamedTuple):
@@ -72,6 +85,7 @@ def _count_attempts(record: RunRecord, stretch: Stretch, share: Share) -> Iterat
     for attempt in step.earlier:
         if attempt.started_s is not None:
             share.running_s += attempt.ended_s - attempt.started_s
+            share.unmeasured_s += attempt.ended_s - attempt.started_s
             yield attempt.node, _Stay(attempt.started_s, attempt.ended_s, ready_s, 0.0, stretch.function)
         ready_s = attempt.ended_s
     if step.earlier and step.attempts <= len(step.earlier):
@@ -85,10 +99,14 @@ def _count_attempts(record: RunRecord, stretch: Stretch, share: Share) -> Iterat
         ran_s = end_s - start_s
     share.running_s += ran_s
     share.travelling_s += max(0.0, end_s - start_s - ran_s)
-    if len(stretch.rows) == 1:
-        share.computing_s += min(step.usage.cpu_s or 0.0, ran_s)  # That of several threads can be longer.
+    if len(stretch.rows) > 1:
+        brief_s = sum(filter(MEASURED_S.__gt__, stretch.ran_s))  # as in `StepRecord.usage`
+        share.computing_s += brief_s
+        share.unmeasured_s += ran_s - brief_s
+    elif step.usage.cpu_s is None:
+        share.unmeasured_s += ran_s
     else:
-        share.computing_s += sum(filter(MEASURED_S.__gt__, stretch.ran_s))  # as in `StepRecord.usage`
+        share.computing_s += min(step.usage.cpu_s, ran_s)  # That of several threads can be longer.
     yield stretch.node, _Stay(start_s, end_s, ready_s, (step.travel_s or 0.0) / 2, stretch.function)
 
 

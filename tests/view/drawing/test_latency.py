@@ -3,13 +3,13 @@
 import numpy as np
 import pytest
 
-from mpreg_lab.view.drawing.charts import latency
+from mpreg_lab.view.drawing.charts import latency, latency_svg
 from mpreg_lab.workflow.record import RunRecord, Usage
 from tests.view import runs
 
 
 def test_percentiles_are_those_of_numpy():
-    score = latency(runs.fan(11)).functions[1]
+    score = latency(runs.fan(100)).functions[1]
 
     assert [score.p50_s, score.p90_s, score.p99_s] == pytest.approx(np.percentile(score.runs_s, [50, 90, 99]))
 
@@ -46,3 +46,32 @@ def test_the_processor_time_of_several_threads_fills_at_most_the_running_time():
     assert (parse.running_s, parse.computing_s) == pytest.approx((0.012, 0.003))
     assert (clean.running_s, clean.computing_s) == pytest.approx((0.048, 0.048))
     assert aggregate.computing_s == 0  # Unknown.
+
+
+def test_a_percentile_needs_enough_calls():
+    for count, percentiles in [(2, ""), (3, "p50"), (9, "p50"), (10, "p50 p90"), (99, "p50 p90"), (100, "p50 p90 p99")]:
+        numbers = latency(runs.fan(count)).numbers
+
+        assert list(numbers) == ["calls", *percentiles.split(), "max"]
+        assert not any(numbers[heading][0] for heading in percentiles.split())  # The first function has one call.
+    assert list(latency(runs.pipeline()).numbers) == ["time"]
+
+
+def test_the_legend_the_bars_and_the_percentages_agree():
+    record = runs.pipeline()
+    record.table.usage |= {0: Usage(0.003)}
+
+    found = latency(record)
+
+    measured, unmeasured, *_ = found.bars
+    assert set(found.phases) == {phase for bar in found.bars for phase in bar.parts}
+    assert (measured.parts["computing"], measured.parts["waiting"]) == pytest.approx((0.003, 0.009))
+    assert f"{0.009 / sum(measured.parts.values()):.0%} waiting" in measured.text
+    assert "waiting" not in unmeasured.parts
+
+
+def test_the_figure_has_room_for_a_long_name():
+    record = runs.pipeline()
+    record.table.functions = ["model_selection.cross_val_score", *record.table.functions[1:]]
+
+    assert "…" not in latency_svg(record)

@@ -1,0 +1,79 @@
+"""Collects the items of the fan-outs of a run, with their small results, for the tab Results."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from mpreg_lab import runtime
+from mpreg_lab.types import StepName
+from mpreg_lab.view.formats.cells import Cell, cells_of
+from mpreg_lab.view.formats.values import call_text
+from mpreg_lab.view.summaries.item_tables import Item, ItemTable
+from mpreg_lab.workflow.parameters import without_keys
+from mpreg_lab.workflow.record import RunRecord, StepRecord
+
+from .previews import small_result
+from .run import Run
+from .saved_run import Unavailable
+from .stuck import step_at
+
+_MOST_ITEMS = 10_000
+_MOST_TABLES = 12
+_LOADING_S = 0.3
+"""After this time, the page gets the results so far, and asks for the others."""
+
+
+class ItemResults:
+    """Loads each result of a run once, and keeps only its cells."""
+
+    def __init__(self, run: Run) -> None:
+        self._run = run
+        self._results: dict[StepName, dict[str, Cell]] = {}
+        self._arguments: dict[int, dict[str, Cell]] = {}
+
+    def tables(self, record: RunRecord) -> list[ItemTable]:
+        """Return a table for each fan-out of the record that a view shows."""
+        until_s = runtime.monotonic() + _LOADING_S
+        tables = []
+        for name, total, members in self._fan_outs(record):
+            items = []
+            is_loading = False
+            for position, (step, variables) in enumerate(members):
+                if step.status.succeeded and step.name not in self._results:
+                    if not is_loading:
+                        self._load(step)
+                    is_loading = runtime.monotonic() > until_s
+                items.append(Item(position, step, variables, self._results.get(step.name, {})))
+            tables.append(ItemTable(name, items, total, is_loading=is_loading))
+        return tables
+
+    def _fan_outs(
+        self, record: RunRecord
+    ) -> Iterator[tuple[str, int, Sequence[tuple[StepRecord, Mapping[str, Cell]]]]]:
+        """Yield the name and the length of each fan-out, and its first steps with their variables."""
+        table = record.table
+        if record.items is not None:
+            rows = range(min(len(table), _MOST_ITEMS))
+            yield record.items.line, len(table), [(StepRecord(table, row), self._arguments_at(row)) for row in rows]
+            return
+        for group in record.groups[-_MOST_TABLES:]:
+            columns = without_keys({name: column[:_MOST_ITEMS] for name, column in group.parameters.items()})
+            members = [
+                (record.steps[step], {name: column[at] for name, column in columns.items()})
+                for at, step in enumerate(group.steps[:_MOST_ITEMS])
+            ]
+            if members:
+                yield group.name, len(group.steps), members
+
+    def _arguments_at(self, row: int) -> dict[str, Cell]:
+        if row not in self._arguments:
+            step = step_at(self._run, row)
+            if step is not None and len(step.args) == 1:
+                self._arguments[row] = cells_of("item", step.args[0])
+            else:
+                self._arguments[row] = {"item": call_text(step)}
+        return self._arguments[row]
+
+    def _load(self, step: StepRecord) -> None:
+        value = small_result(self._run, step)
+        self._results[step.name] = cells_of("result", "(not kept)" if type(value) is Unavailable else value)

@@ -1,0 +1,119 @@
+"""Reduces a value to a few cells of a table. The cells are small, and do not refer to the value.
+
+A loop does this between its iterations, so no method of the user's classes is called, and nothing else is imported.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from itertools import islice
+from types import BuiltinFunctionType, FunctionType
+from typing import Any
+
+Cell = str | int | float | None
+
+MOST_COLUMNS = 12
+_LONGEST_TEXT = 100
+_MOST_NUMBERS = 10
+"""So many items of a list or an array are shown."""
+_MOST_AVERAGED = 1000
+_LARGEST = 1 << 63
+_WITH_SHORT_TEXT = ("datetime", "decimal", "fractions", "pathlib", "uuid")
+
+
+def cells_of(name: str, value: Any) -> dict[str, Cell]:
+    """Return the cells of a value by their headings. A dict, a tuple or a record has one for each part."""
+    kind = type(value)
+    if kind is float:
+        return {name: value}
+    if kind.__name__ == "float64" and kind.__module__ == "numpy":
+        return {name: float(value)}
+    if parts := _parts_of(name, value):
+        return {heading: cell_of(part) for heading, part in parts}
+    cells = {name: cell_of(value)}
+    # An array cannot be sorted by its text. The scores of a cross-validation are the common case.
+    if _is_array(value) and value.dtype.kind == "f" and 1 < value.size <= _MOST_AVERAGED:
+        # NumPy's own mean would warn of an overflow in the user's cell.
+        return {f"mean of {name}": float(sum(value.ravel().tolist())) / value.size, **cells}
+    return cells
+
+
+def _parts_of(name: str, value: Any) -> list[tuple[str, Any]]:
+    kind = type(value)
+    if issubclass(kind, tuple) and tuple.__len__(value) <= MOST_COLUMNS:
+        headings = getattr(kind, "_fields", None) or [f"{name}[{at}]" for at in range(MOST_COLUMNS)]
+        return list(zip(headings, tuple.__iter__(value), strict=False))
+    if "__dataclass_fields__" in vars(kind) and kind.__dictoffset__:
+        value = object.__getattribute__(value, "__dict__")
+    if type(value) is dict and len(value) <= MOST_COLUMNS and all(type(key) is str for key in value):
+        return [(_cut(key), part) for key, part in value.items()]
+    return []
+
+
+def cell_of(value: Any, *, is_part: bool = False) -> Cell:
+    """Return a number or a short text as it is, and a short description of anything else."""
+    kind = type(value)
+    if value is None or kind is float or kind is bool or (kind is int and abs(value) < _LARGEST):
+        simple: Cell = value
+        return simple
+    if kind is str:
+        return _cut(value)
+    module = str(kind.__module__)
+    package = module.partition(".")[0]
+    if package == "numpy" and getattr(value, "shape", None) == ():
+        is_number = value.dtype.kind in "biuf" and value.dtype.char != "g"
+        return cell_of(value.item() if is_number else str(value))
+    if package in _WITH_SHORT_TEXT or kind in (complex, range) or module.startswith("pandas._libs.tslibs"):
+        return _text_of(value)
+    if issubclass(kind, Enum):
+        return str(value._name_)
+    if issubclass(kind, type | FunctionType | BuiltinFunctionType):
+        return str(value.__name__)
+    if not is_part and (kind in (list, tuple) or (_is_array(value) and value.ndim == 1)):
+        return _first_items(value)
+    if kind in (list, tuple, dict, set, frozenset):
+        return f"{kind.__name__} of {len(value):,}"
+    if package == "pandas" and kind.__name__ == "Timestamp":
+        return _text_of(value)
+    if package in ("numpy", "pandas", "polars", "torch") and hasattr(kind, "shape"):
+        shape = " \N{MULTIPLICATION SIGN} ".join(f"{length:,}" for length in value.shape)
+        return f"{kind.__name__} of {shape or 1}"
+    return _model_text(value) if package == "sklearn" else kind.__name__
+
+
+def _model_text(model: Any) -> str:
+    """Return a text such as `SVC(C=10)`. The model's own repr takes a millisecond."""
+    create = type(model).__init__
+    if type(create) is not FunctionType:
+        return type(model).__name__
+    names = create.__code__.co_varnames[: create.__code__.co_argcount]
+    defaults = dict(zip(reversed(names), reversed(create.__defaults__ or ()), strict=False))
+    texts = []
+    for name, default in (defaults | (create.__kwdefaults__ or {})).items():
+        given = getattr(model, "__dict__", {}).get(name, default)
+        if type(given) in (int, float, str, bool) and given is not default and given != default:
+            texts.append(f"{name}={given!r}")
+    return _cut(f"{type(model).__name__}({', '.join(texts)})".removesuffix("()"))
+
+
+def _cut(text: str) -> str:
+    return text if len(text) <= _LONGEST_TEXT else text[: _LONGEST_TEXT - 1] + "…"
+
+
+def _text_of(value: object) -> str:
+    try:
+        return _cut(str(value))
+    except ValueError:  # Python refuses to write a fraction with thousands of digits.
+        return type(value).__name__
+
+
+def _is_array(value: object) -> bool:
+    return type(value).__name__ == "ndarray" and type(value).__module__ == "numpy"
+
+
+def _first_items(items: Any) -> str:
+    cells = [cell_of(item, is_part=True) for item in islice(items, _MOST_NUMBERS)]
+    texts = [f"{cell:.3g}" if type(cell) is float else str(cell) for cell in cells]
+    if len(items) > _MOST_NUMBERS:
+        texts.append(f"… {len(items):,} in all")
+    return f"[{_cut(', '.join(texts))}]"
