@@ -102,6 +102,56 @@ table["matches"] = Parallel(-1)(delayed(matches)(word) for word in table["typed"
 check = table["matches"].sum()
 """,
     ),
+    "rows": Cell(
+        "`apply(axis=1)` to {} rows",
+        8000,
+        """
+import difflib
+import pandas as pd
+pairs = pd.DataFrame({"id": range(N), "typed": [f"{n} Chestnut Aveneu, Litle Marlow " * 2 for n in range(N)]})
+def closeness(row):
+    return difflib.SequenceMatcher(None, row["typed"], f"{row['id']} Chestnut Avenue, Little Marlow " * 3).ratio()
+""",
+        """
+check = pairs.apply(closeness, axis=1).sum()
+""",
+        """
+check = sum(Parallel(-1)(delayed(closeness)(row) for _, row in pairs.iterrows()))
+""",
+    ),
+    "records": Cell(
+        "{} searches in a list of 50,000 dicts",
+        40,
+        """
+loans = [{"branch": n % 40, "days": n % 29, "titles": [f"book {n}"]} for n in range(50_000)]
+def overdue(limit):
+    return sum(len(sorted(loan["titles"][0])) for loan in loans if loan["days"] + loan["branch"] >= limit / 4)
+""",
+        """
+check = sum([overdue(limit) for limit in range(N)])
+""",
+        """
+check = sum(Parallel(-1)(delayed(overdue)(limit) for limit in range(N)))
+""",
+    ),
+    "arrays": Cell(
+        "{} arrays of 16 MB from a generator",
+        30,
+        """
+import numpy as np
+def signals():
+    for n in range(N):
+        yield np.linspace(0, n, 2_000_000)
+def peak(signal):
+    return np.abs(np.fft.rfft(signal)).max()
+""",
+        """
+check = sum([peak(signal) for signal in signals()])
+""",
+        """
+check = sum(Parallel(-1)(delayed(peak)(signal) for signal in signals()))
+""",
+    ),
     "brief": Cell(
         "{} iterations of 0.2 µs",
         5_000_000,

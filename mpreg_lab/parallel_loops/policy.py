@@ -183,10 +183,11 @@ def batch_size(costs: Costs, *, returned: int, unsent: int | None, iteration_byt
         unsent: How many remain to be sent. None: that is not known.
         iteration_bytes: The size of the inputs and the results of one.
     """
-    shortest = _iterations_in(max(FIRST_BATCH_S, 2 * costs.check_s), costs)
+    # The notebook must serve all slots within the time of one batch.
+    shortest = _iterations_in(max(FIRST_BATCH_S, 2 * costs.check_s, costs.slots * _BATCH_OVERHEAD_S), costs)
     size = min(_full_batch(costs), max(shortest, _GROWTH * returned))
     if unsent is not None:  # Batches shrink towards the end, so that all slots end together.
-        size = min(size, max(shortest, unsent // (2 * costs.slots)), math.ceil((unsent + returned) / costs.slots))
+        size = min(size, max(shortest, unsent // (2 * costs.slots)), math.ceil((costs.left + returned) / costs.slots))
     return max(1, min(size, BATCH_BYTES // max(1, iteration_bytes)))
 
 

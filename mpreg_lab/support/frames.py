@@ -25,3 +25,15 @@ def without_collections() -> Iterator[None]:
     finally:
         if was_enabled:
             gc.enable()
+
+
+@contextmanager
+def importing_much() -> Iterator[None]:
+    """Spare large imports the garbage collections that they cause. With large libraries, each takes 0.1 s or more."""
+    modules = len(sys.modules)
+    with without_collections():
+        yield
+        if len(sys.modules) > modules and not gc.get_freeze_count():
+            # This moves the new objects to the oldest generation without a search.
+            gc.freeze()
+            gc.unfreeze()

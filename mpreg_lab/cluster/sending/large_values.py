@@ -132,6 +132,8 @@ class LargeValues:
         Args:
             copies_small: If false, a function without large values is returned as it is.
         """
+        if issubclass(type(function), StandIn):
+            return function
         if module_of(type(function)).startswith("mpreg_lab.cluster."):
             return function  # A batch of joblib differs each time, and is packed when it is submitted.
         snapshots = Snapshots(*[recent.snapshots for recent in self._recent.values()])

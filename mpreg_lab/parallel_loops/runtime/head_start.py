@@ -85,7 +85,9 @@ class HeadStart:
     def _wait_for_gain(self) -> bool:
         """Return True when nodes are ready and worth using, and False when the iteration has ended."""
         while not self._ended.wait(POLL_S):
-            work_s = max(self._costs.work_s, runtime.monotonic() - self._began_s)
+            # The others are expected to be as long as this one has been, and this one has not ended.
+            elapsed_s = runtime.monotonic() - self._began_s
+            work_s = max(self._costs.work_s, elapsed_s * (1 + 2 / self._costs.left))
             decision = policy.decide(replace(self._costs, work_s=work_s), self._nodes.state)
             if decision is Decision.SEND:
                 return True

@@ -13,10 +13,10 @@ _WINDOW_S = 0.5
 EVIDENCE_S = 0.02
 """A shorter measurement may be a garbage collection, or a turn of another process."""
 _ANALYSIS_S = 0.02
-PASSES_TO_PREPARE = 5
-_PASSES_TO_LOAD = 4
-_PASSES_PER_ITEM = 4
-"""How often the variables are read in the notebook and on a node before a loop begins, and an item in each place."""
+PASSES_TO_PREPARE = 3
+_PASSES_TO_LOAD = 8
+_PASSES_PER_ITEM = 6
+"""How often the variables are read to prepare a loop and then to run it on a node, and an item in each place."""
 
 
 class Stopwatch:

@@ -14,11 +14,8 @@ from mpreg_lab.parallel_loops.worker.work import Batch
 from mpreg_lab.values.packing.pickling import pack_value
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.values.stand_in import StandIn, as_buffers
-from mpreg_lab.workflow.steps.blocks import with_globals
-from mpreg_lab.workflow.steps.wrappers import wrapper
 
 
-@wrapper
 class SentWork(StandIn):
     """Unpickling it gives the function. Raises CannotTravelError if that cannot be pickled.
 
@@ -29,8 +26,7 @@ class SentWork(StandIn):
         self._once = PackedOnce(function)
         self.__name__ = function.__name__
         # Each submission examines this code, and must not find the variables behind it.
-        self.wrapped = (with_globals(function, {"__name__": "__main__"}),)
-        self.code = (*self.wrapped, *filter(None, map(sys.modules.get, sorted(libraries))))
+        self.code = (take, *filter(None, map(sys.modules.get, sorted(libraries))))
 
     def __reduce__(self) -> tuple[Any, ...]:
         return take, (self._once.token, PYTHON, *as_buffers(self._once.packed()))

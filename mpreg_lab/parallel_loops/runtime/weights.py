@@ -8,14 +8,13 @@ from __future__ import annotations
 import gc
 import math
 import sys
-from collections.abc import Iterable, Mapping
-from itertools import compress, repeat
-from operator import is_
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import islice
 from types import FunctionType, ModuleType
 from typing import Any
 
 from mpreg_lab.parallel_loops.worker.rows import RowReader
-from mpreg_lab.values.comparing.snapshots import CONTAINERS, LEAVES, addresses_of
+from mpreg_lab.values.comparing.snapshots import CONTAINERS, LEAVES
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.inspection.bytecode import mentions
@@ -23,11 +22,18 @@ from mpreg_lab.values.inspection.libraries import is_library, module_of
 
 from .reach import is_of_process
 
-_LEAF_S = 0.1e-6
-_CONTAINER_S = 0.8e-6
-_OBJECT_S = 8e-6
-_BYTE_S = 0.3e-9
-"""The time of one pass over a number or text, a list or dict, any other object, and a byte of an array."""
+_LEAF_S = 0.15e-6
+_CONTAINER_S = 1.2e-6
+_OBJECT_S = 12e-6
+_LIBRARY_OBJECT_S = 50e-6
+_BYTE_S = 0.4e-9
+"""The time of one pass over a number or text, a list or dict, an object, a library's object, and a byte of data."""
+_SAMPLE = 16
+"""So many items stand for those of a larger container."""
+_MANY_VISITS = 2000
+"""After so many objects, two items stand for the others."""
+_OWN_REFERENCES = 2
+"""Those that the search itself has to the object that it visits."""
 
 
 class Weight:
@@ -51,87 +57,88 @@ class Weight:
         self._limit_s = limit_s
         self._seen: set[int] = set()
         self._variables = list(variables.items())
+        self._todo: list[tuple[Any, float]] = []
+        """Objects, each with the number of similar ones for which it stands."""
         most_s = 0.0
         while self._variables and self.is_complete:
             name, value = self._variables.pop()
             before_s = self.pass_s
-            level = [value]
-            while level and self.is_complete:
-                level = self._parts_of(level)
+            self._search(value)
             if self.pass_s - before_s > most_s:
                 most_s = self.pass_s - before_s
                 self.heaviest = name
         self._seen.clear()
         self._variables.clear()
+        self._todo.clear()
 
     @property
     def is_complete(self) -> bool:
         """Whether the search has stayed within its limit."""
         return self.pass_s <= self._limit_s
 
-    def _parts_of(self, values: list[Any]) -> list[Any]:
-        """Count some objects, type by type because that is much faster, and return their parts."""
-        kinds = list(map(type, values))
-        parts: list[Any] = []
-        for kind in set(kinds):
-            group = tuple(compress(values, map(is_, kinds, repeat(kind))))
-            if kind in LEAVES:
-                size_bytes = estimated_bytes(group)
-                self.object_bytes += size_bytes
-                self.pass_s += size_bytes * _BYTE_S
-                continue
-            by_address = dict(zip(addresses_of(group), group, strict=True))
-            new = list(map(by_address.__getitem__, by_address.keys() - self._seen))
-            self._seen.update(by_address)
-            if new:
-                parts += self._of_containers(new) if kind in CONTAINERS else self._of_objects(new, kind)
-        return parts
+    def _search(self, root: Any) -> None:
+        self._todo.append((root, 1.0))
+        while self._todo and self.is_complete:
+            value, count = self._todo.pop()
+            if id(value) not in self._seen:
+                self._seen.add(id(value))
+                # An object that many others refer to, such as the graph of a vertex, stands only for itself.
+                referrers = max(1, sys.getrefcount(value) - _OWN_REFERENCES)
+                self._visit(value, max(1.0, count / referrers))
 
-    def _of_containers(self, containers: list[Any]) -> list[Any]:
-        self.pass_s += len(containers) * _CONTAINER_S + sum(map(len, containers)) * _LEAF_S
-        if not self.is_complete:
-            return []
-        self.object_bytes += sum(map(sys.getsizeof, containers))
-        return gc.get_referents(*containers)
+    def _visit(self, value: Any, count: float) -> None:
+        kind = type(value)
+        if kind in LEAVES:
+            self.object_bytes += int(count * sys.getsizeof(value))
+            self.pass_s += count * sys.getsizeof(value) * _BYTE_S
+        elif kind in CONTAINERS:
+            self.object_bytes += int(count * sys.getsizeof(value))
+            self.pass_s += count * _CONTAINER_S
+            self._add(value, count)
+            if kind is dict:
+                self._add(value.values(), count)
+        elif kind is FunctionType:
+            self._add(self._parts_of_function(value), count)
+        elif issubclass(kind, type):
+            if not is_library(module_of(value)):
+                self._add(vars(value).copy().values(), 1)
+        elif not (is_of_process(kind) or issubclass(kind, ModuleType) or hasattr(kind, "__next__")):
+            self._visit_object(value, count)
 
-    def _of_objects(self, values: list[Any], kind: type) -> list[Any]:
-        if is_of_process(kind) or issubclass(kind, ModuleType) or hasattr(kind, "__next__"):
-            return []
-        if issubclass(kind, type):
-            return [
-                member for each in values if not is_library(module_of(each)) for member in vars(each).copy().values()
-            ]
-        if kind is FunctionType:
-            return [part for function in values for part in self._of_function(function)]
-        self.pass_s += len(values) * _OBJECT_S
-        self.object_bytes += len(values) * kind.__basicsize__
-        if not self.is_complete:
-            return []
+    def _add(self, parts: Any, count: float) -> None:
+        length = len(parts)
+        self.pass_s += count * length * _LEAF_S
+        most = _SAMPLE if len(self._seen) < _MANY_VISITS else 2
+        if length <= 4 * most:  # The items of a small container often differ in kind.
+            sample = list(parts)
+        elif isinstance(parts, Sequence):
+            sample = list(parts[:: length // most])
+        else:
+            sample = list(islice(parts, most))
+        self._todo += [(part, count * length / len(sample)) for part in sample]
+
+    def _visit_object(self, value: Any, count: float) -> None:
+        kind = type(value)
         is_array = rules_of(kind).size is not None or hasattr(kind, "__dlpack__")
-        if is_array and not module_of(kind).startswith("pandas"):  # The arrays of a table can hold objects.
-            return [cell for array in values for cell in self._of_array(array)]
-        parts = gc.get_referents(*values)
-        self.pass_s += len(parts) * _LEAF_S
-        return parts
-
-    def _of_function(self, function: FunctionType) -> list[Any]:
-        known = function.__globals__
-        if not is_library(known.get("__name__")):
-            self._variables += [(name, known[name]) for name in mentions(function.__code__).variables if name in known]
-            return [function.__closure__, function.__defaults__, function.__kwdefaults__]
-        return [vars(function).get("__wrapped__")]
-
-    def _of_array(self, array: Any) -> list[Any]:
+        is_intricate = is_array or (kind.__dictoffset__ != 0 and is_library(module_of(kind)))
+        self.pass_s += count * (_LIBRARY_OBJECT_S if is_intricate else _OBJECT_S)
+        self.object_bytes += int(count * kind.__basicsize__)
         numpy = sys.modules.get("numpy")
-        if numpy is not None and type(array) is numpy.memmap and array.mode in ("r", "r+", "w+"):
-            return []  # Nodes open the file themselves.
-        if numpy is not None and type(array) is numpy.ndarray and array.dtype.kind == "O":
-            self.pass_s += array.size * _LEAF_S
-            return list(array.flat) if self.is_complete else []
-        size_bytes = estimated_bytes(array)
-        self.array_bytes += size_bytes
-        self.pass_s += size_bytes * _BYTE_S
-        return []
+        if not is_array or module_of(kind).startswith("pandas"):  # The arrays of a table can hold objects.
+            self._add(gc.get_referents(value), count)
+        elif numpy is not None and kind is numpy.ndarray and value.dtype.kind == "O":
+            self._add(value.flat, count)
+        elif numpy is None or kind is not numpy.memmap or value.mode not in ("r", "r+", "w+"):  # Nodes open its file.
+            size_bytes = int(count * estimated_bytes(value))
+            self.array_bytes += size_bytes
+            self.pass_s += size_bytes * _BYTE_S
+
+    def _parts_of_function(self, function: FunctionType) -> list[Any]:
+        known = function.__globals__
+        if is_library(known.get("__name__")):
+            return [vars(function).get("__wrapped__")]
+        self._variables += [(name, known[name]) for name in mentions(function.__code__).variables if name in known]
+        return [function.__closure__, function.__defaults__, function.__kwdefaults__]
 
 
 def item_pass_s(items: Iterable[Any], limit_s: float = math.inf) -> float:

@@ -60,8 +60,8 @@ class RowReader:
 
     def __init__(self) -> None:
         self._forms: dict[Any, tuple[Any, Any]] = {}
-        self._last: tuple[Any, Any] = None, None
-        """An index and its key. The rows of a table all have the same one."""
+        self._last: tuple[Any, Any, Any] = None, None, None
+        """An index, a dtype and their form. The rows of a table all have the same objects."""
 
     def read(self, value: Any) -> Row | None:
         """Return a snapshot of a value. None: it is not a Series, or has more than a snapshot would keep."""
@@ -72,12 +72,18 @@ class RowReader:
         cells = pandas.cells_of_row(value)
         if cells is None:
             return None
-        index = value.index
-        if index is not self._last[0]:
-            self._last = index, pandas.key_of_labels(index)
-        if self._last[1] is None:
+        index, dtype, name = pandas.labels_of_row(value)
+        last_index, last_dtype, form = self._last
+        if index is not last_index or dtype is not last_dtype or form is None or index.name is not form[0].name:
+            form = self._form_of(index, dtype)
+            self._last = index, dtype, form
+        return None if form is None else Row(form, name, cells)
+
+    def _form_of(self, index: Any, dtype: Any) -> tuple[Any, Any] | None:
+        labels = adapter("pandas").key_of_labels(index)
+        if labels is None:
             return None
-        key = self._last[1], index.name, value.dtype
+        key = labels, index.name, dtype
         if (form := self._forms.get(key)) is None:
-            form = self._forms[key] = index.copy(), value.dtype
-        return Row(form, value.name, cells)
+            form = self._forms[key] = index.copy(), dtype
+        return form

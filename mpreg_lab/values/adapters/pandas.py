@@ -85,6 +85,12 @@ def cells_of_row(series: Any) -> bytes | tuple[Any, ...] | None:
     return None
 
 
+def labels_of_row(series: Any) -> tuple[Any, Any, Any]:
+    """Return the index, the dtype and the name of a Series, faster than its properties do."""
+    manager = series._mgr
+    return manager.axes[0], manager.blocks[0].values.dtype, series._name
+
+
 def _are_scalars(values: tuple[Any, ...]) -> bool:
     return _scalar_types().issuperset(map(type, values))
 
@@ -111,7 +117,28 @@ def series_of(index: Any, dtype: Any, name: Any, cells: bytes | tuple[Any, ...])
     """Return the Series whose data `cells_of_row` has returned."""
     numpy = sys.modules["numpy"]
     values = numpy.frombuffer(cells, dtype).copy() if type(cells) is bytes else numpy.array(cells, object)
-    return sys.modules["pandas"].Series(values, index.view(), dtype, name, copy=False)
+    if not isinstance(dtype, numpy.dtype):
+        values = sys.modules["pandas"].array(values, dtype)
+    return _series_with(values, index.view(), name)
+
+
+def separate_rows_of(table: Any) -> Iterator[Any]:
+    """Like `rows_of`, with a new Series for each row. They must not be changed."""
+    if type(table) is not sys.modules["pandas"].DataFrame or table.attrs or not table.flags.allows_duplicate_labels:
+        yield from (row for _, row in table.iterrows())
+    elif len(table):
+        applier = sys.modules["pandas.core.apply"].frame_apply(table, func=len, axis=1, args=(), kwargs={})
+        columns = table.columns
+        for row in applier.series_generator:
+            yield _series_with(row._values, columns, row._name)
+
+
+def _series_with(values: Any, index: Any, name: Any) -> Any:
+    """The constructor would take five times as long, because it examines the values."""
+    manager = sys.modules["pandas.core.internals.managers"].SingleBlockManager.from_array(values, index)
+    series = sys.modules["pandas"].Series._from_mgr(manager, manager.axes)
+    object.__setattr__(series, "_name", name)
+    return series
 
 
 def _has_no_objects(table: Any) -> bool:

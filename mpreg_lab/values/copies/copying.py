@@ -43,6 +43,7 @@ from uuid import UUID
 from weakref import WeakKeyDictionary, getweakrefcount
 
 from mpreg_lab.values.inspection.libraries import module_of
+from mpreg_lab.values.stand_in import StandIn
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.steps.wrappers import user_function
 
@@ -358,7 +359,11 @@ def _copier_of(kind: type) -> _Copier:
 def _find_copier(kind: type) -> _Copier:
     """Choose the function that copies objects of a class, without importing its library."""
     package = package_of(kind)
-    if issubclass(kind, (type, Enum, ModuleType)) or package in ("typing", "weakref") or is_resource_class(kind):
+    if (
+        issubclass(kind, (type, Enum, ModuleType, StandIn))
+        or package in ("typing", "weakref")
+        or is_resource_class(kind)
+    ):
         return share
     if is_handle_class(kind):
         return share  # A copy of a cluster would be another connection to it.

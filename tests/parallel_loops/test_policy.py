@@ -1,0 +1,129 @@
+"""The policy on drawn costs, compared with a simulation of the notebook and the nodes. No test reads a clock."""
+
+import heapq
+import random
+from collections import deque
+from dataclasses import replace
+
+import pytest
+
+from mpreg_lab.parallel_loops import policy
+from mpreg_lab.parallel_loops.policy import Bottleneck, Costs, Decision, NodeState
+
+PROCESSORS = (1, 2, 8, 64)
+MB = 1 << 20
+
+
+def drawn_costs(processors, count=300):
+    draw = random.Random(processors)
+
+    def between(low, high):
+        return low * (high / low) ** draw.random()
+
+    for _ in range(count):
+        check_s = between(1e-4, 3)
+        overheads = between(1e-5, 0.1), between(1e-5, 0.1), 3 * check_s, 8 * check_s, check_s
+        yield Costs(int(between(1, 3000)), processors, processors, between(1e-6, 100), 1.0, *overheads)
+
+
+def simulated_s(costs):
+    """Send the batches that the policy chooses to the first free node, and replay them in order."""
+    now_s = costs.prepare_s
+    free_s = [now_s + costs.load_s] * min(costs.slots, costs.left)
+    computed_s = len(free_s) * costs.load_s
+    unsent, returned, sent = costs.left, 0, deque()
+    while unsent or sent:
+        running = sum(end_s > now_s for end_s, _ in sent)
+        room = policy.batches_to_send(slots=costs.slots, running=running, waiting=len(sent), batch_s=1, batch_bytes=1)
+        while room and unsent:
+            size = min(unsent, policy.batch_size(costs, returned=returned, unsent=unsent, iteration_bytes=1))
+            own_s = 0.003 + size * costs.notebook_s
+            batch_s = costs.check_s + size * (costs.work_s + costs.node_s)
+            now_s += own_s
+            computed_s += own_s + batch_s
+            end_s = max(now_s, heapq.heappop(free_s)) + batch_s
+            heapq.heappush(free_s, end_s)
+            sent.append((end_s, size))
+            room, unsent = room - 1, unsent - size
+        end_s, size = sent.popleft()
+        now_s, returned = max(now_s, end_s), returned + size
+    return max(now_s, costs.prepare_s + computed_s / costs.processors)
+
+
+@pytest.mark.parametrize("processors", PROCESSORS)
+def test_a_loop_that_is_sent_does_not_lose_and_one_that_stays_has_little_to_gain(processors):
+    decisions = set()
+    for costs in drawn_costs(processors):
+        decision = policy.decide(costs, NodeState.READY)
+        decisions.add(decision)
+
+        if decision is Decision.SEND:
+            assert simulated_s(costs) <= 1.1 * costs.in_order_s, costs
+            assert costs.prepare_s <= max(0.2, costs.in_order_s / 10), costs
+            assert not policy.should_return(replace(costs, prepare_s=0, load_s=0)), costs
+        elif costs.prepare_s <= costs.in_order_s / 10:
+            assert simulated_s(costs) >= 0.7 * costs.in_order_s - 0.1, costs
+
+    assert (Decision.SEND in decisions) is (processors > 1)
+
+
+@pytest.mark.parametrize("processors", PROCESSORS)
+def test_the_notebook_never_waits_for_nodes_and_starts_none_that_it_would_not_use(processors):
+    for costs in drawn_costs(processors):
+        would_send = policy.decide(costs, NodeState.READY) is Decision.SEND
+
+        assert policy.decide(costs, NodeState.STARTING) is (Decision.START if would_send else Decision.STAY)
+        assert policy.decide(costs, NodeState.ABSENT) in (Decision.STAY, Decision.START)[: 1 + would_send]
+
+
+@pytest.mark.parametrize(("busy", "decision"), [(1.0, Decision.STAY), (0.1, Decision.SEND)])
+def test_with_one_processor_only_work_that_waits_gains(busy, decision):
+    assert policy.decide(Costs(100, 4, 1, 0.1, busy), NodeState.READY) is decision
+
+
+@pytest.mark.parametrize(("total_s", "decision"), [(0.9, Decision.STAY), (1.1, Decision.START)])
+def test_a_cluster_starts_if_the_gain_covers_what_that_costs_the_notebook(total_s, decision):
+    assert policy.decide(Costs(100, 2, 2, total_s / 100), NodeState.ABSENT) is decision
+
+
+@pytest.mark.parametrize(("prepare_s", "decision"), [(9, Decision.SEND), (11, Decision.STAY)])
+def test_a_preparation_may_take_a_tenth_of_the_loop(prepare_s, decision):
+    assert policy.decide(Costs(100, 8, 8, 1.0, prepare_s=prepare_s), NodeState.READY) is decision
+
+
+@pytest.mark.parametrize(("notebook_s", "returns"), [(0.0008, False), (0.0011, True)])
+@pytest.mark.parametrize("left", [1, 10_000])
+def test_a_loop_returns_if_its_iterations_cost_the_notebook_more_than_their_work(left, notebook_s, returns):
+    assert policy.should_return(Costs(left, 64, 64, 0.001, notebook_s=notebook_s)) is returns
+
+
+def test_the_bottleneck_is_the_cost_without_which_the_loop_would_gain():
+    costs = Costs(100, 2, 2, 0.1)
+
+    assert policy.bottleneck(costs) is None
+    assert policy.bottleneck(replace(costs, left=1)) is None
+    assert policy.bottleneck(replace(costs, processors=1)) is Bottleneck.PROCESSORS
+    assert policy.bottleneck(replace(costs, notebook_s=0.1)) is Bottleneck.ITERATIONS
+    assert policy.bottleneck(replace(costs, check_s=5)) is Bottleneck.VARIABLES
+
+
+def test_batches_begin_small_cover_a_costly_check_and_shrink_for_large_items_and_at_the_end():
+    def size(check_s=0.0, returned=10**6, unsent=10**6, iteration_bytes=1):
+        costs = Costs(unsent, 2, 2, 2**-10, check_s=check_s)
+        return policy.batch_size(costs, returned=returned, unsent=unsent, iteration_bytes=iteration_bytes)
+
+    assert [size(returned=0), size(), size(check_s=1), size(unsent=400)] == [40, 256, 10_240, 100]
+    assert [size(iteration_bytes=MB), size(iteration_bytes=3 * MB)] == [2, 1]
+
+
+@pytest.mark.parametrize(("batch_bytes", "most"), [(1, 32), (8 * MB, 8), (1000 * MB, 3)])
+def test_the_batches_behind_a_slow_one_are_limited_in_number_and_in_bytes(batch_bytes, most):
+    waiting = 1
+    while more := policy.batches_to_send(slots=2, running=1, waiting=waiting, batch_s=None, batch_bytes=batch_bytes):
+        waiting += more
+
+    assert waiting == most
+
+
+def test_lost_preparations_are_paid_off_with_a_tenth_of_the_time():
+    assert [policy.unpaid_s(0.2, since_s) for since_s in (0, 1, 3)] == [0.2, 0.1, 0]

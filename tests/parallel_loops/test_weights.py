@@ -1,0 +1,48 @@
+"""The estimate of what variables cost, and of the memory that is free for their copies."""
+
+import numpy as np
+import pytest
+
+from mpreg_lab.parallel_loops.runtime.weights import Weight
+from mpreg_lab.system.machine import free_memory_bytes
+
+
+def test_many_arrays_count_together_and_one_that_all_records_share_counts_once():
+    shared = np.zeros(1000)
+
+    own = Weight({"records": [{"data": np.zeros(1000)} for _ in range(1000)]})
+    once = Weight({"records": [{"data": shared} for _ in range(1000)]})
+
+    assert own.array_bytes == pytest.approx(8e6, rel=0.1)
+    assert once.array_bytes == pytest.approx(8e3, rel=0.1)
+
+
+def test_the_variables_of_functions_count_and_the_search_ends_at_its_limit():
+    names = {"__name__": "__main__", "records": [[n] for n in range(100_000)], "small": [1]}
+    exec("def f(): return records, small", names)
+
+    weight = Weight({"f": names["f"]})
+
+    assert (weight.heaviest, weight.is_complete) == ("records", True)
+    assert not Weight({"f": names["f"]}, weight.pass_s / 2).is_complete
+
+
+def test_a_mapped_file_weighs_nothing(tmp_path):
+    assert Weight({"film": np.memmap(tmp_path / "film", "u1", "w+", shape=10**6)}).array_bytes == 0
+
+
+@pytest.mark.parametrize(
+    ("files", "free_bytes"),
+    [
+        ({"memory.max": "max"}, 10_240),
+        ({"memory.max": "5000", "memory.stat": "anon 1000\nfile 3000\nshmem 500"}, 3500),
+        ({"memory/memory.limit_in_bytes": "5000", "memory/memory.stat": "total_cache 3000\ntotal_rss 1000"}, 4000),
+    ],
+)
+def test_the_free_memory_is_that_of_the_machine_or_of_the_container(tmp_path, files, free_bytes):
+    files = {f"sys/fs/cgroup/{name}": text for name, text in files.items()} | {"proc/meminfo": "MemAvailable: 10 kB"}
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+
+    assert free_memory_bytes(tmp_path) == free_bytes
