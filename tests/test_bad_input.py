@@ -241,6 +241,7 @@ CELLS: dict[str, tuple[str, str]] = {
 
         Skipped as a result: after
         Available results: rows, other
+        To debug the failed step with its variables: %mpreg debug
         """,
     ),
     "a function that raises from another error": (
@@ -266,6 +267,7 @@ CELLS: dict[str, tuple[str, str]] = {
         KeyError: 'amount'
 
         No step has succeeded.
+        To debug the failed step with its variables: %mpreg debug
         """,
     ),
     "a function that raises a group": (
@@ -286,6 +288,7 @@ CELLS: dict[str, tuple[str, str]] = {
             +------------------------------------
 
         No step has succeeded.
+        To debug the failed step with its variables: %mpreg debug
         """,
     ),
     "several functions that raise": (
@@ -312,6 +315,7 @@ CELLS: dict[str, tuple[str, str]] = {
 
         Skipped as a result: c
         No step has succeeded.
+        To debug the failed step with its variables: %mpreg debug
         """,
     ),
     "a result that cannot travel": (

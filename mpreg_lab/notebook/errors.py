@@ -108,7 +108,11 @@ def _failed(run: Run, cell: str, lines: Mapping[StepName, int], variable: str) -
     lines_only = by_lines(run.record)
     if skipped := [line(lines_only.title(step.name), 60) for step in lines_only.skipped]:
         shown.append(f"Skipped as a result: {listed(skipped, 8)}")
-    return [*shown, _kept(run), *map(plain, run._advice_for(variable)), _how_to_debug(run)]
+    shown += [_kept(run), *map(plain, run._advice_for(variable))]
+    # The debugger cannot show why a result was not sent, or why a reference was wrong.
+    if failed[0].failure is not None and 'File "' in failed[0].failure.traceback:
+        shown.append(_how_to_debug(run))
+    return shown
 
 
 def _how_to_debug(run: Run) -> str:
