@@ -13,12 +13,16 @@ from ipywidgets import VBox
 
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.calls.progress import EVERY_S, Progress
+from mpreg_lab.client.frontend import frontend
 from mpreg_lab.view.reports.html import note_html
+from mpreg_lab.view.summaries.gain import Verdict
+from mpreg_lab.view.summaries.iterations import total_of
 from mpreg_lab.view.summaries.progress import ProgressLine
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.text import plain
 
 from .current_cell import release_with_cell
+from .parallel.details import LoopDetails
 from .run_display import CellOutput, RunDisplay, in_progress
 from .widgets.progress_view import ProgressView
 
@@ -30,6 +34,7 @@ if TYPE_CHECKING:
 _current: list[ProgressDisplay] = []
 """The line of the cell that is executing, if it has one. All its waits share it, so that a loop adds no outputs."""
 _NO_STORE = "without a store, the cache ends with the kernel: see store= or MPREG_STORE"
+_NO_STORE_IN_MAGIC = "the cache ends with the kernel, unless %mpreg start has --store"
 _MOST_EARLIER = 4
 """The number of other loops of a cell that keep their counts. Loops with the same name replace each other."""
 _said: set[str] = set()
@@ -53,6 +58,21 @@ def show_progress(progress: Progress, shell: InteractiveShell) -> None:
     _current[0].follow(progress)
 
 
+def conclude(verdict: Verdict, progress: Progress) -> bool:
+    """Let the line of the current cell say what that has gained. Return False where there are no widgets."""
+    if not frontend().has_widgets():
+        return False
+    if _current:
+        _current[0].verdict = verdict
+        _current[0].show_now()
+    else:
+        shown = ProgressDisplay(progress)
+        shown.verdict = verdict
+        release_with_cell(shown.release)
+        shown.display()
+    return True
+
+
 def show_own_line(progress: Progress) -> None:
     """Show some progress in a new line, which goes on after the cell."""
     shown = ProgressDisplay(progress)
@@ -72,7 +92,8 @@ class ProgressDisplay:
         self._lock = threading.RLock()
         self._is_updating = self._is_released = False
         self._saved, self._saved_status = CellOutput(), ""
-        self._details: RunDisplay | None = None
+        self._details: RunDisplay | LoopDetails | None = None
+        self.verdict: Verdict | None = None
         self.view = ProgressView(self._cancel, self._show_details, lambda: plain(self._progress.stack()))
         self.view.line = msgspec.to_builtins(progress.line())
         self.box = VBox([self.view])
@@ -116,24 +137,60 @@ class ProgressDisplay:
             if self._is_updating or self._saved_status in ("", RunStatus.RUNNING):
                 self._update()
 
+    def show_now(self) -> None:
+        """Show the latest progress in any case."""
+        with self._lock:
+            self._update()
+
+    def _line(self) -> ProgressLine:
+        line = self._progress.line()
+        if self.verdict is None:
+            return msgspec.structs.replace(
+                line, earlier=tuple([each.line().headline for each in self._earlier.values()])
+            )
+        counts, times, is_gain = self.verdict
+        return ProgressLine(RunStatus.DONE, 1, 0, 1, counts, times, has_bar=False, is_gain=is_gain)
+
     def _update(self) -> None:
         if self._is_released:
             return
-        earlier = tuple([each.line().headline for each in self._earlier.values()])
-        line = msgspec.structs.replace(self._with_hint(self._progress.line()), earlier=earlier)
+        line = self._with_hint(self._line())
         if line.status is not RunStatus.RUNNING and line.headline == self.view.line["headline"] == self._saved_status:
             return
         self.view.line = msgspec.to_builtins(line)
         if not line.stuck:
             self.view.stack = ""
         self._save(line)
-        if self._details is not None and (run := self._progress.run) is not None:
-            self._details.switch_to(run)
+        if self._details is not None:
+            self._update_details(self._details)
+
+    def _update_details(self, details: RunDisplay | LoopDetails) -> None:
+        log = self._progress.loop
+        if isinstance(details, RunDisplay) and log is None:
+            if (run := self._progress.run) is not None:
+                details.switch_to(run)
+        elif isinstance(details, LoopDetails) and details.log is log:
+            details.update()
+            self._show_loop()
+        else:
+            self._show_details(is_open=True)
+
+    def _show_loop(self) -> None:
+        """Show the lines of the loop above its details."""
+        if not isinstance(self._details, LoopDetails):
+            self.view.loop = {}
+            return
+        log = self._details.log
+        lines = [[str(each.number), each.stages, plain(each.code), plain(each.why)] for each in log.lines]
+        note = ""
+        if len(log.iterations) < log.done:
+            note = f"The tabs show {len(log.iterations):,} of the {total_of(log):,} iterations."
+        self.view.loop = {"lines": lines, "note": note}
 
     def _with_hint(self, line: ProgressLine) -> ProgressLine:
         if _NO_STORE not in _said and _loses_cache(self._progress.run or self._run):
             _said.add(_NO_STORE)
-            self._hint = f" · {_NO_STORE}"
+            self._hint = f" · {_NO_STORE if self._progress.loop is None else _NO_STORE_IN_MAGIC}"
         return msgspec.structs.replace(line, pace=line.pace + self._hint)
 
     def _save(self, line: ProgressLine) -> None:
@@ -144,7 +201,8 @@ class ProgressDisplay:
         if line.status is RunStatus.RUNNING:
             self._saved.show(in_progress(line.headline), awaits=self.view)
         else:
-            text = "\n".join([*line.earlier, f"{line.headline} · {line.pace}"])
+            between = " · " if self.verdict is None else " "
+            text = "\n".join([*line.earlier, line.headline + between + line.pace])
             ended = {"text/plain": text, "text/html": note_html(text)}
             self._saved.show(ended)
             self.view.offer_saved(lambda: ended)
@@ -157,10 +215,14 @@ class ProgressDisplay:
             if self._details is not None:
                 self._details.release()
             run = self._progress.run or self._run
-            self._details = RunDisplay(run) if is_open and run is not None else None
-            if self._details is not None:
+            self._details = None
+            if is_open and self._progress.loop is not None:
+                self._details = LoopDetails(self._progress.loop, self._progress)
+            elif is_open and run is not None:
+                self._details = RunDisplay(run)
                 # The line cancels all runs. A re-run would not reach the code that has waited for the results.
                 self._details.view.actions = ["fetch", "stack", "items"]
+            self._show_loop()
             self.box.children = [self.view] if self._details is None else [self.view, self._details.view]
             self.view.is_open = self._details is not None
 

@@ -182,6 +182,7 @@ SEES_ONLY = {
         "workflow.record",
         "workflow.columns",  # These two are the columns of a record, which views of loops read by ranges.
         "workflow.ranges",
+        "workflow.loop_log",
         "workflow.cache_notes",
         "workflow.cell_lines",
         "workflow.steps.names",

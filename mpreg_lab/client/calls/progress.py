@@ -5,7 +5,6 @@ Only the main thread shows it: in a notebook as a widget, and in a terminal as a
 
 from __future__ import annotations
 
-import os
 import shutil
 import sys
 import weakref
@@ -19,7 +18,10 @@ from mpreg_lab.client.frontend import Waitable, frontend
 from mpreg_lab.client.runs.stuck import NotedWait, StuckWatch, running_note
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.support.loop_thread import on_node_loop
+from mpreg_lab.support.timed_output import SETTING as SETTING
+from mpreg_lab.support.timed_output import is_wanted as is_wanted
 from mpreg_lab.view.summaries.progress import Counts, ProgressLine, progress_bar, progress_line
+from mpreg_lab.workflow.loop_log import LoopLog
 from mpreg_lab.workflow.record import StepStatus
 
 from .call_runs import FuturesRun
@@ -27,19 +29,9 @@ from .call_runs import FuturesRun
 if TYPE_CHECKING:
     from mpreg_lab.client.runs.rows import RowRun
 
-SETTING = "MPREG_PROGRESS"
 MOMENT_S = 0.5
 """Shorter waits show nothing."""
 EVERY_S = 0.2
-
-
-def is_wanted() -> bool:
-    """Return whether outputs may appear because a wait takes long."""
-    if setting := os.environ.get(SETTING, "").strip().lower():
-        return setting not in ("off", "0", "false", "no")
-    # nbval fails a cell that has one output more than the saved notebook, and its sanitize file cannot remove outputs.
-    # Its kernels inherit the name of the test from pytest.
-    return ".ipynb::Cell " not in os.environ.get("PYTEST_CURRENT_TEST", "")
 
 
 class Progress:
@@ -49,7 +41,12 @@ class Progress:
         name: Empty for the function of the calls.
         grows: Whether the number of calls is unknown while a run accepts more.
         is_shown: False: it only waits.
+
+    Attributes:
+        loop: The loop of `%%mpreg_parallel` that makes the calls, if there is one.
     """
+
+    loop: LoopLog | None = None
 
     def __init__(self, name: str = "", *, grows: bool = False, is_shown: bool = True) -> None:
         self._name, self._grows = name, grows
@@ -98,13 +95,17 @@ class Progress:
         """Return the progress now. Can be called from any thread."""
         runs = self._state[0]
         counts, can_grow = self._summary()
-        began_s, ended_before = self._began or (runtime.monotonic(), 0)
-        waited_s = max(0.0, (runtime.monotonic() if runs else self._ended_s) - began_s)
+        waited_s, ended_before = self._waited()
         stuck = self._stuck.text(runs)
         paused_s = max(map(_paused_s, runs), default=0.0)
         return progress_line(
             self.name, counts, waited_s, ended_before, can_grow=can_grow, stuck=stuck, paused_s=paused_s
         )
+
+    def _waited(self) -> tuple[float, int]:
+        """Return the time so far, and the number of calls that do not count for the rate."""
+        began_s, ended_before = self._began or (runtime.monotonic(), 0)
+        return max(0.0, (runtime.monotonic() if self._state[0] else self._ended_s) - began_s), ended_before
 
     def _summary(self) -> tuple[Counts, bool]:
         """Return the counts of all calls, and whether more may follow."""
@@ -139,6 +140,8 @@ class Progress:
 
     def _wait(self, work: Waitable, ended: runtime.Event, timeout_s: float | None) -> bool:
         self._place = self._place or _place()
+        if self._place == "terminal" and self.loop is not None and self.loop.has_own_bar:
+            self._place = "nowhere"  # Both bars would be drawn on the same line.
         if self._place == "nowhere" or not self._state[0] or not _is_foreground():
             return wait(work, ended, timeout_s)
         now_s = runtime.monotonic()

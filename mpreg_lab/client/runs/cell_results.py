@@ -11,6 +11,9 @@ from mpreg_lab.workflow.steps.text import DISPLAY_MARK, FIGURE_MARK
 
 def is_worth_showing(record: RunRecord, name: str, value: object) -> bool:
     """Return whether a view should show a result."""
+    first = value[0] if type(value) is list and value else value
+    if type(first).__module__ == "mpreg_lab.parallel_loops.worker.results":
+        return False  # A store has the batches of a loop, but not its log.
     if value is None:
         # A line such as `print(x)` is named after its code. A notebook does not show its None either.
         return "(" not in name

@@ -26,6 +26,7 @@ from mpreg_lab.view.reports.html import run_html, run_page
 from mpreg_lab.view.reports.state import time_left
 from mpreg_lab.view.reports.text import run_text
 from mpreg_lab.view.summaries.cell_lines import by_lines, visible_results
+from mpreg_lab.view.summaries.iterations import IterationsRecord
 from mpreg_lab.view.summaries.stretches import slowest
 from mpreg_lab.view.summaries.tables import (
     events_frame,
@@ -184,6 +185,8 @@ class SavedRun:
         Raises:
             UnknownStepError: If the run has no fan-out of this name.
         """
+        if self.record.loop is not None:
+            return IterationsRecord(self.record.loop).frame()
         if fan_out is None:
             return sweep_frame(self.record, results_of_steps(self.record, self.shown_results()))
         if (parameters := self._joined_items(fan_out)) is not None:
@@ -356,7 +359,8 @@ class SavedRun:
 
         Results that JSON supports are saved completely. Others, such as DataFrames, are saved as previews.
         """
-        return _written(to_json(self._still, self.shown_results()), path)
+        record = self._still if self.record.loop is None else self._drawn
+        return _written(to_json(record, self.shown_results()), path)
 
     def __repr__(self) -> str:
         return self._text("SavedRun")
@@ -407,6 +411,8 @@ class SavedRun:
 
         A result that cannot be loaded here is replaced by an object that shows the cause.
         """
+        if self.record.loop is not None:
+            return IterationsRecord(self.record.loop).results
         shown = {str(name): self._shown(name) for name in self._names_here()}
         return {name: value for name, value in shown.items() if is_worth_showing(self.record, name, value)}
 

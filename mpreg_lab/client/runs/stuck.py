@@ -69,6 +69,8 @@ class RunningStep(NamedTuple):
         """Return its name and its item."""
         name = line(self.run.record.table.names[self.row], 40)
         item = line(call_text(step_at(self.run, self.row)), 80)
+        if self.run.record.loop is not None:  # Its name is that of a batch.
+            return f"the iteration with {item}"
         return f"{name} ({item})" if item else name
 
     def stack(self) -> str:

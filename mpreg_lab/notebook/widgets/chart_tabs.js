@@ -3,7 +3,7 @@
 // Positions are percentages of the axis, so nothing is drawn again when the width changes.
 
 import { createButton, createTable, element, statusMark, svgElement } from "./dom.js";
-import { formatDuration } from "./text.js";
+import { capitalized, formatDuration } from "./text.js";
 
 /** @import { Bar, FaultBand, FunctionLatency, Lane, LoadLayer, Outage, Span, Tick } from "./run_messages.d.ts" */
 /** @import { Latency, Timeline } from "./run_messages.d.ts" */
@@ -352,7 +352,7 @@ export class TimelineTab {
     const hasMark = MARKED.includes(bar.status);
     const attempt = bar.attempt > 1 || bar.status === "retrying" ? `, attempt ${bar.attempt}` : "";
     const step = bar.count === 1 ? index.plans[bar.key] : undefined;
-    const label = step ? step.label || step.name : `${bar.count.toLocaleString("en")} steps`;
+    const label = step ? step.label || step.name : `${bar.count.toLocaleString("en")} ${scene.noun}s`;
     const title = `${step ? step.name + attempt : label}: ${bar.status}, ${formatDuration(bar.ran_s)}`;
     const textWidth = this.widthOf(duration_s, end_s) - (hasMark ? 24 : 10);
     /** @param {MouseEvent} event A narrow bar is wider than its time, which must stay in sight. */
@@ -442,8 +442,8 @@ export class LatencyTab {
     );
     if (!rows.length) return [];
     return [
-      element("div", { class: "mpreg-head mpreg-section" }, element("b", {}, "Slowest steps")),
-      createTable("mpreg-slowest", ["Step", "Ran", "Value"], [false, true, false], rows),
+      element("div", { class: "mpreg-head mpreg-section" }, element("b", {}, `Slowest ${this.run.scene.noun}s`)),
+      createTable("mpreg-slowest", [capitalized(this.run.scene.noun), "Ran", "Value"], [false, true, false], rows),
     ];
   }
 

@@ -405,7 +405,7 @@ export class GraphTab {
     });
     this.updateEdges();
     const total = formatDuration(state.duration_s ?? state.now_s);
-    const count = `${steps.length} ${steps.length === 1 ? "step" : "steps"}`;
+    const count = `${steps.length} ${this.run.scene.noun}${steps.length === 1 ? "" : "s"}`;
     const text = steps.length
       ? `Critical path: ${count} ran ${formatDuration(ran_s)} of ${total}`
       : "No step has ended";

@@ -8,7 +8,25 @@ import { keepSavedOutput } from "./saved_output.js";
 /** @import { Model } from "./notebook_page.js" */
 /** @import { ProgressLine, RunStatus } from "./run_messages.d.ts" */
 
-/** @typedef {{ line: ProgressLine, marks: Record<RunStatus, string>, is_open: boolean, stack: string }} LineTraits */
+/** @typedef {{ lines?: string[][], note?: string }} LoopLines */
+/** @typedef {{ line: ProgressLine, marks: Record<RunStatus | "outdated", string>, loop: LoopLines, is_open: boolean, stack: string }} LineTraits */
+
+/**
+ * The lines of a parallel loop, each with its stages.
+ *
+ * @param {LoopLines} loop
+ */
+function createStages({ lines, note }) {
+  if (!lines) return [];
+  const cells = lines.flatMap(([number, stages, code, why]) => [
+    element("span", { class: "mpreg-muted mpreg-number" }, number),
+    element("span", { class: stages.includes("work") ? "mpreg-work" : "mpreg-muted" }, stages),
+    element("span", { class: "mpreg-code" }, code),
+    element("span", { class: "mpreg-muted" }, why),
+  ]);
+  const legend = `Lines marked "work" run in parallel. The others run in order, in the notebook. ${note}`;
+  return [element("div", { class: "mpreg-stage-lines" }, ...cells), element("div", { class: "mpreg-muted" }, legend)];
+}
 
 /**
  * @param {Model<LineTraits>} model
@@ -35,17 +53,25 @@ function createLine(model, parent) {
   const toggle = createButton("mpreg-quiet", "", () => send({ kind: "stack", open: !model.get("stack") }));
   const stack = element("pre");
   const stuck = element("div", { class: "mpreg-stuck" }, item, toggle, stack);
+  const bar = element("div", { class: "mpreg-progress", "aria-hidden": "true" }, done, failed);
+  const stages = element("div", { class: "mpreg-stages" });
+  const showStages = () => stages.replaceChildren(...createStages(model.get("loop")));
   const root = element(
     "div",
     { class: "mpreg-wait tex2jax_ignore mathjax_ignore", "data-lm-suppress-shortcuts": "true" },
     earlier,
     element("div", { class: "mpreg-header" }, mark, headline, pace, details, cancel),
     stuck,
-    element("div", { class: "mpreg-progress", "aria-hidden": "true" }, done, failed),
+    bar,
+    stages,
   );
   const update = () => {
     const line = model.get("line");
-    if (root.dataset.status !== line.status) mark.replaceChildren(statusMark(model.get("marks"), line.status));
+    // The triangle is a warning sign.
+    const sign = line.is_gain ? line.status : "outdated";
+    if (mark.dataset.sign !== sign) mark.replaceChildren(statusMark(model.get("marks"), sign));
+    mark.dataset.sign = sign;
+    bar.hidden = !line.has_bar;
     root.dataset.status = line.status;
     setText(earlier, line.earlier.join("\n"));
     setText(headline, line.headline);
@@ -63,7 +89,9 @@ function createLine(model, parent) {
   };
   parent.append(root);
   update();
+  showStages();
   const stops = [
+    onChange(model, ["loop"], showStages),
     onChange(model, ["line", "is_open", "stack"], update),
     followTheme(root),
     hideSavedOutputs(root, "mpreg-wait").show,

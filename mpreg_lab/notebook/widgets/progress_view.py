@@ -9,11 +9,12 @@ import traitlets
 
 from mpreg_lab.view.drawing.legend import LOOKS
 from mpreg_lab.view.formats.style import view_css
+from mpreg_lab.view.summaries.outlook import Freshness
 from mpreg_lab.workflow.record import RunStatus, StepStatus
 
 from . import View, script, source
 
-_LOOKS = {status: LOOKS[status] for status in map(StepStatus, RunStatus)}
+_LOOKS = {status: LOOKS[status] for status in (*map(StepStatus, RunStatus), Freshness.OUTDATED)}
 
 
 class ProgressView(View):
@@ -30,6 +31,8 @@ class ProgressView(View):
 
     line = traitlets.Dict().tag(sync=True)
     """A ProgressLine."""
+    loop = traitlets.Dict().tag(sync=True)
+    """While the details of a parallel loop are open: its `lines` with their stages, and a `note`."""
     marks = traitlets.Dict().tag(sync=True)
     is_open = traitlets.Bool().tag(sync=True)
     stack = traitlets.Unicode().tag(sync=True)

@@ -12,7 +12,7 @@ import { keepSavedOutput } from "./saved_output.js";
 import { StepPanel } from "./step_panel.js";
 import { indexScene, mergeSteps, PROGRESS, runStatus } from "./steps.js";
 import { EventsTab, StepsTab } from "./table_tabs.js";
-import { formatClock, formatTimeLeft } from "./text.js";
+import { capitalized, formatClock, formatTimeLeft } from "./text.js";
 
 /** @import { Model } from "./notebook_page.js" */
 /** @import { StepStates } from "./steps.js" */
@@ -155,7 +155,9 @@ export class RunView {
     this.partial = element("div", { class: "mpreg-partial", hidden: true });
     this.progress = PROGRESS.map((status) => element("i", { class: `mpreg-${status}` }));
     this.tabButtons = TAB_NAMES.map((name) =>
-      createButton("mpreg-tab", name, () => this.selectTab(name), { role: "tab" }),
+      createButton("mpreg-tab", name.replace("Step", capitalized(this.scene.noun)), () => this.selectTab(name), {
+        role: "tab",
+      }),
     );
     const tabs = element(
       "div",

@@ -197,7 +197,7 @@ export class StepPanel {
       ["Status", because ? `${status[index]}: ${because} failed` : status[index]],
       ["Waits for", waitsFor],
       ["Its result", instead],
-      ["Function", step.function],
+      [this.run.scene.noun === "step" ? "Function" : "Loop", step.function],
       ["Needs", links(step.needs)],
       ["Needed by", links(relations.dependents[index])],
       ["Resources", step.resources.join(", ")],
@@ -371,7 +371,10 @@ export class StepPanel {
   groupSections(steps) {
     const { openedBox, openedFold, scene, state } = this.run;
     const members = state.members[openedBox ?? -1];
-    const text = countsText(members ? new Map(Object.entries(members)) : countStatuses(state.steps.status, steps));
+    const text = countsText(
+      members ? new Map(Object.entries(members)) : countStatuses(state.steps.status, steps),
+      scene.noun,
+    );
     const fold = scene.folds.find(({ name }) => name === openedFold);
     const statuses = steps.slice(0, MAX_GROUP_ROWS).map((step) => state.steps.status[step]);
     const createSummary = () => {

@@ -3,12 +3,11 @@
 
 import { createButton, createTable, element, setText, statusMark, withoutMarks } from "./dom.js";
 import { matcher, sortSteps } from "./steps.js";
-import { failureText, formatClock, formatDuration, formatKnownDuration } from "./text.js";
+import { capitalized, failureText, formatClock, formatDuration, formatKnownDuration } from "./text.js";
 
 /** @import { EventRow, StepStatus } from "./run_messages.d.ts" */
 /** @import { RunView } from "./run_view.js" */
 
-const EVENT_COLUMNS = ["Time", "What", "Step", "Node", ""];
 // The rows are laid out by their content, and may be updated ten times a second.
 const PAGE_ROWS = 200;
 const MAX_ROWS = 5000;
@@ -111,8 +110,9 @@ export class StepsTab {
     );
     for (const heading of [...this.table.rows[0].cells].slice(1)) {
       const name = heading.textContent ?? "";
+      const text = name.replace("Step", capitalized(run.scene.noun));
       heading.replaceChildren(
-        createButton("mpreg-sort", name, () => this.sortBy(heading), { title: `Sort by ${name}` }),
+        createButton("mpreg-sort", text, () => this.sortBy(heading, name), { title: `Sort by ${text}` }),
       );
     }
     this.more = createButton("mpreg-button mpreg-small-button mpreg-more", "Show more", () => {
@@ -133,9 +133,9 @@ export class StepsTab {
    * Sorts by a column, the largest numbers first. A second click reverses the order.
    *
    * @param {HTMLElement} heading
+   * @param {string} name
    */
-  sortBy(heading) {
-    const name = heading.textContent ?? "";
+  sortBy(heading, name) {
     this.descending = name === this.order ? !this.descending : heading.classList.contains("mpreg-number");
     this.order = name;
     for (const other of this.table.rows[0].cells) other.removeAttribute("aria-sort");
@@ -203,7 +203,7 @@ export class StepsTab {
     const count = scene.nodes.reduce((sum, box) => sum + box.count, 0);
     const [visible, found, total] = [shown.length, matching, count].map((number) => number.toLocaleString("en"));
     const first = shown.length < matching ? `, the first ${visible} are shown` : "";
-    const text = `${found === total ? "" : `${found} of `}${total} ${count === 1 ? "step" : "steps"}${first}`;
+    const text = `${found === total ? "" : `${found} of `}${total} ${scene.noun}${count === 1 ? "" : "s"}${first}`;
     const note = this.run.detail.page?.note;
     setText(this.count, page ? [text, note].filter(Boolean).join(". ") : "Waiting for the kernel…");
     this.more.hidden = !first || this.limit >= MAX_ROWS;
@@ -242,7 +242,8 @@ export class EventsTab {
       const text = `${earlier_events.toLocaleString("en")} earlier events are not shown: run.events() has all.`;
       this.element.append(element("p", { class: "mpreg-muted mpreg-earlier" }, text));
     }
-    this.element.append(createTable("mpreg-steps mpreg-events", EVENT_COLUMNS, [true], rows));
+    const columns = ["Time", "What", capitalized(this.run.scene.noun), "Node", ""];
+    this.element.append(createTable("mpreg-steps mpreg-events", columns, [true], rows));
     // New events stay in sight during a run, unless the user has scrolled back.
     if (wasAtEnd && this.run.state.status === "running") this.element.scrollTop = this.element.scrollHeight;
   }

@@ -56,6 +56,11 @@ export function formatTimeLeft(seconds, isMinimum) {
   return isMinimum ? `at least ${rounded} left` : `~${rounded} left`;
 }
 
+/** @param {string} word */
+export function capitalized(word) {
+  return word[0].toUpperCase() + word.slice(1);
+}
+
 /** @param {FailureDetail} failure */
 export function failureText(failure) {
   return `${failure.type_name}: ${failure.message}`;
@@ -65,10 +70,11 @@ export function failureText(failure) {
  * How many steps have which status, such as `5 steps: 3 done, 2 running`.
  *
  * @param {Map<string, number>} counts
+ * @param {string} noun
  */
-export function countsText(counts) {
+export function countsText(counts, noun = "step") {
   const total = [...counts.values()].reduce((sum, count) => sum + count, 0);
-  return `${total.toLocaleString("en")} steps: ${[...counts].map(([status, count]) => `${count.toLocaleString("en")} ${status}`).join(", ")}`;
+  return `${total.toLocaleString("en")} ${noun}s: ${[...counts].map(([status, count]) => `${count.toLocaleString("en")} ${status}`).join(", ")}`;
 }
 
 /**

@@ -416,12 +416,17 @@ def _content(record: RunRecord, box: Fold) -> _Content:
         return _Content(line(caption.label, 500), tuple(line(text, 500) for text in texts if text), *_grid(record, box))
     if box.similar:
         name, below = functions[0] if len(functions) == 1 else "steps", name
-    if count > 1:
+    if count > 1 and record.noun != "step":
+        below = f"{count:,} {record.noun}s"
+    elif count > 1:
         below = f"{count:,} \N{MULTIPLICATION SIGN} {below}"
     elif differs := record.label(table.names[box.steps[0]]):
         both = f"{name}: {below}"
         is_short = text_width(both, SUBLABEL_PX) <= _room(_WIDTHS[1])
-        name, below = differs, both if is_short and not name.startswith(below.lstrip("_")) else name
+        name, below = (
+            differs,
+            both if is_short and record.noun == "step" and not name.startswith(below.lstrip("_")) else name,
+        )
     elif name.startswith(below):  # A call without a name of its own: `load`, `load 2`.
         below = ""
     if (
@@ -767,6 +772,7 @@ class Picture(Scene, frozen=True):
     Attributes:
         text_left: The distance in px between the left border of a box and its text.
         line_px: The height of a line of text.
+        noun: What the view calls a step.
         steps: Empty for a large run. See `RunDetail.plans`.
         colours: For each function: its name, its colour, and that of text on it.
         marks, shapes, legend: The Look of each status, and of `outdated` results of earlier runs.
@@ -774,6 +780,7 @@ class Picture(Scene, frozen=True):
 
     text_left: float
     line_px: float
+    noun: str
     folds: list[PictureFold]
     steps: list[PictureStep]
     colours: list[tuple[str, str, str]]
@@ -806,6 +813,7 @@ def picture(record: RunRecord, workflow: Workflow | None = None, scene: Drawing 
             scene.order,
             text_left=TEXT_LEFT,
             line_px=LINE_PX,
+            noun=record.noun,
             folds=[_fold(fold, {node_of[step] for step in fold.steps}, scene) for fold in small_folds],
             steps=picture_steps(record, scene, rows, workflow),
             colours=[(function, colour, ink_on(colour)) for function, colour in colours.items()],

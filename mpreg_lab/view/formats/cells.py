@@ -58,12 +58,11 @@ def cell_of(value: Any, *, is_part: bool = False) -> Cell:
         return simple
     if kind is str:
         return _cut(value)
-    module = str(kind.__module__)
-    package = module.partition(".")[0]
+    package = str(kind.__module__).partition(".")[0]
     if package == "numpy" and getattr(value, "shape", None) == ():
         is_number = value.dtype.kind in "biuf" and value.dtype.char != "g"
         return cell_of(value.item() if is_number else str(value))
-    if package in _WITH_SHORT_TEXT or kind in (complex, range) or module.startswith("pandas._libs.tslibs"):
+    if package in _WITH_SHORT_TEXT or kind in (complex, range):
         return _text_of(value)
     if issubclass(kind, Enum):
         return str(value._name_)
@@ -73,7 +72,7 @@ def cell_of(value: Any, *, is_part: bool = False) -> Cell:
         return _first_items(value)
     if kind in (list, tuple, dict, set, frozenset):
         return f"{kind.__name__} of {len(value):,}"
-    if package == "pandas" and kind.__name__ == "Timestamp":
+    if package == "pandas" and kind.__name__ in ("Timestamp", "Timedelta", "Period", "Interval"):
         return _text_of(value)
     if package in ("numpy", "pandas", "polars", "torch") and hasattr(kind, "shape"):
         shape = " \N{MULTIPLICATION SIGN} ".join(f"{length:,}" for length in value.shape)

@@ -19,6 +19,7 @@ from mpreg_lab.view.formats.tracebacks import folded_trace, own_frame, trace_par
 from mpreg_lab.view.formats.values import PICTURES, POLICY, Preview, data_uri, is_picture, rendered, result_preview
 from mpreg_lab.view.summaries.cell_lines import code_of
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
+from mpreg_lab.view.summaries.iterations import IterationsRecord
 from mpreg_lab.view.summaries.outlook import FRESHNESS_MARK, Outlook, reason_rows
 from mpreg_lab.view.summaries.reasons import reason_of, reasons_without_time, time_saved
 from mpreg_lab.view.summaries.tables import data_frame, event_rows, labelled_results
@@ -89,6 +90,8 @@ def run_page(record: RunRecord, results: Mapping[str, object], source: str = "")
 
 def _outline(record: RunRecord) -> str:
     """Return a line for each step and fan-out. Arguments other than results are omitted, because they may be secret."""
+    if isinstance(record, IterationsRecord):
+        return "\n".join(f"{each.stages:<19} {plain(each.code)}" for each in record.log.lines)
     table = record.table
     group_of = {step: group for group in record.groups for step in group.steps}
     names = [line(group_of[name].name if name in group_of else name) for name in table.names]
@@ -296,7 +299,7 @@ def _steps_table(record: RunRecord, shown: list[StepRecord], outlook: Outlook | 
     if outlook:
         states = [f"{FRESHNESS_MARK[state]} {state}" for state in outlook.states[:_STEPS]]
     every = {
-        "Step": [escape(line(record.title(step.name), 200)) for step in shown],
+        record.noun.title(): [escape(line(record.title(step.name), 200)) for step in shown],
         "State": states,
         "Function": [escape(line(step.plan.function)) for step in shown],
         "Resources": [escape(line(", ".join(step.plan.resources))) for step in shown],
@@ -308,7 +311,7 @@ def _steps_table(record: RunRecord, shown: list[StepRecord], outlook: Outlook | 
     columns = {name: cells for name, cells in every.items() if any(cells)}
     align = ["right" if name == "Attempts" else "left" for name in columns]
     table = html_table(columns, zip(*columns.values(), strict=True), align)
-    return _section("Steps", table + _more(len(record.table) - _STEPS, "step"))
+    return _section(f"{record.noun.title()}s", table + _more(_total(record) - len(shown), record.noun))
 
 
 def _printed(record: RunRecord) -> str:
@@ -407,7 +410,7 @@ def single_line(html: str) -> str:
 def runs_frame(runs: Sequence[RunRecord]) -> pd.DataFrame:
     """Return one row per run: name, began, status, steps, done, failed, seconds (NaN while it is in progress)."""
     return data_frame(
-        ((whole(r.name), _time(r), r.status.value, len(r.steps), _done(r), len(r.failed), r.duration_s) for r in runs),
+        ((whole(r.name), _time(r), r.status.value, _total(r), _done(r), len(r.failed), r.duration_s) for r in runs),
         name="string",
         began="datetime64[s]",
         status=RunStatus,
@@ -443,7 +446,7 @@ def _row(number: int, record: RunRecord) -> Iterable[str]:
         escape(_name(record)),
         "" if (time := _time(record)) is None else timing(f"{time:%d %b, %H:%M}"),
         f"{MARK[StepStatus(record.status)]} {record.status}",
-        f"{_done(record):,} of {len(record.steps):,} done",
+        f"{_done(record):,} of {_total(record):,} done",
         "" if record.duration_s is None else timing(duration(record.duration_s)),
         escape(listed((line(step.name, 40) for step in record.failed), 3)),
     )
@@ -464,5 +467,11 @@ def _time(record: RunRecord) -> datetime | None:
     return datetime.fromtimestamp(int(record.began_at), UTC).astimezone().replace(tzinfo=None)
 
 
+def _total(record: RunRecord) -> int:
+    return record.total if isinstance(record, IterationsRecord) else len(record.table)
+
+
 def _done(record: RunRecord) -> int:
+    if isinstance(record, IterationsRecord):
+        return record.log.done
     return sum(step.status.succeeded for step in record.steps.values())

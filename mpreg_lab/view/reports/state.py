@@ -31,6 +31,7 @@ from mpreg_lab.view.formats.tracebacks import TracePart, own_frame, trace_parts
 from mpreg_lab.view.formats.values import PICTURES, Argument, Preview, arguments, call_text, is_picture, result_preview
 from mpreg_lab.view.summaries.cell_lines import code_of, visible_results
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
+from mpreg_lab.view.summaries.gain import NOTABLE_START_S
 from mpreg_lab.view.summaries.reasons import cache_texts, changed_lines, reason_of, reasons_line
 from mpreg_lab.view.summaries.row_texts import alignment_warnings, warned_rows
 from mpreg_lab.view.summaries.step_pages import StepPage, StepQuery, instead, step_page
@@ -63,8 +64,6 @@ _TEXT_LIMIT = 400_000
 _RESULTS = 50
 _EVENTS = 500
 _SLOWEST = 10
-NOTABLE_START_S = 0.25
-"""A shorter start is part of the total, but is not named."""
 
 
 def headline(record: RunRecord, counts: Counter[StepStatus] | None = None) -> str:
@@ -76,7 +75,7 @@ def headline(record: RunRecord, counts: Counter[StepStatus] | None = None) -> st
         counts: The number of steps by status, if the caller has counted them.
     """
     name = f"{line(record.name)}, " if record.name else ""
-    if record.status is not RunStatus.RUNNING:
+    if record.status is not RunStatus.RUNNING or record.noun != "step":
         return f"{name}{record.summary}"
     counts = counts or value_counts(record.table.status)
     shown = (StepStatus.RUNNING, StepStatus.RETRYING, StepStatus.FAILED, StepStatus.SKIPPED, StepStatus.CANCELLED)

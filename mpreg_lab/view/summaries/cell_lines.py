@@ -11,6 +11,8 @@ from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus, StepTab
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.text import DISPLAY_MARK, FIGURE_MARK
 
+from .iterations import IterationsRecord
+
 _MOST_NEEDS = 50
 """A helper with more inputs passes on one of each fan-out. Between two fan-outs, all of them would be too many."""
 
@@ -30,9 +32,14 @@ def code_of(record: RunRecord, step: str) -> str:
 
 
 def by_lines(record: RunRecord) -> RunRecord:
-    """Return the record of a cell without its helper steps, except those that have failed. Others are unchanged."""
+    """Return the record of a cell without its helper steps, except those that have failed.
+
+    That of a parallel loop gets a step for each iteration. Others are unchanged.
+    """
+    if record.loop is not None and record.began_at is not None:
+        return IterationsRecord(record.loop, record.now_s + record.began_at - record.loop.began_at)
     cell = record.cell
-    if cell is None or isinstance(record, LinesRecord):
+    if cell is None or isinstance(record, LinesRecord | IterationsRecord):
         return record
     still = record.copy()
     table = still.table

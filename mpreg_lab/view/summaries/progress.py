@@ -21,6 +21,8 @@ class ProgressLine(msgspec.Struct, frozen=True):
         pace: The time so far, the rate and the time left, as far as they are known.
         earlier: The headlines of other loops of the same cell.
         stuck: An item that runs far longer than the others, with its time. There is then no time left.
+        has_bar: False: the user's code shows one.
+        is_gain: False: the calls have succeeded, but that has not made their cell faster.
     """
 
     status: RunStatus
@@ -31,6 +33,8 @@ class ProgressLine(msgspec.Struct, frozen=True):
     pace: str
     earlier: tuple[str, ...] = ()
     stuck: str = ""
+    has_bar: bool = True
+    is_gain: bool = True
 
 
 class Counts(msgspec.Struct, frozen=True):

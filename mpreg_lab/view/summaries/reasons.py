@@ -35,7 +35,7 @@ def time_saved(record: RunRecord) -> str:
     table = record.table
     notes = table.cache.copy().items()
     total_s = sum([note.ran_s or 0.0 for key, note in notes if table.status[key] is StepStatus.CACHED])
-    return duration(total_s) if total_s >= _NOTABLE_S else ""
+    return f"{duration(total_s)} of work" if total_s >= _NOTABLE_S else ""
 
 
 def reasons_without_time(record: RunRecord) -> str:
@@ -61,9 +61,9 @@ def reasons_without_time(record: RunRecord) -> str:
         # Many changed files must not hide one changed function.
         first_of_kind = {kinds[text]: text for text in reversed(ordered)}
         ordered.sort(key=lambda text: first_of_kind[kinds[text]] != text)
-    reasons = [text if counts[text] == 1 else f"{text} ({counted(counts[text], 'step')})" for text in ordered]
+    reasons = [text if counts[text] == 1 else f"{text} ({counted(counts[text], record.noun)})" for text in ordered]
     texts = [line(text, 160) for text in _first([*_outdated(record, stale), *reasons], _MOST_REASONS)]
-    if untracked := untracked_line(table.cache.copy().values()):
+    if untracked := untracked_line(table.cache.copy().values(), record.noun):
         texts.append(untracked)
     if _keeping_was_costly(record):
         texts.append("keeping intermediate results took over a fifth of the time: `--keep returned` discards them")
@@ -99,12 +99,12 @@ def _keeping_was_costly(record: RunRecord) -> bool:
     return 5 * kept_s > sum([ended_s - began_s for began_s, ended_s in times if began_s is not None and ended_s])
 
 
-def untracked_line(notes: Iterable[CacheNote]) -> str:
+def untracked_line(notes: Iterable[CacheNote], noun: str = "step") -> str:
     """Return how many steps have inputs that are not tracked, and the most frequent of these. Empty if none has."""
     marked = [note.untracked for note in notes if note.untracked]
     inputs = [line(text, 100) for text, _ in Counter(text for texts in marked for text in texts).most_common()]
     named = "; ".join(_first(inputs, _MOST_REASONS))
-    return f"{counted(len(marked), 'step')} with inputs that are not tracked ({named})" if marked else ""
+    return f"{counted(len(marked), noun)} with inputs that are not tracked ({named})" if marked else ""
 
 
 def cache_texts(step: StepRecord) -> tuple[tuple[str, str], ...]:

@@ -247,7 +247,7 @@ def event_rows(record: RunRecord, steps: Iterable[int] | None = None) -> tuple[E
         steps: The rows of the steps whose events are included. None: all.
     """
     table = record.table
-    rows = [EventRow(0.0, None, "began", text=counted(len(table), "step"))]
+    rows = [EventRow(0.0, None, "began", text=counted(len(table), record.noun))]
     failed_s = _failure_times(record)
     for row in range(len(table)) if steps is None else steps:
         rows += _of_step(StepRecord(table, row), record, failed_s)
@@ -320,7 +320,7 @@ def _end(step: StepRecord, record: RunRecord, failed_s: Mapping[StepName, float 
     known_s = step.ended_s if step.known_s is None else step.known_s
     over_s = record.now_s if record.duration_s is None else record.duration_s
     if step.status is StepStatus.CACHED and known_s is not None:
-        yield EventRow(known_s, step.name, "cached", step.node, "the result of an equal step")
+        yield EventRow(known_s, step.name, "cached", step.node, f"the result of an equal {record.noun}")
     elif step.status is StepStatus.DONE and known_s is not None:
         yield EventRow(
             known_s, step.name, "done", step.node, "" if step.ran_s is None else f"ran {duration(step.ran_s)}"

@@ -1,0 +1,207 @@
+"""The run of a parallel loop as its author sees it: a step for each iteration, wherever it has run."""
+
+from __future__ import annotations
+
+import math
+import re
+from itertools import accumulate
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from mpreg_lab.types import FunctionName, NodeName, StepName
+from mpreg_lab.view.formats.cells import MOST_COLUMNS, Cell
+from mpreg_lab.view.formats.style import counted, line
+from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
+from mpreg_lab.workflow.cell_lines import CellLines
+from mpreg_lab.workflow.loop_log import LoggedBatch, LoggedIteration, LoopLog
+from mpreg_lab.workflow.model import Group
+from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord, StepStatus, StepTable, Usage
+
+from .item_tables import Item, ItemTable
+from .tables import items_frame
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+_NOTEBOOK = NodeName("notebook")
+_GENERATED = re.compile(r"`<|^`loop`|^its function")
+"""Matches a reason of the cache that is about the code which stands for the loop."""
+
+
+class IterationsRecord(RunRecord):
+    """The logged iterations of a loop as they are now.
+
+    Args:
+        now_s: The seconds since the loop began, if it has not ended.
+
+    Attributes:
+        logged: The number and the entry of the iteration in each row.
+    """
+
+    noun = "iteration"
+
+    def __init__(self, log: LoopLog, now_s: float = 0.0) -> None:
+        status = RunStatus(log.status)  # First, because the rest is complete when the loop has ended.
+        self.log = log
+        self.logged = sorted(log.iterations.copy().items())
+        self._header = log.title.partition(": ")[2]
+        names = [StepName(f"iteration {number}") for number, _ in self.logged]
+        count = len(names)
+        table = StepTable(names, [FunctionName(self._header)] * count, [()] * count, [()] * count)
+        groups = (Group(self._header, tuple(names), self._parameters()),) if names else ()
+        # As in a workflow cell, values are shown only after a click.
+        super().__init__(table, groups=groups, name=log.title, began_at=log.began_at, cell=CellLines({}))
+        self.status = status
+        self.duration_s = log.took_s
+        self.now_s = log.took_s or now_s
+        self._offsets_s: dict[int, list[float]] = {}
+        for row, (number, iteration) in enumerate(self.logged):
+            if iteration.batch is None:
+                self._fill_from_notebook(row, iteration)
+            else:
+                self._fill_from_batch(row, number, iteration.batch)
+            if status is not RunStatus.RUNNING and number >= log.done:
+                self._end_early(row, number)
+        self.nodes = (_NOTEBOOK,) if _NOTEBOOK in table.node else ()
+
+    def _parameters(self) -> dict[str, tuple[Cell, ...]]:
+        rows = [iteration.variables for _, iteration in self.logged]
+        names = list(dict.fromkeys(name for row in rows for name in row))[:MOST_COLUMNS]
+        return {line(name): tuple([_as_parameter(row.get(name)) for row in rows]) for name in names}
+
+    def _fill_from_notebook(self, row: int, iteration: LoggedIteration) -> None:
+        table = self.table
+        table.node[row] = _NOTEBOOK
+        table.attempts[row] = 1
+        table.ready_s[row] = table.sent_s[row] = table.started_s[row] = iteration.started_s
+        table.ended_s[row] = table.known_s[row] = iteration.ended_s
+        table.status[row] = StepStatus.RUNNING if iteration.ended_s is None else StepStatus.DONE
+        here = self.log.here
+        if here.wall_s and (ran_s := StepRecord(table, row).ran_s):
+            table.usage[row] = Usage(ran_s * here.processor_s / here.wall_s)
+
+    def _fill_from_batch(self, row: int, number: int, batch: LoggedBatch) -> None:
+        table = self.table
+        step = StepRecord(batch.table, batch.key)
+        position = number - batch.numbers.start
+        status = step.status
+        if status is StepStatus.FAILED:  # Its turn will show which of the iterations has failed.
+            status = StepStatus.DONE if number < self.log.done else StepStatus.QUEUED
+        elif status is StepStatus.RUNNING and position:
+            status = StepStatus.QUEUED
+        table.status[row] = status
+        table.node[row] = step.node
+        table.attempts[row] = step.attempts
+        if step.waits_for:
+            table.waits_for[row] = step.waits_for
+        if step.cache is not None:
+            table.cache[row] = in_words_of_loop(step.cache)
+
+        def since_loop(at_s: float | None) -> float | None:
+            return None if at_s is None else batch.origin_s + at_s
+
+        if not position:
+            table.ready_s[row] = since_loop(step.ready_s)
+            table.sent_s[row] = since_loop(step.sent_s)
+            table.started_s[row] = since_loop(step.started_s)
+        if len(batch.numbers) == 1:
+            table.ended_s[row] = since_loop(step.ended_s)
+            table.known_s[row] = since_loop(step.known_s)
+            table.usage[row] = step.usage
+        if step.earlier:
+            times = "sent_s", "started_s", "ended_s"
+            table.earlier[row] = tuple(
+                replace(each, **{name: since_loop(getattr(each, name)) for name in times}) for each in step.earlier
+            )
+        if position < len(batch.times_s):
+            self._set_own_times(row, position, batch, step)
+        elif status is StepStatus.DONE and table.ended_s[row] is None:
+            table.ready_s[row] = table.sent_s[row] = table.started_s[row] = None
+
+    def _set_own_times(self, row: int, position: int, batch: LoggedBatch, step: StepRecord) -> None:
+        """Place an iteration in the time of its batch, which has loaded the variables before the first one."""
+        if step.ended_s is None or not step.ran_s:
+            return
+        if id(batch) not in self._offsets_s:
+            first_s = batch.origin_s + step.ended_s - min(step.ran_s, sum(batch.times_s))
+            self._offsets_s[id(batch)] = list(accumulate(batch.times_s, initial=first_s))
+        started_s, ended_s = self._offsets_s[id(batch)][position : position + 2]
+        table = self.table
+        table.started_s[row] = started_s
+        table.ended_s[row] = ended_s
+        if position:
+            table.ready_s[row] = table.sent_s[row] = started_s
+        if len(batch.numbers) > 1:
+            table.known_s[row] = ended_s
+            if step.usage.cpu_s is not None:
+                table.usage[row] = Usage((ended_s - started_s) * step.usage.cpu_s / step.ran_s)
+
+    def _end_early(self, row: int, number: int) -> None:
+        """Mark an iteration that has not had its turn. The loop has no result of it, even if a node has run it."""
+        table = self.table
+        table.status[row] = StepStatus.CANCELLED
+        if number == self.log.done and self.log.failure is not None:
+            table.status[row] = StepStatus.FAILED
+            table.failure[row] = self.log.failure
+        if table.started_s[row] is not None and table.ended_s[row] is None:
+            table.ended_s[row] = table.known_s[row] = self.now_s
+
+    @property
+    def total(self) -> int:
+        """The number of all iterations, as far as it is known. The table may have fewer."""
+        return total_of(self.log)
+
+    @property
+    def summary(self) -> str:
+        log = self.log
+        counts = {"done": log.done - log.cached, "cached": log.cached, "failed": int(log.failure is not None)}
+        counts["waiting" if self.status is RunStatus.RUNNING else "cancelled"] = self.total - sum(counts.values())
+        states = ", ".join(f"{count:,} {state}" for state, count in counts.items() if count > 0)
+        return f"{counted(self.total, self.noun)}: {states or 'none'}"
+
+    @property
+    def results(self) -> dict[str, object]:
+        """The small results of the iterations, as those of a fan-out."""
+        return {self._header: [iteration.results or {} for _, iteration in self.logged]}
+
+    def frame(self) -> pd.DataFrame:
+        """Return a row for each iteration, with its variables and its small results."""
+        variables = self._parameters()
+        results = [iteration.results or {} for _, iteration in self.logged]
+        names = dict.fromkeys(name for cells in results for name in cells if name not in variables)
+        rows = {row: {name: cells.get(name) for name in names} for row, cells in enumerate(results)}
+        return items_frame(self, self.table.names, variables, rows)
+
+    def item_table(self) -> ItemTable:
+        """Return the table of the tab Results."""
+        items = [
+            Item(number, StepRecord(self.table, row), iteration.variables, iteration.results or {})
+            for row, (number, iteration) in enumerate(self.logged)
+        ]
+        return ItemTable(self._header, items, self.total, self.noun)
+
+
+def total_of(log: LoopLog) -> int:
+    """Return the number of all iterations of a loop, as far as it is known."""
+    if log.status == "done":
+        return log.done
+    return max(log.total or 0, log.done + (log.failure is not None), len(log.iterations))
+
+
+def _as_parameter(cell: Cell) -> Cell:
+    if type(cell) is str or (type(cell) is float and not math.isfinite(cell)):
+        return line(str(cell), 60)
+    return cell
+
+
+def in_words_of_loop(note: CacheNote) -> CacheNote:
+    """Return why an iteration ran, without the names of generated code. Its only argument is its item."""
+    reasons = {}
+    for reason in note.reasons:
+        if reason.kind is ReasonKind.ARGUMENT:
+            return replace(note, reasons=(Reason(ReasonKind.NEW, "new"),))
+        is_generated = reason.kind in (ReasonKind.CODE, ReasonKind.VARIABLE) and _GENERATED.search(reason.text)
+        shown = Reason(ReasonKind.CODE, "the loop changed") if is_generated else reason
+        reasons[shown.text] = shown
+    return replace(note, reasons=tuple(reasons.values()))

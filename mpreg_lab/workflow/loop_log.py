@@ -1,0 +1,103 @@
+"""What views know of a loop of `%%mpreg_parallel`. The steps of its run are batches, but its user thinks in iterations.
+
+The thread of the loop writes the log, and views read it from other threads. It has no values of the user, only the
+cells of their tables. Every loop has one, so this module imports nothing else of the package.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Literal, NamedTuple
+
+if TYPE_CHECKING:
+    from .record import Failure, StepTable
+
+Cells = dict[str, str | int | float | None]
+
+
+class StagedLine(NamedTuple):
+    """A line of a loop, the stages in which it runs, and why it runs in order. `why` may be empty."""
+
+    number: int
+    stages: str
+    code: str
+    why: str
+
+
+@dataclass(slots=True)
+class LoggedBatch:
+    """A step that runs consecutive iterations.
+
+    Attributes:
+        numbers: Those of its iterations, from 0.
+        origin_s: When its run began, in seconds since the loop did.
+        times_s: The duration of each iteration. Empty until the result has arrived.
+    """
+
+    table: StepTable
+    key: int
+    numbers: range
+    origin_s: float
+    times_s: Sequence[float] = ()
+
+
+@dataclass(slots=True)
+class LoggedIteration:
+    """An iteration. Without a batch, it runs in the notebook, and has its own times, counted from the loop's start."""
+
+    variables: Cells
+    batch: LoggedBatch | None = None
+    results: Cells | None = None
+    started_s: float | None = None
+    ended_s: float | None = None
+
+
+@dataclass(slots=True)
+class Timings:
+    """The durations of some iterations, as sums."""
+
+    count: int = 0
+    wall_s: float = 0.0
+    processor_s: float = 0.0
+
+
+@dataclass
+class LoopLog:
+    """One execution of a loop.
+
+    Attributes:
+        title: Such as `line 3: for depth`.
+        began_at: In seconds since 1970.
+        iterations: The first ones and a failed one, by their numbers.
+        total: The number of all iterations. None: it is not known.
+        done: The number of those that have had their turn, including the `cached` ones.
+        here, on_nodes: The iterations in the notebook, and those that nodes have computed.
+        first_here: The first of `here`. It may have paid for imports or for compiling.
+        first_on_nodes_s: For the same reason, the duration of the first iteration of each node.
+        squares: The sum of the squares of the durations in `on_nodes`.
+        in_order_s: The time of the lines that the notebook has run for the iterations on nodes.
+        start_s: The time until the nodes were ready.
+        threads: How many iterations could run at once on threads of the notebook. 0: they ran in other processes.
+        has_own_bar: Whether the user's code shows a progress bar.
+    """
+
+    title: str
+    began_at: float
+    lines: Sequence[StagedLine] = ()
+    status: Literal["running", "done", "failed", "cancelled"] = "running"
+    failure: Failure | None = None
+    took_s: float | None = None
+    iterations: dict[int, LoggedIteration] = field(default_factory=dict)
+    total: int | None = None
+    done: int = 0
+    cached: int = 0
+    here: Timings = field(default_factory=Timings)
+    on_nodes: Timings = field(default_factory=Timings)
+    first_here: Timings = field(default_factory=Timings)
+    first_on_nodes_s: dict[str, float] = field(default_factory=dict)
+    squares: float = 0.0
+    in_order_s: float = 0.0
+    start_s: float = 0.0
+    threads: int = 0
+    has_own_bar: bool = False

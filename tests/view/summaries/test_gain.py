@@ -1,0 +1,77 @@
+"""The last line of a parallel cell claims no gain that may have been a loss."""
+
+import pytest
+
+from mpreg_lab.view.reports.state import took
+from mpreg_lab.view.summaries.gain import Gain
+from mpreg_lab.workflow.loop_log import LoopLog, Timings
+from tests.view import runs
+
+
+def gain_of(took_s, times_s, *, busy=1.0, here=None, **fields):
+    """A loop whose first two iterations on nodes were the first of their nodes."""
+    here = here or Timings()
+    log = LoopLog("line 2: for n", 0.0, took_s=took_s, done=len(times_s) + here.count, here=here, **fields)
+    log.first_here = here
+    log.on_nodes = Timings(len(times_s), sum(times_s), busy * sum(times_s))
+    log.first_on_nodes_s = dict(zip("ab", times_s, strict=False))
+    log.squares = sum(each_s**2 for each_s in times_s)
+    gain = Gain()
+    gain.add(log)
+    return gain
+
+
+def test_the_line_has_the_counts_the_time_the_gain_and_the_start():
+    gain = gain_of(6.0, [1.0] * 10, here=Timings(1, 1.0, 1.0), start_s=1.0)
+
+    assert str(gain.verdict(6.0)) == "11 iterations on 2 processes in 6.0 s, about 1.8 times as fast (1.0 s to start)"
+
+
+def test_the_other_lines_of_the_cell_count():
+    assert "1.2 times" in str(gain_of(5.0, [1.0] * 10).verdict(25.0))
+
+
+def test_work_that_computes_and_never_ran_in_the_notebook_only_has_an_upper_limit():
+    assert "at most 2.0 times" in str(gain_of(5.0, [1.0] * 10).verdict(5.0))
+    assert "about 2.0 times" in str(gain_of(5.0, [1.0] * 10, busy=0.01).verdict(5.0))
+
+
+def test_work_that_is_slower_on_nodes_is_no_gain():
+    for cause, gain in {
+        "shared processors": gain_of(5.0, [1.0] * 10, busy=0.5),
+        "the GIL": gain_of(5.0, [5.0] * 32, busy=1 / 32, threads=32),
+        "memory": gain_of(5.5, [1.0] * 10, here=Timings(1, 0.5, 0.5)),
+        "threads of a library": gain_of(5.5, [0.2, 0.2, 1.8, 1.8, 3, 3], here=Timings(1, 0.5, 1.0)),
+        "compiling on each node": gain_of(5.0, [4.6, 4.6] + [0.1] * 8),
+    }.items():
+        assert not gain.verdict(gain.took_s).is_gain, cause
+
+
+def test_a_small_first_item_does_not_hide_a_gain():
+    assert gain_of(6.1, [0.5, 0.5, 1, 2, 4, 4], here=Timings(1, 0.1, 0.1)).verdict(6.1).is_gain
+
+
+@pytest.mark.parametrize(
+    ("took_s", "words"), [(8.6, "as fast"), (8.8, "no clear"), (11.4, "no clear"), (11.6, "slower")]
+)
+def test_a_small_difference_is_neither_a_gain_nor_a_loss(took_s, words):
+    assert words in str(gain_of(took_s, [1.0] * 10).verdict(took_s))
+
+
+def test_a_loop_without_gain_names_its_main_cost():
+    for words, gain in {
+        "Starting": gain_of(5.0, [1.0] * 4, start_s=3.0),
+        "in order": gain_of(5.0, [0.1] * 4, in_order_s=4.5),
+        "One iteration": gain_of(5.0, [0.1, 4.8, 0.1]),
+        "sending": gain_of(5.0, [0.1] * 10),
+        "--processes": gain_of(5.0, [1.0] * 20, busy=0.25, threads=4),
+    }.items():
+        assert words in gain.why_none()
+
+
+@pytest.mark.parametrize(("start_s", "text"), [(0.2, "1.20 s"), (0.3, "1.30 s (300 ms to start)")])
+def test_the_time_of_a_workflow_cell_includes_its_start(start_s, text):
+    record = runs.pipeline()
+    record.duration_s, record.start_s = 1.0, start_s
+
+    assert took(record.copy()) == text
