@@ -185,17 +185,18 @@ _EXPRESSIONS = (
     *("found = frame[['x']].map(lambda x: {x})", "found = frame.groupby('k')[['x']].apply(lambda group: {group})"),
 )
 _THRESHOLDS = {
-    "parallel_loops.policy.FIRST_BATCH_S": (0, 0.04, 10),
-    "parallel_loops.policy.BATCH_S": (0, 0.25, 10),
-    "parallel_loops.policy.BATCHES_PER_SLOT": (1, 16),
+    "parallel_loops.policy.FIRST_BATCH_S": (0, None, 10),
+    "parallel_loops.policy.BATCH_S": (0, None, 10),
+    "parallel_loops.policy.BATCHES_PER_SLOT": (1, None),
     "parallel_loops.policy.ITERATION_OVERHEAD_S": (0,),
-    "parallel_loops.policy.LEAST_GAIN": (-1e9, -1e9, 0.15),
-    "parallel_loops.policy.LONG_ITERATION_S": (0, 0.1),
-    "parallel_loops.runtime.dispatch._JUDGED_AFTER_S": (0, 0.15),
+    "parallel_loops.policy.LEAST_GAIN": (-1e9, -1e9, None),
+    "parallel_loops.policy.LONG_ITERATION_S": (0, None),
+    "parallel_loops.runtime.dispatch._JUDGED_AFTER_S": (0, None),
     "parallel_loops.runtime.meter.EVIDENCE_S": (0,),
-    "parallel_loops.runtime.parallel_run._CHECK_REST": (0,),
-    "parallel_loops.runtime.loop._STRETCH_S": (0, 0.01),
+    "parallel_loops.runtime.parallel_run._CHECK_REST": (0, None),
+    "parallel_loops.runtime.loop._STRETCH_S": (0, None),
 }
+"""The values that a seed draws. None stands for the real one."""
 
 
 @dataclass
@@ -290,7 +291,9 @@ def generate(seed: int) -> DrawnCell:
     drawing = _Drawing(seed)
     choose = drawing.random.choice
     text = drawing.expression() if seed % 7 == 0 else drawing.loop()
-    thresholds = {name: choose(values) for name, values in _THRESHOLDS.items()}
+    drawn = {name: choose(values) for name, values in _THRESHOLDS.items()}
+    # One seed in four has all the values that users have.
+    thresholds = {name: value for name, value in drawn.items() if value is not None and seed % 4}
     flags = choose(("--always", "--always", "", "", "--always --jobs 2", "--always --retries 0"))
     setup = setup_for(text) + (
         "np.random.seed(1)\n" if "draw" in text or "np.random" in text or "seeding" in text else ""

@@ -1,6 +1,7 @@
 """`%%mpreg_parallel` in a real kernel: figures, displays, the progress line, Stop, Dask and nbval."""
 
 import os
+import re
 import subprocess
 import sys
 import textwrap
@@ -10,6 +11,8 @@ import nbformat
 import pytest
 from jupyter_client.manager import start_new_kernel
 from nbformat.v4 import new_code_cell, new_notebook, new_output
+
+from tests.docs.pages import blocks
 
 pytestmark = pytest.mark.slow
 
@@ -134,3 +137,19 @@ def test_a_notebook_with_the_magic_passes_nbval(tmp_path):
     ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
 
     assert "2 passed" in ran.stdout, ran.stdout
+
+
+def test_the_first_cells_of_the_readme_give_what_it_says(kernel):
+    _, client = kernel
+    start, workflow, slow, *_ = [block.text for block in blocks(ROOT / "README.md") if block.language == "python"]
+    magic, _, plain = slow.partition("\n")
+    report = "\nprint(accuracy, top, winner, round(run['best'], 2))"
+    assert magic == "%%mpreg_parallel"
+    outputs_of(client, start)
+    outputs_of(client, workflow)
+
+    printed = "".join(each for each in outputs_of(client, slow + report) if isinstance(each, str))
+
+    printed = re.sub(r"(?m)^line \d+: .*\n", "", printed)  # On a busy machine, the loop may say that it gains nothing.
+    assert [printed] == outputs_of(client, plain + report)
+    assert printed.endswith(" 0.98\n")

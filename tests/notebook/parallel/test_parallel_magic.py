@@ -25,11 +25,15 @@ def cluster_of(notebook):
 
 def test_the_cell_has_its_last_value_its_magics_and_await(notebook):
     setup = LOUD + "\nimport asyncio"
-    for ending, value in (("len(out)", "int 3"), ("len(out);", None), ("await asyncio.sleep(0, 5)", "int 5")):
+    for ending, value in (
+        ("len(out)", "int 3"),
+        ("len(out);", "NoneType None"),
+        ("await asyncio.sleep(0, 5)", "int 5"),
+    ):
         seen = notebook.compare(setup, f"here = %pwd\n{LOOP}\n{ending}")
 
         assert seen.here == 0
-        assert value in (None, seen.value)
+        assert seen.value == value
 
 
 def test_it_works_above_and_below_a_magic_that_measures(notebook):
