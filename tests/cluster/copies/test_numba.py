@@ -1,0 +1,44 @@
+"""Loops that call Numba's functions are parallel. `make check-long` installs the library."""
+
+import pytest
+
+from tests.notebook.parallel.comparing import open_notebook
+
+pytestmark = pytest.mark.slow
+
+LOOP = "%%mpreg_parallel --always\nout = [compiled(i) + 0 * slow(i) for i in range(4)]"
+
+
+@pytest.fixture(scope="module")
+def notebook(tmp_path_factory):
+    pytest.importorskip("numba")
+    with open_notebook(tmp_path_factory.mktemp("cells"), "%mpreg start 1 --processes") as notebook:
+        yield notebook
+
+
+def test_a_compiled_function_can_call_imported_draws(notebook):
+    notebook.begin("""
+        from numba import njit
+        from numpy.random import rand
+        from random import gauss, random as uniform
+        @njit
+        def compiled(i):
+            return rand() + gauss(0.0, 1.0) + uniform()
+    """)
+
+    seen = notebook.run(LOOP)
+
+    assert (seen.error, seen.here, seen.said) == (None, 0, "")
+    assert len(set(notebook.shell.user_ns["out"])) == 4
+
+
+@pytest.mark.parametrize("decorator", ["njit", "njit('int64(int64)')"])
+def test_a_function_can_be_defined_again(notebook, decorator):
+    notebook.begin("import gc\nfrom numba import njit, vectorize")
+    for offset, call in ((1, ""), (2, "compiled(0)"), (3, "compiled(0)")):
+        notebook.run(f"@{decorator}\ndef compiled(i): return np.abs(i) + {offset}\n{call}\ngc.collect()")
+
+        seen = notebook.run(LOOP)
+
+        assert (seen.error, seen.here, seen.reasons) == (None, 0, ())
+        assert notebook.shell.user_ns["out"] == list(range(offset, offset + 4))
