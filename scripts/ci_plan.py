@@ -3,7 +3,7 @@
     python -m scripts.ci_plan share [NUMBER]
     python -m scripts.ci_plan touched [--base COMMIT] [--minutes N] [--without-share]
 
-All of them together take more than an hour. So they are dealt into shares, and a commit gets one share in full. It
+All of them together take more than an hour. So they are dealt into shares, and a run gets one share in full. It
 also gets the tests of the files that it touches, as far as the time allows.
 tests/ci_selection.py applies this to pytest.
 """
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import argparse
 import math
+import os
 import re
 import shlex
 import subprocess
@@ -25,11 +26,6 @@ from typing import NamedTuple
 ROOT = Path(__file__).parents[1]
 
 SHARES = 9
-TURN_S = 6 * 3600
-"""How long commits get the same share, so that the repair of a failure meets the test that failed.
-
-A day has 4 turns and a week 28. Neither has a factor in common with SHARES, so a daily or weekly run sees all shares.
-"""
 CHANGE_S = 4 * 3600
 """Without a base, the commits of this time before the last one count as the change."""
 
@@ -44,7 +40,7 @@ class Target(NamedTuple):
     touched_by: tuple[str, ...]
 
 
-WITH_LARGE_LIBRARIES = ("tests/cluster/copies/test_torch_and_pint.py", "tests/cluster/copies/test_jax.py")
+WITH_LARGE_LIBRARIES = tuple(f"tests/cluster/copies/test_{name}.py" for name in ("torch_and_pint", "jax", "numba"))
 ORACLE = "tests/oracle/test_programs.py"
 TARGETS = (
     Target(("conda",), 1, 8, ("constraints.txt", "mpreg_lab/values/inspection/bytecode.py")),
@@ -70,6 +66,8 @@ LONG = {
     "tests/browser/test_marimo.py": 9,
 }
 """Files that take minutes, and their shares. A hash could put several of them into one."""
+IN_EVERY_SHARE = ("tests/notebook/", "tests/cells/", "tests/browser/test_slow_cell.py")
+"""The tests of the two magics. They depend on most of the package, so no list of touched files would select them."""
 DEALT_BY_TEST = ("tests/promises/test_loops.py", "tests/test_environments.py")
 """Files that are too long for one share. The tests of other files stay together, because they share their clusters."""
 
@@ -82,6 +80,7 @@ _ALSO_TESTED_IN = {
     "mpreg_lab/node/": ("tests/cluster/", "tests/simulation/"),
     "mpreg_lab/node/loops/": ("tests/promises/",),
     "mpreg_lab/notebook/": ("tests/browser/", "tests/scripts/test_magics.py"),
+    "mpreg_lab/parallel_loops/": ("tests/notebook/parallel/", "tests/docs/", "tests/stored/test_hits.py"),
     "mpreg_lab/store/": ("tests/stored/", "tests/cluster/cache/", "tests/cluster/runs/"),
     "mpreg_lab/system/": ("tests/cluster/processes/",),
     "mpreg_lab/values/": ("tests/cluster/copies/", "tests/cluster/sending/", "tests/cluster/cache/"),
@@ -104,9 +103,15 @@ _NO_TESTS = 5
 """The exit status of pytest if it has found nothing to run."""
 
 
-def share_at(commit_time_s: int) -> int:
-    """Return the share of a commit."""
-    return commit_time_s // TURN_S % SHARES + 1
+def share_in_turn(repository: Path) -> int:
+    """Return the share of this run of CI: by its number in CI_RUN, or else by the number of commits."""
+    number = os.environ.get("CI_RUN") or _git(repository, "rev-list", "--count", "HEAD")
+    return int(number) % SHARES + 1
+
+
+def is_in_share(test_id: str, share: int | None) -> bool:
+    """Return whether a share has a test."""
+    return share is not None and (test_id.startswith(IN_EVERY_SHARE) or share_of(test_id) == share)
 
 
 def share_of(test_id: str) -> int:
@@ -121,7 +126,7 @@ def share_of(test_id: str) -> int:
 
 def files_of(share: int, files: Iterable[str]) -> list[str]:
     """Return the files with tests of a share. Long ones come first, so that both processes end together."""
-    chosen = [file for file in files if file in DEALT_BY_TEST or share_of(file) == share]
+    chosen = [file for file in files if file in DEALT_BY_TEST or is_in_share(file, share)]
     return sorted(chosen, key=lambda file: (not _is_long(file), file))
 
 
@@ -250,7 +255,7 @@ def _run_share(share: int) -> bool:
 
 def _run_touched(base: str, minutes: float, *, without_share: bool) -> bool:
     end_s = time.time() + 60 * minutes
-    share = share_at(_commit_time_s(ROOT))
+    share = share_in_turn(ROOT)
     changed = changed_since(ROOT, base)
     print(f"{len(changed)} files have changed. To run all their tests: make touched BASE={base}", flush=True)
     options = [f"--begin-before={end_s}"]
@@ -279,7 +284,7 @@ def main() -> int:
     touched.add_argument("--without-share", action="store_true", help="the share of HEAD has run already")
     given = parser.parse_args()
     if given.part == "share":
-        passed = _run_share(given.number or share_at(_commit_time_s(ROOT)))
+        passed = _run_share(given.number or share_in_turn(ROOT))
     else:
         passed = _run_touched(base_of_change(ROOT, given.base), given.minutes, without_share=given.without_share)
     return 0 if passed else 1

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from scripts.ci_plan import share_of
+from scripts.ci_plan import is_in_share
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -35,8 +35,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     chosen, others = [], []
     for item in items:
-        share = share_of(item.nodeid)
-        if config.option.share in (None, share) and config.option.without_share != share:
+        is_wanted = config.option.share is None or is_in_share(item.nodeid, config.option.share)
+        if is_wanted and not is_in_share(item.nodeid, config.option.without_share):
             chosen.append(item)
         else:
             others.append(item)

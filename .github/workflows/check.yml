@@ -37,6 +37,7 @@ jobs:
       - name: The commands of the README, and the slow checks
         run: .ci/run ${{ github.event_name == 'schedule' && 'all' || '' }}
         env:
+          CI_RUN: ${{ github.run_number }}
           CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
 
   windows:

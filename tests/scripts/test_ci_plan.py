@@ -16,11 +16,10 @@ from scripts.ci_plan import (
     ROOT,
     SHARES,
     TARGETS,
-    TURN_S,
     base_of_change,
     changed_since,
     files_of,
-    share_at,
+    share_in_turn,
     share_of,
     sources_of_tests,
     touched_files,
@@ -29,16 +28,34 @@ from scripts.ci_plan import (
 
 ALL_SHARES = set(range(1, SHARES + 1))
 DAY_S = 24 * 3600
-START_S = 1_800_000_000 // TURN_S * TURN_S
+START_S = 1_800_000_000
 
 
-@pytest.mark.parametrize("pause_s", [TURN_S, DAY_S, 7 * DAY_S])
-def test_regular_commits_get_all_shares_in_turn(pause_s):
-    assert {share_at(START_S + number * pause_s) for number in range(SHARES)} == ALL_SHARES
+def test_consecutive_runs_get_all_shares_in_turn(monkeypatch):
+    shares = set()
+    for number in range(100, 100 + SHARES):
+        monkeypatch.setenv("CI_RUN", str(number))
+        shares.add(share_in_turn(ROOT))
+
+    assert shares == ALL_SHARES
 
 
-def test_the_commits_of_one_turn_get_the_same_share():
-    assert share_at(START_S) == share_at(START_S + TURN_S - 1) != share_at(START_S + TURN_S)
+def test_without_a_counter_so_do_the_commits_of_one_moment(tmp_path, monkeypatch):
+    monkeypatch.delenv("CI_RUN", raising=False)
+    shares = set()
+    for number in range(SHARES):
+        commit(tmp_path, str(number), START_S)
+        shares.add(share_in_turn(tmp_path))
+
+    assert shares == ALL_SHARES
+
+
+def test_every_share_has_the_tests_of_both_magics_in_a_kernel():
+    files = ["tests/notebook/parallel/test_parallel_kernel.py", "tests/notebook/test_step_output.py"]
+
+    for share in ALL_SHARES:
+        assert files_of(share, files) == files
+        assert all(ci_plan.is_in_share(f"{file}::test_it", share) for file in files)
 
 
 def test_each_test_file_is_in_a_share_or_in_a_target_of_one():
@@ -60,7 +77,7 @@ def test_only_the_tests_of_the_longest_files_are_separated():
 
 
 def test_the_paths_and_targets_of_the_plan_exist():
-    prefixes = [*ci_plan.LONG, *DEALT_BY_TEST]
+    prefixes = [*ci_plan.LONG, *ci_plan.IN_EVERY_SHARE, *DEALT_BY_TEST]
     for source, tests in ci_plan._ALSO_TESTED_IN.items():
         prefixes += [source, *tests]
     for target in TARGETS:
