@@ -14,6 +14,8 @@ import IPython
 from IPython.core import magic as ipython
 from IPython.core.magic import Magics, cell_magic, line_magic, magics_class
 
+from mpreg_lab.parallel_loops import earlier_cells
+
 from . import settings
 from .current_cell import begin_cell
 from .parallel.magic import Transformers, add_line_transformer
@@ -45,6 +47,7 @@ def load(shell: InteractiveShell) -> None:
         undo.callback(shell.magics_manager.magics[kind].pop, name, None)
     add_line_transformer(shell, _give_body, undo)
     Transformers(shell).install(undo)
+    earlier_cells.watch(shell.events, undo)
     if IPython.version_info >= (8, 6):
         from .hints import Hints
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum, auto
+from typing import NamedTuple
 
 
 class Cause(Enum):
@@ -50,3 +51,14 @@ class Reason:
     text: str
     cause: Cause = Cause.VARIABLE
     variable: str = ""
+
+
+class Conflict(NamedTuple):
+    """Why an iteration is not independent.
+
+    Attributes:
+        is_too_late: Why running it again would not give Python's result either. Empty: it would.
+    """
+
+    reason: Reason
+    is_too_late: str = ""

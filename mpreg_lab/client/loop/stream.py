@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import CancelledError
 from typing import Any
 
 from mpreg_lab.client.blocking import hide_internal_frames
@@ -12,7 +13,7 @@ from mpreg_lab.client.calls.submitter import Submitter
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.values.items import FlatArguments
-from mpreg_lab.workflow.record import RunRecord
+from mpreg_lab.workflow.record import RunRecord, StepStatus
 
 from .mapping import Mapping, MapResults, _AwaitedStep
 
@@ -30,6 +31,11 @@ class StreamedCall:
         return self.run.queue.has_ended(self.key)
 
     @property
+    def is_hit(self) -> bool:
+        """Whether its result has come from the cache."""
+        return self.run.table.status[self.key] is StepStatus.CACHED
+
+    @property
     def result_bytes(self) -> int:
         """The size of its result. 0: it is small, or not known."""
         usage = self.run.table.usage.get(self.key)
@@ -38,6 +44,8 @@ class StreamedCall:
 
 class Stream(Mapping):
     """Calls of a function as it is now. Ask for a result only if an item has been added for it.
+
+    A call that has failed yields its exception. The later ones are withdrawn, and those that have begun go on.
 
     Args:
         packed: Stands for the function in the calls. None: the function is packed like any other.
@@ -86,6 +94,31 @@ class Stream(Mapping):
     def is_stopped(self) -> bool:
         """Whether a call has failed, so that the later ones are cancelled."""
         return bool(self._stopped_after)
+
+    def withdraw(self) -> None:
+        """Cancel the calls that have not begun."""
+        for run, keys in tuple(self._ranges):
+            self._drop_from(run, keys)
+
+    def _stop_after(self, failed_in: RowRun, key: int) -> None:
+        self._stopped_after[failed_in.id] = key
+        is_later = False
+        for run, keys in tuple(self._ranges):
+            if is_later:
+                self._drop_from(run, keys)
+            elif run is failed_in and key in keys:
+                is_later = True
+                self._drop_from(run, range(key + 1, keys.stop))
+
+    def _drop_from(self, run: RowRun, keys: range) -> None:
+        run.queue.drop([key for key in keys if not run.queue.has_ended(key)], unless_started=True)
+
+    def _instead(self, run: RowRun, key: int, position: int) -> list[Any]:
+        error = run.error_of(key)
+        if error is None:
+            error = CancelledError(f"step {run.table.names[key]!r} was cancelled")
+        run.received(error)
+        return [run.with_own_traceback(error)]
 
     def close(self) -> None:
         self._while_waiting = None

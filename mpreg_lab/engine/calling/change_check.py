@@ -58,6 +58,8 @@ class ChangeCheck:
             Changes of their other parts are usually found.
         names: The names of variables and attributes in the code that the values reach.
         libraries: The packages that they use.
+        parts: All that they reach.
+        has_sets: Whether there is a set among that.
     """
 
     def __init__(self, values: Mapping[str, object], *, process: bool = True, is_strict: bool = False) -> None:
@@ -89,6 +91,8 @@ class ChangeCheck:
         self.incomparable: tuple[str, ...] = tuple(dict.fromkeys(incomparable))
         self.names = frozenset(name for function in own_functions for name in mentions(function.__code__).names)
         self.libraries = frozenset(parts.libraries)
+        self.parts = parts
+        self.has_sets = self._fingerprints.has_sets
         self._process = ProcessMarks() if process else None
 
     def changes(self) -> list[Change]:

@@ -21,6 +21,8 @@ from mpreg_lab.types import RunId
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import PLAIN_OPTIONS, changed_options, imported
 
+from .loop_settings import OF_LOOP, loop_settings
+
 Options = Mapping[str, Any]
 
 contexts: dict[RunId, CallerContext | dict[int, CallerContext]] = {}
@@ -196,6 +198,8 @@ def _read_variables() -> dict[str, Options]:
     found = {"decimal": _changed_decimal_options(repr(decimal.getcontext()))}
     if imported("numpy") is not None and not _has_old_numpy():
         found |= adapter("numpy").settings()
+    if (of_loop := loop_settings.get()) is not None:
+        found[OF_LOOP] = of_loop
     return found
 
 
@@ -218,6 +222,8 @@ def _received(settings: str) -> CallerContext:
 
 
 def _with_variables(found: Mapping[str, Options]) -> CallerContext:
+    if OF_LOOP in found:
+        loop_settings.set(dict(found[OF_LOOP]))
     if "decimal" in found:
         options = {**_DECIMAL_DEFAULTS, **found["decimal"]}
         options["traps"] = [getattr(decimal, name) for name in options["traps"].split()]

@@ -25,7 +25,7 @@ from mpreg_lab.system import after_fork, paths
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 
-from .ledger import NETWORK, SUBPROCESS, Ledger
+from .ledger import NETWORK, Ledger
 
 _current: ContextVar[Ledger | None] = ContextVar("mpreg_ledger", default=None)
 
@@ -40,7 +40,9 @@ _HOUSEKEEPING = (
 )
 """Modules that read files or start programs to learn about the installation and the machine."""
 _OF_DATA = ("pandas.io.", "numpy.", "scipy.io.", "PIL.Image.", "joblib.numpy_pickle.", "openpyxl.", "polars.")
-_BOOKKEEPING = tuple(f"{__package__}.{name}" for name in ("digests", "states", "ledger", "memoized", "watch"))
+_BOOKKEEPING = tuple(
+    f"{__package__}.{name}" for name in ("digests", "states", "ledger", "outside", "memoized", "watch")
+)
 _CALLERS = (
     "mpreg_lab.engine.",
     "mpreg_lab.parallel_loops.worker.",
@@ -50,6 +52,8 @@ _CALLERS = (
     "mpreg_lab.examples",
 )
 """The modules of this package that call functions of the user. The files and sockets of the others do not count."""
+_REPLACING = (__name__, f"{__package__}.network_errors", "mpreg_lab.parallel_loops.worker.removals")
+"""The modules whose functions stand between a caller and what it calls."""
 _TESTS = frozenset(("exists", "lexists", "isfile", "isdir", "islink", "is_file", "is_dir", "is_symlink", "realpath"))
 _READS_STATUS = frozenset(
     ("pathlib", "pathlib._local", "pathlib._abc", "stat", "lstat", "genericpath", "getsize", "getmtime", "getctime")
@@ -151,6 +155,17 @@ def report(handler: Handler, frame: FrameType | None, *args: Any) -> None:
         _is_reporting.reset(token)
 
 
+@contextmanager
+def unreported(frame: FrameType | None) -> Iterator[Origin | None]:
+    """Report no operations in this context. It gives the origin of a frame, or None if that does not count."""
+    origin = None if _is_reporting.get() else _origin(frame)
+    token = _is_reporting.set(True)
+    try:
+        yield origin
+    finally:
+        _is_reporting.reset(token)
+
+
 def functions(**handlers: Handler) -> Define:
     """Report the calls of functions of a module, with their positional and keyword arguments."""
     return lambda module: [
@@ -201,7 +216,7 @@ def _origin(frame: FrameType | None) -> Origin | None:
         module = module if type(module) is str else ""
         if module.startswith(_HOUSEKEEPING) and is_library(module):
             return None
-        if module == __name__:
+        if module in _REPLACING:
             pass
         elif module.startswith("mpreg_lab."):
             if module.startswith(_BOOKKEEPING) or not (own or module.startswith(_CALLERS)):
@@ -290,8 +305,12 @@ def _in_any_case(found: re.Match[str]) -> str:
 
 
 def _on_change(ledger: Ledger, origin: Origin, path: Any, *_: object) -> None:
+    ledger.write(path_of(path), "kind", own=origin.own)
+
+
+def _on_remove(ledger: Ledger, origin: Origin, path: Any, *_: object) -> None:
     if not any(name.startswith("_rmtree") for name in origin.through):  # Those paths are relative to a descriptor.
-        ledger.write(path_of(path), "kind", own=origin.own)
+        ledger.remove(path_of(path), own=origin.own)
 
 
 def _on_link(ledger: Ledger, origin: Origin, _source: object, target: Any, *_: object) -> None:
@@ -332,15 +351,13 @@ def runs_elsewhere(unseen: str) -> None:
 
 
 def _on_process(ledger: Ledger, _: Origin, *args: Any) -> None:
-    ledger.untracked[SUBPROCESS] = None
-    ledger.lose_sight()
+    words = []
     for command in args[:2]:
         for part in map(path_of, command if isinstance(command, (list, tuple)) else [command]):
-            words = [part]
+            words.append(part)
             with suppress(ValueError):
                 words += paths.split_command(part)
-            for word in dict.fromkeys(word.rpartition("=")[2].lstrip("<>") for word in words):
-                ledger.name(word, own=not os.path.isabs(word) or not os.access(word, os.X_OK) or os.path.isdir(word))
+    ledger.run_program([*dict.fromkeys(word.rpartition("=")[2].lstrip("<>") for word in words)])
 
 
 def _on_worker(ledger: Ledger, origin: Origin, *_: object) -> None:
@@ -357,7 +374,8 @@ _EVENTS: dict[str, Handler] = {
     "sqlite3.connect": _on_database,
     "_winapi.CopyFile2": _on_copy,  # `shutil.copy2`
     **dict.fromkeys(("os.listdir", "os.scandir"), _on_list),
-    **dict.fromkeys(("os.mkdir", "os.remove", "os.rmdir", "os.utime", "shutil.rmtree"), _on_change),
+    **dict.fromkeys(("os.mkdir", "os.utime"), _on_change),
+    **dict.fromkeys(("os.remove", "os.rmdir", "shutil.rmtree"), _on_remove),
     **dict.fromkeys(("os.link", "os.symlink"), _on_link),
     **dict.fromkeys(("socket.connect", "socket.sendto", "socket.getaddrinfo", "http.client.send"), _on_network),
     **dict.fromkeys(("subprocess.Popen", "os.system", "os.posix_spawn", "os.fork", "os.forkpty"), _on_process),
@@ -368,17 +386,15 @@ _EVENTS: dict[str, Handler] = {
 # --- functions without audit events ---
 
 
-class _Reporting:
-    """Reports the calls of a function. It is no function itself, so that it does not become a method of a class."""
+class Replacement:
+    """Stands for a function of a module. It is no function itself, so that it does not become a method of a class."""
 
-    def __init__(self, owner: Any, name: str, handler: Handler, original: Callable[..., Any]) -> None:
+    def __init__(self, owner: Any, name: str, original: Callable[..., Any]) -> None:
         functools.update_wrapper(self, original)
-        self._original, self._handler = original, handler
+        self._original = original
         self.__module__, self._name = owner.__name__, name
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        if _open:
-            report(self._handler, sys._getframe().f_back, args, kwargs)
         return self._original(*args, **kwargs)
 
     def __eq__(self, other: object) -> bool:  # for `os.stat in os.supports_fd`
@@ -389,6 +405,17 @@ class _Reporting:
 
     def __reduce__(self) -> tuple[Any, ...]:
         return getattr, (sys.modules[self.__module__], self._name)
+
+
+class _Reporting(Replacement):
+    def __init__(self, owner: Any, name: str, handler: Handler, original: Callable[..., Any]) -> None:
+        super().__init__(owner, name, original)
+        self._handler = handler
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        if _open:
+            report(self._handler, sys._getframe().f_back, args, kwargs)
+        return self._original(*args, **kwargs)
 
 
 def _on_status(ledger: Ledger, origin: Origin, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:

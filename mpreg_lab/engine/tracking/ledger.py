@@ -154,6 +154,17 @@ class Ledger:
                 if what == "tree" or self._outputs.get(name, "kind") in (_EXISTS if what == "content" else ("kind",)):
                     self._outputs[name] = what
 
+    def remove(self, path: str, *, own: bool = False) -> None:
+        """Note that a file or a folder is about to be removed."""
+        self.write(path, "kind", own=own)
+
+    def run_program(self, words: list[str]) -> None:
+        """Note that a program is about to start, with the words of its command."""
+        self.lose_sight()
+        for word in words:
+            self.name(word, own=not os.path.isabs(word) or not os.access(word, os.X_OK) or os.path.isdir(word))
+        self.untracked[SUBPROCESS] = None
+
     def move(self, source: str, target: str) -> None:
         """Note that a file or a folder is about to be renamed."""
         if self._name(source, own=True) not in self._created:

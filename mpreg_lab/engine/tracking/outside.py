@@ -15,6 +15,8 @@ from .ledger import NETWORK, SUBPROCESS, Ledger, Writing
 from .watch import patches
 
 Stamp = tuple[int, int] | None
+OPENED_DATABASE = "opened the database"
+USED_SUBPROCESS = f"used {SUBPROCESS}"
 
 
 class Outside(NamedTuple):
@@ -51,6 +53,7 @@ class OutsideLedger(Ledger):
         self._read: dict[str, Stamp] = {}
         self._listed: set[str] = set()
         self._written: set[str] = set()
+        self._given: dict[str, Stamp] = {}
         self._databases: list[str] = []
         self._rereads = False
         self._irreversible = ""
@@ -67,6 +70,15 @@ class OutsideLedger(Ledger):
 
     def take(self) -> Outside | None:
         """Return what has happened since the last call. None: nothing."""
+        while self._given:
+            name, stamp = self._given.popitem()
+            if name in self._written:
+                continue
+            if stamp_of(name) == stamp:
+                self._read.setdefault(name, stamp)
+            else:
+                self._written.add(name)
+                self._rereads |= self._read.pop(name, None) is not None
         if not (self._read or self._listed or self._written or self.untracked):
             return None
         while self._databases:  # Their writes are not seen.
@@ -102,17 +114,22 @@ class OutsideLedger(Ledger):
         self.read_all(path, own=True)
 
     def connect(self, path: str) -> None:
-        self._irreversible = self._irreversible or f"opened the database {path}"
+        self._irreversible = self._irreversible or f"{OPENED_DATABASE} {path}"
         self.read(path, own=True)
         self._databases.append(self._path(path, own=True))
 
     def look(self, path: str, aspect: Aspect, *, own: bool = False) -> tuple[str, ...]:
         if aspect in ("names", "matches", "all matches"):
             name = self._path(path, own=own)
-            self._listed.add(name if aspect == "names" else os.path.dirname(name))
+            self._note_listing(name if aspect == "names" else os.path.dirname(name))
         elif own and not os.path.isdir(path):
             self.read(path, own=True)
+        else:
+            self.name(path, own=own)  # Libraries test a file before their native code opens it.
         return ()
+
+    def _note_listing(self, folder: str) -> None:
+        self._listed.add(folder)
 
     def write(self, path: str, what: Writing = "content", *, own: bool = False) -> None:
         name = self._path(path, own=own)
@@ -126,14 +143,19 @@ class OutsideLedger(Ledger):
         self._written.add(name)
 
     def move(self, source: str, target: str) -> None:
-        self.write(source, "kind", own=True)
+        self.remove(source)
         self.write(target, own=True)
 
-    def name(self, *_: object, **__: object) -> None:
-        """Do nothing: a path that is only named does not count."""
+    def name(self, text: str, *, own: bool = True, is_argument: bool = False) -> None:
+        """Note a path that a subprocess or native code can read or write. `take` tells which."""
+        name = self._path(text, own=own)
+        if name and name not in self._written and not os.path.isdir(name):
+            self._given.setdefault(name, stamp_of(name))
+        elif name in self._written and own:
+            self._rereads = True
 
     def lose_sight(self) -> None:
-        """Do nothing, for the same reason."""
+        """Do nothing: the notebook stamps the paths in the code."""
 
     def _path(self, path: str, *, own: bool) -> str:
         """Return the absolute path. Empty for files that hold no data of the user."""

@@ -20,7 +20,7 @@ _CLOCK_IN_SQL = re.compile(
     r"\([^()]*'now'",
     re.I,
 )
-_NATIVE_CLIENTS = frozenset(
+NATIVE_CLIENTS = frozenset(
     (
         *("psycopg", "psycopg2", "MySQLdb", "mariadb", "pyodbc", "pymssql", "oracledb", "cx_Oracle", "connectorx"),
         *("adbc_driver_postgresql", "grpc", "pycurl", "curl_cffi", "confluent_kafka", "zmq", "obstore"),
@@ -52,4 +52,4 @@ def unseen_inputs(parts: Parts, uses: Collection[Use], texts: Iterable[str]) -> 
         or (("now" in texts or "today" in texts) and any(_PARSES_DATES.fullmatch(name) for name, _ in uses))
         or any(" " in text and _CLOCK_IN_SQL.search(text) for text in texts)
     )
-    return [CLOCK] * reads_clock + [NETWORK] * (not _NATIVE_CLIENTS.isdisjoint(parts.libraries))
+    return [CLOCK] * reads_clock + [NETWORK] * (not NATIVE_CLIENTS.isdisjoint(parts.libraries))

@@ -178,3 +178,25 @@ def _can_read_unseen(parts: Parts, codes: list[CodeType]) -> bool:
     if not parts.libraries <= _OBSERVED or any(not _UNSEEN.isdisjoint(mentions(code).names) for code in codes):
         return True
     return duckdb.may_be_bypassed(parts)
+
+
+def paths_for_native_code(parts: Parts, work: FunctionType, imported: set[str]) -> list[str]:
+    """Return the names of files in the code and the single values of some work, if it can open files unseen.
+
+    Args:
+        parts: Those of its variables.
+        imported: The packages that it imports itself.
+    """
+    functions = [work, *(each for each in parts.references if type(each) is FunctionType)]
+    own = [each for each in functions if not is_library(each.__globals__.get("__name__"))]
+    is_observed = imported <= _OBSERVED and "subprocess" not in {*imported, *parts.libraries}
+    if is_observed and not _can_read_unseen(parts, [function.__code__ for function in own]):
+        return []
+    values = [part.value for part in parts.found]
+    for function in own:
+        values += *mentions(function.__code__).texts, *(function.__defaults__ or ())
+        values += (function.__kwdefaults__ or {}).values()
+    texts = Named(*(value for value in values if isinstance(value, str | PurePath))).texts
+    names = [text for text in texts if os.path.splitext(text)[1][1:].isalnum()]
+    folders = [text for text in texts if text.strip("/.") and os.path.isdir(text)]
+    return [*names, *(os.path.join(folder, name.lstrip("/")) for folder in folders for name in names)]

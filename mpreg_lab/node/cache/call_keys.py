@@ -20,6 +20,7 @@ from weakref import WeakKeyDictionary
 from mpreg_lab import runtime
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.assignments import assignments
+from mpreg_lab.engine.settings.loop_settings import settings_in_key
 from mpreg_lab.engine.settings.seeds import seed_of
 from mpreg_lab.engine.tracking import Inputs
 from mpreg_lab.protocol.lookups import KeyArgument, KeyPart
@@ -46,6 +47,7 @@ from .unchanged_parts import UnchangedParts
 _VERSION = "keys 3"
 """Part of each key. Results under the keys of other versions are never used."""
 _SENT = "the sent function"
+_SETTINGS = "the configuration of libraries"
 _CREATE_IT = "Create it in the function, or in a helper with @per_node, or with @per_thread for a database connection"
 _MOST_VARIABLES = 10_000
 _LONGEST_TEXT_BYTES = 10_000
@@ -169,6 +171,8 @@ class _Prepared:
         # The variables of libraries are no parts, but `--set` can change those of an installed module.
         versions = {name: version_of(name) + assignments.text_for(name) for name in sorted(parts.libraries)}
         self.apart = {**apart, **{f"the version of {name}": version for name, version in versions.items()}}
+        if self.apart.get(_SETTINGS):
+            self.apart[_SETTINGS] = settings_in_key(self.apart[_SETTINGS], parts.libraries)
         self.of_arguments = [
             (place, part)
             for place, part in enumerate(parts.found)
@@ -357,7 +361,7 @@ def key_of(
     found, values, described, _ = arguments or read_arguments(call, function, results, shared=shared)
     caching = call.caching or Caching()
     apart = {
-        "the configuration of libraries": settings,
+        _SETTINGS: settings,
         "the list of resources": repr(tuple(caching.resources)),
         "the list of files": repr(tuple(caching.files)),
     }

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import functools
 import json
+import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from contextvars import Context
+from pathlib import PurePath
 from types import FunctionType
 from typing import Any
 
@@ -15,9 +17,12 @@ import msgspec
 from msgspec.structs import asdict
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.calling.guards import is_checked
 from mpreg_lab.engine.calling.invoke import Arguments
+from mpreg_lab.engine.calling.loop_batches import LoopBatch
 from mpreg_lab.engine.figures import painter
 from mpreg_lab.engine.output import Printed
+from mpreg_lab.engine.settings.loop_settings import settings_in_earlier_key
 from mpreg_lab.engine.tracking import FileWatch, file_changes
 from mpreg_lab.engine.tracking.named import Named
 from mpreg_lab.errors import MpregError, NotCachedError
@@ -36,7 +41,9 @@ from mpreg_lab.protocol.file_states import FileState, Observed, unescaped
 from mpreg_lab.protocol.lookups import Lookup
 from mpreg_lab.protocol.messages import Caching, Call, Claim, Claimed
 from mpreg_lab.step_context import release_slot
+from mpreg_lab.system.paths import is_never_data
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.comparing.http_clients import WITH_CERTIFICATES, counting_all_cookies, were_cookies_left_out
 from mpreg_lab.values.inspection.lazy_attributes import keeping_lazy_attributes, were_left_out
 from mpreg_lab.values.inspection.libraries import version_of
@@ -159,6 +166,7 @@ class CachedCall:
         self._of_loop = shared_arguments_of(job.run, self._caching.batch) if shared and call.loop is not None else None
         read = read or read_arguments(call, function, values, shared=shared, of_loop=self._of_loop)
         self._read = None if self._of_loop is None else read
+        self._batch = next((value for value in read.values if LoopBatch in type(value).__mro__), None)
         self._is_narrowed = read.is_narrowed
         try:
             self._key = self._key_of(job.run, call, read)
@@ -275,6 +283,8 @@ class CachedCall:
         """
         if self._key is None or self._key.key != self._cache_key:
             return ""
+        if self._batch is not None:
+            return self._earlier_key_of_batch(self._batch)
         if self._is_narrowed:
             read = read_arguments(self._call, self._function, self._values, shared=self._shared, narrows=False)
             with suppress(NotComparableError):
@@ -290,6 +300,31 @@ class CachedCall:
             key = self._key_of(RunId(f"{self._job.run}/0.2.0"), self._call).key
             return "" if key == self._cache_key else key
         return ""
+
+    def _earlier_key_of_batch(self, batch: LoopBatch) -> str:
+        """For 0.6.0, all settings count for an iteration, and so does the place of a counter in its cell."""
+        assert self._key is not None
+        settings = settings_in_earlier_key(self._settings)
+        function = next(filter(is_checked, self._key.references), None)
+        call = None if function is None else batch.earlier_call(function)
+        if settings is None or (call is None and settings == self._settings):
+            return ""
+        read = read_arguments(self._call, self._function, self._values, shared=self._shared)
+        read.found.update(zip(list(read.found), map(fingerprint, call or ()), strict=False))
+        run = RunId(f"{self._job.run}/0.6.0")
+        with suppress(NotComparableError):
+            key = key_of(
+                run, self._call, self._function, self._values, settings, shared=self._shared, arguments=read
+            ).key
+            return "" if key == self._cache_key else key
+        return ""
+
+    def _lacks_files_of_items(self, about: _About) -> bool:
+        """Whether an iteration was cached without the state of a file that is its item, as 0.6.0 did."""
+        if self._batch is None:
+            return False
+        named = {os.path.realpath(each) for each in self._batch.arguments() if _is_file_of_user(each)}
+        return bool(named) and not named <= {os.path.realpath(unescaped(each.path)) for each in about.files}
 
     def _read_with_cookies(self) -> ReadArguments:
         run = RunId(f"{self._job.run}/0.5.0")
@@ -343,6 +378,8 @@ class CachedCall:
             self._outputs = {unescaped(each.path) for each in about.files if each.is_output}
             self._reasons = tuple([Reason(ReasonKind.FILE, whole(str(change))) for change in changes[:_MOST_FILES]])
             return None
+        if self._lacks_files_of_items(about):
+            return None
         found = Payload.packed(head, tuple(buffers))
         try:
             with loading_for(self._key.references):
@@ -366,6 +403,8 @@ class CachedCall:
             args, kwargs = arguments
             if self._call.function == SENT_FUNCTION:
                 args = () if _only_lists(args[0]) else args[type(args[0]) is FunctionType :]
+            if self._batch is not None:
+                args = tuple(self._batch.arguments())
             run = self._job.run, self._caching.batch
             files = self._caching.files
             named = Named if self._of_loop is None else self._of_loop.named
@@ -471,3 +510,8 @@ def _pauses() -> Iterator[float]:
     while True:
         yield pause_s
         pause_s = min(0.1, pause_s * 1.5)
+
+
+def _is_file_of_user(value: Any) -> bool:
+    is_file = isinstance(value, str | PurePath) and os.path.isfile(value)  # noqa: PTH113  # Any text may come here.
+    return is_file and not is_never_data(os.path.realpath(value))

@@ -11,12 +11,12 @@ from typing import Any
 
 from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.scopes import free_names
-from mpreg_lab.cells.reading.seeds import seeded_before
 from mpreg_lab.parallel_loops.analysis.accesses import AccessReader
 from mpreg_lab.parallel_loops.analysis.division import Stage, divide, lines_in
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
 from mpreg_lab.parallel_loops.analysis.rewriting import ADD, WrittenLoop, rewrite
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext
+from mpreg_lab.parallel_loops.earlier_cells import seeded_generators
 from mpreg_lab.parallel_loops.reasons import Reason
 from mpreg_lab.parallel_loops.runtime import messages
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
@@ -95,7 +95,7 @@ def _report(
     for name, value in list(namespace.items()):
         if type(value) is FunctionType and value.__globals__ is globals_:
             namespace[name] = FunctionType(value.__code__, namespace, name, value.__defaults__, value.__closure__)
-    seeded = () if options.seed is not None else seeded_before(globals_)
+    seeded = () if options.seed is not None else seeded_generators(globals_)
     node = loop.node
     if loop.obstacle is not None:
         yield _in_order(loop, loop.obstacle)

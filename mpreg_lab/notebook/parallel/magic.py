@@ -154,6 +154,7 @@ class Transformers(ast.NodeTransformer):
         self._timed_line = 0
         """The line of the `%time` whose code IPython transforms next. 0: there is none."""
         self._undo = ExitStack()
+        self._seeded = ExitStack()
 
     def install(self, undo: ExitStack) -> None:
         """Add them to the shell."""
@@ -172,6 +173,7 @@ class Transformers(ast.NodeTransformer):
 
     def _after_cell(self, _result: object) -> None:
         self._timed_line = 0
+        self._seeded.close()
         running, self._running = self._running, None
         if running is not None:
             running.end(self._shell.user_ns)
@@ -227,6 +229,8 @@ class Transformers(ast.NodeTransformer):
         shown_lines = []
         if flags is not None:
             self._running = Cell(_options_in(flags, self._shell), cell)
+            if self._running.options.seed is not None:
+                self._seed_until_end_of_cell(self._running.options.seed, cell)
             shown_lines = lines_with_values(cell, self._shell.ast_node_interactivity)
         running = self._running
         assert running is not None
@@ -244,6 +248,14 @@ class Transformers(ast.NodeTransformer):
 
         _announce_magics(cell)
         return rewrite(cell, register)
+
+    def _seed_until_end_of_cell(self, seed: int, cell: ast.Module) -> None:
+        from mpreg_lab.cells.reading.seeds import seeded_in
+        from mpreg_lab.parallel_loops.runtime.seed_streams import SeedStreams
+
+        text = ast.unparse(cell)
+        streams = SeedStreams(seed)
+        self._seeded.callback(lambda: streams.close(seeded_in([text], self._shell.user_ns)))
 
     def _before_magic(self, magic: str, line: int, code: str) -> str:
         """Note that a line magic is about to run some code, and return the code."""

@@ -20,6 +20,7 @@ from typing import Any, cast
 from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.objects import definition_of
 from mpreg_lab.cells.reading.scopes import Definition, free_names, outer_names
+from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.inspection.bytecode import mentions
@@ -32,12 +33,13 @@ from .switches import Switches, truth_of
 
 FIGURE, FILES, OUTPUT, PROCESS = "<figure>", "<files>", "<output>", "<process>"
 """The state outside of variables: pyplot's figures, files with a fixed path, the frontend, and identities."""
-CLOCK, FOLDERS = "<clock>", "<folders>"
-"""Code reads the time, or makes a folder. That alone does not keep it in the notebook."""
-GENERATORS = {"<random>": "random", "<numpy.random>": "numpy.random", "<torch>": "torch"}
+CLOCK, FOLDERS, WRITES = "<clock>", "<folders>", "<writes>"
+"""Code reads the time, makes a folder, or writes some file. That alone does not keep it in the notebook."""
+GENERATORS = {f"<{module}>": module for module in GLOBAL_GENERATORS}
 """The same for the global random generators, with their modules."""
 
 _FILE_NAME = re.compile(r".*[./].*")
+_OPENS_FILE = re.compile(r"open(_file|_group)?|\w*(File|Dataset|Store|Writer)")
 _ABSENT: Any = object()
 
 
@@ -479,6 +481,10 @@ class _Syntax:
             accesses.reads.add(FOLDERS)
         if self._writes_shared_file(call, name):
             accesses.reads.add(FILES)
+        # The files of these are open already, or hardly an input.
+        is_output = name.startswith("writerow") or name in ("write", "writelines", "savefig", "commit")
+        if (conventions.writes_file(name) and not is_output) or _writing_modes(call, name):
+            accesses.reads.add(WRITES)
 
     def _own_call(self, call: ast.Call, function: Any, accesses: Accesses) -> None:
         if self._is_function:  # The callee is read on its own.
@@ -563,14 +569,12 @@ class _Syntax:
 
     def _writes_shared_file(self, call: ast.Call, name: str) -> bool:
         """Whether a call appends to a file, or writes to a path that is the same in each iteration."""
-        arguments = [*call.args, *(keyword.value for keyword in call.keywords)]
-        texts = [node.value for node in arguments if isinstance(node, ast.Constant) and isinstance(node.value, str)]
-        modes = [text for text in texts if re.fullmatch("[wax][bt+]*", text)]
-        if not (conventions.writes_file(name) or conventions.writes_given_file(name) or (modes and name == "open")):
+        modes = _writing_modes(call, name)
+        if not (conventions.writes_file(name) or conventions.writes_given_file(name) or modes):
             return False
         if name in ("mkdir", "makedirs"):
             return False
-        if any(mode.startswith("a") for mode in modes):
+        if any(mode.startswith("a") for mode in modes) and (name == "open" or not _OPENS_FILE.fullmatch(name)):
             return True
         paths = call.args[: 2 if name in ("dump", "save") else 1]
         if isinstance(call.func, ast.Attribute) and name in ("open", "write_text", "write_bytes"):
@@ -595,6 +599,15 @@ class _Syntax:
                     if getattr(argument, "id", "") == name:
                         return _fits_first(function, parameter) and "set_params" not in function.__code__.co_names
         return False
+
+
+def _writing_modes(call: ast.Call, name: str) -> list[str]:
+    """Return the arguments such as "w" of a call that opens or writes a file."""
+    if not (_OPENS_FILE.fullmatch(name) or conventions.writes_file(name) or conventions.writes_given_file(name)):
+        return []
+    arguments = [*call.args, *(keyword.value for keyword in call.keywords)]
+    texts = [node.value for node in arguments if isinstance(node, ast.Constant) and isinstance(node.value, str)]
+    return [text for text in texts if re.fullmatch(r"[wax][bt+]*|r[bt]?\+[bt]?", text)]
 
 
 def _may_change(method: str) -> bool:

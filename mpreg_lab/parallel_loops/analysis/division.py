@@ -27,6 +27,7 @@ from .accesses import (
     FIGURE,
     FILES,
     GENERATORS,
+    WRITES,
     Accesses,
     Cost,
     is_own_function,
@@ -61,6 +62,7 @@ class Line:
         cost: That of the part which runs in its stage.
         only_stores: Whether it puts values into a container without looking at them.
         is_guarded: Whether a `try` around it can catch its exception.
+        number: Its position among the `before` lines.
     """
 
     original: ast.stmt
@@ -73,6 +75,7 @@ class Line:
     sends: frozenset[str] = frozenset()
     only_stores: bool = False
     is_guarded: bool = False
+    number: int = 0
     blocks: list[list[Line]] = field(default_factory=list)
 
     @property
@@ -291,7 +294,9 @@ class _Divider:
         accesses = self._variables.accesses(*header_of(statement))
         if statement in self._ahead:
             reason = self._reason(statement, accesses, _Flow(self._all_carried()))
-            return Line(statement, statement, Stage.BEFORE, accesses, accesses.cost, reason)
+            return Line(
+                statement, statement, Stage.BEFORE, accesses, accesses.cost, reason, number=self._ahead.index(statement)
+            )
         reason = self._reason(statement, accesses, flow)
         if reason is None and not isinstance(statement, Compound):
             self._assign(accesses.assigns, flow)
@@ -536,6 +541,15 @@ class _Divider:
         if FILES in rest.reads or any(jumps_in([statement])):
             skips = Reason(statement.lineno, f"may skip the rest, and {reason.text}", Cause.CONTINUE)
             flow.stop = flow.stop or (reason if FILES in rest.reads else skips)
+        elif WRITES in rest.reads and self._has_call_below(statement):
+            text = f"{reason.text}, and a file is written in order that the lines below may read"
+            flow.stop = flow.stop or replace(reason, text=text)
+
+    def _has_call_below(self, statement: ast.stmt) -> bool:
+        """Whether a later line may read a file. That of a subprocess or of native code could not be checked."""
+        variables = self._variables
+        below = [each for each in statements_in(variables.body) if each.lineno > (statement.end_lineno or 0)]
+        return any(variables.accesses(*header_of(each)).cost > Cost.NONE for each in below)
 
     def _passed_to_unknown(self, statement: ast.stmt, flow: _Flow) -> set[str]:
         """Return the variables that calls in the notebook receive, and may change."""

@@ -19,6 +19,7 @@ from mpreg_lab.support.parsing import parse_module
 from .accesses import Cost
 from .division import HOISTED, Division, Line, Stage, WithoutAnnotations, lines_in
 from .liveness import bound_by, jumps_in
+from .overtaking import overtaken_lines
 
 Node = TypeVar("Node", bound=ast.AST)
 
@@ -39,7 +40,17 @@ class Origin(NamedTuple):
 
 def input_name(line: Line, variable: str) -> str:
     """Return the input that has the value which a `before` line assigns to a variable."""
-    return variable if variable.startswith("<") else f"<{variable} at {line.node.lineno}:{line.node.col_offset}>"
+    return variable if variable.startswith("<") else f"<{variable} ahead {line.number}>"
+
+
+def earlier_input_names(division: Division) -> tuple[tuple[str, str], ...]:
+    """Return these inputs, each with the name that it has in the cache keys of 0.6.0."""
+    return tuple(
+        (input_name(line, variable), f"<{variable} at {line.node.lineno}:{line.node.col_offset}>")
+        for line in division.before
+        for variable in line.accesses.assigns
+        if not variable.startswith("<")
+    )
 
 
 def compile_work(division: Division, origin: Origin, mentioned: Collection[str]) -> CodeType:
@@ -62,7 +73,7 @@ def compile_work(division: Division, origin: Origin, mentioned: Collection[str])
 
 def compile_replay(division: Division, origin: Origin) -> CodeType:
     """Return the code of a function that receives the trace of an iteration, and runs its `after` statements."""
-    body = [_FromInputs().visit(copied_tree(statement)) for statement in _Replay().block(division.lines)]
+    body = [_FromInputs().visit(copied_tree(statement)) for statement in _Replay(division).block(division.lines)]
     return _compiled(_function("replay", [TRACE], _once(body), division.variables.assigned), origin)
 
 
@@ -246,7 +257,9 @@ class _NotingDeletions(ast.NodeTransformer):
 
 
 class _Replay:
-    def __init__(self) -> None:
+    def __init__(self, division: Division) -> None:
+        self._overtaken = overtaken_lines(division)
+        self._outermost = {line.node for line in division.lines}
         self._numbers = count()
 
     def block(self, lines: Sequence[Line]) -> list[ast.stmt]:
@@ -256,12 +269,16 @@ class _Replay:
                 statements += self._line(line)
             elif not position or not _is_whole(lines[position - 1]):
                 statements.append(_at(line.node, _tell("take")))
-            if _may_diverge(line) and (rest := lines[position + 1 :]):
+            may_leave = line.node in self._overtaken and line.node in self._outermost
+            if line.node in self._overtaken:
+                is_suspect = ast.Constant(self._overtaken[line.node])
+                statements.append(_at(line.node, _tell("check", is_suspect, ast.Constant(may_leave))))
+            if (may_leave or _may_diverge(line)) and (rest := lines[position + 1 :]):
                 return [*statements, self._either(rest)]
         return statements
 
     def _either(self, lines: Sequence[Line]) -> ast.stmt:
-        """Return code that runs statements itself if the notebook has caught an exception that the work has not."""
+        """Return code that runs statements itself if the notebook has left the path of the work."""
         own = [each for line in lines for each in (self._line(line) if line.stage is Stage.BEFORE else [line.original])]
         has_diverged = ast.Attribute(_name(TRACE), "has_diverged", ast.Load())
         return _at(lines[0].node, ast.If(has_diverged, own, self.block(lines)))

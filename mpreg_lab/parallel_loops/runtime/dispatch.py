@@ -21,6 +21,7 @@ from .nodes import Nodes
 from .prefetch import Prefetcher
 from .preparation import Prepared
 from .progress import LoopProgress
+from .seed_streams import seed_of_next_loop
 from .sent_work import SentBatch
 
 _JUDGED_AFTER_S = 0.15
@@ -61,8 +62,11 @@ class Dispatcher:
         self.sent: deque[_Sent] = deque()
         self.is_stopped = False
         self.is_loss = False
+        self._is_withdrawn = False
         self.error: Exception | None = None
         executor = nodes.executor()
+        if prepared.options.seed is not None:
+            executor = executor.options(seed=seed_of_next_loop(prepared.options.seed))
         self._slots = nodes.slots
         self._allowed_nodes = nodes.allowed()
         self._is_cached = prepared.options.cache
@@ -153,7 +157,7 @@ class Dispatcher:
         if size <= 0:
             return None
         inputs: list[Any] = [reader.unsent.popleft().sent for _ in range(size)]
-        return Batch(inputs, self._is_cached, Hints(is_last=not reader.unsent))
+        return Batch(inputs, self._is_cached, Hints(not reader.unsent, self._prepared.earlier_names))
 
     def _submit(self, batches: list[Batch]) -> None:
         if self._allowed_nodes is None:
@@ -178,17 +182,29 @@ class Dispatcher:
         """Wait for the first of the batches. If it has failed, raise its exception, which may have a `BatchNote`."""
         self._receiving_began_s = runtime.thread_time() - self._sending.all_s - self._reader.source_s
         try:
-            result: BatchResult = next(self._results)
+            result: BatchResult | BaseException = next(self._results)
         except BaseException:
             self.is_stopped = True
             raise
         batch = self.sent.popleft().batch
+        if isinstance(result, BaseException):
+            if not self._is_withdrawn:
+                self._stream.offer_results(result, [])  # For `%mpreg debug`.
+            self.withdraw()
+            raise result
         if result.is_trimmed and batch.mpreg_hints.is_last:
             # The cache has it from a longer loop, which did not need its temporaries.
             self._stream.take_back()
             self._submit([Batch(batch.inputs, False, batch.mpreg_hints)])
             return self.receive()
         return result
+
+    def withdraw(self) -> None:
+        """Send no more, and cancel the batches that have not begun. `receive` raises CancelledError for those."""
+        self.is_stopped = True
+        if not self._is_withdrawn:
+            self._is_withdrawn = True
+            self._stream.withdraw()
 
     def measure(self, result: BatchResult, entries: int) -> None:
         """Note the costs of a batch that was just received and loaded, and stop if the loop does not gain.

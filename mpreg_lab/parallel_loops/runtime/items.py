@@ -6,6 +6,7 @@ import ast
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import chain, repeat
 from operator import itemgetter
+from types import FunctionType
 from typing import Any
 
 from mpreg_lab.cells.reading import kinds
@@ -93,7 +94,16 @@ def _length_of(items: Any) -> int | None:
 
 def iterator_of(items: Iterable[Any]) -> Iterator[Any]:
     """Return an iterator that calls `__iter__` once, and stays at its end. Some iterators begin again there."""
-    return iter(items) if type(items) in _SEQUENCES else chain(items)
+    if type(items) in _SEQUENCES:
+        return iter(items)
+    if not _has_own_iter(items) or kinds.package_of(items) == "pandas":
+        return chain(items)
+    iterator = iter(items)  # Now, so that its code is seen before the first item.
+    return chain(map(next, repeat(iterator)) if _has_own_iter(iterator) else iterator)
+
+
+def _has_own_iter(items: Any) -> bool:
+    return type(getattr(type(items), "__iter__", None)) is FunctionType
 
 
 def repeatable(items: ast.expr, namespace: Mapping[str, Any]) -> ast.expr | None:

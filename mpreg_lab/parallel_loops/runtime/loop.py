@@ -26,6 +26,7 @@ from .options import CellOptions
 from .planner import Planner
 
 if TYPE_CHECKING:
+    from .lazy_items import LazySource
     from .parallel_run import ParallelRun
     from .preparation import Prepared
 
@@ -183,7 +184,9 @@ class Loop:
             del first
         self._is_complete = True
 
-    def _in_parallel(self, items: Iterator[Any]) -> Iterator[None]:
+    def _in_parallel(self, items: Iterator[Any]) -> Iterator[Iterator[Iterable[Any]] | None]:
+        from .lazy_items import LazySource  # Most loops never need it.
+
         prepared = self.planner.prepared
         assert prepared is not None
         reason, reach = prepared.why_not_ahead(items)
@@ -191,12 +194,21 @@ class Loop:
         if reason is None and not reach.addresses.isdisjoint(prepared.changing):
             prediction = self._prediction(prepared)
             reason = None if prediction else Reason(0, "changes what its items come from", Cause.ITEMS)
+        source = LazySource(items, reach, prepared) if reach.is_lazy and reason is None else None
+        if source is not None:
+            reason = source.obstacle
+            is_untried = not self.planner.done and prediction is None and not self._options.for_each_item
+            if reason is None and source.shared and is_untried:
+                # The second item shows whether reading changes these variables. No iteration may be waiting then.
+                yield iter([self.sources.counted(islice(items, 1))])
+                self.planner.done += 1
+                reason = prepared.changed_here(has_run_work=True)
         if reason is not None:
             self.stay(reason)
             return
         unpacking = _Unpacking(prepared, items, self._globals)
         ahead = unpacking if prediction is None else _Unpacking(prepared, prediction, self._globals)
-        parallel_run = self.begin_run(ahead.iterations(), is_lazy=reach.is_lazy, is_predicted=prediction is not None)
+        parallel_run = self.begin_run(ahead.iterations(), source=source, is_predicted=prediction is not None)
         begun = 0
         if prediction is None:
             while (iteration := parallel_run.peek()) is not None:
@@ -276,7 +288,7 @@ class Loop:
             return None
 
     def begin_run(
-        self, iterations: Iterator[tuple[int, dict[str, Any]]], *, is_lazy: bool, is_predicted: bool
+        self, iterations: Iterator[tuple[int, dict[str, Any]]], *, source: LazySource | None, is_predicted: bool
     ) -> ParallelRun:
         """Return the parallel run of the prepared loop."""
         # Most loops never need these.
@@ -299,7 +311,7 @@ class Loop:
             meter = Meter(busy=meter.busy, variables_pass_s=meter.variables_pass_s, is_prepared=True)
             course = course._replace(before=0, total=None)
         expected = planner.iterations_left(prepared.levels)
-        reader = Prefetcher(prepared, iterations, is_lazy=is_lazy, is_predicted=is_predicted, expected=expected)
+        reader = Prefetcher(prepared, iterations, source=source, is_predicted=is_predicted, expected=expected)
         self.parallel_run = ParallelRun(prepared, reader, self.nodes, meter, course)
         return self.parallel_run
 

@@ -24,7 +24,7 @@ _REMEDIES = {
     Cause.GLOBAL: "Pass it as an argument",
     Cause.ITEMS: "Make a list of the items before the loop",
     Cause.BRIEF: "Use NumPy or pandas for them, or loop over larger parts of the data",
-    Cause.CHECK: "If the iterations are independent, add --independent, or --threads for a client of a service",
+    Cause.CHECK: "If the iterations are independent, add --independent",
     Cause.COSTLY: "Keep the data in arrays or a table. If the loop does not change it, --independent saves the check",
     Cause.MEMORY: "Keep the data in arrays, which all processes share, or pass each iteration only its part",
     Cause.RESULT: "Keep only plain data of it, such as a text or a list",
@@ -53,7 +53,7 @@ def remedy_for(reason: Reason) -> str:
     if reason.text.startswith("uses the order"):
         return f"Make a list of it before the loop, such as sorted({reason.variable})"
     if "cannot be" in reason.text:
-        return f"Create {reason.variable!r} in the function that uses it. For a client of a service, add --threads"
+        return f"Create {reason.variable!r} in the function that uses it"
     return f"If the iterations are independent, do the slow work in a line that does not use {reason.variable!r}"
 
 
@@ -69,7 +69,7 @@ def say_in_order(line: int, reason: Reason, flags: Sequence[str]) -> None:
 
 def say_repeated(line: int, reason: Reason, item: str, has_begun: bool) -> None:
     """Say that a loop returns to the notebook."""
-    repeated = "That iteration, and later ones that had begun, run twice" if has_begun else ""
+    repeated = "That iteration, and later ones that had begun, may run twice" if has_begun else ""
     _say(
         f"line {line}: from {item} on, the loop runs in order, because {_cause(line, reason)}",
         repeated,
@@ -82,6 +82,15 @@ def say_may_differ(line: int, reason: Reason, why_not_repeated: str) -> None:
     _say(
         f"line {line}: warning: the results may differ from Python's, because {_cause(line, reason)}",
         f"Nothing was repeated, because {why_not_repeated}",
+        "For Python's results, run the cell without the magic",
+    )
+
+
+def say_kept(line: int, reason: Reason, effect: str) -> None:
+    """Warn that some later iterations keep their results, although the loop has returned to the notebook."""
+    _say(
+        f"line {line}: warning: the results may differ from Python's, because {_cause(line, reason)}",
+        f"The later iterations that had already {effect} are not repeated",
         "For Python's results, run the cell without the magic",
     )
 

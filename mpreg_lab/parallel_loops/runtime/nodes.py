@@ -82,8 +82,7 @@ class Nodes:
     @cached_property
     def are_on_this_machine(self) -> bool:
         """Whether they certainly share the processors and the memory of the notebook."""
-        cluster = self._options.running_cluster(self._globals)
-        return cluster is None or isinstance(cluster, sys.modules["mpreg_lab.cluster.local"].LocalCluster)
+        return self._options.is_on_this_machine(self._globals)
 
     @cached_property
     def processors(self) -> int:

@@ -74,6 +74,11 @@ class CellOptions(NamedTuple):
         cluster = self.running_cluster(names)
         return cluster is not None and not cluster.submitter.pickles_arguments()
 
+    def is_on_this_machine(self, names: dict[str, Any]) -> bool:
+        """Whether all nodes certainly are."""
+        cluster = self.running_cluster(names)
+        return cluster is None or isinstance(cluster, sys.modules["mpreg_lab.cluster.local"].LocalCluster)
+
     def slots(self, names: dict[str, Any]) -> int:
         """Return how many iterations would run at once."""
         if self.jobs is not None and self.jobs > 0:

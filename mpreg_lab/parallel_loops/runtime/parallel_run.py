@@ -18,6 +18,7 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext
+from mpreg_lab.engine.tracking.outside import OutsideLedger
 from mpreg_lab.errors import (
     ClusterStoppedError,
     NodeLostError,
@@ -28,21 +29,22 @@ from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.analysis.accesses import Cost
 from mpreg_lab.parallel_loops.analysis.stages import PLAN, compile_replay
 from mpreg_lab.parallel_loops.policy import Costs, Decision, NodeState
-from mpreg_lab.parallel_loops.reasons import Cause, Reason
-from mpreg_lab.parallel_loops.worker.results import BatchNote, unpack
-from mpreg_lab.parallel_loops.worker.trace import Trace
+from mpreg_lab.parallel_loops.reasons import Cause, Conflict, Reason
+from mpreg_lab.parallel_loops.worker.results import BatchNote
+from mpreg_lab.parallel_loops.worker.trace import Event
 from mpreg_lab.parallel_loops.worker.work import Batch
 from mpreg_lab.values.packing.error_pickling import add_note, message_of, notes_of
-from mpreg_lab.workflow.steps.blocks import Missing
 
 from . import messages
-from .conflicts import Conflict, Conflicts
+from .conflicts import Conflicts
 from .head_start import HeadStart
 from .meter import Meter, Stopwatch
 from .nodes import POLL_S, Nodes
 from .prefetch import Iteration, Prefetcher
 from .preparation import Prepared, reason_of
 from .replay import Player
+from .returned import Returned, iterations_of, reason_for_error
+from .shared_files import outdated_reads, short
 from .weights import item_pass_s
 
 if TYPE_CHECKING:
@@ -53,6 +55,8 @@ _BRIEFEST_INNER_S = 0.003
 """Shorter iterations of an inner loop would be slowed down by a head start for each."""
 _CHECK_REST = 50
 """The variables in the notebook are compared again after this multiple of the time that it takes."""
+_FIRST_ITERATIONS = 3
+"""If so many first iterations on nodes all catch the same error, the nodes probably lack something."""
 _END_THE_LOOP = (StepTimeoutError, NodeLostError, CancelledError, ClusterStoppedError)
 """Other errors of a step without a result mean that its work could not begin."""
 _MAY_LACK = (
@@ -101,15 +105,16 @@ class ParallelRun:
         self._globals = prepared.context.scope.globals
         self._conflicts = Conflicts(prepared)
         replay = FunctionType(compile_replay(prepared.division, prepared.origin), self._namespace)
-        self._player = Player(replay, prepared.function.__globals__[PLAN].certain)
+        self._player = Player(replay, prepared.function.__globals__[PLAN].certain, self._leaves_work)
         self.waiting = reader.waiting
         self.dispatcher: Dispatcher | None = None
         self.reason: Reason | None = None
         self.is_explained = False
         self.learned: Reason | None = None
-        self._returned: deque[tuple[Trace, Any]] = deque()
+        self._returned: deque[Returned] = deque()
+        self._playing = Returned()
+        self._overtaken: Reason | None = None
         self._has_failed = False
-        self._error_of_work: Exception | None = None
         self._has_warned = False
         self._irreversible = "its work runs on threads" if prepared.context.on_threads else ""
         self._ran_here = 0
@@ -117,7 +122,8 @@ class ParallelRun:
         self._replay_s = 0.0
         self._next_check_s = 0.0
         self._unchecked = 0
-        self._settings = CallerContext()
+        with prepared.library_settings.sending(is_cached=prepared.options.cache):
+            self._settings = CallerContext()
         self._contexts = ExitStack()
         if prepared.context.on_threads:
             self._contexts.enter_context(displays_in_output())
@@ -222,7 +228,8 @@ class ParallelRun:
         reason = reader.reason if reader.has_wrong_draws else None
         if self.dispatcher is not None:
             self.dispatcher.progress.before += 1
-            self._conflicts.in_iteration(outside, [])
+            if (conflict := self._conflicts.after_run_here(outside)) is not None:
+                self._goes_on(conflict)
             reason = reason or self._prepared.changed_here(has_run_work=True)
         if reason is not None:
             self._goes_on(Conflict(reason))
@@ -276,20 +283,24 @@ class ParallelRun:
             iteration.printed = ""
         if self.dispatcher is None:
             return self._run_here(iteration, actual)
-        if not self._returned and not self._receive(self.dispatcher):
+        if not self._returned:
+            self._receive(self.dispatcher)
+        if self._returned:
+            self._examine(self._returned[0], iteration, actual)
+        if not self._returned:
             return False
-        trace, outside = self._returned[0]
-        conflict = self._with_inputs(iteration, actual) or self._conflicts.in_iteration(outside, trace)
-        if conflict is not None and not self._goes_on(conflict):
-            return False
+        returned = self._playing = self._returned[0]
+        if returned.trace is None or (returned.error is not None and returned.deserves_second_try(self._prepared)):
+            self._run_again(returned, iteration.variables if actual is None else actual)
+            return True
         self._returned.popleft()
         self._namespace.update(iteration.variables if actual is None else actual)
         began_s = runtime.monotonic()
         try:
-            self._player.play(iteration, trace)
+            self._player.play(iteration, returned.trace)
         except BaseException as error:
             self._add_notes(error)
-            is_first_of_node = error is self._error_of_work and not self._replayed
+            is_first_of_node = error is returned.error and not self._replayed
             if is_first_of_node and not self._prepared.context.on_threads:
                 add_note(error, _MAY_LACK)
             raise
@@ -299,6 +310,11 @@ class ParallelRun:
         self._replayed += 1
         self.dispatcher.progress.replayed += 1
         self._unchecked += 1
+        if self._overtaken is not None:
+            self.learned, self._overtaken = self._overtaken, None
+            self._unchecked = 0
+            self._go_back(self.learned, has_begun=True, first=iteration)
+            return True
         if self._player.has_diverged and not self._has_warned:
             self._has_warned = True
             messages.say(self._line, "a line in the notebook has raised inside try. The work after it had already run")
@@ -306,45 +322,128 @@ class ParallelRun:
             self._check_notebook()
         return True
 
-    def _receive(self, dispatcher: Dispatcher) -> bool:
-        """Wait for the next batch. Return False if its iterations must run in the notebook."""
-        count = len(dispatcher.sent[0].batch.inputs)
+    def _receive(self, dispatcher: Dispatcher) -> None:
+        """Wait for the next batch, and add its iterations to those that have returned."""
+        first = len(self._returned)
+        iterations = list(islice(self.waiting, first, first + len(dispatcher.sent[0].batch.inputs)))
+        call = dispatcher.sent[0].call
         error = None
         try:
             result = dispatcher.receive()
         except KeyboardInterrupt as stop:
             self._add_notes(stop)
             raise
-        except Exception as raised:
-            self._has_failed = True
+        except Exception as raised:  # noqa: BLE001  # It is the user's, and is raised in its turn.
             note = next((note for note in notes_of(raised) if isinstance(note, BatchNote)), None)
-            if note is None and isinstance(raised, _END_THE_LOOP):
-                self._namespace.update(self.waiting[0].variables)
-                self._add_notes(raised)
-                raise
             if note is None:
-                return self._cannot_return("", f"cannot be sent: {message_of(raised)}", Cause.CLUSTER, has_begun=False)
+                self._returned += [Returned() for _ in iterations]
+                if not (self._has_failed and isinstance(raised, CancelledError)):
+                    self._returned[first].failure = raised
+                return
             result = note.result
-            error = self._error_of_work = raised
+            error = raised
             dispatcher.remove_notes(raised)
         dispatcher.progress.steps += 1
-        self._irreversible = self._irreversible or next(
-            (f"it has {each.irreversible}" for each in result.outside if each and each.irreversible), ""
-        )
-        conflict = self._conflicts.in_batch(result, error)
-        if conflict is not None and not self._goes_on(conflict):
-            return False
-        if result.traces is None:
-            name, problem = result.unsendable or ("", "")
-            return self._cannot_return(name, f"has a result that cannot be sent: {problem}", Cause.RESULT)
-        inputs = [iteration.inputs for iteration in islice(self.waiting, count)]
+        if call.is_hit:
+            self._conflicts.files.stamp_anew(result.outside)
+        found = iterations_of(result, error, [iteration.inputs for iteration in iterations], self._prepared)
+        self._returned += found
+        if error is None and found[-1].trace is not None:
+            dispatcher.measure(result, sum(len(each.trace or ()) for each in found))
+
+    def _examine(self, returned: Returned, iteration: Iteration, actual: Mapping[str, Any] | None) -> None:
+        """Check the iteration whose turn has come. Afterwards, the notebook may have to run it."""
+        if isinstance(returned.failure, _END_THE_LOOP):
+            self._namespace.update(iteration.variables)
+            self._add_notes(returned.failure)
+            raise returned.failure
+        if returned.failure is not None:
+            self._go_back(_cannot_be_sent(returned.failure), has_begun=False, are_later_valid=True)
+        if returned.batch is not None:
+            effects = (each.irreversible for each in returned.batch.outside if each and each.irreversible)
+            self._irreversible = self._irreversible or next((f"it has {effect}" for effect in effects), "")
+            if (conflict := self._conflicts.in_batch(returned.batch)) is not None:
+                self._goes_on(conflict)
+        if returned.unsendable is not None:
+            self._cannot_return(returned, returned.unsendable)
+        elif returned.refusal is not None:
+            self._go_back(returned.refusal, has_begun=True, are_later_valid=True)
+        elif not self._replayed and not self._has_failed and returned.caught is not None:
+            self._check_first_errors(returned.caught)
+        if returned.trace is None:
+            return
+        conflict = self._with_inputs(iteration, actual)
+        if conflict is None and (returned.error is None or not returned.deserves_second_try(self._prepared)):
+            conflict = self._conflicts.in_iteration(returned.outside, returned.trace)
+        if conflict is not None:
+            self._goes_on(conflict)
+
+    def _check_first_errors(self, caught: type) -> None:
+        """A handler in the loop would hide an error that only the nodes have."""
+        dispatcher = self.dispatcher
+        assert dispatcher is not None
+        if self._irreversible or self._prepared.options.independent:
+            return
+        for position in range(1, _FIRST_ITERATIONS):
+            if position == len(self._returned) and dispatcher.sent:
+                self._receive(dispatcher)
+            if position < len(self._returned) and self._returned[position].caught is not caught:
+                return
+        text = f"has caught {caught.__name__} in each of its first iterations, which may only happen on a node"
+        self._go_back(Reason(0, text, Cause.CHECK), has_begun=True)
+
+    def _run_again(self, returned: Returned, variables: Mapping[str, Any]) -> None:
+        """Run an iteration that was sent as plain Python, while later ones wait with their results."""
+        __tracebackhide__ = True
+        assert self.dispatcher is not None
+        if returned.is_locked_out:  # Other errors are usually the user's own, and should not wait.
+            self._collect()
+        iteration = self.waiting[0]
+        self._returned.popleft()
+        ledger = OutsideLedger()
         try:
-            traces = unpack(result.traces, inputs, self._prepared.outer, self._globals, _closed_file, error)
-        except Exception as problem:  # noqa: BLE001  # It runs code of the values' classes.
-            return self._cannot_return("", f"has a result that cannot be loaded: {problem!r:.200}", Cause.RESULT)
-        self._returned += zip(traces, result.outside, strict=True)
-        if error is None:
-            dispatcher.measure(result, sum(map(len, traces)))
+            with ExitStack() as stack:
+                stack.enter_context(self.reader.rewound())
+                if self._has_failed:
+                    stack.enter_context(ledger.watching())
+                self._course.body(variables)()
+        except BaseException as error:
+            self._add_notes(error)
+            raise
+        self.reader.end_turn()
+        self._replayed += 1
+        self.dispatcher.progress.replayed += 1
+        if returned.error is not None:
+            reason = reason_for_error(returned.error, self._prepared)
+            if reason.variable or returned.is_locked_out:  # Any other error may have been chance.
+                self.learned = reason
+            self._go_back(reason, has_begun=True, are_later_valid=True, first=iteration)
+        self._conflicts.after_run_here(ledger.take() or returned.outside)
+        if self._returned and self._returned[0].trace is not None:
+            changed = self.reader.reason if self.reader.has_wrong_draws else None
+            if (changed := changed or self._prepared.changed_here(has_run_work=True)) is not None:
+                self._goes_on(Conflict(changed))
+
+    def _leaves_work(self, is_suspect: bool, can_leave: Callable[[], bool]) -> bool:
+        """Return whether the notebook must run the rest of the iteration itself. See `Player.check`."""
+        prepared = self._prepared
+        if self._has_warned or prepared.options.independent:
+            return False
+        returned = self._playing
+        reason = None
+        if returned.outside is not None:
+            removed = {path for event, value in returned.trace or () if event == Event.REMOVAL for path in value[1]}
+            for path in {*outdated_reads(returned.outside)} - removed:
+                reason = Reason(0, f"reads {short(path)}, which a line in the notebook writes", Cause.DEPENDENT)
+        if reason is None and (is_suspect or not self._replayed) and not prepared.context.on_threads:
+            reason = prepared.changed_here(has_run_work=False)
+        if reason is None:
+            return False
+        is_ahead = any(reason.variable in line.accesses.reads for line in prepared.division.before)
+        if is_ahead or self._irreversible or prepared.division.variables.own_state or not can_leave():
+            self._goes_on(Conflict(reason, self._irreversible or "it was noticed too late"))
+            return False
+        self._overtaken = reason
         return True
 
     def _with_inputs(self, iteration: Iteration, actual: Mapping[str, Any] | None) -> Conflict | None:
@@ -382,6 +481,8 @@ class ParallelRun:
 
     def _goes_on(self, conflict: Conflict) -> bool:
         """Act on a conflict. Return whether the results are used all the same."""
+        if conflict.reason.cause is Cause.ITEM and self.reader.source is not None and self.reader.source.keeps_items:
+            conflict = Conflict(conflict.reason, "the code that makes the items has not seen the change")
         why_not_repeated = conflict.is_too_late or self._irreversible
         self.learned = conflict.reason
         if not why_not_repeated:
@@ -395,26 +496,47 @@ class ParallelRun:
             self.is_explained = True
         return True
 
-    def _cannot_return(self, name: str, text: str, cause: Cause, *, has_begun: bool = True) -> bool:
-        reason = Reason(0, text.replace("a result that", f"a value in {name!r} that") if name else text, cause)
-        if has_begun:
-            self.learned = reason
-        if has_begun and self._irreversible and not self._prepared.context.on_threads:
+    def _cannot_return(self, returned: Returned, reason: Reason) -> None:
+        self.learned = reason
+        if returned.irreversible:
             raise UnserialisableResultError(
-                f"line {self._line}: the loop {reason.text}. Nothing was repeated, because {self._irreversible}. "
-                f"{messages.remedy_for(reason)}"
+                f"line {self._line}: the loop {reason.text}. Nothing was repeated, because it has "
+                f"{returned.irreversible}. {messages.remedy_for(reason)}"
             )
-        self._go_back(reason, has_begun=has_begun)
-        return False
+        self._go_back(reason, has_begun=True, are_later_valid=True)
 
-    def _go_back(self, reason: Reason, *, has_begun: bool) -> None:
-        """Leave the waiting iterations and all later ones to the notebook."""
+    def _collect(self) -> None:
+        """Wait for the batches that have begun. Only their results show what they have done outside."""
         self._has_failed = True
-        self._returned.clear()
-        self.reason = reason
-        if self.waiting and (has_begun or self._replayed):
+        dispatcher = self.dispatcher
+        if dispatcher is not None:
+            dispatcher.withdraw()
+            while dispatcher.sent:
+                self._receive(dispatcher)
+
+    def _go_back(
+        self, reason: Reason, *, has_begun: bool, are_later_valid: bool = False, first: Iteration | None = None
+    ) -> None:
+        """Leave the rest of the loop to the notebook. An iteration that cannot be repeated keeps its result.
+
+        Args:
+            are_later_valid: Whether the cause concerns only one iteration, so that all results are kept.
+            first: The iteration that has just had its turn, if it is the cause.
+        """
+        first = first or next(iter(self.waiting), None)
+        if first is not None and (has_begun or self._replayed) and not self.is_explained:
             self.is_explained = True
-            messages.say_repeated(self._line, reason, repr(Batch([self.waiting[0].variables], False)), has_begun)
+            messages.say_repeated(self._line, reason, repr(Batch([first.variables], False)), has_begun)
+        self.reason = self.reason or reason
+        self._collect()
+        for returned in () if are_later_valid else self._returned:
+            if not returned.irreversible:
+                returned.discard()
+            elif not self._has_warned:
+                self._has_warned = True
+                messages.say_kept(self._line, reason, returned.irreversible)
+        while self._returned and not self._returned[-1].is_needed:
+            self._returned.pop()
 
     def _add_notes(self, error: BaseException) -> None:
         if self.dispatcher is None:
@@ -426,13 +548,16 @@ class ParallelRun:
     def close(self, error: BaseException | None) -> None:
         """Cancel the remaining iterations, and undo what was done ahead for them."""
         self.is_closed = True
-        self._error_of_work = None
+        self._returned.clear()
+        self._playing = Returned()
         try:
             if self.dispatcher is not None:
                 self.dispatcher.close()
         finally:
             self._contexts.close()
             self.reader.undo(self.waiting)
+        if self.reader.overtaken is not None:
+            self._goes_on(Conflict(self.reader.overtaken, "the items have been read"))
         if self._unchecked and not self._has_warned and not self.is_explained:
             self._check_at_end(error)
 
@@ -450,7 +575,3 @@ class ParallelRun:
 
 def _cannot_be_sent(error: Exception) -> Reason:
     return Reason(0, f"cannot be sent: {message_of(error)}", Cause.CLUSTER)
-
-
-def _closed_file(*opened: Any) -> Any:
-    return Missing("closed file", opened).restored()

@@ -236,7 +236,7 @@ class Planner:
     def _prepare(self) -> bool:
         """Divide the loop with the present variables. Return whether it can run in parallel."""
         # These import the worker and the pickling of code, which most loops never need.
-        from mpreg_lab.cells.reading.seeds import seeded_before
+        from mpreg_lab.parallel_loops.earlier_cells import seeded_generators
 
         from .preparation import Prepared, StaysError
 
@@ -248,7 +248,7 @@ class Planner:
         levels = self._levels(scope)
         context = LoopContext(
             scope,
-            seeded=() if options.seed is not None else seeded_before(scope.globals),
+            seeded=() if options.seed is not None else seeded_generators(scope.globals),
             learned=dict(self._memory.learned),
             on_threads=options.runs_here(scope.globals),
             has_own_items=self._sources.are_own and self._sources.number <= 1 and len(levels) == 1,

@@ -24,10 +24,11 @@ from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.copies.copying import SubmittedMemo, copied
 from mpreg_lab.values.copies.sizes import estimated_bytes
-from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.workflow.steps.blocks import generator_states, set_generators
 
+from .lazy_items import LazySource, has_iterator
 from .preparation import Prepared
+from .reach import has_identity
 
 _ITEM_REUSED = Reason(0, "gets its items from a generator that changes them later", Cause.ITEMS)
 
@@ -74,7 +75,7 @@ class Prefetcher:
 
     Args:
         items: Yields the position and the variables of each iteration.
-        is_lazy: Whether code of the user or of a library makes the items.
+        source: None unless code of the user or of a library makes the items.
         is_predicted: Whether they are only a prediction of the real ones.
         expected: Their number, which may be an estimate. None: it is not known.
 
@@ -85,6 +86,7 @@ class Prefetcher:
         libraries: The packages that the inputs use.
         error: The exception of `items`, which is raised when its turn has come.
         reason: Why reading has ended early.
+        overtaken: What reading ahead has changed for the iterations that were waiting.
         last_words: What the code that makes the items has printed after the last one.
     """
 
@@ -93,13 +95,17 @@ class Prefetcher:
         prepared: Prepared,
         items: Iterator[tuple[int, dict[str, Any]]],
         *,
-        is_lazy: bool,
+        source: LazySource | None,
         is_predicted: bool,
         expected: int | None,
     ) -> None:
         self._prepared = prepared
         self._items = items
-        self._is_lazy = is_lazy
+        self.source = source
+        self._is_lazy = source is not None
+        if source is not None:
+            source.begin()
+        self.overtaken: Reason | None = None
         self._is_predicted = is_predicted
         self.error: Exception | None = None
         self.reason: Reason | None = None
@@ -205,6 +211,10 @@ class Prefetcher:
             )
         if self._last is not None and self.keep_as_read(self._last):
             self.reason = _ITEM_REUSED
+        assert self.source is not None
+        if (change := self.source.change_so_far(has_ended=iteration is None)) is not None:
+            self.reason = change
+            self.overtaken = change if self._count else None
         self._last = iteration
         return iteration
 
@@ -256,7 +266,14 @@ class Prefetcher:
             iteration.size_bytes += row.size_bytes
             self.libraries.add("pandas")
             return row
+        if name in iteration.variables and (reason := self._why_not_further(name, value)) is not None:
+            self.reason = reason
+            return value
         found = iteration.fingerprint_of(value)
+        if iteration.fingerprints is not None and iteration.fingerprints.has_sets:
+            new_code = [code for code in found.references if id(code) not in self._known_code]
+            self.reason = self.reason or prepared.ordered_set_in([(name, value)], new_code)
+        self.reason = self.reason or prepared.library_settings.missing_for(found.libraries)
         iteration.size_bytes += found.size_bytes
         self.libraries |= found.libraries
         is_redone = name in self._refitted and kinds.forgets_fits(value)
@@ -270,12 +287,21 @@ class Prefetcher:
             self._check_code(name, code)
         if self._places is None:
             self._places = Places(prepared.outer, is_lazy=True)
-            self._identities = {id(whole) for whole, _ in self._places.wholes if _has_identity(whole)}
+            self._identities = {id(whole) for whole, _ in self._places.wholes if has_identity(whole)}
         if id(value) in self._identities:
             return InVariables(self._places.path_of(value) or ())
-        if self._identities and not self._identities.isdisjoint(map(id, Places({name: value}).objects())):
+        if prepared.identities and not prepared.identities.isdisjoint(map(id, Places({name: value}).objects())):
             self.reason = Reason(0, f"has objects in {name!r} that its work also reads under another name", Cause.ITEM)
         return copied(value, SubmittedMemo()) if self._is_lazy and name in iteration.variables else value
+
+    def _why_not_further(self, name: str, item: Any) -> Reason | None:
+        """Return why the next item must not be read before the iteration of this one has run."""
+        if has_iterator(item):
+            return Reason(0, f"has an iterator in {name!r}, which the next item may advance", Cause.DEPENDENT)
+        source = self.source
+        if source is not None and (source.keeps_items or source.keeps(item)) and name in self._variables.changed:
+            return Reason(0, f"changes {name!r}, which the code that makes its items still has", Cause.DEPENDENT)
+        return None
 
     def _check_code(self, name: str, code: Any) -> None:
         """Read the functions and classes in an item, which the division has not seen."""
@@ -402,12 +428,6 @@ def _first_states(iterations: Iterable[Iteration]) -> dict[str, Any]:
 
 def _digest(state: Any) -> bytes:
     return fingerprint(state).digest
-
-
-def _has_identity(value: Any) -> bool:
-    """Whether a value is an object of the user that is not equal to its copy."""
-    kind: Any = type(value)
-    return kind.__eq__ is object.__eq__ and not is_library(module_of(kind))
 
 
 @contextmanager

@@ -6,32 +6,35 @@ import ast
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import cached_property
-from types import CodeType, FunctionType, ModuleType
+from types import FunctionType, ModuleType
 from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.guards import CHECKS_ITSELF
-from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FOLDERS, GENERATORS
+from mpreg_lab.engine.tracking.watch import paths_for_native_code
+from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FOLDERS, GENERATORS, is_own_function
 from mpreg_lab.parallel_loops.analysis.division import Division, Stage, divide, lines_in, sets_module, times_both_stages
-from mpreg_lab.parallel_loops.analysis.library_variables import assigned_to_libraries
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
 from mpreg_lab.parallel_loops.analysis.rewriting import ADD
-from mpreg_lab.parallel_loops.analysis.stages import PLAN, RUN, Origin, compile_work
+from mpreg_lab.parallel_loops.analysis.stages import PLAN, RUN, Origin, compile_work, earlier_input_names
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext
+from mpreg_lab.parallel_loops.earlier_cells import observed_seeds
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.worker import work
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.comparing.shallow import only_code
+from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.payload import CannotTravelError
 from mpreg_lab.workflow.steps.blocks import STANDS_FOR, with_globals
 
-from .history import own_code
+from .library_settings import LibrarySettings
 from .options import CellOptions
 from .reach import Reach
 from .sent_work import SentWork
-from .sets import sets_read_in_order
+from .sets import SetFlow
 
 
 class StaysError(Exception):
@@ -78,6 +81,8 @@ class Prepared:
         outer: The variables that the work reads.
         shared: The addresses of the objects in them.
         changing: The addresses of the objects that the statements in the notebook change.
+        identities: See `Reach`, for the variables of the work.
+        earlier_names: See `Hints`.
         function: What the nodes call.
         check_s: How long it has taken to read the variables of the work.
     """
@@ -94,13 +99,21 @@ class Prepared:
             if (reason := why_in_order(self.division, is_forced=options.always)) is not None:
                 raise StaysError(reason)
             self.outer = self._values(self.division.work.reads)
-            found = self._other_names() or self._ordered_sets() or self._incomparable()
+            found = self._other_names() or self._incomparable() or self._ordered_sets()
             if not found:
                 break
             if found.keys() <= context.learned.keys() or not found.keys() <= self.division.variables.whole.reads:
                 raise StaysError(Reason(0, next(iter(found.values())), Cause.CHECK))
             context = replace(context, learned={**context.learned, **found})
+        self._check_modules_and_classes()
         self.function = self._function()
+        self.earlier_names = earlier_input_names(self.division) if options.cache else ()
+        globals_ = context.scope.globals
+        libraries = self.libraries | self._imported_by_work()
+        is_remote = not options.is_on_this_machine(globals_)
+        self.library_settings = LibrarySettings(globals_, libraries, on_threads=context.on_threads, is_remote=is_remote)
+        if (reason := self.library_settings.missing_for(libraries)) is not None:
+            raise StaysError(reason)
 
     def _values(self, names: Iterable[str]) -> dict[str, Any]:
         variables = self.division.variables
@@ -117,7 +130,10 @@ class Prepared:
         """Return the variables of the work that share an object with one which the notebook changes."""
         variables = self.division.variables
         namespace = self.context.scope.variables
-        changing = {}
+        changing: dict[str, set[int]] = {}
+        self._changing = changing
+        self._addresses: dict[str, set[int]] = {}
+        self.identities: set[int] = set()
         for name in sorted((variables.changed | variables.models | variables.generators) & namespace.keys()):
             is_deep = name in variables.deep or name in variables.models
             if name not in variables.given:
@@ -126,24 +142,77 @@ class Prepared:
         self.shared: set[int] = set()
         found = {}
         for name, value in (self.outer | self._read_ahead()).items():
-            addresses = Reach([value]).addresses
+            reach = Reach([value])
+            addresses = self._addresses[name] = reach.addresses
+            self.identities |= reach.identities
             self.shared |= addresses
             for other in changing:
                 if not addresses.isdisjoint(changing[other]):
                     found[name] = f"uses {name!r}, which the loop changes through {other!r}"
         return found
 
+    def _check_modules_and_classes(self) -> None:
+        """Raise StaysError if the notebook changes what the work reads through the user's modules and classes."""
+        parts = self._check.parts
+        reached = {kind.__name__: {id(kind)} for kind in parts.references if isinstance(kind, type)}
+        known = set(map(id, self.outer.values()))
+        for part in parts.found:
+            if part.is_variable and id(part.value) not in known and not part.attribute.startswith("__"):
+                known.add(id(part.value))
+                reach = Reach([part.value])
+                reached[part.name] = reach.addresses
+                self.shared |= reach.addresses
+                self.identities |= reach.identities
+        for name, addresses in reached.items():
+            for other, changing in self._changing.items():
+                if not addresses.isdisjoint(changing):
+                    through = "" if name.rpartition(".")[2] == other else f" through {other!r}"
+                    raise StaysError(Reason(0, f"uses {name!r}, which the loop changes{through}", Cause.SETTING))
+
     def _ordered_sets(self) -> dict[str, str]:
-        """Return the variables of the work with a set whose order it would get wrong."""
-        if self.context.on_threads or self.options.independent:
+        """Return the variable of the work with a set whose order it would get wrong."""
+        self._sets: SetFlow | None = None
+        if not self._check.has_sets:
             return {}
+        reason = self.ordered_set_in([(part.name, part.value) for part in self._check.parts.found], ())
+        if reason is not None and reason.variable not in self.outer:
+            raise StaysError(reason)
+        return {} if reason is None else {reason.variable: reason.text}
 
-        def codes() -> Iterator[CodeType]:
-            yield compile_work(self.division, self.origin, ())
-            yield from own_code(self.outer, self.context.scope.variables)
+    def ordered_set_in(self, values: list[tuple[str, Any]], code: Iterable[Any]) -> Reason | None:
+        """Return why the work would get the order of a set in some values wrong. `code` has their classes."""
+        if self.context.on_threads or self.options.independent:
+            return None
+        references = Parts(only_code).follow(*code).references
+        if self._sets is None:
+            lines = list(lines_in(self.division.lines))
+            nodes = [part for line in lines for part in ([line.node] if line.stage is Stage.WORK else line.hoisted)]
+            self._sets = SetFlow(nodes, self.context.scope.variables)
+            references += self._check.parts.references
+        name = self._sets.ordered_use(values, list(filter(is_own_function, references)))
+        text = f"uses the order of the set {name!r}, which differs in other processes"
+        return Reason(0, text, variable=name) if name else None
 
-        names = sets_read_in_order(self.outer, codes())
-        return {name: f"uses the order of the set {name!r}, which differs in other processes" for name in names}
+    def _imported_by_work(self) -> set[str]:
+        parts = Parts(only_code).follow(self.function) if self.options.independent else self._check.parts
+        functions = [self.function, *filter(is_own_function, parts.references)]
+        return {module.partition(".")[0] for each in functions for _, module, _ in mentions(each.__code__).imports}
+
+    def paths_for_native_code(self) -> list[str]:
+        """Return the files that the work names, if it can use them unseen."""
+        if self.options.independent:
+            return []
+        return paths_for_native_code(self._check.parts, self.function, self._imported_by_work())
+
+    def read_by_body(self) -> dict[str, Any]:
+        """Return the variables that the loop reads in any stage, and does not change."""
+        variables = self.division.variables
+        return self._values(variables.whole.reads - variables.carried.keys())
+
+    def addresses_of(self, name: str) -> set[int]:
+        """Return those of the objects in a variable."""
+        known = self._addresses.get(name)
+        return Reach([self.context.scope.variables[name]]).addresses if known is None else known
 
     def _incomparable(self) -> dict[str, str]:
         """Note the state of what the work reads, and return the variables of which that is not possible."""
@@ -182,7 +251,6 @@ class Prepared:
             private=tuple(sorted(temporaries | self.targets)) if self.is_comprehension else (),
             seeds=tuple(sorted(self.seeds)),
             is_checked=not (self.context.on_threads or self.options.independent),
-            of_libraries=() if self.context.on_threads else assigned_to_libraries(self.context.scope.globals),
         )
         # A module that is named without an attribute would be compared as a whole.
         mentioned = [name for name, value in self.outer.items() if not isinstance(value, ModuleType)]
@@ -224,7 +292,7 @@ class Prepared:
         for change in self._check.changes():
             if change.kind == "generator":
                 name = f"<{change.name}>"
-                is_known = name in variables.whole.reads or change.name not in self.context.seeded
+                is_known = name in variables.whole.reads or change.name not in self._seeded()
                 if has_run_work and not is_known and not self.options.independent:
                     return draws_from(change.name)
             elif change.kind == "value" and change.name not in self._check.incomparable:
@@ -234,6 +302,10 @@ class Prepared:
             elif change.kind == "setting" and not (change.name == "rcParams" and FIGURE in variables.carried):
                 return Reason(0, f"changes {change.name}", Cause.SETTING)
         return None
+
+    def _seeded(self) -> set[str]:
+        """Iterations in the notebook can have set a seed since the preparation."""
+        return set() if self.options.seed is not None else {*self.context.seeded, *observed_seeds()}
 
     def why_not_ahead(self, items: Iterator[Any]) -> tuple[Reason | None, Reach]:
         """Return why the items cannot be read before their iterations, and what they lead to."""

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import gc
+import sys
 from collections import deque
 from collections.abc import Iterable
+from contextlib import suppress
 from enum import Enum
 from types import BuiltinFunctionType, CodeType, FunctionType, GeneratorType, ModuleType
 from typing import Any
@@ -16,6 +18,7 @@ from mpreg_lab.values.inspection.frontend import is_of_frontend
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 
 _CODE = (type, ModuleType, BuiltinFunctionType, CodeType, Enum)
+_CALLING_ITERATORS = ("map", "filter", "callable_iterator", "starmap", "accumulate", "takewhile", "dropwhile")
 _CONTAINERS = (list, dict, set, deque, bytearray)
 _OF_THE_PROCESS = ("logging", "IPython", "ipykernel", "mpreg_lab", "matplotlib", "tqdm", "threading", "weakref")
 """Objects of these packages lead to nearly all others."""
@@ -33,15 +36,22 @@ class Reach:
     Attributes:
         addresses: Their addresses. An array also counts as the owner of its memory.
         generators: The generators among them, whose code runs when they are read.
+        functions: The user's functions among them, and the `__next__` methods that are written in Python.
+        identities: The addresses of those that equal only themselves, as far as code is likely to compare them.
         is_lazy: Whether there is a generator, or an iterator that is written in Python.
     """
 
     def __init__(self, values: Iterable[Any], *, is_deep: bool = True) -> None:
         self.addresses: set[int] = set()
         self.generators: list[Any] = []
+        self.functions: list[FunctionType] = []
+        self.identities: set[int] = set()
         self.is_lazy = False
         seen: dict[int, Any] = {}
         level = list(values)
+        for kind in [value for value in level if isinstance(value, type) and not is_library(module_of(value))]:
+            self.addresses.add(id(kind))
+            level += [part for name, part in vars(kind).copy().items() if is_deep and not name.startswith("__")]
         while level:
             following: list[Any] = []
             for value in level:
@@ -59,16 +69,34 @@ class Reach:
             return []
         if kind is FunctionType:  # Its global variables count by their names.
             is_own = not is_library(value.__globals__.get("__name__"))
+            if is_own:
+                self.functions.append(value)
             return [value.__closure__, value.__defaults__, value.__kwdefaults__] if is_own and is_deep else []
         if is_array(value):
             self.addresses.add(id(value))
+            if value.size and not is_array(value.base) and "torch" in sys.modules:  # A tensor can have this memory.
+                self.addresses.add(value.__array_interface__["data"][0])
             cells = list(value.flat) if is_deep and value.dtype.kind == "O" else []
             return [value.base, *cells] if is_array(value.base) else cells
         if kind is GeneratorType:
             self.generators.append(value)
             self.is_lazy |= not value.gi_code.co_qualname.startswith("DataFrame.")
         elif hasattr(kind, "__next__"):
-            self.is_lazy |= type(kind.__next__) is FunctionType or kind is map or kind is filter
+            self.is_lazy |= type(kind.__next__) is FunctionType or kind.__name__ in _CALLING_ITERATORS
+            if type(kind.__next__) is FunctionType:
+                self.functions.append(kind.__next__)
+        elif hasattr(kind, "untyped_storage"):
+            with suppress(RuntimeError, ValueError):  # A sparse or lazy tensor has none.
+                self.addresses.add(value.untyped_storage().data_ptr() or id(value))
+        elif kind in (set, frozenset, dict):
+            if not LEAVES.issuperset(map(type, value)):
+                self.identities.update(
+                    id(key)
+                    for key in value
+                    if type(key).__eq__ is object.__eq__ and not callable(key) and not isinstance(key, _CODE)
+                )
+        elif has_identity(value):
+            self.identities.add(id(value))
         package = kinds.package_of(value)
         # Tables copy their data when it is written to, and share an index that never changes.
         is_shared = package == "pandas" and not kinds.is_table(value) and hasattr(kind, "get_loc")
@@ -84,3 +112,9 @@ class Reach:
 def _has_attributes(value: Any) -> bool:
     kind = type(value)
     return kind.__dictoffset__ != 0 or not is_library(module_of(kind)) or kinds.is_generator(value)
+
+
+def has_identity(value: Any) -> bool:
+    """Whether a value is an object of the user that is not equal to its copy."""
+    kind: Any = type(value)
+    return kind.__eq__ is object.__eq__ and not is_library(module_of(kind))

@@ -5,12 +5,14 @@ from __future__ import annotations
 import builtins
 import re
 import sys
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
+from pkgutil import resolve_name
 from types import FunctionType
 from typing import Any
 
-from mpreg_lab.parallel_loops.worker.places import set_state
+from mpreg_lab.parallel_loops.earlier_cells import note_seeds
+from mpreg_lab.parallel_loops.worker.places import is_constant, set_state
 from mpreg_lab.parallel_loops.worker.trace import Event, Trace
 from mpreg_lab.workflow.steps.blocks import set_generators
 
@@ -27,6 +29,7 @@ class Player:
     Args:
         replay: The function with these statements.
         certain: The temporaries that each iteration assigns.
+        leaves_work: Is asked after each statement that the work has overtaken: see `check`.
 
     Attributes:
         inputs: Those of the current iteration.
@@ -34,7 +37,10 @@ class Player:
         missing: The temporaries that were deleted, because their values have stayed on a node.
     """
 
-    def __init__(self, replay: FunctionType, certain: Collection[str]) -> None:
+    def __init__(
+        self, replay: FunctionType, certain: Collection[str], leaves_work: Callable[[bool, Callable[[], bool]], bool]
+    ) -> None:
+        self._leaves_work = leaves_work
         self._replay = replay
         self._namespace = replay.__globals__
         self._certain = certain
@@ -109,6 +115,23 @@ class Player:
             if event != _BEHIND:
                 self._apply(event, value)
 
+    def check(self, is_suspect: bool, is_outermost: bool) -> None:
+        """Leave the path of the work if the last statement has changed what the work below it has read.
+
+        Args:
+            is_suspect: Whether the statement can reach the variables of the work.
+            is_outermost: Whether the replay can run the rest of the iteration itself.
+        """
+        if not self.has_diverged:
+            self.has_diverged = self._leaves_work(is_suspect, self._has_all_values if is_outermost else bool)
+
+    def _has_all_values(self) -> bool:
+        """Whether the temporaries are as they were here. An object arrives as the rest of the work has left it."""
+        for event, values in self._trace[: self._position]:
+            if event == Event.MISSING or (event == _OTHERS and not all(map(is_constant, values.values()))):
+                return False
+        return True
+
     def reach_ahead(self) -> None:
         """Pass the place of a `before` line. Its draws are not undone any more."""
         if printed := self._ahead.pop(0).printed:
@@ -153,6 +176,10 @@ class Player:
                 set_state(*value)
             case Event.GENERATORS:
                 set_generators(value)
+                note_seeds(value)
+            case Event.REMOVAL:
+                function, paths, keywords = value
+                resolve_name(function)(*paths, **keywords)
             case Event.DISPLAY:
                 getattr(builtins, "display", print)(*value[0], **value[1])
             case Event.FIGURES:

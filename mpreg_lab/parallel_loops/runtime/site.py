@@ -205,6 +205,9 @@ class Site:
         if error is not None:
             is_statement = self._written.kind in ("for", "while")
             error.with_traceback(_as_in_python(error.__traceback__, is_statement=is_statement))
+            if (stop := _stop_behind(error)) is not None:
+                error.__cause__ = None  # It becomes the context of its cause.
+                raise stop.with_traceback(_as_in_python(stop.__traceback__, is_statement=is_statement)) from None
 
 
 class _Running:
@@ -219,6 +222,14 @@ class _Running:
 
     def __exit__(self, _kind: object, error: BaseException | None, _frames: TracebackType | None) -> None:
         self._site._end(self._loop, error)
+
+
+def _stop_behind(error: BaseException) -> StopIteration | None:
+    """Return the StopIteration of an iteration, if a generator of ours has turned it into this error."""
+    stop = error.__cause__
+    if type(error) is not RuntimeError or not isinstance(stop, StopIteration) or stop.__traceback__ is None:
+        return None
+    return stop if str(stop.__traceback__.tb_frame.f_globals.get("__name__")).startswith(_OUR_MODULES) else None
 
 
 def _as_in_python(frames: TracebackType | None, *, is_statement: bool) -> TracebackType | None:

@@ -116,7 +116,7 @@ def in_loop(function: Callable[..., Any], call: Applied, loop: Loop, private: di
             private.update({_ARGS: args, _KWARGS: kwargs})
             if loop.begins_in_parallel() if is_first else loop.goes_parallel_after_stretch(item):
                 predicted = enumerate(map(call.variables_for, call.predicted(loop.planner.done)))
-                loop.begin_run(predicted, is_lazy=False, is_predicted=True)
+                loop.begin_run(predicted, source=None, is_predicted=True)
             is_first = False
         if (parallel_run := loop.parallel_run) is not None:
             if parallel_run.peek() is not None and parallel_run.replay(call.variables_for(item)):

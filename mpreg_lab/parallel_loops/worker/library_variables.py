@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from base64 import b64decode
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial, reduce
+from types import ModuleType
 from typing import Any
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.settings.loop_settings import Assigned, current_assignments
+from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.values.unpickling import load_with
 
 _ABSENT: Any = object()
 
@@ -18,31 +24,44 @@ class _Replaced:
     users: int = 0
 
 
-_lock = runtime.Lock()
-_replaced: dict[tuple[Any, str], _Replaced] = {}
-"""A node can run several tasks at once. The last one restores the attribute."""
+_lock = runtime.RLock()
+_replaced: dict[tuple[int, str], _Replaced] = {}
+"""A node can run several batches at once. The last one restores the attribute."""
 
 
 @contextmanager
-def with_assigned(assigned: Sequence[tuple[Any, str, Any]]) -> Iterator[None]:
-    """Set attributes of modules and classes in this context."""
+def with_assigned() -> Iterator[None]:
+    """Set the attributes in this context. A module gets them when it is imported, and is not imported for them."""
     with ExitStack() as stack:
-        for owner, name, value in assigned:
-            with _lock:
-                original = vars(owner).get(name, _ABSENT)
-                setattr(owner, name, value)
-                _replaced.setdefault((owner, name), _Replaced(original)).users += 1
-            stack.callback(_release, owner, name)
+        for assigned in current_assignments():
+            on_import = Patches({assigned.module: partial(_assign, assigned, stack)})
+            stack.callback(on_import.release, stack)
+            on_import.hold(stack)
         yield
+
+
+def _assign(assigned: Assigned, stack: ExitStack, module: Any) -> Iterable[Patch]:
+    *path, name = assigned.path.split(".")
+    owner = reduce(getattr, path, module)
+    value = load_with(b64decode(assigned.pickled), ())
+    with _lock:
+        if isinstance(owner, type | ModuleType):
+            original = vars(owner).get(name, _ABSENT)
+        else:
+            original = getattr(owner, name, _ABSENT)
+        setattr(owner, name, value)
+        _replaced.setdefault((id(owner), name), _Replaced(original)).users += 1
+    stack.callback(_release, owner, name)
+    return ()
 
 
 def _release(owner: Any, name: str) -> None:
     with _lock:
-        replaced = _replaced[owner, name]
+        replaced = _replaced[id(owner), name]
         replaced.users -= 1
         if replaced.users:
             return
-        del _replaced[owner, name]
+        del _replaced[id(owner), name]
         if replaced.original is _ABSENT:
             delattr(owner, name)
         else:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import copy
 import io
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from enum import IntEnum
 from types import TracebackType
 from typing import Any, Literal
@@ -38,10 +38,12 @@ class Event(IntEnum):
     FIGURES = 12  # Figures to open.
     SHOW = 13
     BEHIND = 14  # The work has gone on, and the notebook only gets the variables that the next statement reads.
+    REMOVAL = 15  # A function that deletes or moves, with its paths and keywords. No cached trace has it.
 
 
 Trace = list[tuple[int, Any]]
 _VALUE = Event.VALUE.value
+_BUFFERED_FILES = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 _NOTHING = _VALUE, None
 _BEHIND = Event.BEHIND.value, None
 
@@ -66,6 +68,7 @@ class Recorder:
 
     Attributes:
         changed: The values that the work has changed after it had given them to the notebook.
+        handovers: How many statements in the notebook the iteration has passed, except those that only store.
     """
 
     def __init__(self, scope: dict[str, Any], temporaries: Iterable[str], certain: Iterable[str]) -> None:
@@ -75,6 +78,7 @@ class Recorder:
         self.stdout = _Stream(self, Event.STDOUT)
         self.stderr = _Stream(self, Event.STDERR)
         self.has_figures = False
+        self.handovers = 0
         self.changed: list[str] = []
         self.trace: Trace = []
         self._models: list[list[Any]] = []
@@ -116,6 +120,7 @@ class Recorder:
         # An open file would arrive as what it is at the end of the iteration.
         self.changed += [name for name, value in values.items() if isinstance(value, io.IOBase) and not value.closed]
         if is_seen:
+            self.handovers += 1
             self._send_models()
             self._seen += [(name, value) for name, value in values.items() if not is_constant(value)]
         if others == "never":
@@ -178,6 +183,7 @@ class Recorder:
     def begin(self, inputs: Places | None) -> None:
         """Begin a new trace."""
         self.trace = []
+        self.handovers = 0
         self._optional = []
         self._error = None
         wholes = () if inputs is None else inputs.wholes
@@ -198,7 +204,11 @@ class Recorder:
         if values:
             self._optional.append(len(self.trace))
             self.trace.append((Event.OTHERS.value, values))
-            for name in values:
+            for name, value in values.items():
+                # In Python, the next assignment would close it.
+                if type(value) in _BUFFERED_FILES:
+                    with suppress(OSError, ValueError):
+                        value.flush()
                 del self._scope[name]
         return self.trace, self._optional
 

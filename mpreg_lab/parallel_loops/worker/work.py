@@ -5,14 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
 from dataclasses import dataclass
-from types import FunctionType
+from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.change_check import ChangeCheck
+from mpreg_lab.engine.calling.loop_batches import LoopBatch
 from mpreg_lab.engine.output import current_output
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
-from mpreg_lab.engine.tracking.outside import Outside, OutsideLedger
+from mpreg_lab.engine.tracking.network_errors import noticing_network_errors
+from mpreg_lab.engine.tracking.outside import Outside
 from mpreg_lab.values.comparing.sharing import cells_of
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.packing.error_pickling import message_of, notes_of
@@ -21,7 +23,9 @@ from mpreg_lab.workflow.steps.blocks import with_globals
 
 from .library_variables import with_assigned
 from .loaded import LoadedWork, running
+from .own_items import OwnItems
 from .places import Path, Places, follow, is_constant, is_same_state, shallow_state
+from .removals import GuardingLedger, NeedsNotebook
 from .results import BatchResult, Packed, Packer, note_with
 from .rows import Row
 from .seeding import SeedWatch
@@ -41,7 +45,7 @@ class Plan(NamedTuple):
         private: The variables of a comprehension.
         seeds: The modules whose global generators each iteration seeds.
         is_checked: False if the work uses the notebook's own objects, or the user has said that it is independent.
-        of_libraries: What cells have assigned to modules and classes of libraries, each after its owner and its name.
+        of_libraries: Always empty. Cache keys contain this field, and stored runs of 0.6.0 have values in it.
     """
 
     temporaries: tuple[str, ...]
@@ -50,7 +54,7 @@ class Plan(NamedTuple):
     private: tuple[str, ...]
     seeds: tuple[str, ...]
     is_checked: bool
-    of_libraries: tuple[tuple[Any, str, Any], ...]
+    of_libraries: tuple[tuple[Any, str, Any], ...] = ()
 
 
 @dataclass(frozen=True)
@@ -65,13 +69,15 @@ class Hints(NamedTuple):
 
     Attributes:
         is_last: Whether the loop ends with it, so that the notebook needs all temporaries of its last iteration.
+        earlier_names: The inputs that release 0.6.0 named differently, each with that name.
     """
 
     is_last: bool = False
+    earlier_names: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True)
-class Batch:
+class Batch(LoopBatch):
     """Consecutive iterations.
 
     Attributes:
@@ -84,6 +90,18 @@ class Batch:
     wants_temporaries: bool
     mpreg_hints: Hints = Hints()  # noqa: RUF009  # It is a tuple.
 
+    def arguments(self) -> list[Any]:
+        return [value for inputs in self.inputs for value in inputs.values()]
+
+    def earlier_call(self, function: FunctionType) -> tuple[FunctionType, Batch] | None:
+        names = dict(self.mpreg_hints.earlier_names)
+        if not names:
+            return None
+        earlier = FunctionType(_renamed(function.__code__, names), function.__globals__, function.__name__)
+        vars(earlier).update(vars(function))
+        inputs = [{names.get(name, name): value for name, value in each.items()} for each in self.inputs]
+        return earlier, Batch(inputs, self.wants_temporaries)
+
     def __repr__(self) -> str:
         shown = {name: value for name, value in self.inputs[0].items() if name.isidentifier()}
         shown |= {name: value.series() for name, value in shown.items() if type(value) is Row}
@@ -91,10 +109,15 @@ class Batch:
         return text if len(self.inputs) == 1 else f"{text}, and the next {len(self.inputs) - 1}"
 
 
+def _renamed(code: CodeType, names: Mapping[str, str]) -> CodeType:
+    constants = [_renamed(each, names) if type(each) is CodeType else each for each in code.co_consts]
+    return code.replace(co_names=tuple(names.get(name, name) for name in code.co_names), co_consts=tuple(constants))
+
+
 def run(work: FunctionType, plan: Plan, batch: Batch) -> BatchResult:
     """Run a batch. If an iteration fails, raise its exception, with the result in a note."""
     __tracebackhide__ = True
-    with with_assigned(plan.of_libraries), running(work) as loaded:
+    with with_assigned(), running(work) as loaded:
         started = _Running(work, plan, loaded)
         error = started.run(batch)
         result = started.result(batch, error)
@@ -127,8 +150,9 @@ class _Running:
                 self._scope[name] = with_globals(value, self._scope)
         self._outer = {name: value for name, value in self._scope.items() if not name.startswith(("<", "__"))}
         self._work = FunctionType(work.__code__, self._scope)
-        self._process = ProcessMarks() if plan.is_checked else None
+        self._process = ProcessMarks(generators=()) if plan.is_checked else None
         self._recorder = Recorder(self._scope, plan.temporaries, plan.certain)
+        self._own_items = OwnItems()
         self._seeds = SeedWatch(plan.seeds)
         self._places: dict[int, Places] = {}
         self._traces: list[Trace] = []
@@ -143,10 +167,10 @@ class _Running:
         """Run the iterations up to the first that fails, and return its exception."""
         all_inputs = [self._resolved(inputs) for inputs in batch.inputs]
         changes_of_inputs = self._watch_inputs(all_inputs, batch)
-        ledger = OutsideLedger()
+        ledger = GuardingLedger(self._recorder)
         recorder = self._recorder
         error = None
-        with self._recording(), ledger.watching():
+        with self._recording(), ledger.watching(), noticing_network_errors():
             began_s = runtime.monotonic()
             for position, inputs in enumerate(all_inputs):
                 error = self._iteration(inputs, self._places.get(position))
@@ -156,6 +180,12 @@ class _Running:
                     recorder.trim(self._traces[-1], self._optional)
                 self._traces.append(trace)
                 self._optional = optional
+                if ledger.refused:
+                    self._changed.append((ledger.refused, "refused"))
+                    trace.clear()
+                    optional.clear()
+                    error = None
+                    break
                 if error is not None:
                     break
             self._work_s = runtime.monotonic() - began_s
@@ -164,12 +194,15 @@ class _Running:
             began_s = runtime.monotonic()
             self._changed += [(change.name, change.kind) for change in check.changes()]
             self._loaded.is_spoiled = bool(self._changed)
-            # Each iteration has seeded these, or `drawn` says that it has not.
-            self._changed += [each for each in self._process.changes(check.names) if each[0] not in self._plan.seeds]
+            self._changed += self._process.changes(check.names)
             self._check_s = runtime.monotonic() - began_s
-            self._changed += [(module, "generator") for module in sorted(self._seeds.drawn)]
+            self._changed += self._seeds.changes()
             self._changed += [(name, "sent") for name in recorder.changed]
         self._changed += [(name, "input") for name in changes_of_inputs()]
+        for name in sorted(self._own_items.changed()):
+            self._changed.append((name, "own item"))
+            if batch.mpreg_hints.is_last and not self._plan.private:  # The variable keeps it after the loop.
+                self._traces[-1].append((Event.OTHERS.value, {name: self._scope[name]}))
         return error
 
     def _resolved(self, inputs: dict[str, Any]) -> dict[str, Any]:
@@ -186,23 +219,20 @@ class _Running:
         recorder = self._recorder
         self._scope.update(inputs)
         recorder.begin(places)
-        if self._plan.seeds:
-            self._seeds.begin()
         try:
             self._work(recorder)
-        except (Exception, SystemExit) as error:  # noqa: BLE001  # The notebook raises it when its turn has come.
+        except (Exception, SystemExit, NeedsNotebook) as error:  # noqa: BLE001  # The notebook raises it when its turn has come.
             return error
         finally:
-            if self._plan.seeds:
-                recorder.trace.append((Event.GENERATORS.value, self._seeds.end()))
+            if self._seeds.active:
+                recorder.trace.append((Event.GENERATORS.value, self._seeds.end_iteration()))
         return None
 
     @contextmanager
     def _recording(self) -> Iterator[None]:
         printed = current_output()
         with ExitStack() as stack:
-            if self._plan.seeds:
-                stack.enter_context(self._seeds.watching())
+            stack.enter_context(self._seeds.watching())
             if printed is not None:  # Otherwise, a debugger has called the function.
                 stack.enter_context(redirect_stdout(self._recorder.stdout))
                 stack.enter_context(redirect_stderr(self._recorder.stderr))
@@ -222,6 +252,8 @@ class _Running:
                 elif (cells := cells_of(objects[name])) is not None:
                     watched.setdefault(name, []).extend(cell for cell in cells if not is_constant(cell))
                     del objects[name]
+                if name not in objects and name not in self._plan.temporaries:
+                    self._own_items.add(name, inputs[name])
             if not objects:
                 continue
             self._places[position] = all_places = Places(objects)

@@ -31,10 +31,15 @@ class LastingFingerprints:
 
     Args:
         is_strict: Whether all private attributes of the user's own classes count. They may be a cache, or may not.
+            Those of a library's models then count too, because some keep all of their fit there.
+
+    Attributes:
+        has_sets: Whether a value so far had a set. A fingerprint does not have its order.
     """
 
     def __init__(self, *, is_strict: bool = False) -> None:
         self._is_strict = is_strict
+        self.has_sets = False
         self._private: dict[int, frozenset[str]] = {}
         """The private attributes that each object had at its first reading."""
         self._objects: list[Any] = []  # They are kept, so that their addresses are not used again.
@@ -58,6 +63,8 @@ class LastingFingerprints:
         private = {name for name in state if type(name) is str and name.startswith("_")}
         if self._is_strict and not is_library(module_of(kind)):
             private = set()
+        elif self._is_strict and hasattr(kind, "fit") and hasattr(kind, "get_params"):
+            private = {name for name in private if _is_cache(kind, name)}
         first = self._private.get(id(value))
         if first is None:
             first = frozenset(name for name in private if state[name] is not None and not _is_cache(kind, name))
@@ -101,7 +108,12 @@ class _LastingReader(_Reader):
         state_of = self._fingerprints.state_of
         return [(make, args, state_of(item, state)) for item, (make, args, state) in zip(items, reduced, strict=True)]
 
+    def _of_group(self, items: list[Any]) -> bytes:
+        self._fingerprints.has_sets |= type(items[0]) in (set, frozenset)
+        return super()._of_group(items)
+
     def _of_object(self, value: Any, kind: type) -> bytes:
+        self._fingerprints.has_sets |= issubclass(kind, (set, frozenset))
         if kind is getattr(sys.modules.get("numpy"), "memmap", None) and value.mode in ("r", "r+", "w+"):
             # All processes share its file, which can be larger than the memory.
             return self._of((str(value.filename), value.shape))

@@ -20,6 +20,7 @@ from IPython.utils.capture import capture_output
 from mpreg_lab import running_clusters
 from mpreg_lab.cluster.node_start import discard_template
 from mpreg_lab.notebook.settings import reset
+from mpreg_lab.parallel_loops import earlier_cells
 from mpreg_lab.parallel_loops.runtime.history import forget_loops
 from mpreg_lab.parallel_loops.runtime.loop import Loop
 from mpreg_lab.parallel_loops.runtime.planner import UNREADABLE
@@ -145,6 +146,8 @@ class Notebook:
             del names[name]
         del names["In"][1:]
         forget_loops()
+        earlier_cells.forget()
+        np.random.set_bit_generator(np.random.MT19937())
         for path in self.folder.iterdir():
             shutil.rmtree(path) if path.is_dir() else path.unlink()
         seen = self.run(PRELUDE + textwrap.dedent(setup))

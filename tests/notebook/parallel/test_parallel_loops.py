@@ -347,7 +347,7 @@ def test_a_failure_leaves_the_variables_and_the_generator_as_python_does(noteboo
 
     assert type(seen.error) is ZeroDivisionError
     assert seen.printed == "0\n1\n2\n3\n"
-    assert seen.here == 0
+    assert (seen.here, seen.said) == (1, "")  # The notebook has tried the failed iteration too.
 
 
 def test_the_work_sees_what_cells_have_assigned_to_libraries_and_later_steps_do_not(notebook, monkeypatch):
@@ -370,7 +370,7 @@ def test_the_work_sees_what_cells_have_assigned_to_libraries_and_later_steps_do_
 
 @pytest.mark.parametrize("first_failure", [0, 1])
 def test_if_no_iteration_succeeds_on_a_node_the_error_says_that_it_may_lack_a_setting(notebook, first_failure):
-    seen = notebook.compare("", f"for i in range(3):\n  y = slow(i) / (i - {first_failure})")
+    seen = notebook.compare("", f"for i in range(3):\n  y = slow(i) / (i - {first_failure})", "--retries 0")
 
     assert ("lacks a setting" in " ".join(seen.error.__notes__)) is (first_failure == 0)
 

@@ -1,0 +1,19 @@
+"""What the cache must know about the argument with which a `%%mpreg_parallel` loop calls its work."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from types import FunctionType
+from typing import Any
+
+
+class LoopBatch(ABC):
+    """The base of `parallel_loops.worker.work.Batch`, which is above the level of the cache."""
+
+    @abstractmethod
+    def arguments(self) -> list[Any]:
+        """Return the values that count as the arguments of a call do. They can name files."""
+
+    @abstractmethod
+    def earlier_call(self, function: FunctionType) -> tuple[FunctionType, LoopBatch] | None:
+        """Return the function and the batch as release 0.6.0 made them. None: they are the same."""

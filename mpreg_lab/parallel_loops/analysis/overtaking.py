@@ -1,0 +1,49 @@
+"""Finds the lines in the notebook that the work of their own iteration has passed. The replay checks after each."""
+
+from __future__ import annotations
+
+import ast
+from types import FunctionType, ModuleType
+from typing import Any
+
+from mpreg_lab.values.inspection.libraries import is_library, module_of
+
+from .accesses import FIGURE, Cost
+from .division import Division, Line, Stage, lines_in
+
+
+def overtaken_lines(division: Division) -> dict[ast.stmt, bool]:
+    """Return their statements, each with whether it can change variables of the work in a way that no text shows."""
+    lines = list(lines_in(division.lines))
+    last_work = max((position for position, line in enumerate(lines) if _has_work(line)), default=0)
+    above = lines[:last_work]
+    for line in lines:
+        if isinstance(line.node, ast.For | ast.While):  # Its last line comes before its first one too.
+            inner = list(lines_in([line]))[1:]
+            above += inner if any(map(_has_work, inner)) else ()
+    ordered = [line for line in above if line.stage is Stage.AFTER and not line.only_stores]
+    return {line.node: _can_reach_work(line, division) for line in ordered}
+
+
+def _has_work(line: Line) -> bool:
+    return bool(line.hoisted) or (line.stage is Stage.WORK and bool(line.accesses.reads))
+
+
+def _can_reach_work(line: Line, division: Division) -> bool:
+    """Whether it calls code of the user, or gives a library a variable of the work."""
+    if line.cost is Cost.NONE:
+        return False
+    variables = division.variables
+    namespace = variables.context.scope.variables
+    for name in line.sends & namespace.keys():
+        value = namespace[name]
+        is_shared = name in division.work.reads and not isinstance(value, ModuleType | int | float | str)
+        if not variables.is_inside(name) and (_is_own(value) or (is_shared and FIGURE not in line.sends)):
+            return True
+    return False
+
+
+def _is_own(value: Any) -> bool:
+    if isinstance(value, ModuleType):
+        return not is_library(value.__name__)
+    return not is_library(module_of(value if isinstance(value, type | FunctionType) else type(value)))

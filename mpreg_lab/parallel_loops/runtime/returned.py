@@ -1,0 +1,146 @@
+"""The iterations that have returned from the nodes, and whether their errors may be only those of a node."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any
+
+from mpreg_lab.engine.tracking.outside import OPENED_DATABASE, USED_SUBPROCESS, Outside
+from mpreg_lab.engine.tracking.unseen import NATIVE_CLIENTS
+from mpreg_lab.errors import NodeLostError, StepTimeoutError
+from mpreg_lab.parallel_loops.analysis.accesses import FOLDERS
+from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.parallel_loops.worker.results import BatchResult, unpack
+from mpreg_lab.parallel_loops.worker.trace import Event, Trace
+from mpreg_lab.values.packing.error_pickling import message_of
+from mpreg_lab.workflow.steps.blocks import Missing
+
+from .preparation import Prepared
+from .shared_files import outdated_reads
+
+_BRIEF_FAILURE_S = 5.0
+"""The user would wait too long for a second try of a longer iteration, unless its error is typical of a node."""
+_NODE_LACKS = (NameError, ImportError, EOFError, RecursionError, FileExistsError)
+"""A node can lack a variable, a module, a keyboard or a setting, and another one can have made a folder first."""
+_IN_USE = re.compile(r"\block|in use|\bbusy|already open|another process", re.I)
+
+
+@dataclass(slots=True)
+class Returned:
+    """An iteration that was sent, and waits for its turn.
+
+    Attributes:
+        trace: None: the notebook runs it.
+        batch: The result of its batch, if it is the first in that.
+        error: The exception that has ended its work.
+        failure: The exception of a batch that has no result, if it is the first in that.
+        refusal: Why a node has left it to the notebook.
+        unsendable: Why it has no trace, although it has run.
+    """
+
+    trace: Trace | None = None
+    outside: Outside | None = None
+    batch: BatchResult | None = None
+    error: Exception | None = None
+    failure: Exception | None = None
+    refusal: Reason | None = None
+    unsendable: Reason | None = None
+    work_s: float = 0.0
+
+    @property
+    def irreversible(self) -> str:
+        """What it has done that must not happen twice. Empty: nothing."""
+        return "" if self.outside is None else self.outside.irreversible
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether it makes a difference to one that was never sent."""
+        is_lost = self.unsendable is not None and bool(self.irreversible)
+        return self.trace is not None or is_lost or isinstance(self.failure, StepTimeoutError | NodeLostError)
+
+    def discard(self) -> None:
+        """Let the notebook run it."""
+        self.trace = self.outside = self.batch = self.error = self.unsendable = None
+
+    @property
+    def is_locked_out(self) -> bool:
+        """Whether it seems to have failed because another iteration had a file or a port."""
+        error = self.error
+        return error is not None and (isinstance(error, BlockingIOError) or bool(_IN_USE.search(message_of(error))))
+
+    def deserves_second_try(self, prepared: Prepared) -> bool:
+        """Whether the notebook runs it, to find out if plain Python has its error too."""
+        error = self.error
+        if error is None:
+            return False
+        came_too_early = self.outside is not None and bool(outdated_reads(self.outside))
+        if self.irreversible.startswith(OPENED_DATABASE):
+            return self.is_locked_out
+        if self.irreversible:
+            return came_too_early and self.irreversible == USED_SUBPROCESS
+        if prepared.context.on_threads:  # It may have changed the notebook's own objects.
+            return came_too_early
+        # A pickle can name a class of the notebook that the work does not.
+        lacks_class = type(error) is AttributeError and "'__main__'" in message_of(error)
+        if came_too_early or lacks_class or self.is_locked_out or isinstance(error, _NODE_LACKS):
+            return True
+        if isinstance(error, FileNotFoundError):
+            return True
+        # What the first try has left on the disk could hide the error behind another one.
+        if FOLDERS in prepared.division.work.reads or (self.outside is not None and self.outside.written):
+            return False
+        options = prepared.options
+        is_specified = any(flag is not None for flag in (options.retries, options.timeout, options.seed))
+        return self.work_s < _BRIEF_FAILURE_S and not is_specified
+
+    @property
+    def caught(self) -> type | None:
+        """The class of the first exception of its work that the loop has handled."""
+        if self.error is not None or self.irreversible:
+            return None
+        return next((type(value) for event, value in self.trace or () if event == Event.ERROR), None)
+
+
+def iterations_of(
+    result: BatchResult, error: Exception | None, inputs: list[dict[str, Any]], prepared: Prepared
+) -> list[Returned]:
+    """Load a batch. Return an item for each of its inputs, also for those after a failure."""
+    for client in sorted(NATIVE_CLIENTS & prepared.libraries)[:1]:  # Its requests are not seen.
+        seen = [each or Outside({}, set(), set(), False, "") for each in result.outside]
+        result = result._replace(outside=[each._replace(irreversible=f"used {client}") for each in seen])
+    traces: Iterable[Trace | None] = [None] * len(result.outside)
+    unsendable = None
+    if result.traces is None:
+        name, problem = result.unsendable or ("", "")
+        what = f"a value in {name!r}" if name else "a result"
+        unsendable = Reason(0, f"has {what} that cannot be sent: {problem}", Cause.RESULT)
+    else:
+        try:
+            traces = unpack(result.traces, inputs, prepared.outer, prepared.context.scope.globals, _closed_file, error)
+        except Exception as problem:  # noqa: BLE001  # It runs code of the values' classes.
+            unsendable = Reason(0, f"has a result that cannot be loaded: {problem!r:.200}", Cause.RESULT)
+    found = [Returned(*each, unsendable=unsendable) for each in zip(traces, result.outside, strict=True)]
+    found[0].batch = result
+    last = found[-1]
+    last.error = error
+    last.work_s = result.work_s / len(found)
+    for text, kind in result.changed:
+        if kind == "refused":
+            last.refusal = Reason(0, text, Cause.CLUSTER)
+            last.trace = last.unsendable = None
+    return found + [Returned() for _ in inputs[len(found) :]]
+
+
+def reason_for_error(error: Exception, prepared: Prepared) -> Reason:
+    """Return why a loop runs in order if only a node has raised this."""
+    name = getattr(error, "name", None) if isinstance(error, NameError) else None
+    if name is not None and name in prepared.division.variables.assigned:
+        return Reason(0, f"needs {name!r} from the iteration before", variable=name)
+    detail = message_of(error).partition("\n")[0]
+    return Reason(0, f"raised {type(error).__name__} on a node ({detail:.120}), but not in the notebook", Cause.CLUSTER)
+
+
+def _closed_file(*opened: Any) -> Any:
+    return Missing("closed file", opened).restored()

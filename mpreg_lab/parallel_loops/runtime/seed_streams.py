@@ -1,0 +1,67 @@
+"""`--seed`: gives each loop of a cell, and the lines in the notebook, separate streams of random numbers."""
+
+from __future__ import annotations
+
+import copy
+import functools
+import sys
+from collections.abc import Callable, Collection, Iterable
+from itertools import count
+from typing import Any
+
+from mpreg_lab.engine.settings.seeds import Seed, saved_generator, seed_generator
+from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
+from mpreg_lab.support.patches import Patch, Patches
+
+_open: list[SeedStreams] = []
+"""A cell can run another one."""
+
+
+def seed_of_next_loop(seed: int) -> int:
+    """Return the seed for a loop of the running cell, whose flag has this one."""
+    return _open[-1].next_seed() if _open else seed
+
+
+class SeedStreams:
+    """The streams of one execution of a cell. The notebook's generators have theirs until `close`."""
+
+    def __init__(self, seed: int) -> None:
+        self._seed = seed
+        self._loops = count()
+        self._restore: dict[str, Callable[[], None]] = {}
+        # The cell may be the one that imports a library.
+        self._on_import = Patches({name: functools.partial(self._seed_here, name) for name in GLOBAL_GENERATORS})
+        self._on_import.hold(self)
+        _open.append(self)
+
+    def next_seed(self) -> int:
+        """Return the seed for the next loop that runs on nodes. The first gets the numbers of `parallel_map`."""
+        number = next(self._loops)
+        return self._derived("loop", number) if number else self._seed
+
+    def close(self, seeded_by_cell: Collection[str]) -> None:
+        """Restore the generators, so that later cells do not repeat their numbers. A seed of the user stays."""
+        _open.remove(self)
+        self._on_import.release(self)
+        for name, restore in self._restore.items():
+            if name not in seeded_by_cell:
+                restore()
+        self._restore.clear()
+
+    def _derived(self, purpose: str, number: int) -> int:
+        return int.from_bytes(Seed(self._seed, number).wide(purpose)[:7], "little")
+
+    def _seed_here(self, name: str, module: Any) -> Iterable[Patch]:
+        self._restore.setdefault(name, saved_generator(name, module))
+        seed = Seed(self._derived("notebook", 0), 0)
+        generator = GLOBAL_GENERATORS[name]
+        if generator.place is None:
+            seed_generator(name, module, seed)
+            return ()
+        # A call of `seed` would leave the generator marked as seeded, and keep the loops of later cells in order.
+        spare = copy.deepcopy(getattr(sys.modules[generator.place[0]], generator.place[1]))
+        if hasattr(module, "get_bit_generator") and type(module.get_bit_generator()) is not module.MT19937:
+            spare = module  # Only the module can seed another kind of generator.
+        seed_generator(name, spare, seed)
+        generator.restore(module, generator.state(spare))
+        return ()

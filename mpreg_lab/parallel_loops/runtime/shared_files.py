@@ -1,0 +1,100 @@
+"""Finds the files through which the iterations of a loop depend on each other.
+
+Python reports the files that it opens, but native code and subprocesses do not. So each file that was read,
+or that the work names, is stamped again later. One that has changed during the loop, and has two users, is a conflict.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+
+from mpreg_lab import runtime
+from mpreg_lab.engine.tracking.outside import Outside, Stamp, stamp_of
+from mpreg_lab.parallel_loops.reasons import Cause, Conflict, Reason
+
+_OVERTAKEN = "an earlier iteration may have read what this one has written"
+
+
+class SharedFiles:
+    """The files of the iterations so far.
+
+    Args:
+        named: The paths that each iteration can give to native code.
+    """
+
+    def __init__(self, named: Iterable[str]) -> None:
+        self._began_ns = runtime.time_ns()
+        self._named = {os.path.abspath(path): stamp_of(path) for path in named}  # noqa: PTH100
+        self._read: set[str] = set()
+        self._written: set[str] = set()
+        self._listed: set[str] = set()
+        self._folders: set[str] = set()
+        self._recent: set[str] = set()
+        """The files that had changed during the loop when an iteration read them."""
+
+    def conflict_of(self, outside: Outside) -> Conflict | None:
+        """Check an iteration whose turn has come, and note its files."""
+        stale = [path for path in outside.read if path in self._written]
+        stale += outside.listed & self._folders
+        stale += outdated_reads(outside)
+        recent = {path for path, stamp in outside.read.items() if self._is_recent(stamp)} - self._written
+        folders = set(map(os.path.dirname, outside.written))
+        overtaken = sorted((outside.written & self._read) | (folders & self._listed) | (recent & self._recent))
+        twice = sorted(outside.written & self._written)
+        self._read.update(outside.read)
+        self._listed |= outside.listed
+        self._recent |= recent
+        self.note_written(outside.written)
+        if overtaken or twice:
+            return Conflict(_shared((overtaken or twice)[0]), _OVERTAKEN if overtaken or outside.rereads else "")
+        if stale:
+            return Conflict(Reason(0, f"reads {short(stale[0])}, which an earlier iteration writes", Cause.FILES))
+        return None
+
+    def conflict_of_notebook(self, outside: Outside) -> Conflict | None:
+        """The same for one that the notebook has run. It was in its turn, so only later ones can have disturbed it."""
+        self.conflict_of(outside)
+        for path in outdated_reads(outside):
+            if outside.read[path] is not None:
+                return Conflict(_shared(path), _OVERTAKEN)
+        return None
+
+    def stamp_anew(self, seen: Iterable[Outside | None]) -> None:
+        """Update the stamps of a cached iteration. The cache has compared the contents, which outlast a stamp."""
+        for outside in filter(None, seen):
+            for path in outside.read:
+                if not self._is_recent(stamp := stamp_of(path)):
+                    outside.read[path] = stamp
+
+    def note_written(self, paths: Iterable[str]) -> None:
+        """Note files that an iteration is known to write, move or remove."""
+        for path in paths:
+            self._written.add(path)
+            self._folders.add(os.path.dirname(path))  # noqa: PTH120
+            self._named.pop(path, None)
+
+    def changed_unseen(self, seen: Iterable[Outside | None]) -> Conflict | None:
+        """Check the named files after a batch."""
+        changed = {path for path, stamp in self._named.items() if stamp_of(path) != stamp}
+        for path in sorted(changed.difference(*(outside.written for outside in seen if outside is not None))):
+            del self._named[path]
+            return Conflict(_shared(path), "native code may have added to that file")
+        return None
+
+    def _is_recent(self, stamp: Stamp) -> bool:
+        return stamp is not None and self._began_ns < stamp[0] <= runtime.time_ns()
+
+
+def outdated_reads(outside: Outside) -> list[str]:
+    """Return the files that are not as an iteration has read them."""
+    return [path for path, stamp in outside.read.items() if path not in outside.written and stamp_of(path) != stamp]
+
+
+def short(path: str) -> str:
+    """Return a path for a message."""
+    return repr(path.removeprefix(os.getcwd() + os.sep))  # noqa: PTH109
+
+
+def _shared(path: str) -> Reason:
+    return Reason(0, f"writes to {short(path)}, which another iteration uses too", Cause.FILES)

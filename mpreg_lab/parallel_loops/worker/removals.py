@@ -1,0 +1,268 @@
+"""Keeps the work from deleting or moving files ahead of its turn. An earlier iteration may yet fail.
+
+The work may remove what its iteration has made. Any other call of `os.remove`, `shutil.move` and the like is put off:
+it becomes an entry of the trace, and the notebook makes the call at its place. An iteration that could notice that,
+because it uses the path again, is ended, and the notebook runs it. So is one that bypasses the replaced functions: its
+audit event comes before the effect.
+"""
+
+
+# Paths are texts, as in `engine/tracking`.
+# ruff: noqa: PTH107, PTH109, PTH112, PTH114, PTH118, PTH119, PTH120, PTH208
+
+from __future__ import annotations
+
+import functools
+import os
+import shutil
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any, NamedTuple, NoReturn
+
+from mpreg_lab import runtime
+from mpreg_lab.engine.tracking import hooks
+from mpreg_lab.engine.tracking.ledger import Writing
+from mpreg_lab.engine.tracking.network_errors import keep_out_of_cache
+from mpreg_lab.engine.tracking.outside import Outside, OutsideLedger, Stamp, stamp_of
+from mpreg_lab.support.patches import Patch, Patches
+
+from .trace import Event, Recorder
+
+_PATHS = {
+    "os": {"remove": 1, "unlink": 1, "rmdir": 1, "rename": 2, "replace": 2},
+    "shutil": {"rmtree": 1, "move": 2},
+}
+"""The functions that are put off, with the number of their paths."""
+_PROGRAMS = ("rm", "mv", "rmdir", "unlink", "del", "move")
+_current: ContextVar[GuardingLedger | None] = ContextVar("mpreg_guarding_ledger", default=None)
+
+
+class NeedsNotebook(BaseException):
+    """Ends an iteration that only the notebook can run. It is no Exception, so that the work does not catch it."""
+
+
+class _PutOff(NamedTuple):
+    position: int
+    stamp: Stamp
+
+
+class GuardingLedger(OutsideLedger):
+    """Notes what the iterations of a batch do outside of the process, and prevents what they must not do yet.
+
+    Attributes:
+        refused: Why the notebook must run the current iteration, such as "removes 'a.txt'". Empty: it need not.
+    """
+
+    def __init__(self, recorder: Recorder) -> None:
+        super().__init__()
+        self._recorder = recorder
+        self.refused = ""
+        self._made: dict[str, int] = {}
+        """The paths that did not exist before the iteration, each with `Recorder.handovers` at that time."""
+        self._began_ns = runtime.time_ns()
+        self._put_off: dict[str, _PutOff] = {}
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        token = _current.set(self)
+        _patches.hold(self)
+        try:
+            with super().watching():
+                yield
+        finally:
+            _patches.release(self)
+            _current.reset(token)
+
+    def take(self) -> Outside | None:
+        for name, put_off in self._put_off.items():
+            if stamp_of(name) != put_off.stamp:  # Native code has written to it.
+                self.refused = self.refused or _uses_again(name)
+        if self._put_off or self.refused:
+            keep_out_of_cache(f"it {self.refused or 'removes or moves a file'}")
+        self._put_off.clear()
+        self._made.clear()
+        return super().take()
+
+    def refuse(self, reason: str) -> NoReturn:
+        """End the iteration."""
+        self.refused = self.refused or reason
+        raise NeedsNotebook(reason)
+
+    # --- the replaced functions ---
+
+    def put_off(self, origin: hooks.Origin, function: str, paths: list[str], options: dict[str, Any]) -> bool:
+        """Leave a call to the notebook. Return False if the work makes it, or fails with it."""
+        source = self._path(paths[0], own=origin.own)
+        if not source:
+            return False
+        if not os.path.lexists(source):
+            self.read(source, own=origin.own)  # An earlier iteration may have yet to write it.
+            return False
+        # A line in the notebook may need a file that the work has made, as in `archive.write(path)`.
+        if self._made_at(source) == self._recorder.handovers:
+            return False
+        names = [source, *map(os.path.abspath, paths[1:])]
+        if not _would_work(function, names):
+            return False
+        if function == "shutil.move":
+            names[1] = _target_of(*names)
+        for name in names[1:]:
+            self._path(name, own=True)
+        if source not in self._written:
+            self._read.setdefault(source, stamp_of(source))
+        trace = self._recorder.trace
+        self._put_off |= {name: _PutOff(len(trace), stamp_of(name)) for name in names}
+        trace.append((Event.REMOVAL.value, (function, names, options)))
+        return True
+
+    def _made_at(self, name: str) -> int | None:
+        known = next((self._made[each] for each in _with_folders(name) if each in self._made), None)
+        if known is not None:
+            return known
+        # Native code makes its files unseen. Folders do not count, because a new entry changes their time.
+        stamp = stamp_of(name)
+        is_new = stamp is not None and self._began_ns < stamp[0] <= runtime.time_ns() and name not in self._written
+        return 0 if is_new and self._read.get(name, stamp) == stamp and _is_temporary(name) else None
+
+    # --- what the hooks report ---
+
+    def remove(self, path: str, *, own: bool = False) -> None:
+        name = self._path(path, own=own)
+        if name and os.path.lexists(name) and self._made_at(name) is None:
+            self.refuse(f"removes or moves {_short(name)}, which must wait for the earlier iterations")
+        if name and stamp_of(name) is not None:
+            self._written.add(name)
+
+    def write(self, path: str, what: Writing = "content", *, own: bool = False) -> None:
+        if self._put_off and what == "content":
+            self._remove_for_overwriting(self._absolute(path))
+        self._note_if_new(path, own=own)
+        super().write(path, what, own=own)
+
+    def connect(self, path: str) -> None:
+        self._note_if_new(path, own=True)
+        super().connect(path)
+
+    def run_program(self, words: list[str]) -> None:
+        for word in words:
+            if os.path.basename(word) in _PROGRAMS:
+                self.refuse(f"runs {word}, which must wait for the earlier iterations")
+        super().run_program(words)
+
+    def name(self, text: str, *, own: bool = True, is_argument: bool = False) -> None:
+        self._note_if_new(text, own=own)
+        super().name(text, own=own)
+
+    def _note_if_new(self, path: str, *, own: bool) -> None:
+        name = self._path(path, own=own)
+        if name and not os.path.lexists(name):
+            self._made.setdefault(name, self._recorder.handovers)
+
+    def _remove_for_overwriting(self, name: str) -> None:
+        """To delete a file and to write it anew is to overwrite it, which the work may do."""
+        put_off = self._put_off.get(name)
+        trace = self._recorder.trace
+        if put_off is None or trace[put_off.position][1][0] not in ("os.remove", "os.unlink"):
+            return
+        trace[put_off.position] = Event.STDOUT.value, ""  # The recorder knows other entries by their positions.
+        del self._put_off[name]
+        os.remove(name)  # Inside a report, it is not put off.
+
+    def _path(self, path: str, *, own: bool) -> str:
+        name = super()._path(path, own=own)
+        if name and self._put_off:
+            for each in _with_folders(name):
+                if each in self._put_off:
+                    self.refuse(_uses_again(each))
+        return name
+
+    def _note_listing(self, folder: str) -> None:
+        for name in self._put_off:
+            if folder in _with_folders(name):
+                self.refuse(_uses_again(name))
+        super()._note_listing(folder)
+
+
+def _with_folders(name: str) -> Iterator[str]:
+    yield name
+    while (folder := os.path.dirname(name)) != name:
+        name = folder
+        yield name
+
+
+def _is_temporary(name: str) -> bool:
+    """A new file elsewhere may be an input that another program has just delivered."""
+    return os.path.dirname(name) == tempfile.gettempdir()
+
+
+def _would_work(function: str, names: list[str]) -> bool:
+    """Whether a call is likely to succeed. The work may be prepared for its error, and could not catch it later."""
+    if not all(os.access(os.path.dirname(name), os.W_OK) for name in names):
+        return False
+    source = names[0]
+    is_folder = os.path.isdir(source) and not os.path.islink(source)
+    if function == "os.rmdir":
+        return is_folder and not os.listdir(source)
+    if len(names) == 1:
+        return is_folder == (function == "shutil.rmtree")
+    if os.path.isdir(names[1]):
+        return function == "shutil.move" and not os.path.lexists(_target_of(*names))
+    return True
+
+
+def _target_of(source: Any, target: Any) -> Any:
+    """Return the new path after `shutil.move`."""
+    return os.path.join(target, os.path.basename(os.path.normpath(source))) if os.path.isdir(target) else target
+
+
+def _short(name: str) -> str:
+    return repr(name.removeprefix(os.getcwd() + os.sep))
+
+
+def _uses_again(name: str) -> str:
+    return f"removes or moves {_short(name)}, and then uses that path"
+
+
+class _PuttingOff(hooks.Replacement):
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        ledger = _current.get()
+        paths = list(map(hooks.path_of, args))
+        is_plain = len(paths) == _PATHS[self.__module__][self._name] and kwargs.keys() <= {"ignore_errors"}
+        if ledger is not None and is_plain and all(paths) and sys._getframe(1).f_globals is not vars(shutil):
+            with hooks.unreported(sys._getframe(1)) as origin:
+                if origin is not None and ledger.put_off(origin, f"{self.__module__}.{self._name}", paths, kwargs):
+                    return _target_of(*args) if self._name == "move" else None
+        return super().__call__(*args, **kwargs)
+
+
+def _refusing_signal(original: Callable[..., Any]) -> Callable[..., Any]:
+    """The work does not run on the main thread. Its handler for a timeout would take that error for one of the item."""
+
+    @functools.wraps(original)
+    def signal(*args: Any, **kwargs: Any) -> Any:
+        try:
+            return original(*args, **kwargs)
+        except ValueError:
+            ledger = _current.get()
+            with hooks.unreported(sys._getframe(1)) as origin:
+                if (
+                    ledger is not None
+                    and origin is not None
+                    and (origin.own or getattr(args[0], "name", "") == "SIGALRM")
+                ):
+                    ledger.refuse("handles a signal, which only the main thread can")
+            raise
+
+    return signal
+
+
+def _replace(module: Any) -> list[Patch]:
+    return [Patch(module, name, functools.partial(_PuttingOff, module, name)) for name in _PATHS[module.__name__]]
+
+
+_patches = Patches(
+    {**dict.fromkeys(_PATHS, _replace), "signal": lambda each: [Patch(each, "signal", _refusing_signal)]}
+)
