@@ -5,7 +5,7 @@ from __future__ import annotations
 import importlib
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Sequence
 from contextlib import suppress
 
 _SAFE_TO_FORK = ("numpy", "pandas", "scipy", "sklearn")
@@ -13,9 +13,10 @@ _SAFE_TO_FORK = ("numpy", "pandas", "scipy", "sklearn")
 _ARROW_ALLOCATOR = "JE_ARROW_MALLOC_CONF"
 
 
-def safe_to_fork(modules: Iterable[str]) -> list[str]:
+def safe_to_fork(modules: Sequence[str]) -> list[str]:
     """Return the modules that a template may import. Their submodules follow by themselves."""
-    return [name for name in modules if name.partition(".")[0] in _SAFE_TO_FORK and name.count(".") < 2]
+    of_libraries = [name for name in modules if name.partition(".")[0] in _SAFE_TO_FORK and name.count(".") < 2]
+    return of_libraries + [name for name in modules if name.startswith("mpreg_lab.")]
 
 
 def preload() -> None:

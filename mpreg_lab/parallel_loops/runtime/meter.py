@@ -66,6 +66,7 @@ class Meter:
         busy: See `Costs`.
         notebook_s: See `Costs`. None: no batch has shown it yet. The same holds for `node_s`.
         item_pass_s: The time of one pass over an item, and `variables_pass_s` that over the variables of the work.
+        underestimate: How many times as long as estimated that has taken. Native objects hide their size.
         entries: How many values an iteration hands to lines in the notebook.
         in_notebook: The number of iterations that ran in the notebook, and `in_notebook_s` their total time.
         on_nodes: The number of those that nodes have returned, and `on_nodes_s` the total time of their work.
@@ -77,6 +78,7 @@ class Meter:
     node_s: float | None = None
     item_pass_s: float = 0.0
     variables_pass_s: float = 0.0
+    underestimate: float = 1.0
     entries: float = 0.0
     is_prepared: bool = False
     in_notebook: int = 0
@@ -93,6 +95,7 @@ class Meter:
         self.notebook_s = last.notebook_s
         self.node_s = last.node_s
         self.item_pass_s = last.item_pass_s
+        self.underestimate = last.underestimate
         self.entries = last.entries
         if self.work_s is None:
             self.work_s = last.work_s

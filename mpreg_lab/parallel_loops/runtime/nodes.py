@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
 from mpreg_lab.parallel_loops.policy import NodeState
-from mpreg_lab.support.frames import without_collections
+from mpreg_lab.support.frames import importing_much
 from mpreg_lab.system.machine import usable_processors
 
 from .options import CellOptions
@@ -131,9 +131,12 @@ class Nodes:
         from mpreg_lab.cluster.node_start import start_template
 
         if self.all_slots >= usable_processors():
-            start_template(self._modules())
-        with without_collections():  # They would take a fifth of the time of these imports.
+            start_template([*self._modules(), "mpreg_lab.parallel_loops.worker.work"])
+        with importing_much():
             import mpreg_lab.cluster.local  # noqa: F401
+            from mpreg_lab.transport import websocket
+
+            websocket.load()
 
     def executor(self) -> CallOptions:
         """Return the executor for the batches. If there is no cluster, wait for the start of one."""
@@ -161,7 +164,7 @@ class Nodes:
 
         # If this fails, so does sending the first batch, which reports it.
         with suppress(Exception):
-            while self._options.running_cluster(self._globals) is None and is_template_importing():
+            while is_template_importing() and self._options.running_cluster(self._globals) is None:
                 if self._closed.wait(POLL_S):
                     return
             with self._launching, sharing_the_interpreter():
@@ -169,7 +172,8 @@ class Nodes:
                     return
                 self._options.executor(self._globals)
             cluster = self._options.running_cluster(self._globals)
-            cluster._loop.call(cluster._registry.import_modules(modules))
+            if modules:
+                cluster._loop.call(cluster._registry.import_modules(modules))
         self.start_s = runtime.monotonic() - began_s
         self._ready.set()
 

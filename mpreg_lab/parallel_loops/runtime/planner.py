@@ -20,6 +20,7 @@ from mpreg_lab.parallel_loops.analysis.variables import LoopContext
 from mpreg_lab.parallel_loops.policy import Bottleneck, Costs, Decision
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.scope import Scope
+from mpreg_lab.support.frames import importing_much
 from mpreg_lab.system.machine import free_memory_bytes
 from mpreg_lab.values.comparing.fingerprint import only_references
 
@@ -37,6 +38,8 @@ _MOST_UNMEASURED = 1000
 """A longer loop is measured first, if it has options for each item but no slow call, or if it is an inner loop."""
 _SMALL_BYTES = 16 << 20
 """Smaller variables take less memory than the process of a node does."""
+_CHECK_OF_SETTINGS_S = 0.01
+"""The first check can take so long without any variables."""
 UNREADABLE = "cannot be examined"
 TOO_BRIEF = Reason(0, "has iterations that take less time than sending them", Cause.BRIEF)
 
@@ -135,14 +138,19 @@ class Planner:
         prepare_s = self._costs().prepare_s
         if prepare_s > budget_s:
             self._weight = None  # It includes the items.
+            self.meter.variables_pass_s = 0.0
             return False
         self._blind_s = prepare_s
         if not self._prepare():
             return False
         prepared = self.prepared
         assert prepared is not None
+        costs = self._costs()
+        if PASSES_TO_PREPARE * costs.check_s > policy.BLIND_BUDGET_S:
+            return False
         # With one processor, only work that waits can gain, and only a measurement shows that.
         self.sends_at_once = prepared.division.work.cost is Cost.HEAVY and (runs_here or self._nodes.processors > 1)
+        self.sends_at_once &= costs.load_s < policy.BLIND_BUDGET_S
         entries = self._entries(prepared.division.lines, math.inf)
         return (
             not prepared.needs_first_iteration and entries <= _MOST_UNMEASURED and (self.sends_at_once or not runs_here)
@@ -156,7 +164,7 @@ class Planner:
         if self.reason is not None or work_s < policy.ITERATION_OVERHEAD_S or not self.meter.has_evidence:
             return False
         was_prepared = self.prepared is not None
-        decision = self._decide(item)
+        decision = self._decide([item])
         is_long = work_s >= policy.LONG_ITERATION_S
         if decision is Decision.STAY or (decision is Decision.START and not is_long):
             return False
@@ -172,7 +180,7 @@ class Planner:
         self.discard()
         return False
 
-    def _decide(self, item: Any = None) -> Decision:
+    def _decide(self, items: Sequence[Any] = ()) -> Decision:
         """Ask the policy again after each step that costs time, because each also shows more of the costs."""
         if self._ask() is Decision.STAY:
             return Decision.STAY
@@ -183,13 +191,13 @@ class Planner:
             budget_s = policy.budget_s(self._costs().in_order_s)
             if self._weight is None or not self._weight.is_complete:
                 self._weigh(budget_s, self._node.body)
-            if item is not None:
-                self.meter.item_pass_s = item_pass_s([item], budget_s / PASSES_TO_PREPARE)
+            if items:
+                self.meter.item_pass_s = item_pass_s(items, budget_s / PASSES_TO_PREPARE)
             if self._ask() is Decision.STAY or not self._prepare():
                 return Decision.STAY
-            self._nodes.need(only_references(item).libraries)
+            self._nodes.need(only_references(items).libraries)
         decision = self._ask()
-        if decision is Decision.START and item is not None:  # Otherwise, the run sees the libraries of the items.
+        if decision is Decision.START and items:  # Otherwise, the run sees the libraries of the items.
             self._nodes.start()
         return decision
 
@@ -203,7 +211,7 @@ class Planner:
         values = {name: scope.variables[name] for name in sorted(names & scope.variables.keys())}
         # Twice the limit, so that a growing budget does not repeat the search after each iteration.
         weight = self._weight = Weight(values, 2 * budget_s / PASSES_TO_PREPARE)
-        self.meter.variables_pass_s = weight.pass_s
+        self.meter.variables_pass_s = weight.pass_s * self.meter.underestimate
         shared_bytes = weight.array_bytes + weight.object_bytes // 2
         is_copied = shared_bytes > _SMALL_BYTES and not self._options.runs_here(scope.globals)
         if is_copied and self._nodes.are_on_this_machine and (free_bytes := free_memory_bytes()) is not None:
@@ -233,6 +241,7 @@ class Planner:
 
     # --- preparing ---
 
+    @importing_much()
     def _prepare(self) -> bool:
         """Divide the loop with the present variables. Return whether it can run in parallel."""
         # These import the worker and the pickling of code, which most loops never need.
@@ -268,7 +277,10 @@ class Planner:
             return False
         self.prepared = prepared
         self.meter.is_prepared = True
-        self.meter.variables_pass_s = 0.0 if context.on_threads else prepared.check_s
+        pass_s = 0.0 if context.on_threads else max(0.0, prepared.check_s - _CHECK_OF_SETTINGS_S)
+        self.meter.variables_pass_s = pass_s
+        if self._weight is not None:
+            self.meter.underestimate = max(1.0, pass_s / max(self._weight.pass_s, 1e-6))
         self.meter.entries = self._entries(prepared.division.lines, 1)
         return True
 

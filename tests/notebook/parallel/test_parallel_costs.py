@@ -1,0 +1,133 @@
+"""What a parallel loop costs, counted in readings, copies and items, and not in seconds."""
+
+import pytest
+
+from mpreg_lab.parallel_loops import policy
+from mpreg_lab.parallel_loops.runtime import dispatch, loop, planner
+
+COUNTED = """
+import sys
+class Counted:
+    def __getstate__(self):
+        sys.readings = getattr(sys, "readings", 0) + 1
+        return {"a": 1}
+    def __setstate__(self, state):
+        sys.loads = getattr(sys, "loads", 0) + 1
+data = Counted()
+"""
+RECORDS = "records = [{'n': [n]} for n in range(100_000)]\ndef f(i):\n  return slow(len(records) + i)"
+
+
+def steps_of(notebook):
+    return list(notebook.shell.user_ns["cluster"].runs[-1].record.steps.values())
+
+
+def test_the_variables_are_loaded_once_on_each_node_and_read_once_for_each_batch(notebook, monkeypatch):
+    monkeypatch.setattr("sys.readings", 0, raising=False)
+    monkeypatch.setattr(policy, "BATCHES_PER_SLOT", 1)
+    notebook.begin(COUNTED + "def f(i):\n  return data and (sys.loads, sys.readings)")
+
+    notebook.run("%%mpreg_parallel --always --retries 0\nfound = [f(i) for i in range(30)]")
+
+    loads, readings = map(max, zip(*notebook.shell.user_ns["found"], strict=True))
+    assert loads == 1
+    assert readings <= 32
+    assert notebook.shell.ev("sys.readings") < 15
+
+
+def test_a_result_in_a_large_list_is_the_object_of_the_notebook(notebook):
+    setup = "records = [{'n': [n]} for n in range(200)]\ndef f(i):\n  slow(i)\n  return records[i]['n'], [i]"
+
+    assert notebook.compare(setup, "found = [f(i) for i in range(3)]").here == 0
+
+
+@pytest.mark.parametrize(("step_s", "stays"), [(0.2, True), (20, False)])
+def test_a_loop_over_costly_variables_needs_more_work_and_names_them(notebook, clock, monkeypatch, step_s, stays):
+    monkeypatch.setattr(loop, "SLOW_S", 0)
+    notebook.begin()
+    clock.step_s = step_s
+
+    seen = notebook.run(f"%%mpreg_parallel\n{RECORDS}\nfound = [f(i) for i in range(6)]\ndel records")
+
+    assert seen.here == (6 if stays else 1)
+    assert ("'records'" in seen.said, "--independent" in seen.said) == (stays, stays)
+
+
+def test_a_loop_whose_results_cost_more_than_its_work_returns_and_stays_the_next_time(notebook, clock, monkeypatch):
+    monkeypatch.setattr(dispatch, "_JUDGED_AFTER_S", 0)
+    monkeypatch.setattr(policy, "BATCH_BYTES", 1)
+    notebook.begin("import time\nclass Bulky:\n  def __reduce__(self):\n    time.sleep(0.1)\n    return int, ()")
+    clock.step_s = 0.01
+    cell = "%%mpreg_parallel\nfound = [[slow(i), Bulky()] for i in range(300)]\ndel found"
+
+    first, second = notebook.run(cell), notebook.run(cell)
+
+    assert 200 < first.here < 300
+    assert second.here == 300
+
+
+def test_an_inner_loop_that_hands_over_many_values_counts_as_a_cost(notebook, clock):
+    clock.step_s = 0.004
+    cell = "for i in range(200):\n  y = slow(i)\n  for k in range({}):\n    total += k * y"
+
+    few, many = (notebook.compare("total = 0", cell.format(length), "") for length in (3, 3000))
+
+    assert few.here < many.here == 200
+
+
+@pytest.mark.parametrize(("megabytes", "is_limited"), [(0.001, False), (4, True)])
+def test_few_large_items_are_read_ahead(notebook, monkeypatch, megabytes, is_limited):
+    monkeypatch.setattr(policy, "AHEAD_BYTES", 8 << 20)
+    notebook.begin(f"two = [1, 2]\nitems = iter([(i, np.zeros(int({megabytes} * 2**17))) for i in range(12)])")
+
+    notebook.run("%%mpreg_parallel --always --jobs 2\nfor i, part in items:\n  y = slow(i)\n  two.pop()")
+
+    read = 12 - len(list(notebook.shell.user_ns["items"]))
+    assert read <= 6 if is_limited else read > 6
+
+
+def test_the_cache_keeps_a_large_temporary_only_for_the_last_iteration(notebook):
+    notebook.begin("def f(i):\n  return slow(i) + np.random.rand()")
+    cell = "%%mpreg_parallel --cache --seed 1\nout = []\nfor i in range({}):\n"
+    cell += "  big = [bytes([i]) * 2**22]\n  out.append(f(i))"
+    names = notebook.shell.user_ns
+
+    notebook.run(cell.format(3))
+    sizes, first = [step.usage.out_bytes or 0 for step in steps_of(notebook)], names["out"]
+    shorter = notebook.run(cell.format(2))
+
+    assert [size > 2**22 for size in sizes] == [False, False, True]
+    assert (names["big"][0][0], names["out"], shorter.error) == (1, first[:2], None)
+
+
+@pytest.mark.parametrize(("free_mb", "nodes"), [(100, 1), (1000, 2)])
+def test_a_loop_uses_as_many_nodes_as_have_room_for_its_variables(notebook, monkeypatch, free_mb, nodes):
+    monkeypatch.setattr(planner, "free_memory_bytes", lambda: free_mb << 20)
+    notebook.begin("data = bytes(40 << 20)\ndef f(i):\n  return slow(data[i])")
+
+    seen = notebook.run("%%mpreg_parallel --always\nfound = [f(i) for i in range(8)]")
+
+    assert len({step.node for step in steps_of(notebook)}) == nodes
+    assert ("'data'" in seen.said and "memory" in seen.said) is (nodes == 1)
+
+
+def test_no_search_enters_a_progress_bar_or_the_shell(notebook, monkeypatch):
+    monkeypatch.setattr("sys.readings", 0, raising=False)
+    bar = "import io, tqdm\nbar, out = tqdm.tqdm(total=3, file=io.StringIO()), []\nbar.shell = get_ipython()"
+    notebook.begin(COUNTED + bar)
+    body = "y = slow(i)\n  bar.set_postfix(i=i)\n  bar.update()\n  out.append(y)"
+
+    seen = notebook.run(f"%%mpreg_parallel --always\nfor i in range(3):\n  {body}")
+
+    assert (seen.here, *notebook.shell.ev("sys.readings, bar.n, bar.postfix")) == (0, 0, 3, "i=2")
+
+
+def test_batches_of_rows_and_of_series_results_equal_those_of_pandas(notebook):
+    setup = """
+        table = pd.DataFrame({"a": range(60), "b": [None, "x"] * 30, "c": [np.nan, 0.5] * 30})
+        def f(row):
+            return pd.Series({"sum": slow(row.a) + row.c, "text": row.b}, name=row.name)
+    """
+    for cell in ("found = table.apply(f, axis=1)", "found = [f(row) for _, row in table.iterrows()]"):
+        assert notebook.compare(setup, cell).here == 0
+        assert len(steps_of(notebook)) < 30
