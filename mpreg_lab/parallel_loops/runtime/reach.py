@@ -10,6 +10,7 @@ from contextlib import suppress
 from enum import Enum
 from types import BuiltinFunctionType, CodeType, FunctionType, GeneratorType, ModuleType
 from typing import Any
+from weakref import ProxyTypes
 
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.cells.reading.objects import is_array
@@ -20,7 +21,17 @@ from mpreg_lab.values.inspection.libraries import is_library, module_of
 _CODE = (type, ModuleType, BuiltinFunctionType, CodeType, Enum)
 _CALLING_ITERATORS = ("map", "filter", "callable_iterator", "starmap", "accumulate", "takewhile", "dropwhile")
 _CONTAINERS = (list, dict, set, deque, bytearray)
-_OF_THE_PROCESS = ("logging", "IPython", "ipykernel", "mpreg_lab", "matplotlib", "tqdm", "threading", "weakref")
+_OF_THE_PROCESS = (
+    "logging",
+    "IPython",
+    "ipykernel",
+    "mpreg_lab",
+    "matplotlib",
+    "numba",
+    "tqdm",
+    "threading",
+    "weakref",
+)
 """Objects of these packages lead to nearly all others."""
 _MANY = 100
 
@@ -55,6 +66,8 @@ class Reach:
         while level:
             following: list[Any] = []
             for value in level:
+                if type(value) in ProxyTypes:  # Even `isinstance` raises if its object is gone.
+                    continue
                 if type(value) in LEAVES or id(value) in seen or isinstance(value, _CODE):
                     continue
                 seen[id(value)] = value

@@ -32,7 +32,7 @@ def test_a_compiled_function_can_call_imported_draws(notebook):
     assert len(set(notebook.shell.user_ns["out"])) == 4
 
 
-@pytest.mark.parametrize("decorator", ["njit", "njit('int64(int64)')"])
+@pytest.mark.parametrize("decorator", ["njit", "njit('int64(int64)')", "vectorize", "vectorize(['int64(int64)'])"])
 def test_a_function_can_be_defined_again(notebook, decorator):
     notebook.begin("import gc\nfrom numba import njit, vectorize")
     for offset, call in ((1, ""), (2, "compiled(0)"), (3, "compiled(0)")):

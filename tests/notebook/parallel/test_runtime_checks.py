@@ -3,11 +3,14 @@
 The cells call methods by computed names. The analysis of their text would otherwise keep them in order.
 """
 
+import weakref
+
 import matplotlib.pyplot as plt
 import numpy as np
 import pytest
 
 from mpreg_lab.errors import UnserialisableResultError
+from mpreg_lab.parallel_loops.runtime.reach import Reach
 
 FIGURES = "import matplotlib.pyplot as plt\nplt.close('all')\nout = []\n"
 
@@ -124,3 +127,9 @@ def test_a_file_that_an_earlier_iteration_has_read_and_a_later_one_writes_is_nam
 
     assert "may differ" in seen.said
     assert "'1.txt'" in seen.said
+
+
+def test_the_search_for_shared_objects_passes_a_proxy_whose_object_is_gone():
+    shared = []
+
+    assert id(shared) in Reach([[weakref.proxy(set()), shared]]).addresses
