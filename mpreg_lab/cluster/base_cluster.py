@@ -35,7 +35,6 @@ from mpreg_lab.transport.auth import TokenFile
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource
 from mpreg_lab.view.cluster_status import ClusterStatus
 from mpreg_lab.view.formats.style import counted
-from mpreg_lab.view.reports.html import without_math
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.steps.names import normal_name
@@ -373,6 +372,8 @@ class BaseCluster(Verbs):
         return cluster_text(type(self).__name__, self.name, *self._displayed())
 
     def _repr_html_(self) -> str:
+        from mpreg_lab.view.reports.html import without_math
+
         return without_math(cluster_html(type(self).__name__, self.name, *self._displayed()))
 
     def _ipython_display_(self) -> None:

@@ -15,6 +15,7 @@ from IPython.core import magic as ipython
 from IPython.core.magic import Magics, cell_magic, line_magic, magics_class
 
 from mpreg_lab.parallel_loops import earlier_cells
+from mpreg_lab.support.frames import importing_much
 
 from . import settings
 from .current_cell import begin_cell
@@ -103,19 +104,23 @@ class MpregMagics(Magics):
     @cell_magic
     def mpreg_workflow(self, line: str, cell: str) -> Any:
         """Run the workflow in the cell, and show it."""
-        from .magics import run_workflow
+        with importing_much():
+            from .magics import run_workflow
 
         return run_workflow(self.shell, line, cell)
 
     @_can_be_silenced
     @_with_help("%%mpreg")
-    @cell_magic("mpreg")
+    @cell_magic("mpreg")  # type: ignore[arg-type]  # IPython has no hints for a name
     def short_workflow(self, line: str, cell: str) -> Any:
         """The short form of %%mpreg_workflow."""
+        with importing_much():
+            from .magics import run_workflow
+
         name = line.strip().partition(" ")[0]
         if name in ("parallel", "functions"):
             sys.stderr.write(f"This cell runs as a workflow named {name!r}. Did you mean %%mpreg_{name}?\n")
-        return self.mpreg_workflow(line, cell)
+        return run_workflow(self.shell, line, cell)
 
     @_with_help("%%mpreg_parallel")
     @cell_magic
@@ -129,7 +134,8 @@ class MpregMagics(Magics):
     @cell_magic
     def mpreg_functions(self, line: str, cell: str) -> None:
         """Define the functions in the cell, and register them on nodes."""
-        from .magics import run_functions
+        with importing_much():
+            from .magics import run_functions
 
         run_functions(self.shell, line, cell)
 
@@ -138,7 +144,8 @@ class MpregMagics(Magics):
     @line_magic
     def mpreg(self, line: str) -> Any:
         """Run a command for clusters and runs. Without arguments, list the commands."""
-        from .magics import run_command
+        with importing_much():
+            from .magics import run_command
 
         return run_command(self.shell, line)
 
@@ -167,7 +174,8 @@ class _CellHooks:
     def _rebinding_if_needed(self) -> Rebinding | None:
         # No cluster and no run exists before this module is imported, so there is nothing to clean up.
         if self._rebinding is None and "mpreg_lab.client.runs.run" in sys.modules:
-            from .rebinding import Rebinding
+            with importing_much():
+                from .rebinding import Rebinding
 
             self._rebinding = Rebinding(self._shell)
         return self._rebinding

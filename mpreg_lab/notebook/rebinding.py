@@ -15,7 +15,6 @@ from mpreg_lab.client.runs.run import Run
 from mpreg_lab.cluster.local import Launched, running_clusters
 from mpreg_lab.values.inspection.libraries import imported
 
-from .cluster_display import ClusterDisplay
 from .current_cell import release_with_cell
 
 if TYPE_CHECKING:
@@ -108,6 +107,7 @@ class Rebinding:
 
     def _forget_output(self, shown: object) -> None:
         """Remove an object from the output history, and the result of `cluster.view()` if it is a cluster."""
+        from .cluster_display import ClusterDisplay
 
         def is_it(value: object) -> bool:
             return value is shown or (isinstance(value, ClusterDisplay) and value.cluster is shown)

@@ -54,6 +54,27 @@ def test_the_extension_loads_little_until_it_is_used(tmp_path: Path):
     assert len([name for name in modules if name.startswith("mpreg_lab.")]) < 50
 
 
+def test_a_brief_cell_loads_no_code_for_clusters(tmp_path: Path):
+    cell = "%%mpreg_parallel\nsizes = [abs(n) for n in range(1)]\nfor size in sizes: print(size)"
+
+    modules = loaded(f"{LOAD_EXTENSION}shell.run_cell({cell!r}).raise_error()", tmp_path)
+
+    assert "mpreg_lab.parallel_loops.runtime.loop" in modules
+    assert modules & ours("cells.workflows client.runs cluster node store transport") == set()
+
+
+def test_a_node_process_loads_no_code_for_notebooks_or_clients(tmp_path: Path):
+    modules = loaded("import mpreg_lab.cluster.node_process, mpreg_lab.parallel_loops.worker.work", tmp_path)
+
+    assert modules & ours("cells client.runs notebook parallel_loops.analysis store view.drawing") == set()
+
+
+def test_a_cluster_loads_no_pictures_until_a_run_is_shown(tmp_path: Path):
+    modules = loaded("import mpreg_lab.cluster.local, mpreg_lab.notebook.rebinding", tmp_path)
+
+    assert modules & ours("cells.workflows store view.drawing.charts view.reports.html") == set()
+
+
 def test_the_progress_line_loads_no_translation_of_workflow_cells(tmp_path: Path):
     modules = loaded("from mpreg_lab.notebook import progress_display, rebinding", tmp_path)
 

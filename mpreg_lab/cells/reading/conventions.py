@@ -11,8 +11,10 @@ from collections.abc import Callable
 
 
 def _names(patterns: str) -> Callable[[str], object]:
+    # Compiling all of them takes longer than a brief cell, which needs none.
+    compiled = functools.cache(lambda: re.compile("|".join(patterns.split())))
     # Each call in the code that is read asks dozens of these.
-    return functools.lru_cache(1024)(re.compile("|".join(patterns.split())).fullmatch)
+    return functools.lru_cache(1024)(lambda name: compiled().fullmatch(name))
 
 
 # --- by the last part of the name ---

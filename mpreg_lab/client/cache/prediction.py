@@ -9,9 +9,7 @@ from typing import TYPE_CHECKING
 
 from mpreg_lab import terminal
 from mpreg_lab.types import FunctionName, StepName
-from mpreg_lab.view.drawing.layout import topological
 from mpreg_lab.view.formats.style import counted, duration, line
-from mpreg_lab.view.reports.html import run_html
 from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.view.summaries.outlook import Freshness, Outlook, reason_rows
 from mpreg_lab.view.summaries.reasons import untracked_line
@@ -115,6 +113,8 @@ class Prediction:
         return terminal.readable("\n".join([self._outlook().headline, *texts, *more]))
 
     def _repr_html_(self) -> str:
+        from mpreg_lab.view.reports.html import run_html
+
         return run_html(self._drawn, {}, begun=False, outlook=self._outlook())
 
     def _outlook(self) -> Outlook:
@@ -165,6 +165,8 @@ def _durations(records: Sequence[RunRecord], wanted: set[_Line]) -> dict[_Line, 
 
 def _expected_s(table: StepTable, ran_s: Mapping[int, float], sizes: Mapping[int, int], slots: int) -> float:
     """Return the duration of the longest chain, or of all steps on all slots, whichever is longer."""
+    from mpreg_lab.view.drawing.layout import topological
+
     links: Iterable[tuple[int, int]] = ((need, key) for key, needs in enumerate(table.needs) for need in needs)
     end_s = [0.0] * len(table)
     for key in topological(len(table), [*links]):

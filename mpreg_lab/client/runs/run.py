@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 from msgspec.structs import replace
 
 from mpreg_lab import runtime, terminal
-from mpreg_lab.cells.workflows.export import python_script
 from mpreg_lab.client.blocking import hide_internal_frames, in_a_thread, wait, wait_async
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.engine.driver import LIVE_S
@@ -651,6 +650,8 @@ class Run(SavedRun):
             WorkflowError: If an argument cannot be written as a Python literal, such as a DataFrame. Names the step and
                 the argument.
         """
+        from mpreg_lab.cells.workflows.export import python_script
+
         for step in self.workflow.steps:
             if why := _why_no_arguments(step):
                 raise WorkflowError(f"step {step.name!r} cannot be exported: {why}", step=step.name)

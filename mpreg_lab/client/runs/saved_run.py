@@ -18,13 +18,7 @@ from mpreg_lab.support import files
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.view.drawing.graph import page_scene, svg
 from mpreg_lab.view.formats.style import line
-from mpreg_lab.view.reports.compare import Comparison
-from mpreg_lab.view.reports.files import dot, from_json, mermaid, to_json, trace
-from mpreg_lab.view.reports.html import run_html, run_page
-from mpreg_lab.view.reports.state import time_left
-from mpreg_lab.view.reports.text import run_text
 from mpreg_lab.view.summaries.cell_lines import by_lines, visible_results
 from mpreg_lab.view.summaries.iterations import IterationsRecord
 from mpreg_lab.view.summaries.stretches import slowest
@@ -49,6 +43,7 @@ if TYPE_CHECKING:
 
     from mpreg_lab.client.debug import StepCall
     from mpreg_lab.client.profiling import Profile
+    from mpreg_lab.view.reports.compare import Comparison
 
 AnyPath = str | PathLike[str] | None
 
@@ -98,6 +93,8 @@ class SavedRun:
         Raises:
             SavedRunError: If the text is not a saved run.
         """
+        from mpreg_lab.view.reports.files import from_json
+
         try:
             return SavedRun(*from_json(files.decode(text)))
         except files.NotTextError as exc:
@@ -158,6 +155,8 @@ class SavedRun:
 
         None until a function of the remaining steps has ended once. 0 after the end.
         """
+        from mpreg_lab.view.reports.state import time_left
+
         return time_left(self._still)
 
     @property
@@ -228,6 +227,8 @@ class SavedRun:
         Raises:
             TypeError: If `other` is not a run.
         """
+        from mpreg_lab.view.reports.compare import Comparison
+
         if not isinstance(other, SavedRun):
             raise TypeError(f"expected a run to compare with, not {type(other).__name__}")
         return Comparison(by_lines(self.record), by_lines(other.record))
@@ -334,24 +335,34 @@ class SavedRun:
         Args:
             path: A file to which the text is also written. The other formats have the same parameter.
         """
+        from mpreg_lab.view.drawing.graph import page_scene, svg
+
         record = self._drawn
         return _written(svg(page_scene(record), record, title=line(record.name) or "Workflow"), path)
 
     def to_html(self, path: AnyPath = None) -> str:
         """Return a report with the date, source, results, tables and figures, as one HTML document for any browser."""
+        from mpreg_lab.view.reports.html import run_page
+
         with DRAWING:
             return _written(run_page(self._drawn, self.shown_results(), self._source_text), path)
 
     def to_mermaid(self, path: AnyPath = None) -> str:
         """Return the dependency graph with the status of the steps, as a Mermaid flowchart for Markdown pages."""
+        from mpreg_lab.view.reports.files import mermaid
+
         return _written(mermaid(self._drawn), path)
 
     def to_dot(self, path: AnyPath = None) -> str:
         """Return the dependency graph with the status of the steps, in the DOT language of Graphviz."""
+        from mpreg_lab.view.reports.files import dot
+
         return _written(dot(self._drawn), path)
 
     def to_trace(self, path: AnyPath = None) -> str:
         """Return a trace as JSON for ui.perfetto.dev, which shows nodes as processes and slots as threads."""
+        from mpreg_lab.view.reports.files import trace
+
         return _written(trace(self._drawn), path)
 
     def to_json(self, path: AnyPath = None) -> str:
@@ -359,6 +370,8 @@ class SavedRun:
 
         Results that JSON supports are saved completely. Others, such as DataFrames, are saved as previews.
         """
+        from mpreg_lab.view.reports.files import to_json
+
         record = self._still if self.record.loop is None else self._drawn
         return _written(to_json(record, self.shown_results()), path)
 
@@ -369,6 +382,9 @@ class SavedRun:
         return f"{kind}({by_lines(self.record).summary})"
 
     def _repr_mimebundle_(self, **_: Any) -> dict[str, str]:
+        from mpreg_lab.view.reports.html import run_html
+        from mpreg_lab.view.reports.text import run_text
+
         record = self._drawn
         results = visible_results(record, self.shown_results(), has_output=self._has_output)
         if self.plain:
