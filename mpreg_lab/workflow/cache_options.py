@@ -11,7 +11,7 @@ from mpreg_lab.types import StepName
 from .model import OPTION_DEFAULTS, GrowingWorkflow, PlainArguments, Step, Workflow, references
 from .plan import EARLIER_RESULT, SENT_FUNCTION, W, function_name, map_steps
 
-_OF_LOOKUPS = ("node", "wait_for_s")
+_OF_LOOKUPS = ("node", "wait_for_s", "seed", "seed_position")
 _NO_OTHER_OPTIONS = {
     field: default
     for field, default in OPTION_DEFAULTS.items()
