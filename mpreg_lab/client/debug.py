@@ -109,7 +109,7 @@ class StepCall:
             except BdbQuit:
                 return
             except (Exception, SystemExit) as error:  # noqa: BLE001  # a user's function
-                _post_mortem(debugger, error)
+                post_mortem(debugger, error)
             else:
                 if not steps_through:
                     self._report_success(value)
@@ -290,7 +290,7 @@ def _no_running_loop() -> Iterator[None]:
             asyncio._enter_task(loop, task)
 
 
-def _post_mortem(debugger: Pdb, error: BaseException) -> None:
+def post_mortem(debugger: Pdb, error: BaseException) -> None:
     """Start the debugger at the frame of the user's code that raised the exception, or called the library that did."""
     terminal.write(f"{_text(error)}\n")
     traceback = user_frames(error.__traceback__)

@@ -18,7 +18,9 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from mpreg_lab import examples
+from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.history import Runs, SavedRun
+from mpreg_lab.client.runs import failed_items
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.faults import Action, Faults, Playing
@@ -40,6 +42,7 @@ from . import settings
 from .cell_names import cell_names
 from .clusters import Notebook, members, start, stop
 from .command_line import PARAMETERS, Command, Parameter, delay, in_columns, names
+from .parallel.magic import Transformers
 from .run_display import watch
 
 if TYPE_CHECKING:
@@ -419,7 +422,21 @@ def _debug(
     from_start: bool = False,
     cluster: str | None = None,
 ) -> None:
-    notebook.run(run, cluster).debug(step, from_start=from_start)
+    error = getattr(sys, "last_value", None)
+    if error is not None and Transformers.has_failed_last and (step, run, cluster) == (None, "-1", None):
+        _debug_parallel_cell(error, from_start=from_start)
+    else:
+        notebook.run(run, cluster).debug(step, from_start=from_start)
+
+
+def _debug_parallel_cell(error: BaseException, *, from_start: bool) -> None:
+    """Repeat an iteration that has failed on a node. The exception of a line in the notebook still has its frames."""
+    from mpreg_lab.client.debug import post_mortem  # It imports pdb.
+
+    if failed_items.note_of(error, failed_items.DebugNote) is None:
+        post_mortem(frontend().debugger(), error)
+    else:
+        failed_items.debug(error, from_start=from_start)
 
 
 @_command(

@@ -12,6 +12,7 @@ from mpreg_lab.client.calls.progress import EVERY_S, Progress
 from mpreg_lab.client.calls.submitter import Submitter
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.engine.settings.caller_context import CallerContext
+from mpreg_lab.types import StepName
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 
@@ -48,6 +49,7 @@ class Stream(Mapping):
     A call that has failed yields its exception. The later ones are withdrawn, and those that have begun go on.
 
     Args:
+        name: That of its runs and of their steps.
         packed: Stands for the function in the calls. None: the function is packed like any other.
         while_waiting: Is called now and then during the wait for a result. It may add items.
     """
@@ -59,6 +61,7 @@ class Stream(Mapping):
         iterables: Sequence[Iterable[Any]],
         *,
         packed: Callable[..., Any] | None,
+        name: str,
         progress: Progress,
         context: CallerContext,
         while_waiting: Callable[[], object],
@@ -67,6 +70,7 @@ class Stream(Mapping):
         super().__init__(client, packed or client.offered(function), iterables, **how)
         if packed is not None:  # It hides its classes and modules, so that they are only compared this once.
             client._prepare((self._step(function),), uses_earlier=False, doing="map()")
+        self._name = self._group = StepName(name)
         self.progress = progress
         self._context = self._runs.context = context
         self._while_waiting: Callable[[], object] | None = while_waiting
@@ -134,4 +138,4 @@ class Stream(Mapping):
 
     def _advise(self, record: RunRecord) -> None:
         # The other remedies rewrite a function that the user has not written.
-        advise(record, may_use_threads=self._may_use_threads(record.now_s), kinds=("threads", "waiting"))
+        advise(record, may_use_threads=self._may_use_threads(record.now_s), kinds=("threads", "waiting"), in_magic=True)

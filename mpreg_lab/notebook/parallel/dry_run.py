@@ -12,19 +12,21 @@ from typing import Any
 from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.parallel_loops.analysis.accesses import AccessReader
-from mpreg_lab.parallel_loops.analysis.division import Stage, divide, lines_in
+from mpreg_lab.parallel_loops.analysis.division import divide
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
 from mpreg_lab.parallel_loops.analysis.rewriting import ADD, WrittenLoop, rewrite
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext
 from mpreg_lab.parallel_loops.earlier_cells import seeded_generators
 from mpreg_lab.parallel_loops.reasons import Reason
 from mpreg_lab.parallel_loops.runtime import messages
+from mpreg_lab.parallel_loops.runtime.logbook import staged_lines
+from mpreg_lab.parallel_loops.runtime.nodes import Nodes
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.parallel_loops.runtime.preparation import why_in_order
 from mpreg_lab.parallel_loops.scope import Scope
 from mpreg_lab.support.parsing import parse_module
 
-_LEGEND = "before and after: in order, in the notebook. work: in parallel, if the loop is slow and passes its checks."
+_LEGEND = "before and after: in order, in the notebook.\nwork: in parallel, if the loop is slow and passes its checks."
 _WIDEST = 50
 
 
@@ -40,14 +42,18 @@ def describe(source: str, filename: str, globals_: dict[str, Any], options: Cell
     if not loops:
         return "The cell has no loop outside of functions, so it runs as it does without the magic."
     statements = parse_module(source, filename).body
-    texts = source.split("\n")
     report = []
     for loop in sorted(loops, key=lambda loop: loop.node.lineno):
         namespace = dict(globals_)
-        for statement in statements:
-            if statement.lineno < loop.node.lineno:
-                _pretend(statement, namespace, filename)
-        report += [*_report(loop, namespace, globals_, options, texts), ""]
+        above = [statement for statement in statements if statement.lineno < loop.node.lineno]
+        for statement in above:
+            _pretend(statement, namespace, filename)
+        lines = list(_report(loop, namespace, globals_, options, filename))
+        if lines[0].startswith(f"{loop.title}: parallel") and Nodes(options, globals_).use_cache:
+            from .cached_loops import predict  # It imports the client.
+
+            lines += predict(loop, above, filename, globals_, options)
+        report += [*lines, ""]
     return "\n".join([*report, _LEGEND])
 
 
@@ -89,7 +95,7 @@ def _is_of_sklearn(function: ast.expr, namespace: dict[str, Any]) -> bool:
 
 
 def _report(
-    loop: WrittenLoop, namespace: dict[str, Any], globals_: dict[str, Any], options: CellOptions, texts: list[str]
+    loop: WrittenLoop, namespace: dict[str, Any], globals_: dict[str, Any], options: CellOptions, filename: str
 ) -> Iterator[str]:
     # The functions of earlier cells have the real variables, and those of this cell the pretended ones.
     for name, value in list(namespace.items()):
@@ -112,15 +118,11 @@ def _report(
     division = divide(node.body, bound_by(node.target), context)
     reason = why_in_order(division)
     yield f"{loop.title}: parallel" if reason is None else _in_order(loop, reason)
-    rows: dict[int, tuple[list[str], str]] = {}
-    for line in lines_in(division.lines) if loop.kind == "for" else ():
-        stages, cause = rows.get(line.node.lineno, ([], ""))
-        stages += [Stage.WORK] * bool(line.hoisted) + [line.stage]
-        rows[line.node.lineno] = stages, cause or ("" if line.reason is None else line.reason.text)
-    width = min(_WIDEST, max((len(texts[number - 1]) for number in rows), default=0))
-    for number, (stages, cause) in sorted(rows.items()):
-        names = ", ".join(stage for stage in Stage if stage in stages)
-        yield f"{number:>4}  {names:<19} {texts[number - 1]:<{width}}  {cause and '# ' + cause}".rstrip()
+    rows = staged_lines(node, division, filename) if loop.kind == "for" else []
+    rows = [row for row in rows if row.stages or row.number > node.lineno]
+    width = min(_WIDEST, max((len(row.code) for row in rows), default=0))
+    for row in rows:
+        yield f"{row.number:>4}  {row.stages:<19} {row.code:<{width}}  {row.why and '# ' + row.why}".rstrip()
 
 
 def _in_order(loop: WrittenLoop, reason: Reason) -> str:

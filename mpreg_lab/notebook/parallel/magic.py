@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from mpreg_lab.parallel_loops.runtime.options import CellOptions
     from mpreg_lab.parallel_loops.runtime.site import Cell
 
+    from .report import Report
+
 MAGIC = "%%mpreg_parallel"
 _MARK = "__mpreg_parallel__"
 _BEFORE_MAGIC = "__mpreg_before_magic__"
@@ -146,11 +148,15 @@ def add_line_transformer(shell: InteractiveShell, transform: Callable[[list[str]
 class Transformers(ast.NodeTransformer):
     """The two steps of IPython at which a cell is changed."""
 
+    has_failed_last = False
+    """Whether the last cell that has failed had the magic."""
+
     def __init__(self, shell: InteractiveShell) -> None:
         self._shell = shell
         self._sites: dict[int, Any] = {}
         self._numbers = count()
         self._running: Cell | None = None
+        self._report: Report | None = None
         self._timed_line = 0
         """The line of the `%time` whose code IPython transforms next. 0: there is none."""
         self._undo = ExitStack()
@@ -171,12 +177,16 @@ class Transformers(ast.NodeTransformer):
         if self in self._shell.ast_transformers:  # Another extension may have replaced the list.
             self._shell.ast_transformers.remove(self)
 
-    def _after_cell(self, _result: object) -> None:
+    def _after_cell(self, result: object) -> None:
         self._timed_line = 0
         self._seeded.close()
         running, self._running = self._running, None
-        if running is not None:
-            running.end(self._shell.user_ns)
+        report, self._report = self._report, None
+        error = getattr(result, "error_in_exec", None)
+        if error is not None:
+            Transformers.has_failed_last = running is not None
+        if running is not None and report is not None:
+            report.end(running, error)
 
     def _mark(self, lines: list[str]) -> list[str]:
         """Replace the line of the magic with the mark. This must have no effect, because IPython also only asks."""
@@ -219,16 +229,21 @@ class Transformers(ast.NodeTransformer):
 
     def _rewritten(self, cell: ast.Module, flags: str | None) -> ast.Module:
         """Return a rewritten copy of a cell. Without flags, it is the code of a `%time` in the running cell."""
+        began_s = runtime.monotonic()  # The first cell also waits for these imports.
         from mpreg_lab.cells.reading.trees import copied_tree
         from mpreg_lab.parallel_loops.analysis.rewriting import CLOCK, SITES, rewrite
         from mpreg_lab.parallel_loops.runtime.site import Cell, Site
 
+        from .report import Report
         from .shown_values import lines_with_values, reason_for
 
-        cell = copied_tree(cell)
+        written, cell = cell, copied_tree(cell)
         shown_lines = []
         if flags is not None:
-            self._running = Cell(_options_in(flags, self._shell), cell)
+            self._running = Cell(_options_in(flags, self._shell))
+            if self._report is not None:  # That cell runs this one.
+                self._report.sampler.stop()
+            self._report = Report(written, self._shell.user_ns, began_s)
             if self._running.options.seed is not None:
                 self._seed_until_end_of_cell(self._running.options.seed, cell)
             shown_lines = lines_with_values(cell, self._shell.ast_node_interactivity)

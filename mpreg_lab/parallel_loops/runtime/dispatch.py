@@ -8,14 +8,17 @@ from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.client.loop.stream import Stream, StreamedCall
-from mpreg_lab.client.runs.failed_items import ResultsNote
+from mpreg_lab.client.runs.failed_items import DebugNote, ItemNote, ResultsNote
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.policy import Costs
 from mpreg_lab.parallel_loops.worker.results import BatchNote, BatchResult
 from mpreg_lab.parallel_loops.worker.work import Batch, Hints
 from mpreg_lab.values.packing.error_pickling import notes_of
+from mpreg_lab.workflow.loop_log import LoggedBatch
 
+from .logbook import Logbook, name_of_run, staged_lines
+from .messages import HOW_TO_DEBUG
 from .meter import Mean, Meter
 from .nodes import Nodes
 from .prefetch import Prefetcher
@@ -32,6 +35,7 @@ class _Sent(NamedTuple):
     batch: Batch
     call: StreamedCall
     node: str | None
+    logged: LoggedBatch
 
 
 class Dispatcher:
@@ -39,6 +43,7 @@ class Dispatcher:
 
     Attributes:
         sent: The batches whose results have not been received.
+        current: The batch that was last waited for.
         is_stopped: Whether it sends no more.
         is_loss: Whether it has stopped because the notebook would be faster.
         error: Why a batch could not be sent. The earlier ones still have their results.
@@ -50,7 +55,7 @@ class Dispatcher:
         reader: Prefetcher,
         nodes: Nodes,
         meter: Meter,
-        progress: LoopProgress,
+        logbook: Logbook,
         context: CallerContext,
         costs: Callable[[], Costs],
     ) -> None:
@@ -58,7 +63,10 @@ class Dispatcher:
         self._reader = reader
         self._meter = meter
         self._costs = costs
-        self.progress = progress
+        self._logbook = logbook
+        self.progress = progress = LoopProgress(logbook.log)
+        self.current: LoggedBatch | None = None
+        self._name = name_of_run(prepared.levels[0])
         self.sent: deque[_Sent] = deque()
         self.is_stopped = False
         self.is_loss = False
@@ -68,11 +76,13 @@ class Dispatcher:
         if prepared.options.seed is not None:
             executor = executor.options(seed=seed_of_next_loop(prepared.options.seed))
         self._slots = nodes.slots
+        logbook.log.lines = staged_lines(prepared.levels[0], prepared.division, prepared.origin.file)
+        logbook.log.threads = self._slots if prepared.context.on_threads else 0
         self._allowed_nodes = nodes.allowed()
         self._is_cached = prepared.options.cache
         self._is_one_by_one = bool(prepared.options.for_each_item)
         how = {"packed": prepared.sent_work, "progress": progress, "context": context, "while_waiting": self.send}
-        self._stream = executor._mapping(Stream, prepared.function, [], buffersize=1, **how)
+        self._stream = executor._mapping(Stream, prepared.function, [], buffersize=1, name=self._name, **how)
         self._results = self._stream.start()
         self._returned = 0
         self._result_bytes: int | None = None
@@ -169,7 +179,9 @@ class Dispatcher:
 
     def _add(self, batches: list[Batch], node: str | None) -> None:
         calls = self._stream.add(list(map(self._as_item, batches)), node)
-        self.sent += [_Sent(batch, call, node) for batch, call in zip(batches, calls, strict=True)]
+        for batch, call in zip(batches, calls, strict=True):
+            logged = self._logbook.sent(self._reader.waiting, len(batch.inputs), call.run.record, call.key)
+            self.sent.append(_Sent(batch, call, node, logged))
 
     def _as_item(self, batch: Batch) -> Any:
         if len(batch.inputs) == 1 or self._prepared.sent_work is None:
@@ -181,6 +193,7 @@ class Dispatcher:
     def receive(self) -> BatchResult:
         """Wait for the first of the batches. If it has failed, raise its exception, which may have a `BatchNote`."""
         self._receiving_began_s = runtime.thread_time() - self._sending.all_s - self._reader.source_s
+        self.current = logged = self.sent[0].logged
         try:
             result: BatchResult | BaseException = next(self._results)
         except BaseException:
@@ -195,8 +208,10 @@ class Dispatcher:
         if result.is_trimmed and batch.mpreg_hints.is_last:
             # The cache has it from a longer loop, which did not need its temporaries.
             self._stream.take_back()
+            self._logbook.take_back(logged)
             self._submit([Batch(batch.inputs, False, batch.mpreg_hints)])
             return self.receive()
+        self._logbook.received(logged, result)
         return result
 
     def withdraw(self) -> None:
@@ -239,9 +254,15 @@ class Dispatcher:
             self.is_stopped = self.is_loss = True
 
     def remove_notes(self, error: BaseException) -> None:
-        """Remove the notes that only mean something for `parallel_map`."""
+        """Remove the notes that only mean something for `parallel_map`, or that speak of a batch."""
         notes = notes_of(error)
-        kept = [note for note in notes if not isinstance(note, BatchNote | ResultsNote) and note != self._stream.go_on]
+        kept: list[str] = []
+        for note in notes:
+            is_of_batch = note == self._stream.go_on or str(note).startswith(f"in step '{self._name}[")
+            if isinstance(note, DebugNote):
+                kept.append(DebugNote(HOW_TO_DEBUG, note.get))
+            elif not is_of_batch and not isinstance(note, BatchNote | ItemNote | ResultsNote):
+                kept.append(note)
         if kept != notes:
             BaseException.__setattr__(error, "__notes__", kept)
 

@@ -41,6 +41,11 @@ class Sources:
         """The number of items, if it is known."""
         return min((length for length in self.lengths if length is not None), default=None)
 
+    @property
+    def has_bar(self) -> bool:
+        """Whether the user's code shows a progress bar of the items."""
+        return any(not getattr(bar, "disable", False) for bar, _ in self._bars)
+
     def add(self, items: Any) -> Any:
         """Note an iterable, and return what the loop reads instead. A progress bar must count finished items."""
         self.number += 1

@@ -20,6 +20,7 @@ from mpreg_lab.parallel_loops.scope import Scope
 
 from . import messages
 from .items import Sources, iterator_of, repeatable
+from .logbook import Logbook
 from .meter import Meter, Stopwatch
 from .nodes import Nodes
 from .options import CellOptions
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from .lazy_items import LazySource
     from .parallel_run import ParallelRun
     from .preparation import Prepared
+    from .progress import LoopProgress
 
 SLOW_S = 1.0
 """A loop that runs in order for so long says why."""
@@ -69,7 +71,6 @@ class Loop:
         private: dict[str, Any] | None = None,
     ) -> None:
         self._node = node
-        self._title = title
         self._options = options
         self._origin = origin
         self._globals = globals_
@@ -78,6 +79,8 @@ class Loop:
         self._private = private
         self.values: list[Any] = []
         """What the iterations of a comprehension have appended, as far as they did not run in the cell."""
+        self.logbook = Logbook(title, node, (lambda: globals_) if private is None else None, self.values)
+        self.progress: LoopProgress | None = None
         self.size = 1
         """The number of items in the next stretch in the notebook."""
         self.reason: Reason | None = None
@@ -105,6 +108,8 @@ class Loop:
 
     def begin_stretch(self) -> None:
         """Begin to measure the next `size` iterations in the notebook."""
+        self.logbook.begin_stretch()
+        self.logbook.is_detailed &= self.reason is None or self.has_used_nodes
         self._stopwatch = Stopwatch()
 
     def goes_parallel_after_stretch(self, item: Any) -> bool:
@@ -113,6 +118,7 @@ class Loop:
         duration_s, processor_s = self._stopwatch.read()
         count = min(self.size, planner.left or self.size)
         planner.done += count
+        self.logbook.end_stretch(count, duration_s, processor_s)
         planner.meter.add_in_notebook(count, duration_s, processor_s)
         self.size = max(1, min(4 * count, _MOST_IN_STRETCH, int(_STRETCH_S * count / max(duration_s, 1e-9))))
         if self._follow(self.reason is None and planner.goes_parallel(item)):
@@ -176,9 +182,9 @@ class Loop:
         counted = self.sources.counted
         while (first := next(items, _END)) is not _END:
             self.begin_stretch()  # Not before: nodes would not save the time of a slow generator.
-            yield counted((first,))
+            yield self.logbook.watched(counted((first,)))
             if self.size > 1:
-                yield counted(islice(items, self.size - 1))
+                yield self.logbook.watched(counted(islice(items, self.size - 1)))
             if self.goes_parallel_after_stretch(first):
                 return
             del first
@@ -250,7 +256,11 @@ class Loop:
                 _print_again(printed)
                 self.sources.count(position - begun)
                 begun = position
+                self.logbook.begin(variables)
+                stopwatch = Stopwatch()
                 body(variables)()
+                self.logbook.add_time_here(1, *stopwatch.read())
+                self.logbook.end()
                 yield None
         self.sources.count(unpacking.position - begun)
         self.planner.done += unpacking.position
@@ -304,13 +314,12 @@ class Loop:
                 self._origin.line, f"{used}, because more copies of {planner.heaviest!r} would not fit in memory"
             )
         meter = planner.meter
-        course = Course(
-            self._title, planner.done, self.sources.total, self._plain_body(prepared), planner.sends_at_once
-        )
+        course = Course(self.logbook, self._plain_body(prepared), planner.sends_at_once)
         if len(prepared.levels) > 1:  # The run counts other iterations than the loop does.
             meter = Meter(busy=meter.busy, variables_pass_s=meter.variables_pass_s, is_prepared=True)
-            course = course._replace(before=0, total=None)
         expected = planner.iterations_left(prepared.levels)
+        self.logbook.begin_run(planner.done, planner.left, expected)
+        self.logbook.log.has_own_bar |= self.sources.has_bar
         reader = Prefetcher(prepared, iterations, source=source, is_predicted=is_predicted, expected=expected)
         self.parallel_run = ParallelRun(prepared, reader, self.nodes, meter, course)
         return self.parallel_run
@@ -330,6 +339,8 @@ class Loop:
         self._missing += parallel_run.missing
         self._nest.is_explained |= parallel_run.is_explained
         dispatcher = parallel_run.dispatcher
+        if dispatcher is not None:
+            self.progress = dispatcher.progress
         self.has_used_nodes |= dispatcher is not None
         self._nest.has_used_nodes |= dispatcher is not None and not dispatcher.is_loss
         if error is None and parallel_run.reason is not None:

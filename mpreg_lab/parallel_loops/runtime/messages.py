@@ -9,6 +9,7 @@ from mpreg_lab import terminal
 from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FILES, GENERATORS, OUTPUT, PROCESS
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 
+HOW_TO_DEBUG = "To debug it with its variables, run %mpreg debug in another cell"
 _SEED = "For other numbers that are reproducible too, add --seed 0. Or make a generator in each iteration"
 _REMEDIES = {
     Cause.BREAK: "Select the items before the loop, or use continue",
@@ -64,7 +65,9 @@ def say_in_order(line: int, reason: Reason, flags: Sequence[str]) -> None:
         flags: Those of the cell that do not hold in the notebook.
     """
     without = f", without {' and '.join(flags)}" if flags else ""
-    _say(f"line {line}: the loop runs in order{without}, because {_cause(line, reason)}", remedy_for(reason))
+    text = f"line {line}: the loop runs in order{without}, because {_cause(line, reason)}"
+    # A seed or a rate that does not hold is more than a matter of speed.
+    _say(text, remedy_for(reason), is_advice=not flags)
 
 
 def say_repeated(line: int, reason: Reason, item: str, has_begun: bool) -> None:
@@ -104,7 +107,11 @@ def _cause(line: int, reason: Reason) -> str:
     return f"{'it' if reason.line in (0, line) else f'line {reason.line}'} {reason.text}"
 
 
-def _say(*sentences: str) -> None:
+def _say(*sentences: str, is_advice: bool = False) -> None:
     if sys.stdout is not None:
         sys.stdout.flush()  # A kernel sends its two streams separately.
-    terminal.say(". ".join(filter(None, sentences)) + ".", sys.stderr)
+    text = ". ".join(filter(None, sentences)) + "."
+    if is_advice:
+        terminal.advise(text)
+    else:
+        terminal.say(text, sys.stderr)

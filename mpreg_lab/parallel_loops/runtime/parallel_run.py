@@ -38,6 +38,7 @@ from mpreg_lab.values.packing.error_pickling import add_note, message_of, notes_
 from . import messages
 from .conflicts import Conflicts
 from .head_start import HeadStart
+from .logbook import Logbook
 from .meter import Meter, Stopwatch
 from .nodes import POLL_S, Nodes
 from .prefetch import Iteration, Prefetcher
@@ -69,15 +70,11 @@ class Course(NamedTuple):
     """The place of a parallel run in its loop.
 
     Attributes:
-        before: The number of iterations before it.
-        total: That of all iterations. None: it is not known.
         body: Returns the call that runs an iteration with these variables as plain Python.
         sends_at_once: False: the notebook runs iterations until the policy sends the rest.
     """
 
-    title: str
-    before: int
-    total: int | None
+    logbook: Logbook
     body: Callable[[Mapping[str, Any]], Callable[[], object]]
     sends_at_once: bool
 
@@ -99,6 +96,7 @@ class ParallelRun:
         self._nodes = nodes
         self.meter = meter
         self._course = course
+        self._logbook = course.logbook
         self.is_closed = False
         self._line = prepared.origin.line
         self._namespace = prepared.context.scope.variables
@@ -189,14 +187,11 @@ class ParallelRun:
     def _send(self, *, may_read: bool) -> None:
         if self.dispatcher is None:
             self._nodes.executor()  # First, so that new nodes import while this process does.
-            # These import the client, which a loop without nodes does not need.
+            # This imports the client, which a loop without nodes does not need.
             from .dispatch import Dispatcher
-            from .progress import LoopProgress
 
-            course = self._course
-            progress = LoopProgress(course.title, course.before + self._ran_here, course.total)
             parts = self._prepared, self.reader, self._nodes, self.meter
-            self.dispatcher = Dispatcher(*parts, progress, self._settings, self._costs)
+            self.dispatcher = Dispatcher(*parts, self._logbook, self._settings, self._costs)
         self.dispatcher.send(may_read=may_read)
 
     def _run_here(self, iteration: Iteration, actual: Mapping[str, Any] | None) -> bool:
@@ -215,6 +210,7 @@ class ParallelRun:
         reader.unsent.popleft()
         send = partial(self._send, may_read=False)
         head_start = HeadStart(self._nodes, self._costs(), self._settings, is_undisturbed, send)
+        self._logbook.begin(iteration.variables)
         stopwatch = Stopwatch()
         try:
             with reader.rewound():
@@ -223,11 +219,12 @@ class ParallelRun:
             self._add_notes(error)
             raise
         self.meter.add_in_notebook(1, *stopwatch.read())
+        self._logbook.add_time_here(1, *stopwatch.read())
+        self._logbook.end()
         self._ran_here += 1
         reader.end_turn()
         reason = reader.reason if reader.has_wrong_draws else None
         if self.dispatcher is not None:
-            self.dispatcher.progress.before += 1
             if (conflict := self._conflicts.after_run_here(outside)) is not None:
                 self._goes_on(conflict)
             reason = reason or self._prepared.changed_here(has_run_work=True)
@@ -264,7 +261,7 @@ class ParallelRun:
         dispatcher.is_stopped |= self.reason is not None
         dispatcher.send()
         if self.reader.has_ended and self.reader.error is None:
-            dispatcher.progress.total = dispatcher.progress.before + self._replayed + len(self.waiting)
+            self._logbook.log.total = self._logbook.log.done + len(self.waiting)
         if dispatcher.error is not None and not dispatcher.sent:
             if isinstance(dispatcher.error, _END_THE_LOOP):
                 raise dispatcher.error
@@ -308,7 +305,7 @@ class ParallelRun:
         self._replay_s += ended_s - began_s
         self.reader.end_turn()
         self._replayed += 1
-        self.dispatcher.progress.replayed += 1
+        self._logbook.end()
         self._unchecked += 1
         if self._overtaken is not None:
             self.learned, self._overtaken = self._overtaken, None
@@ -327,6 +324,7 @@ class ParallelRun:
         first = len(self._returned)
         iterations = list(islice(self.waiting, first, first + len(dispatcher.sent[0].batch.inputs)))
         call = dispatcher.sent[0].call
+        logged = dispatcher.sent[0].logged
         error = None
         try:
             result = dispatcher.receive()
@@ -341,6 +339,7 @@ class ParallelRun:
                     self._returned[first].failure = raised
                 return
             result = note.result
+            self._logbook.received(logged, result)
             error = raised
             dispatcher.remove_notes(raised)
         dispatcher.progress.steps += 1
@@ -401,6 +400,8 @@ class ParallelRun:
         iteration = self.waiting[0]
         self._returned.popleft()
         ledger = OutsideLedger()
+        self._logbook.begin(variables)
+        stopwatch = Stopwatch()
         try:
             with ExitStack() as stack:
                 stack.enter_context(self.reader.rewound())
@@ -412,7 +413,8 @@ class ParallelRun:
             raise
         self.reader.end_turn()
         self._replayed += 1
-        self.dispatcher.progress.replayed += 1
+        self._logbook.add_time_here(1, *stopwatch.read())
+        self._logbook.end()
         if returned.error is not None:
             reason = reason_for_error(returned.error, self._prepared)
             if reason.variable or returned.is_locked_out:  # Any other error may have been chance.
@@ -542,12 +544,22 @@ class ParallelRun:
         if self.dispatcher is None:
             return
         self.dispatcher.remove_notes(error)
+        if isinstance(error, Exception) and not isinstance(error, CancelledError) and self.waiting:
+            variables = self.waiting[0].variables
+            self._logbook.fail(variables, self.dispatcher.current)
+            notes = notes_of(error)
+            # The note of a node can repeat the iteration.
+            offer = next((note for note in notes if note == messages.HOW_TO_DEBUG), messages.HOW_TO_DEBUG)
+            others = [note for note in notes if note is not offer]
+            place = f"In the iteration with {Batch([variables], False)!r}"
+            BaseException.__setattr__(error, "__notes__", [*others, place, offer])
         if len(self.waiting) > 1:
             add_note(error, "The variables have the iterations before this one. Later ones may have begun")
 
     def close(self, error: BaseException | None) -> None:
         """Cancel the remaining iterations, and undo what was done ahead for them."""
         self.is_closed = True
+        self._logbook.log.in_order_s += self._replay_s + self.reader.source_s
         self._returned.clear()
         self._playing = Returned()
         try:

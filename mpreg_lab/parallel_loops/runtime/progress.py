@@ -1,42 +1,50 @@
-"""The progress line of a loop whose steps can have several iterations, and some of whose iterations ran in the cell."""
+"""The progress line of a loop whose steps can have several iterations, and some of whose iterations run in the cell."""
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
+from mpreg_lab import runtime
 from mpreg_lab.client.calls.progress import Progress
-from mpreg_lab.view.summaries.progress import Counts
+from mpreg_lab.view.summaries.iterations import total_of
+from mpreg_lab.view.summaries.progress import Counts, ProgressLine
+from mpreg_lab.workflow.loop_log import LoopLog
 
 
 class LoopProgress(Progress):
-    """Counts iterations instead of steps.
-
-    Args:
-        before: The number of iterations that ran in the notebook before these.
+    """Counts iterations instead of steps, from the beginning of the loop to its end.
 
     Attributes:
-        total: The number of all iterations. None: it is not known yet.
-        replayed: The iterations whose results the notebook has, and `steps` the number of their steps.
+        steps: The number of steps whose results the notebook has.
     """
 
-    def __init__(self, name: str, before: int, total: int | None) -> None:
-        super().__init__(name, grows=True)
-        self.before = before
-        self.total = total
-        self.replayed = 0
+    loop: LoopLog
+
+    def __init__(self, log: LoopLog) -> None:
+        super().__init__(log.title, grows=True)
+        self.loop = log
         self.steps = 0
         self.is_over = False
 
     @property
     def is_idle(self) -> bool:
-        return self.is_over and super().is_idle
+        return self.loop.status != "running"
+
+    def line(self) -> ProgressLine:
+        return replace(super().line(), has_bar=not self.loop.has_own_bar)
+
+    def _waited(self) -> tuple[float, int]:
+        return self.loop.took_s or runtime.time() - self.loop.began_at, self.loop.cached
 
     def _summary(self) -> tuple[Counts, bool]:
-        counts, _ = super()._summary()
-        done = self.before + self.replayed
+        log = self.loop
+        done = log.done
+        if self.is_idle:
+            failed = int(log.failure is not None)
+            cancelled = max(total_of(log) - done - failed, int(log.status == "cancelled"))
+            return Counts(done, failed, cancelled, cached=min(done, log.cached)), False
         if not self.is_over:  # A step that has ended before its turn has at least one iteration.
-            done += max(0, counts.done - self.steps)
-        failed = min(counts.failed, 1)
-        rest = max(0, (self.total or 0) - done - failed)
-        if self.is_over:
-            rest *= counts.cancelled > 0 or counts.failed > 0  # Otherwise, the notebook runs them.
-            return Counts(done, failed, cancelled=rest, cached=min(done, counts.cached)), False
-        return Counts(done, failed, left=max(1, rest), cached=counts.cached), self.total is None
+            done += max(0, super()._summary()[0].done - self.steps)
+        if log.total is not None:
+            done = min(done, log.total - 1)  # The loop has not ended.
+        return Counts(done, left=max(1, (log.total or 0) - done), cached=min(done, log.cached)), log.total is None

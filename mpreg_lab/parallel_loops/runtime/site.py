@@ -2,34 +2,35 @@
 
 from __future__ import annotations
 
-import ast
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain
 from types import CodeType, FrameType, TracebackType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
-from mpreg_lab.parallel_loops.analysis.accesses import is_own_function
 from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop, loop_of_method
 from mpreg_lab.parallel_loops.analysis.stages import ENTRANCE, Origin
 from mpreg_lab.parallel_loops.reasons import Reason
-from mpreg_lab.values.inspection.bytecode import instructions, with_inner
 from mpreg_lab.values.inspection.libraries import imported
+from mpreg_lab.workflow.loop_log import LoopLog
 
-from . import loop as loops
-from . import messages, tables
+from . import tables
 from .items import Sources
 from .loop import Loop, Nest
 from .options import CellOptions
+
+if TYPE_CHECKING:
+    from mpreg_lab.view.summaries.gain import Gain
+
+    from .progress import LoopProgress
 
 _BRIEF_S = 0.01
 _REST_S = 0.1
 """A loop that has taken less than `_BRIEF_S` is not watched if it begins again within this time."""
 _OUR_MODULES = ("mpreg_lab.parallel_loops.", "mpreg_lab.client.")
-_OTHER_LOOPS = ("map", "filter", "transform", "agg", "aggregate", "apply_along_axis")
 _ANNOTATIONS = 0x1000000
 """The flag of `from __future__ import annotations` in code."""
 
@@ -39,46 +40,31 @@ class Cell:
 
     Attributes:
         nests: That of each loop that is running, the innermost last.
-        has_slow_loop: Whether one of its loops has travelled, or has said why it does not.
+        has_slow_loop: Whether one of its loops has used nodes, or has said why it does not.
+        is_explained: Whether one has said why it runs in order.
+        refused: Why the loops of some functions were left as they are, such as "is a generator".
+        gain: The sums over the loops that have used nodes. None: there is none.
+        last_progress, slowest_line: The progress of the last of these, and the line of the slowest.
     """
 
-    def __init__(self, options: CellOptions, tree: ast.Module) -> None:
+    def __init__(self, options: CellOptions) -> None:
         self.options = options
         self.nests: list[Nest] = []
         self.has_slow_loop = False
-        self._began_s = runtime.monotonic()
-        calls = [node for node in ast.walk(tree) if isinstance(node, ast.Call)]
-        self._called = {call.func.id: call.lineno for call in calls if isinstance(call.func, ast.Name)}
-        self._other_loops = [call for call in calls if call.args and _name_of(call) in _OTHER_LOOPS]
+        self.is_explained = False
+        self.refused: dict[CodeType, str] = {}
+        self.gain: Gain | None = None
+        self.last_progress: LoopProgress | None = None
+        self.slowest_line = 0
+        self._slowest_s = 0.0
 
-    def end(self, namespace: Mapping[str, Any]) -> None:
-        """Say so if the time may have gone into a loop of a function or a library, which the magic cannot reach."""
-        if self.has_slow_loop or runtime.monotonic() - self._began_s < 2 * loops.SLOW_S:
-            return
-        for name, line in self._called.items():
-            function: Any = namespace.get(name)
-            if is_own_function(function) and _has_loop(function.__code__):
-                remedy = "Move its loop into the cell, or use mpreg_lab.parallel_map there"
-                messages.say(
-                    line, f"{name}() has run in order, because only loops outside of functions travel. {remedy}"
-                )
-                return
-        for call in self._other_loops:
-            given = call.args[0]
-            if isinstance(given, ast.Lambda) or is_own_function(namespace.get(getattr(given, "id", ""))):
-                remedy = "If that is slow, write a for loop or a comprehension, or use apply of a table or its groups"
-                messages.say(call.lineno, f"{_name_of(call)}() calls its function in order. {remedy}")
-                return
+    def count(self, log: LoopLog, line: int) -> None:
+        """Note a loop that has used nodes, and has ended."""
+        from mpreg_lab.view.summaries.gain import Gain  # Most cells have no such loop.
 
-
-def _name_of(call: ast.Call) -> str:
-    """Return the name of a function, or of a method other than the `map` of a table."""
-    name: str = getattr(call.func, "id", "") or getattr(call.func, "attr", "")
-    return "" if name == "map" and isinstance(call.func, ast.Attribute) else name
-
-
-def _has_loop(code: CodeType) -> bool:
-    return any(each.opname == "FOR_ITER" for inner in with_inner(code) for each in instructions(inner))
+        self.gain = self.gain or Gain()
+        self.gain.add(log)
+        self._slowest_s, self.slowest_line = max((self._slowest_s, self.slowest_line), (log.took_s or 0.0, line))
 
 
 class Site:
@@ -142,6 +128,8 @@ class Site:
                 else:
                     found = comprehension(chain.from_iterable(stretches))
                     add = found.extend if isinstance(found, list) else found.update
+            if loop.has_used_nodes:
+                loop.logbook.add_results(found)
         return found
 
     def generate(self, source: Iterable[Any], generator: Callable[[Iterable[Any]], Any]) -> Iterator[Any]:
@@ -173,6 +161,7 @@ class Site:
         self._sources.are_own = call.item != "value"
         private = tables.private_variables(function)
         with self._expression(sys._getframe(1), loop_of_method(node, call.targets, call.value), private) as loop:
+            loop.logbook.log.has_own_bar = node.func.attr.startswith("progress_")
             return method(tables.in_loop(function, call, loop, private), *args, **kwargs)
 
     def _expression(self, frame: FrameType, node: Any, private: dict[str, Any]) -> _Running:
@@ -195,19 +184,24 @@ class Site:
         return loop
 
     def _end(self, loop: Loop, error: BaseException | None) -> None:
-        self._cell.nests.pop()
+        nest = self._cell.nests.pop()
         loop.close(error)
         now_s = runtime.monotonic()
         options = self._cell.options
-        self._cell.has_slow_loop |= loop.has_used_nodes or now_s - self._began_s >= loops.SLOW_S
+        self._cell.is_explained |= nest.is_explained
+        self._cell.has_slow_loop |= loop.has_used_nodes or nest.is_explained
         if now_s - self._began_s < _BRIEF_S and not loop.has_used_nodes and not options.always:
             self.brief_until_s = now_s + _REST_S
+        is_statement = self._written.kind in ("for", "while")
         if error is not None:
-            is_statement = self._written.kind in ("for", "while")
             error.with_traceback(_as_in_python(error.__traceback__, is_statement=is_statement))
-            if (stop := _stop_behind(error)) is not None:
-                error.__cause__ = None  # It becomes the context of its cause.
-                raise stop.with_traceback(_as_in_python(stop.__traceback__, is_statement=is_statement)) from None
+        if loop.has_used_nodes:
+            loop.logbook.close(error, loop.nodes.start_s)
+            self._cell.last_progress = loop.progress
+            self._cell.count(loop.logbook.log, self._written.node.lineno)
+        if error is not None and (stop := _stop_behind(error)) is not None:
+            error.__cause__ = None  # It becomes the context of its cause.
+            raise stop.with_traceback(_as_in_python(stop.__traceback__, is_statement=is_statement)) from None
 
 
 class _Running:

@@ -102,16 +102,23 @@ def in_loop(function: Callable[..., Any], call: Applied, loop: Loop, private: di
     """Return what pandas calls in place of a function."""
     here = 0
     is_first = True
+    called = function
+
+    def logged(item: Any, /, *args: Any, **kwargs: Any) -> Any:
+        loop.logbook.begin(call.variables_for(item))
+        result = function(item, *args, **kwargs)
+        loop.logbook.end([result])
+        return result
 
     def each(item: Any, /, *args: Any, **kwargs: Any) -> Any:
         nonlocal here
         if here:
             here -= 1
-            return function(item, *args, **kwargs)
+            return called(item, *args, **kwargs)
         return after_stretch(item, args, kwargs)
 
     def after_stretch(item: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        nonlocal here, is_first
+        nonlocal here, is_first, called
         if loop.parallel_run is None:
             private.update({_ARGS: args, _KWARGS: kwargs})
             if loop.begins_in_parallel() if is_first else loop.goes_parallel_after_stretch(item):
@@ -125,6 +132,7 @@ def in_loop(function: Callable[..., Any], call: Applied, loop: Loop, private: di
             loop.end_run(None)
         here = loop.size - 1
         loop.begin_stretch()
-        return function(item, *args, **kwargs)
+        called = logged if loop.logbook.is_detailed else function
+        return called(item, *args, **kwargs)
 
     return each

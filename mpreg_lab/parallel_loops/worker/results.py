@@ -49,6 +49,7 @@ class BatchResult(NamedTuple):
         unsendable: The variable that the notebook needs but cannot get, and the reason.
         other_s: The time that the node has spent on the inputs and the results, and `check_s` that on the variables.
         is_trimmed: Whether the last trace lacks large temporaries.
+        times_s: The duration of each iteration, and `cpu_s` the processor time of their thread.
     """
 
     traces: Packed | None
@@ -60,6 +61,8 @@ class BatchResult(NamedTuple):
     other_s: float
     check_s: float = 0.0
     is_trimmed: bool = False
+    times_s: Sequence[float] = ()
+    cpu_s: float = 0.0
 
 
 class BatchNote(str):

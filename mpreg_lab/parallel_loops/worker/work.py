@@ -160,6 +160,9 @@ class _Running:
         self._optional: list[int] = []
         self._changed: list[tuple[str, str]] = []
         self._work_s = 0.0
+        self._cpu_s = 0.0
+        self._times_s: list[float] = []
+        self._of_failed: dict[str, Any] = {}
         self._check_s = 0.0
         self._began_s = runtime.monotonic()
 
@@ -172,6 +175,7 @@ class _Running:
         error = None
         with self._recording(), ledger.watching(), noticing_network_errors():
             began_s = runtime.monotonic()
+            cpu_before_s = runtime.thread_time()
             for position, inputs in enumerate(all_inputs):
                 error = self._iteration(inputs, self._places.get(position))
                 trace, optional = recorder.end()
@@ -189,6 +193,8 @@ class _Running:
                 if error is not None:
                     break
             self._work_s = runtime.monotonic() - began_s
+            self._cpu_s = runtime.thread_time() - cpu_before_s
+        self._scope.update(self._of_failed)  # The recorder has removed the temporaries, which a debugger needs.
         check = self._loaded.check
         if check is not None and self._process is not None:
             began_s = runtime.monotonic()
@@ -219,11 +225,14 @@ class _Running:
         recorder = self._recorder
         self._scope.update(inputs)
         recorder.begin(places)
+        began_s = runtime.monotonic()
         try:
             self._work(recorder)
         except (Exception, SystemExit, NeedsNotebook) as error:  # noqa: BLE001  # The notebook raises it when its turn has come.
+            self._of_failed = dict(self._scope)
             return error
         finally:
+            self._times_s.append(runtime.monotonic() - began_s)
             if self._seeds.active:
                 recorder.trace.append((Event.GENERATORS.value, self._seeds.end_iteration()))
         return None
@@ -309,6 +318,8 @@ class _Running:
             other_s,
             self._check_s,
             is_trimmed,
+            times_s=self._times_s,
+            cpu_s=self._cpu_s,
         )
 
 

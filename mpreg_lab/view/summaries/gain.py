@@ -38,7 +38,9 @@ class PlainTime(NamedTuple):
 def plain_time(log: LoopLog) -> PlainTime:
     """Estimate the time of a loop that has ended."""
     here, nodes = log.here, log.on_nodes
-    most_s = here.wall_s + nodes.wall_s + log.in_order_s
+    # Plain Python runs an iteration once, even if the notebook has repeated it.
+    used = max(0.0, min(1.0, (log.done - log.cached - here.count) / max(1, nodes.count)))
+    most_s = here.wall_s + used * nodes.wall_s + log.in_order_s
     if not nodes.wall_s:
         return PlainTime(most_s, most_s, True)
     work_s, is_alike = _without_warming_up(log)
@@ -52,7 +54,7 @@ def plain_time(log: LoopLog) -> PlainTime:
         here_s = min(here_s, here.processor_s)
     if here.count and is_alike:
         work_s = min(work_s, nodes.count * _iteration_here_s(log, computes=computes))
-    return PlainTime(here_s + work_s + log.in_order_s, most_s, bool(here.count) or not computes)
+    return PlainTime(here_s + used * work_s + log.in_order_s, most_s, bool(here.count) or not computes)
 
 
 def _without_warming_up(log: LoopLog) -> tuple[float, bool]:

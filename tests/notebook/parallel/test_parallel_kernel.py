@@ -65,7 +65,7 @@ def outputs_of(client, cell, on_message=lambda message: None):
             outputs.append(content["text"])
         elif message["msg_type"] == "error":
             outputs.append((content["ename"], "\n".join(content["traceback"])))
-        elif data.get("text/plain") and not data["text/plain"].startswith("line "):
+        elif data.get("text/plain") and not re.match(r"line |\d+ iterations|The items of", data["text/plain"]):
             outputs.append(data)
 
     client.execute_interactive(textwrap.dedent(cell), output_hook=take, timeout=120, stop_on_error=False)

@@ -150,28 +150,6 @@ def test_a_slow_loop_in_order_says_why_once_and_a_brief_one_says_nothing(noteboo
     assert "line 5 needs 'total' from the iteration before" in slow.said
 
 
-@pytest.mark.parametrize("body", ["for i in items:\n    slow(i)", "return [slow(i) for i in items]"])
-def test_a_slow_cell_whose_loop_is_in_a_function_says_so(notebook, monkeypatch, body):
-    setup = f"def all_of(items):\n  {body}"
-
-    brief = notebook.compare(setup, "all_of(range(3))", "")
-    monkeypatch.setattr(loop, "SLOW_S", 0)
-    slow = notebook.compare(setup, "all_of(range(3))", "")
-
-    assert brief.said == ""
-    assert "line 2: all_of() has run in order" in slow.said
-
-
-@pytest.mark.parametrize("call", ["list(map(slow, [1]))", "pd.Series([1]).groupby([0]).transform(lambda g: slow(1))"])
-def test_a_slow_cell_that_hands_its_function_to_another_loop_says_so(notebook, monkeypatch, call):
-    brief = notebook.compare("", f"found = {call}", "")
-    monkeypatch.setattr(loop, "SLOW_S", 0)
-    slow = notebook.compare("", f"found = {call}", "")
-
-    assert brief.said == ""
-    assert "() calls its function in order" in slow.said
-
-
 def test_only_a_bounded_number_of_iterations_runs_ahead(notebook):
     notebook.begin("import itertools\nitems = itertools.count()\ndef f(i):\n  return slow(i) / (40 - i)")
 

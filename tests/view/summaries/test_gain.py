@@ -11,7 +11,7 @@ from tests.view import runs
 def gain_of(took_s, times_s, *, busy=1.0, here=None, **fields):
     """A loop whose first two iterations on nodes were the first of their nodes."""
     here = here or Timings()
-    log = LoopLog("line 2: for n", 0.0, took_s=took_s, done=len(times_s) + here.count, here=here, **fields)
+    log = LoopLog("line 2: for n", 0.0, took_s=took_s, here=here, **{"done": len(times_s) + here.count} | fields)
     log.first_here = here
     log.on_nodes = Timings(len(times_s), sum(times_s), busy * sum(times_s))
     log.first_on_nodes_s = dict(zip("ab", times_s, strict=False))
@@ -42,6 +42,7 @@ def test_work_that_is_slower_on_nodes_is_no_gain():
         "the GIL": gain_of(5.0, [5.0] * 32, busy=1 / 32, threads=32),
         "memory": gain_of(5.5, [1.0] * 10, here=Timings(1, 0.5, 0.5)),
         "threads of a library": gain_of(5.5, [0.2, 0.2, 1.8, 1.8, 3, 3], here=Timings(1, 0.5, 1.0)),
+        "repeated in the notebook": gain_of(6.0, [1.0] * 4, here=Timings(4, 4.0, 4.0), done=4),
         "compiling on each node": gain_of(5.0, [4.6, 4.6] + [0.1] * 8),
     }.items():
         assert not gain.verdict(gain.took_s).is_gain, cause

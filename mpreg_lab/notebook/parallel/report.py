@@ -1,0 +1,86 @@
+"""What a `%%mpreg_parallel` cell says at its end: what it has gained, or else where its time went."""
+
+from __future__ import annotations
+
+import ast
+import sys
+from typing import TYPE_CHECKING, Any
+
+from mpreg_lab import runtime
+from mpreg_lab.parallel_loops.runtime import loop
+from mpreg_lab.support.timed_output import is_in_nbval, is_wanted
+
+from .sampling import Sampler, Stack
+
+if TYPE_CHECKING:
+    from mpreg_lab.parallel_loops.runtime.site import Cell
+    from mpreg_lab.view.summaries.gain import Gain
+
+
+class Report:
+    """Watches a cell that is about to run. Call `end` in any case.
+
+    A brief cell says nothing, so the modules that speak are imported when they are needed.
+    """
+
+    def __init__(self, tree: ast.Module, variables: dict[str, Any], began_s: float) -> None:
+        self._statements = tree.body
+        self._variables = variables
+        self._began_s = began_s
+        self._processor_s = runtime.process_time()
+        self.sampler = Sampler(variables)
+
+    def end(self, cell: Cell, error: BaseException | None) -> None:
+        """Say what there is to say."""
+        samples = self.sampler.stop()
+        took_s = runtime.monotonic() - self._began_s
+        gain = cell.gain
+        if error is not None:
+            _offer_debugger(error)
+        elif gain is not None and (took_s >= loop.SLOW_S or gain.cached):
+            self._say_gain(cell, gain, samples, took_s)
+        elif gain is None and not cell.has_slow_loop and took_s >= 2 * loop.SLOW_S:
+            self._explain(cell, samples, took_s)
+
+    def _say_gain(self, cell: Cell, gain: Gain, samples: dict[Stack, float], took_s: float) -> None:
+        from mpreg_lab import terminal
+
+        if not is_wanted():
+            return
+        verdict = gain.verdict(took_s)
+        # Importing the widgets for this line alone would cost a good part of the gain.
+        display = sys.modules.get("mpreg_lab.notebook.progress_display")
+        if display is None or not display.conclude(verdict, cell.last_progress):
+            terminal.advise(str(verdict))
+        if verdict.is_gain or cell.is_explained or took_s < 2 * loop.SLOW_S:
+            return
+        if gain.took_s >= took_s / 2:
+            terminal.advise(f"line {cell.slowest_line}: {gain.why_none()}")
+        else:
+            others = {stack: time_s for stack, time_s in samples.items() if not _is_parallel(stack)}
+            self._explain(cell, others, took_s)
+
+    def _explain(self, cell: Cell, samples: dict[Stack, float], took_s: float) -> None:
+        busy = (runtime.process_time() - self._processor_s) / took_s
+        from mpreg_lab import terminal
+        from mpreg_lab.system.machine import usable_processors
+
+        from .slow_lines import SlowCell, explain
+
+        slow = SlowCell(self._statements, self._variables, samples, took_s, busy, usable_processors(), cell.refused)
+        if not is_in_nbval() and (text := explain(slow)):
+            terminal.advise(text)
+
+
+def _is_parallel(stack: Stack) -> bool:
+    return any(call.module.endswith(".parallel_run") for call in stack)
+
+
+def _offer_debugger(error: BaseException) -> None:
+    """Name the debugger after an exception that has no note about it, because no node was involved."""
+    from mpreg_lab import terminal
+    from mpreg_lab.parallel_loops.runtime.messages import HOW_TO_DEBUG
+    from mpreg_lab.values.packing.error_pickling import notes_of
+
+    if isinstance(error, Exception) and is_wanted() and HOW_TO_DEBUG not in notes_of(error):
+        terminal.advise(HOW_TO_DEBUG)

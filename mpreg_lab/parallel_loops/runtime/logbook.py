@@ -1,0 +1,235 @@
+"""Writes the log of a loop for its views. Only the first iterations get an entry, and the others are counted."""
+
+from __future__ import annotations
+
+import ast
+import linecache
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import CancelledError
+from itertools import islice
+from operator import mul
+from typing import TYPE_CHECKING, Any
+
+from mpreg_lab import runtime
+from mpreg_lab.parallel_loops.analysis.division import Division, Stage, lines_in
+from mpreg_lab.view.formats.cells import cells_of
+from mpreg_lab.workflow.loop_log import Cells, LoggedBatch, LoggedIteration, LoopLog, StagedLine, Timings
+
+from .outcomes import Outcomes, variables_in
+
+if TYPE_CHECKING:
+    from mpreg_lab.parallel_loops.worker.results import BatchResult
+    from mpreg_lab.workflow.record import RunRecord
+
+    from .prefetch import Iteration
+
+MOST_ENTRIES = 2000
+_BRIEFEST_S = 200e-6
+"""An entry takes some microseconds. Briefer iterations in the notebook get none, because most such loops stay there."""
+
+
+class Logbook:
+    """The iterations of a loop have their turns in order, so `log.done` is the number of the current one.
+
+    Args:
+        variables: Returns those of a `for` statement. None: the loop appends its results to `values`.
+
+    Attributes:
+        is_detailed: Whether the next stretch in the notebook should have entries.
+    """
+
+    def __init__(
+        self, title: str, node: Any, variables: Callable[[], Mapping[str, Any]] | None, values: list[Any]
+    ) -> None:
+        self.log = LoopLog(title, runtime.time())
+        self._node = node
+        self._variables = variables
+        self._values = values
+        self._began_s = runtime.monotonic()
+        self._outcomes: Outcomes | None = None
+        self.is_detailed = True
+        self._next_to_send = 0
+        self._stretch_from = 0
+        self._inner = 1
+        """How many iterations an item of the loop stands for."""
+
+    def _now_s(self) -> float:
+        return runtime.monotonic() - self._began_s
+
+    # --- in the notebook ---
+
+    def begin_stretch(self) -> None:
+        """Note that the cell runs the next items itself."""
+        self._stretch_from = self.log.done
+
+    def watched(self, items: Iterable[Any]) -> Iterable[Any]:
+        """Return items of a stretch, whose iterations are logged as the cell asks for the next one."""
+        return self._watching(items) if self.is_detailed else items
+
+    def _watching(self, items: Iterable[Any]) -> Iterator[Any]:
+        for item in items:
+            self.begin(variables_in(self._node.target, item))
+            yield item
+            self.end()
+
+    def end_stretch(self, count: int, wall_s: float, processor_s: float) -> None:
+        """Note the number of items in the stretch, and their time."""
+        log = self.log
+        log.done = self._stretch_from + count * self._inner
+        self.add_time_here(count * self._inner, wall_s, processor_s)
+        if not self.is_detailed:
+            self._outcomes = None  # It has missed iterations.
+        self.is_detailed = wall_s >= count * _BRIEFEST_S and len(log.iterations) < MOST_ENTRIES and self._inner == 1
+
+    def add_time_here(self, count: int, wall_s: float, processor_s: float) -> None:
+        """Note the time of iterations that have run as plain Python."""
+        here = self.log.here
+        if not here.count:
+            self.log.first_here = Timings(count, wall_s, processor_s)
+        here.count += count
+        here.wall_s += wall_s
+        here.processor_s += processor_s
+
+    def begin(self, variables: Mapping[str, Any]) -> None:
+        """Note that the current iteration begins as plain Python."""
+        log = self.log
+        self._next_to_send = max(self._next_to_send, log.done + 1)
+        if len(log.iterations) < MOST_ENTRIES or log.done in log.iterations:
+            self._watch_outcomes()
+            log.iterations[log.done] = LoggedIteration(_cells(variables), started_s=self._now_s())
+
+    def _watch_outcomes(self) -> None:
+        if self._outcomes is None and self._variables is not None:
+            self._outcomes = Outcomes(self._node.body, self._variables())
+
+    def end(self, values: Sequence[Any] = ()) -> None:
+        """Note that the current iteration has had its turn. `values` has its result, if the loop does not get that."""
+        log = self.log
+        entry = log.iterations.get(log.done)
+        if entry is not None:
+            entry.ended_s = self._now_s()
+            if self._outcomes is not None and self._variables is not None:
+                entry.results = self._outcomes.read(self._variables())
+            elif values := values or self._values:
+                entry.results = cells_of("result", values[0] if len(values) == 1 else values)
+        log.done += 1
+
+    def add_results(self, found: object) -> None:
+        """Take the results from the value of a comprehension. Those of its stretches were not seen before."""
+        log = self.log
+        if isinstance(found, list | dict) and len(found) == log.done and log.iterations:
+            values = found.values() if isinstance(found, dict) else found
+            for number, value in enumerate(islice(values, max(log.iterations) + 1)):
+                if number in log.iterations:
+                    log.iterations[number].results = cells_of("result", value)
+
+    # --- on nodes ---
+
+    def begin_run(self, items_done: int, items_left: int | None, left: int | None) -> None:
+        """Note that a parallel run begins. Of nested loops, it has more iterations `left` than the loop has items."""
+        log = self.log
+        if left and items_left and left > items_left and self._inner == 1:
+            self._inner = left // items_left
+            self.is_detailed = False
+            log.done = items_done * self._inner
+            log.here.count *= self._inner
+            log.first_here.count *= self._inner
+            log.iterations.clear()
+        log.total = None if left is None else log.done + left
+        self._next_to_send = log.done
+        self._watch_outcomes()
+
+    def sent(self, waiting: Iterable[Iteration], count: int, record: RunRecord, key: int) -> LoggedBatch:
+        """Note that a step runs the next iterations. `waiting` begins with the current one."""
+        log = self.log
+        record.loop = log
+        numbers = range(self._next_to_send, self._next_to_send + count)
+        self._next_to_send = numbers.stop
+        batch = LoggedBatch(record.table, key, numbers, (record.began_at or log.began_at) - log.began_at)
+        room = max(0, MOST_ENTRIES - len(log.iterations))
+        for number, iteration in zip(numbers[:room], islice(waiting, numbers.start - log.done, None), strict=False):
+            log.iterations[number] = LoggedIteration(_cells(iteration.variables), batch)
+        return batch
+
+    def take_back(self, batch: LoggedBatch) -> None:
+        """Note that the last batch is sent again."""
+        self._next_to_send = batch.numbers.start
+
+    def received(self, batch: LoggedBatch, result: BatchResult) -> None:
+        """Note the times of a batch."""
+        log = self.log
+        table, key = batch.table, batch.key
+        if table.status[key] == "cached":
+            log.cached += len(batch.numbers)
+            return
+        batch.times_s = times_s = result.times_s
+        processor_s = result.cpu_s
+        if (usage := table.usage.get(key)) is not None and usage.cpu_s is not None:
+            # This includes the threads of libraries, but also what the node has done around the work.
+            around_s = (table.ended_s[key] or 0.0) - (table.started_s[key] or 0.0) - result.work_s
+            processor_s = max(processor_s, usage.cpu_s - around_s)
+        log.on_nodes.count += len(times_s)
+        log.on_nodes.wall_s += sum(times_s)
+        log.on_nodes.processor_s += processor_s
+        log.squares += sum(map(mul, times_s, times_s))
+        if not log.first_on_nodes_s and not log.here.count:  # The notebook has only waited until now.
+            log.start_s = batch.origin_s + (table.ended_s[key] or 0.0) - result.work_s - result.other_s
+        log.first_on_nodes_s.setdefault(table.node[key] or "", times_s[0])
+
+    def fail(self, variables: Mapping[str, Any], batch: LoggedBatch | None) -> None:
+        """Give the current iteration an entry in any case."""
+        self.log.iterations.setdefault(self.log.done, LoggedIteration(_cells(variables), batch))
+
+    def close(self, error: BaseException | None, start_s: float) -> None:
+        """Note the end of a loop that has used nodes."""
+        from mpreg_lab.engine.output import failure
+
+        log = self.log
+        log.took_s = self._now_s()
+        log.start_s = max(log.start_s, start_s)
+        if error is None or isinstance(error, GeneratorExit):
+            log.status = "done"
+        elif isinstance(error, KeyboardInterrupt | CancelledError):
+            log.status = "cancelled"
+        else:
+            log.failure = failure(error)
+            log.status = "failed"
+
+
+def _cells(variables: Mapping[str, Any]) -> Cells:
+    cells: Cells = {}
+    for name, value in variables.items():
+        if type(value) is int and value.bit_length() < 64:
+            cells[name] = value
+        else:
+            cells |= cells_of(name, value)
+    return cells
+
+
+def staged_lines(node: ast.For, division: Division, file: str) -> list[StagedLine]:
+    """Return all lines of a loop, each with the stages of its statements."""
+    stages: dict[int, set[Stage]] = {}
+    reasons: dict[int, str] = {}
+    for line in lines_in(division.lines):
+        statements = [line.original] if line.blocks else ast.walk(line.original)
+        for statement in statements:
+            if isinstance(statement, ast.stmt):
+                stages.setdefault(statement.lineno, set()).add(line.stage)
+        if line.hoisted:
+            stages[line.original.lineno].add(Stage.WORK)
+        if line.reason is not None and not division.variables.context.scope.is_comprehension:
+            reasons.setdefault(line.original.lineno, line.reason.text)
+    found = []
+    for number in range(min(node.lineno, *stages), max(node.end_lineno or 0, *stages) + 1):
+        names = ", ".join(stage for stage in Stage if stage in stages.get(number, ()))
+        found.append(StagedLine(number, names, linecache.getline(file, number).rstrip(), reasons.get(number, "")))
+    return found
+
+
+def name_of_run(node: ast.For) -> str:
+    """Return a name such as `fit for depth`. The cache compares a loop with the last one of the same name."""
+    calls = [each.func for statement in node.body for each in ast.walk(statement) if isinstance(each, ast.Call)]
+    names = [getattr(call, "id", "") or getattr(call, "attr", "") for call in calls]
+    called = next((name for name in names if name.isidentifier() and name not in ("append", "print")), "loop")
+    variables = [name.id for name in ast.walk(node.target) if isinstance(name, ast.Name)]
+    return f"{called} for {', '.join(variables)}"
