@@ -1,6 +1,7 @@
 """Draws cells with loops, and compares `%%mpreg_parallel` with plain Python: `make oracle LOOPS=1`.
 
-The bodies mix independent lines with accumulators, failures, aliases, files, random draws and hidden state.
+The bodies mix independent lines with accumulators, failures, aliases, files, random draws and hidden state, also
+in modules, classes and the code that makes the items.
 """
 
 import argparse
@@ -97,6 +98,39 @@ def broken():
 def fed():
     for n in range(6):
         yield n + len(out)
+from tests.oracle.reservoir import reseed, reset
+LIMITS, outflow, fill = reset()
+class Valve:
+    width = 1.0
+    def passed(self, x):
+        return slow(x * self.width)
+valve = Valve()
+def rolled(x, _seeded=reseed(7)):
+    return slow(x) + random.random()
+def rolled_anew(x):
+    reseed(int(x))
+    return rolled(x)
+def stored(path, x):
+    with open(path, "w") as file:
+        file.write(str(x))
+def loaded(path):
+    with open(path) as file:
+        return slow(float(file.read()))
+inputs = [stored(f"{n}.in", n) or f"{n}.in" for n in range(30)]
+def consumed(path):
+    found = loaded(path)
+    os.remove(path)
+    return found
+def advancing():
+    for n in range(6):
+        Box.bump(box)
+        yield n
+def branching():
+    for n in range(6):
+        twigs = [n]
+        yield n, twigs
+        if not twigs:
+            return
 """
 
 _SET_UP_STATEMENTS = [(ast.unparse(node), bound_by(node)) for node in parse_module(SETUP).body]
@@ -116,11 +150,16 @@ _HEADERS = (
     "for i in chatty():",
     "for i in broken():",
     "for i in fed():",
+    "for i in advancing():",
+    "for i, twigs in branching():",
+    "for i, members in itertools.groupby([1, 1, 2, 3, 3, 3, 5]):",
     "for i in (n + count for n in range({n})):",
     "for outer in range(3):\n  for i in range(outer):",
     "for outer in (2, 0, 3, 0):\n  for i in range(outer):",
 )
 _OF_ITEMS = {
+    "twigs": ("if i == 2:\n  twigs.clear()", "{t} = slow(len(twigs))"),
+    "members": ("{t} = slow(len(list(members)))",),
     "record": ("record['w'] = {e}", "record['v'] += 1", "{t} = slow(record['v'])", "other.append(record)"),
     "item": ("{t} = slow(colours[item])", "{t} = item.bump()", "{t} = bumped(item, i)", "other.append(same(item))"),
     "row": ("frame.loc[i, 'y'] = slow(row['x'])", "row['x'] = {e}", "frame.loc[(i + 1) % 9, 'x'] = slow(row['x'])"),
@@ -130,6 +169,7 @@ _OF_ITEMS = {
 }
 _WORK = ("slow({a})", "slow({a})", "slow({a}) + slow({a})", "loud({a})", "{a} * 2", "of_global()", "seeding(i)")
 _RISKY = (
+    *("slow(outflow({a}))", "valve.passed({a})", "rolled({a})", "rolled_anew(i)", "loaded(inputs[i])"),
     *("failing({a})", "noted({a})", "counted({a})", "secretly({a})", "drawing({a})", "drawing_unseen({a})"),
     *("slow(rng.random())", "slow(dice.random())", "slow(np.random.rand())", "slow(sampler.random(1)[0, 0])"),
     *("slow(total)", "slow(last)", "slow(count)", "slow(len(alias))", "slow(weights.sum())", "slow(of_total())"),
@@ -146,6 +186,12 @@ _ORDERED = (
     *("np.random.seed(i)", "assert {a} != 4", "out.extend([{e} for j in range(2)])", "if i % 3 == 0:\n  maybe = {e}"),
 )
 _PASSAGES = (
+    "LIMITS['rate'] = i + 1.0\n{t} = slow(outflow(2))\nLIMITS['rate'] = 1.0",
+    "Valve.width = i + 1.0\n{t} = valve.passed(2)\nValve.width = 1.0",
+    "count += 1\nfill(count + len(out))\n{t} = slow(outflow(2))",
+    "total += 1\nstored(f'{{i}}.case', total)\n{t} = loaded(f'{{i}}.case')",
+    "table[i] = consumed(inputs[i])",
+    "out.append(rolled_anew(i))",
     "{t} = {e}\nif {t} > best:\n  best, winner = {t}, i",
     "entry = {{'i': i}}\nother.append(entry)\nentry['y'] = {e}",
     "values = np.ones(2) * {e}\ntotal += values.sum()\nweights += values\nvalues *= 2\nout.append(slow(values[0]))",
@@ -315,8 +361,12 @@ def outcomes(notebook: Notebook, seeds: Iterable[int]) -> Iterator[tuple[DrawnCe
         how = "travelled" if seen.here < plain.here else "came back" if "run twice" in seen.said else "stayed"
         differences = seen.differences(plain)
         # Files that iterations share, and items that have been read, are the only things that cannot be taken back.
-        if "may differ" in seen.said and (".npy" in seen.said or "noticed too late" in seen.said):
+        if "may differ" in seen.said and any(
+            text in seen.said for text in (".npy", "noticed too late", "from code that")
+        ):
             how, differences = "warned", []
+        elif lost := [name for name in plain.files if name.endswith(".in") and name not in seen.files]:
+            differences.append(f"removed ahead of their turn: {lost}")
         yield cell, how, differences and [*differences, seen.said]
 
 
