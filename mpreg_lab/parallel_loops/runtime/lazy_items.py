@@ -21,7 +21,7 @@ from .reach import Reach
 _REMOVE_FILES = frozenset(("unlink", "rmtree", "rmdir", "TemporaryDirectory", "NamedTemporaryFile", "chdir"))
 _REMOVE_WITH_MODULE = {"os": ("remove", "rename"), "shutil": ("move",)}
 """Lists and tables have methods with these names too."""
-_OF_DATA = ("builtins", "numpy", "pandas", "scipy")
+_OF_DATA = ("builtins", "numpy", "pandas", "pathlib", "scipy")
 """The iterators of libraries only read such objects, as that of `KFold.split` does."""
 _CHECK_REST = 50
 """The variables are compared again after this multiple of the time that it takes."""

@@ -36,6 +36,5 @@ def _contents(molecule: Any) -> tuple[Any, ...] | None:
 
 
 def _lasting(molecule: Any) -> tuple[Any, ...]:
-    """Descriptors cache their values as computed properties. Only charges are computed in order to be read there."""
-    has_charges = molecule.GetNumAtoms() > 0 and molecule.GetAtomWithIdx(0).HasProp("_GasteigerCharge")
-    return _binary(molecule, with_computed=False), bool(has_charges), vars(molecule)
+    """Leave out the computed properties, in which descriptors cache their values."""
+    return _binary(molecule, with_computed=False), vars(molecule)
