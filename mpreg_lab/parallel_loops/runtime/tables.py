@@ -11,7 +11,6 @@ from typing import Any, NamedTuple
 
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.parallel_loops.analysis.accesses import is_trivial
-from mpreg_lab.parallel_loops.worker.work import with_name
 from mpreg_lab.values.inspection.libraries import module_of
 
 from .loop import Loop
@@ -95,6 +94,8 @@ def applied(method: Any, name: str, function: Any, args: tuple[Any, ...], kwargs
 
 def private_variables(function: Any) -> dict[str, Any]:
     """Return the variables of the loop of a call. pandas tells the further arguments with the first item."""
+    from mpreg_lab.parallel_loops.worker.work import with_name
+
     return {_FUNCTION: function, _ARGS: (), _KWARGS: {}, _NAMED: with_name}
 
 
