@@ -6,10 +6,14 @@ import shutil
 
 import pytest
 
+from mpreg_lab.engine.tracking.outside import Outside
+from mpreg_lab.parallel_loops.worker.results import FORMAT, BatchResult
+from mpreg_lab.parallel_loops.worker.trace import Event
 from tests.stored.hits import FOLDERS, WAYS, answers_in, fixture_of, run_in
 
 RELEASES = ["66c23634", "8728cc5a", "1be54e67"]
-WITH_ITERATIONS = ["1be54e67"]
+WITH_ITERATIONS = ["1be54e67", "format-2"]
+"""A fixture for each format of cached iterations."""
 
 
 def without_stamps(results):
@@ -26,6 +30,11 @@ def test_the_cached_results_of_a_release_are_hits(release, way, tmp_path):
 @pytest.mark.parametrize("release", WITH_ITERATIONS)
 def test_the_cached_iterations_of_a_release_are_hits(release, way, tmp_path):
     assert_hits("cached_iterations.py", release, way, tmp_path)
+
+
+def test_a_new_field_or_event_of_cached_iterations_gets_a_new_format():
+    assert (FORMAT, len(BatchResult._fields), len(Outside._fields), max(Event)) == (2, 11, 5, 15)
+    assert f"format-{FORMAT}" in WITH_ITERATIONS
 
 
 def assert_hits(program, release, way, tmp_path):

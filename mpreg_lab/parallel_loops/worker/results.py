@@ -18,6 +18,11 @@ from mpreg_lab.values.unpickling import load_with
 from .places import Places, follow
 from .rows import Row, RowReader
 
+FORMAT = 2
+"""The cache stores a `BatchResult`. Increment this, once per release, if it or its traces get a new field or event.
+
+A new field needs a default, because earlier formats are still read. Format 1 is the plain tuple, without a number.
+"""
 _INLINE_BYTES = 4096
 _FILES = (io.TextIOWrapper, io.BufferedReader, io.BufferedWriter, io.BufferedRandom)
 
@@ -63,6 +68,17 @@ class BatchResult(NamedTuple):
     is_trimmed: bool = False
     times_s: Sequence[float] = ()
     cpu_s: float = 0.0
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return result_of_format, (FORMAT, *self)
+
+
+def result_of_format(number: int, *fields: Any) -> BatchResult:
+    """Restore a result. One of a later release has no traces, so that the notebook runs its iteration."""
+    if number <= FORMAT:
+        return BatchResult(*fields)
+    problem = f"a later release of mpreg_lab has cached it, in format {number}. Upgrade, or clear the cache"
+    return BatchResult(None, [], [None], False, ("", problem), 0.0, 0.0)
 
 
 class BatchNote(str):

@@ -11,6 +11,7 @@ import pytest
 
 from mpreg_lab.errors import UnserialisableResultError
 from mpreg_lab.parallel_loops.runtime.reach import Reach
+from mpreg_lab.parallel_loops.worker import results
 
 FIGURES = "import matplotlib.pyplot as plt\nplt.close('all')\nout = []\n"
 
@@ -26,6 +27,17 @@ def test_the_rate_holds_for_each_iteration(notebook):
 
     steps = notebook.shell.user_ns["cluster"].runs[-1].workflow.steps
     assert [(step.rate, step.rate_per_s) for step in steps] == [(200, 2)] * 3
+
+
+def test_iterations_that_a_later_release_has_cached_run_in_the_notebook(notebook, monkeypatch):
+    cell = "out = [slow(i + 100) for i in range(3)]"
+    assert notebook.compare("", cell, "--always --cache").here == 0
+    monkeypatch.setattr(results, "FORMAT", results.FORMAT - 1)
+
+    seen = notebook.compare("", cell, "--always --cache")
+
+    assert seen.here == 3
+    assert "later release" in seen.said
 
 
 def test_standard_error_is_replayed_in_order(notebook):
