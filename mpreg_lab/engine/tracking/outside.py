@@ -72,13 +72,12 @@ class OutsideLedger(Ledger):
         """Return what has happened since the last call. None: nothing."""
         while self._given:
             name, stamp = self._given.popitem()
-            if name in self._written:
+            if name in self._written or name in self._read:
                 continue
             if stamp_of(name) == stamp:
-                self._read.setdefault(name, stamp)
+                self._read[name] = stamp
             else:
                 self._written.add(name)
-                self._rereads |= self._read.pop(name, None) is not None
         if not (self._read or self._listed or self._written or self.untracked):
             return None
         while self._databases:  # Their writes are not seen.

@@ -180,6 +180,11 @@ def _can_read_unseen(parts: Parts, codes: list[CodeType]) -> bool:
     return duckdb.may_be_bypassed(parts)
 
 
+def are_observed(libraries: Collection[str]) -> bool:
+    """Whether all that these packages do with files is seen."""
+    return _OBSERVED.issuperset(libraries) and "subprocess" not in libraries
+
+
 def paths_for_native_code(parts: Parts, work: FunctionType, imported: set[str]) -> list[str]:
     """Return the names of files in the code and the single values of some work, if it can open files unseen.
 
@@ -189,8 +194,9 @@ def paths_for_native_code(parts: Parts, work: FunctionType, imported: set[str]) 
     """
     functions = [work, *(each for each in parts.references if type(each) is FunctionType)]
     own = [each for each in functions if not is_library(each.__globals__.get("__name__"))]
-    is_observed = imported <= _OBSERVED and "subprocess" not in {*imported, *parts.libraries}
-    if is_observed and not _can_read_unseen(parts, [function.__code__ for function in own]):
+    if are_observed(imported | parts.libraries) and not _can_read_unseen(
+        parts, [function.__code__ for function in own]
+    ):
         return []
     values = [part.value for part in parts.found]
     for function in own:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from mpreg_lab.engine.tracking.outside import Outside
+from mpreg_lab.engine.tracking.watch import are_observed
 from mpreg_lab.parallel_loops.analysis.accesses import FIGURE
 from mpreg_lab.parallel_loops.earlier_cells import observed_seeds
 from mpreg_lab.parallel_loops.reasons import Cause, Conflict, Reason
@@ -27,7 +28,7 @@ class Conflicts:
         self._follows_seeds = not prepared.options.independent and prepared.options.seed is None
         self._draws_here = FIGURE in division.ordered.reads
         self._opens_figure = FIGURE in variables.own_state and variables.whole.figure_acts[0] == "opens"
-        self.files = SharedFiles(prepared.paths_for_native_code())
+        self.files = SharedFiles(prepared.paths_for_native_code(), is_observed=are_observed(prepared.libraries))
 
     def in_batch(self, result: BatchResult) -> Conflict | None:
         """Check the iterations of one batch together."""

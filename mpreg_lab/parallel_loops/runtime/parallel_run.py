@@ -45,7 +45,7 @@ from .prefetch import Iteration, Prefetcher
 from .preparation import Prepared, reason_of
 from .replay import Player
 from .returned import Returned, iterations_of, reason_for_error
-from .shared_files import outdated_reads, short
+from .shared_files import outdated_reads, short, spoiled_input
 from .weights import item_pass_s
 
 if TYPE_CHECKING:
@@ -143,7 +143,7 @@ class ParallelRun:
             if reader.unsent:
                 self.meter.item_pass_s = item_pass_s(reader.unsent[0].inputs.values())
                 self._nodes.need(reader.libraries)
-        if self._is_time_to_send():
+        if (not self._ran_here or self._conflicts.files.are_settled) and self._is_time_to_send():
             reason = self._prepared.changed_here(has_run_work=True) if self._ran_here else None
             if reason is not None:
                 self._goes_on(Conflict(reason))
@@ -204,7 +204,7 @@ class ParallelRun:
         can_be_sent = self._prepared.sent_work is not None  # This takes the snapshot.
 
         def is_undisturbed() -> bool:
-            is_unchanged = self._prepared.changed_here(has_run_work=True) is None
+            is_unchanged = self._prepared.changed_here(has_run_work=True) is None and self._conflicts.files.are_settled
             return can_be_sent and self.reason is None and is_unchanged and reader.are_unsent_as_read()
 
         reader.unsent.popleft()
@@ -228,6 +228,8 @@ class ParallelRun:
             if (conflict := self._conflicts.after_run_here(outside)) is not None:
                 self._goes_on(conflict)
             reason = reason or self._prepared.changed_here(has_run_work=True)
+        else:
+            reason = reason or self._conflicts.files.after_run_alone()
         if reason is not None:
             self._goes_on(Conflict(reason))
         return True
@@ -525,12 +527,17 @@ class ParallelRun:
             are_later_valid: Whether the cause concerns only one iteration, so that all results are kept.
             first: The iteration that has just had its turn, if it is the cause.
         """
+        self._collect()
+        if (spoiled := spoiled_input(returned.outside for returned in self._returned)) is not None:
+            if not self._has_warned:
+                self._has_warned = self.is_explained = True
+                messages.say_may_differ(self._line, *spoiled)
+            are_later_valid = True  # Their results are at least as close to Python's as those of a second run.
         first = first or next(iter(self.waiting), None)
         if first is not None and (has_begun or self._replayed) and not self.is_explained:
             self.is_explained = True
             messages.say_repeated(self._line, reason, repr(Batch([first.variables], False)), has_begun)
         self.reason = self.reason or reason
-        self._collect()
         for returned in () if are_later_valid else self._returned:
             if not returned.irreversible:
                 returned.discard()

@@ -21,9 +21,12 @@ class SharedFiles:
 
     Args:
         named: The paths that each iteration can give to native code.
+        is_observed: Whether the work only writes files in ways that are seen.
     """
 
-    def __init__(self, named: Iterable[str]) -> None:
+    def __init__(self, named: Iterable[str], *, is_observed: bool) -> None:
+        self._is_observed = is_observed
+        self._changed_here: set[str] = set()
         self._began_ns = runtime.time_ns()
         self._named = {os.path.abspath(path): stamp_of(path) for path in named}  # noqa: PTH100
         self._read: set[str] = set()
@@ -37,7 +40,14 @@ class SharedFiles:
         """Check an iteration whose turn has come, and note its files."""
         stale = [path for path in outside.read if path in self._written]
         stale += outside.listed & self._folders
-        stale += outdated_reads(outside)
+        outdated = [path for path in outdated_reads(outside) if path not in self._written]
+        rewritten = []
+        if self._is_observed:
+            stale += outdated
+        else:
+            # It may have written them itself, as after `if not exists(path)`, and must not do that twice.
+            outside.written.update(outdated)
+            rewritten = [path for path in outdated if outside.read[path] is not None]
         recent = {path for path, stamp in outside.read.items() if self._is_recent(stamp)} - self._written
         folders = set(map(os.path.dirname, outside.written))
         overtaken = sorted((outside.written & self._read) | (folders & self._listed) | (recent & self._recent))
@@ -48,14 +58,18 @@ class SharedFiles:
         self.note_written(outside.written)
         if overtaken or twice:
             return Conflict(_shared((overtaken or twice)[0]), _OVERTAKEN if overtaken or outside.rereads else "")
+        if rewritten:
+            reason = Reason(0, f"reads {short(rewritten[0])}, which has changed since", Cause.FILES)
+            return Conflict(reason, "native code of that iteration or of another one may have written it")
         if stale:
             return Conflict(Reason(0, f"reads {short(stale[0])}, which an earlier iteration writes", Cause.FILES))
         return None
 
     def conflict_of_notebook(self, outside: Outside) -> Conflict | None:
         """The same for one that the notebook has run. It was in its turn, so only later ones can have disturbed it."""
+        outdated = outdated_reads(outside)
         self.conflict_of(outside)
-        for path in outdated_reads(outside):
+        for path in outdated:
             if outside.read[path] is not None:
                 return Conflict(_shared(path), _OVERTAKEN)
         return None
@@ -76,11 +90,28 @@ class SharedFiles:
 
     def changed_unseen(self, seen: Iterable[Outside | None]) -> Conflict | None:
         """Check the named files after a batch."""
-        changed = {path for path, stamp in self._named.items() if stamp_of(path) != stamp}
+        changed = self._changed_named()
         for path in sorted(changed.difference(*(outside.written for outside in seen if outside is not None))):
             del self._named[path]
             return Conflict(_shared(path), "native code may have added to that file")
         return None
+
+    def after_run_alone(self) -> Reason | None:
+        """Check the named files after an iteration in the notebook, before any was sent. The first may fill a cache."""
+        changed = self._changed_named()
+        again = sorted(changed & self._changed_here)
+        self._changed_here = changed
+        self._named |= {path: stamp_of(path) for path in changed}
+        self._began_ns = runtime.time_ns()
+        return _shared(again[0]) if again else None
+
+    @property
+    def are_settled(self) -> bool:
+        """Whether the notebook's current and last iteration have left the named files alone."""
+        return not self._changed_here and not self._changed_named()
+
+    def _changed_named(self) -> set[str]:
+        return {path for path, stamp in self._named.items() if stamp_of(path) != stamp}
 
     def _is_recent(self, stamp: Stamp) -> bool:
         return stamp is not None and self._began_ns < stamp[0] <= runtime.time_ns()
@@ -89,6 +120,19 @@ class SharedFiles:
 def outdated_reads(outside: Outside) -> list[str]:
     """Return the files that are not as an iteration has read them."""
     return [path for path, stamp in outside.read.items() if path not in outside.written and stamp_of(path) != stamp]
+
+
+def spoiled_input(seen: Iterable[Outside | None]) -> Conflict | None:
+    """Return why repeating these consecutive iterations would not help: one has changed what an earlier one needs."""
+    needed: set[str] = set()
+    for outside in filter(None, seen):
+        needed |= outside.listed
+        for path in sorted(outside.written):
+            is_listed = os.path.dirname(path) in needed and stamp_of(path) is not None  # noqa: PTH120
+            if path in needed or is_listed:
+                return Conflict(_shared(path), _OVERTAKEN)
+        needed.update(outside.read)
+    return None
 
 
 def short(path: str) -> str:

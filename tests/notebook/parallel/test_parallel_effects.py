@@ -246,3 +246,32 @@ def test_the_cache_sees_the_file_that_is_the_item(notebook, service):
     notebook.run(cell)
 
     assert [path for path, count in service.asked.items() if count > 1] == ["/2.txt"]
+
+
+def test_an_iteration_is_not_repeated_on_an_input_that_a_later_one_has_overwritten(notebook, service):
+    function = """
+def shift(i):
+    Path(names[i]).write_text(Path(names[i + 1]).read_text() + "+")
+    os.makedirs(f"done/{i}", exist_ok=True)
+    while not os.path.isdir("done/1"):
+        time.sleep(0.01)
+"""
+    notebook.begin(service.setup + INBOX + function)
+
+    seen = notebook.run("%%mpreg_parallel --always\nfor i in range(2):\n  shift(i)")
+
+    assert ("may differ" in seen.said, "in order" in seen.said) == (True, False)
+
+
+def test_an_iteration_may_write_unseen_what_it_has_found_missing(notebook, service):
+    function = """
+def convert(i):
+    if os.path.exists(f"{i}.out"):
+        return None
+    subprocess.run([sys.executable, "-Sc", f"open('{i}.out', 'w')"], check=True)
+    return slow(i)
+"""
+
+    seen = notebook.compare(service.setup + function, "v = [convert(i) for i in range(3)]")
+
+    assert (seen.here, seen.said) == (0, "")
