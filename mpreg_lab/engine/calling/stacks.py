@@ -60,6 +60,7 @@ def is_ours(file: str) -> bool:
 
 
 def _text(stack: Iterable[Place]) -> str:
-    frames = [traceback.FrameSummary(*place) for place in stack if not is_ours(place[0])]
+    # The generated function of a parallel loop has the file of its cell.
+    frames = [traceback.FrameSummary(*place) for place in stack if not is_ours(place[0]) and place[2] != "<loop>"]
     lines = traceback.format_list(frames[-_MOST_FRAMES:])
     return with_cell_names("".join(lines).rstrip()) or "  (in code that is not written in Python)"

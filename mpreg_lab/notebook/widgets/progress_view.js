@@ -83,7 +83,7 @@ function createLine(model, parent) {
     setText(toggle, stack.hidden ? "Show stack" : "Hide stack");
     done.style.width = `${line.total ? (100 * line.done) / line.total : 0}%`;
     failed.style.width = `${line.total ? (100 * line.failed) / line.total : 0}%`;
-    cancel.hidden = line.status !== "running";
+    cancel.hidden = line.status !== "running" || !line.can_cancel;
     setText(details, model.get("is_open") ? "Hide details" : "Details");
     details.setAttribute("aria-expanded", String(model.get("is_open")));
   };

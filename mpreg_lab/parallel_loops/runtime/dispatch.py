@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter, deque
 from collections.abc import Callable
+from concurrent.futures import CancelledError
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.client.loop.stream import Stream, StreamedCall
 from mpreg_lab.client.runs.failed_items import DebugNote, ItemNote, ResultsNote
 from mpreg_lab.engine.settings.caller_context import CallerContext
+from mpreg_lab.errors import MpregError, RunCancelledError
 from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.policy import Costs
 from mpreg_lab.parallel_loops.worker.results import BatchNote, BatchResult
@@ -200,6 +203,8 @@ class Dispatcher:
             self.is_stopped = True
             raise
         batch = self.sent.popleft().batch
+        if isinstance(result, RunCancelledError):  # As by the button Cancel. The notebook must not run the rest.
+            result = CancelledError("the loop was cancelled")
         if isinstance(result, BaseException):
             if not self._is_withdrawn:
                 self._stream.offer_results(result, [])  # For `%mpreg debug`.
@@ -254,7 +259,10 @@ class Dispatcher:
             self.is_stopped = self.is_loss = True
 
     def remove_notes(self, error: BaseException) -> None:
-        """Remove the notes that only mean something for `parallel_map`, or that speak of a batch."""
+        """Remove the notes that only mean something for `parallel_map`, and what speaks of a batch."""
+        if isinstance(error, MpregError | CancelledError) and error.args:
+            step = rf"step '{re.escape(self._name)}\[\d+\]'( \([\w ]+\))?"
+            error.args = (re.sub(step, "an iteration", str(error.args[0])), *error.args[1:])
         notes = notes_of(error)
         kept: list[str] = []
         for note in notes:

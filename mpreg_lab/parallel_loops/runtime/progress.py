@@ -31,7 +31,7 @@ class LoopProgress(Progress):
         return self.loop.status != "running"
 
     def line(self) -> ProgressLine:
-        return replace(super().line(), has_bar=not self.loop.has_own_bar)
+        return replace(super().line(), has_bar=not self.loop.has_own_bar, can_cancel=not self.is_over)
 
     def _waited(self) -> tuple[float, int]:
         return self.loop.took_s or runtime.time() - self.loop.began_at, self.loop.cached

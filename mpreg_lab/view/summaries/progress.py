@@ -22,6 +22,7 @@ class ProgressLine(msgspec.Struct, frozen=True):
         earlier: The headlines of other loops of the same cell.
         stuck: An item that runs far longer than the others, with its time. There is then no time left.
         has_bar: False: the user's code shows one.
+        can_cancel: False: the rest runs in the notebook, where only Stop ends it.
         is_gain: False: the calls have succeeded, but that has not made their cell faster.
     """
 
@@ -34,6 +35,7 @@ class ProgressLine(msgspec.Struct, frozen=True):
     earlier: tuple[str, ...] = ()
     stuck: str = ""
     has_bar: bool = True
+    can_cancel: bool = True
     is_gain: bool = True
 
 
