@@ -157,11 +157,13 @@ class _Walk:
         return assigned
 
     def _statement(self, statement: ast.stmt, before: set[str]) -> _Assigned:
+        if isinstance(statement, ast.Match):
+            return self._match(statement, before)
         inside = set(before)
         for part in header_of(statement):
             inside |= named_first(part)
             self.live |= self._reads_of(part) - inside
-            if not isinstance(part, ast.expr | ast.Match | ast.TryStar) or isinstance(statement, ast.For):
+            if not isinstance(part, ast.expr | ast.TryStar) or isinstance(statement, ast.For):
                 inside |= _always_bound(part)
         match statement:
             case ast.Break() | ast.Continue():
@@ -191,6 +193,20 @@ class _Walk:
             case [] if is_elif and self._is_hopeful and taken is not None:
                 return taken
         return _in_all([taken, self.block(statement.orelse, before)])
+
+    def _match(self, statement: ast.Match, before: set[str]) -> _Assigned:
+        self.live |= self._reads_of(statement.subject) - before
+        paths = []
+        for case in statement.cases:
+            self.live |= self._reads_of(case.pattern) - before
+            inside = before | bound_by(case.pattern)
+            if case.guard is not None:
+                self.live |= self._reads_of(case.guard) - inside
+            paths.append(self.block(case.body, inside))
+        match statement.cases[-1]:
+            case ast.match_case(ast.MatchAs(None), None):  # It matches anything.
+                return _in_all(paths)
+        return _in_all(paths if self._is_hopeful and any(paths) else [*paths, before])
 
     def _loop(self, statement: ast.For | ast.While, before: set[str], inside: set[str]) -> _Assigned:
         outer_jumps = self.at_jumps

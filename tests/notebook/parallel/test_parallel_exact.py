@@ -167,6 +167,8 @@ IN_ORDER = {
     "StopIteration": "for i in range(3):\n  out.append(slow(i))\n  next(iter(range(1 - i)))",
 }
 IN_PARALLEL = {
+    "match": "for i in range(3):\n  match i:\n    case 1:\n      y = slow(i)\n    case n:\n      y = slow(-n)\n"
+    "  out.append(y)",
     "a generator that only reads": "for day in reading():\n  out.append(slow(world.time + day))",
     "a changed group that is dropped": "for k, part in table.groupby('k'):\n  out.append(mark(part))",
     "sets without their order": "world.s = set(letters)\nv = [slow(len(s & world.s)) for s in [set('ab'), set('az')]]",
