@@ -14,6 +14,7 @@ class Cause(Enum):
     # The text of the loop.
     AWAIT = auto()
     BREAK = auto()
+    CLOSURE = auto()
     CONTINUE = auto()
     DEFINITION = auto()
     LAPS = auto()

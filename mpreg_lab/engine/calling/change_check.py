@@ -171,8 +171,28 @@ def _code_in(found: Fingerprint) -> list[object]:
 
 def _rebound(noted: Mapping[str, Any], found: Mapping[str, Any]) -> Iterator[str]:
     for name in {**noted, **found}:
-        if noted.get(name, _ABSENT) is not found.get(name, _ABSENT):
+        old, new = noted.get(name, _ABSENT), found.get(name, _ABSENT)
+        if old is not new and not _is_same_definition(old, new):
             yield name
+
+
+def _is_same_definition(old: Any, new: Any) -> bool:
+    """Whether a member of a class has only been unpickled again, as it is with the arguments of each further step."""
+    kind = type(old)
+    if kind is not type(new) or not (kind in (frozenset, tuple, str) or hasattr(kind, "__get__")):
+        return False
+    read = _Reading(LastingFingerprints(is_strict=True))
+    first, second = read(old), read(new)
+    if first.unknown or not _are_equal(first, second):
+        return False
+    states = [
+        [_captured_by(each) for each in found.references if type(each) is FunctionType] for found in (first, second)
+    ]
+    return _are_equal(read(states[0]), read(states[1]))
+
+
+def _captured_by(function: FunctionType) -> tuple[Any, ...]:
+    return _state_of_function(function), [_content_of(cell, "") for cell in function.__closure__ or ()]
 
 
 def _state_of_function(function: FunctionType) -> tuple[Any, ...] | None:

@@ -12,7 +12,7 @@ from typing import Any
 
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
-from mpreg_lab.parallel_loops.analysis.rewriting import ADD, WrittenLoop
+from mpreg_lab.parallel_loops.analysis.rewriting import ADD, NAMED, WrittenLoop
 from mpreg_lab.parallel_loops.analysis.stages import Origin, compile_expression, compile_statement, compile_unpacking
 from mpreg_lab.parallel_loops.runtime.items import Sources, repeatable
 from mpreg_lab.parallel_loops.runtime.logbook import name_of_run
@@ -107,7 +107,11 @@ def _predict(
         raise _UnknownError("the items come from a call or an iterator")
     sources = Sources()
     items = sources.add(eval(compile_expression(expression, origin), globals_))  # noqa: S307
-    scope = Scope.of_cell(globals_) if loop.kind == "for" else Scope.of_comprehension(globals_, {ADD: []})
+    scope = (
+        Scope.of_cell(globals_)
+        if loop.kind == "for"
+        else Scope.of_cell(globals_).for_comprehension({ADD: [], NAMED: {}})
+    )
     planner = Planner(node, options, origin, sources, lambda: scope, Nodes(options, globals_))
     if not planner.begins_in_parallel() or planner.prepared is None:
         return ["It would begin in the notebook, without the cache."]

@@ -14,7 +14,7 @@ from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.parallel_loops.analysis.accesses import AccessReader
 from mpreg_lab.parallel_loops.analysis.division import divide
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
-from mpreg_lab.parallel_loops.analysis.rewriting import ADD, WrittenLoop, rewrite
+from mpreg_lab.parallel_loops.analysis.rewriting import ADD, NAMED, WrittenLoop, rewrite
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext
 from mpreg_lab.parallel_loops.earlier_cells import seeded_generators
 from mpreg_lab.parallel_loops.reasons import Reason
@@ -40,7 +40,7 @@ def describe(source: str, filename: str, globals_: dict[str, Any], options: Cell
 
     rewrite(parse_module(source, filename), register)
     if not loops:
-        return "The cell has no loop outside of functions, so it runs as it does without the magic."
+        return "The cell has no loop outside of functions. Those in functions are examined when they run."
     statements = parse_module(source, filename).body
     report = []
     for loop in sorted(loops, key=lambda loop: loop.node.lineno):
@@ -112,7 +112,11 @@ def _report(
         reason = Reason(0, f"changes {shared[0]!r}", variable=shared[0]) if shared else None
         yield _in_order(loop, reason) if reason else f"{loop.title}: parallel, if it is a method of pandas"
         return
-    scope = Scope.of_cell(namespace) if loop.kind == "for" else Scope.of_comprehension(namespace, {ADD: []})
+    scope = (
+        Scope.of_cell(namespace)
+        if loop.kind == "for"
+        else Scope.of_cell(namespace).for_comprehension({ADD: [], NAMED: {}})
+    )
     has_own_items = ast.unparse(node.iter).endswith(".iterrows()") or ".groupby(" in ast.unparse(node.iter)
     context = LoopContext(scope, seeded, {}, options.runs_here(globals_), has_own_items)
     division = divide(node.body, bound_by(node.target), context)

@@ -81,8 +81,9 @@ def read_options(
     )
 
 
-_MORE = """Only loops outside of functions travel: for statements, comprehensions, and
-apply and map of pandas. Their lines run in three stages:
+_MORE = """It reaches for statements, comprehensions, and apply and map of pandas, also in
+the functions that the cell calls, and the searches and ensembles of
+scikit-learn. The lines of a loop run in three stages:
 
   before   in order, in the notebook: rows = rng.choice(n)   fold += 1
   work     in parallel: all that needs nothing from earlier iterations
@@ -232,7 +233,7 @@ class Transformers(ast.NodeTransformer):
         began_s = runtime.monotonic()  # The first cell also waits for these imports.
         from mpreg_lab.cells.reading.trees import copied_tree
         from mpreg_lab.parallel_loops.analysis.rewriting import CLOCK, SITES, rewrite
-        from mpreg_lab.parallel_loops.runtime.site import Cell, Site
+        from mpreg_lab.parallel_loops.runtime.site import Cell
 
         from .report import Report
         from .shown_values import lines_with_values, reason_for
@@ -240,7 +241,7 @@ class Transformers(ast.NodeTransformer):
         written, cell = cell, copied_tree(cell)
         shown_lines = []
         if flags is not None:
-            self._running = Cell(_options_in(flags, self._shell))
+            self._running = Cell(_options_in(flags, self._shell), self._shell.user_ns, self._add_site)
             if self._report is not None:  # That cell runs this one.
                 self._report.sampler.stop()
             self._report = Report(written, self._shell.user_ns, began_s)
@@ -257,12 +258,15 @@ class Transformers(ast.NodeTransformer):
         def register(loop: Any) -> int:
             if loop.kind == "for" and loop.obstacle is None:
                 loop = replace(loop, obstacle=reason_for(loop.node, shown_lines))
-            number = next(self._numbers)
-            self._sites[number] = Site(loop, running)
-            return number
+            return running.register(loop)
 
         _announce_magics(cell)
-        return rewrite(cell, register)
+        return rewrite(cell, register, running.callees.number)
+
+    def _add_site(self, site: object) -> int:
+        number = next(self._numbers)
+        self._sites[number] = site
+        return number
 
     def _seed_until_end_of_cell(self, seed: int, cell: ast.Module) -> None:
         from mpreg_lab.cells.reading.seeds import seeded_in

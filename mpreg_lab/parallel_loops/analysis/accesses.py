@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import ast
 import builtins
+import inspect
 import re
 import sys
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
 from pathlib import PurePath
@@ -138,6 +139,7 @@ class AccessReader:
         globals_: The global variables of the notebook's functions.
         loop: The statements of the loop. The variables that they assign have unknown values.
         is_hopeful: Whether to overlook the branches of functions that the loop does not seem to take.
+        name_of_global: See `Scope`.
     """
 
     def __init__(
@@ -147,11 +149,15 @@ class AccessReader:
         loop: Iterable[ast.AST],
         *,
         is_hopeful: bool = False,
+        name_of_global: Callable[[str], str] = str,
     ) -> None:
         self.namespace = namespace
         self._globals = globals_
+        self._name_of_global = name_of_global
         nodes = [node for statement in loop for node in ast.walk(statement)]
         self._attributes = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
+        # In a function, a method can have a variable such as "self.fit".
+        self._attributes |= {node.id.partition(".")[2] for node in nodes if isinstance(node, ast.Name)}
         self._syntax = _Syntax(namespace, nodes, {name for statement in loop for name in bound_by(statement)})
         self.unknown = self._syntax.unknown
         self._switches = Switches(nodes, namespace, self.unknown) if is_hopeful else None
@@ -160,7 +166,7 @@ class AccessReader:
 
     def with_loop(self, loop: Sequence[ast.AST]) -> AccessReader:
         """Return a reader for another version of the same loop, which need not look into the same values again."""
-        reader = AccessReader(self.namespace, self._globals, loop)
+        reader = AccessReader(self.namespace, self._globals, loop, name_of_global=self._name_of_global)
         reader._switches = self._switches
         reader._of_values = self._of_values
         reader._syntax.bodies = self._syntax.bodies
@@ -203,6 +209,11 @@ class AccessReader:
                 accesses.in_methods |= self._variables_of(function)
         for function in self._in_use(functions):
             self._add_effects(function, accesses)
+        read = accesses.reads, accesses.in_functions, accesses.in_methods
+        for names in (*read, accesses.rebinds, accesses.changes, accesses.deep):
+            renamed = set(map(self._name_of_global, names))
+            names.clear()
+            names.update(renamed)
         return accesses
 
     def of_code(self, code: CodeType) -> Accesses:
@@ -376,6 +387,8 @@ class _Syntax:
                 self._store(node.value, accesses)
             case ast.AugAssign(ast.Name(name)) | ast.Name(name, ast.Del()):
                 accesses.reads.add(name)
+            case ast.AugAssign(ast.Attribute(owner, name)) if _has_number(self._value(owner), name):
+                pass  # It only assigns the attribute.
             case ast.AugAssign(target):
                 accesses.change(target)
             case ast.Constant(str(text)):
@@ -608,6 +621,10 @@ def _writing_modes(call: ast.Call, name: str) -> list[str]:
     arguments = [*call.args, *(keyword.value for keyword in call.keywords)]
     texts = [node.value for node in arguments if isinstance(node, ast.Constant) and isinstance(node.value, str)]
     return [text for text in texts if re.fullmatch(r"[wax][bt+]*|r[bt]?\+[bt]?", text)]
+
+
+def _has_number(owner: Any, name: str) -> bool:
+    return isinstance(inspect.getattr_static(owner, name, None), int | float)
 
 
 def _may_change(method: str) -> bool:

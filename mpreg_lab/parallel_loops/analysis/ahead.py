@@ -17,7 +17,8 @@ from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.values.copies.copying import IMMUTABLE
 
 from .accesses import Accesses, Cost, variable_in
-from .liveness import evaluated_parts, header_of, jumps_in, statements_in
+from .jumps import decision_of, undecided_jumps
+from .liveness import evaluated_parts, header_of, statements_in
 from .variables import LoopVariables
 
 Simple = ast.Assign | ast.AugAssign | ast.Expr
@@ -171,8 +172,6 @@ def _chosen(variables: LoopVariables) -> list[ast.stmt]:
     accesses = {statement: variables.accesses(statement) for statement in variables.body}
     chosen = []
     for statement in variables.body:
-        if any(jumps_in([statement])):
-            break
         if _can_be_undone(statement, accesses[statement], variables):
             chosen.append(statement)
     while True:
@@ -180,11 +179,14 @@ def _chosen(variables: LoopVariables) -> list[ast.stmt]:
         foreign = others.assigns | others.rebinds | others.changes | others.fits | variables.changed_by(others)
         foreign |= others.reads & variables.generators
         kept = [each for each in chosen if foreign.isdisjoint(accesses[each].reads | accesses[each].assigns)]
+        # Whether an iteration reaches a line must be known ahead too.
+        decided = {name for each in kept for name in accesses[each].assigns}
+        kept = [each for each in kept if not undecided_jumps(variables.body[: variables.body.index(each)], decided)]
         if kept == chosen:
             break
         chosen = kept
     # Only those that carry something are worth it, with those that they need.
-    names = set(variables.carried)
+    names = {*variables.carried, *map(decision_of, variables.body)}
     needed: list[ast.stmt] = []
     while new := [each for each in chosen if each not in needed and _provides(accesses[each], names, variables)]:
         needed += new

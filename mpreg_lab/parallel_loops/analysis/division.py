@@ -11,9 +11,10 @@ variables that the statement needs. So no kind of accumulator has a rule of its 
 from __future__ import annotations
 
 import ast
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
+from functools import partial
 from types import ModuleType
 
 from mpreg_lab.cells.reading import conventions
@@ -34,6 +35,7 @@ from .accesses import (
     variable_in,
 )
 from .ahead import replace_part, with_lookups, with_statements_ahead
+from .jumps import Growing, KeyTests, guarded_jump, undecided_jumps, with_decisions
 from .liveness import Compound, blocks_of, evaluated_parts, header_of, jumps_in, statements_in
 from .variables import LoopContext, LoopVariables
 
@@ -112,6 +114,7 @@ class Division:
         work: What the work does, with the parts that it takes over from `after` statements.
         ordered: What the rest of these statements does.
         pinned: The temporaries that must be made in the notebook, because it changes them and they have views.
+        growing: The containers whose lookups must be predicted.
     """
 
     lines: list[Line]
@@ -120,6 +123,17 @@ class Division:
     work: Accesses
     ordered: Accesses
     pinned: set[str]
+    growing: Sequence[Growing] = ()
+
+    @property
+    def undecided(self) -> list[ast.Break | ast.Continue]:
+        """The jumps that are not known before the work."""
+        return undecided_jumps(self.variables.body, {name for line in self.before for name in line.accesses.assigns})
+
+    @property
+    def late_break(self) -> Reason | None:
+        """Why work could begin for an item that Python would not reach."""
+        return _break_among(self.undecided)
 
     @property
     def before(self) -> list[Line]:
@@ -142,14 +156,20 @@ class Division:
 
     def _cost_in_order(self) -> list[int]:
         costs = [line.cost for line in lines_in(self.lines) if line.stage is Stage.AFTER]
-        return [costs.count(Cost.HEAVY), costs.count(Cost.SOME)]
+        return [self.late_break is not None, costs.count(Cost.HEAVY), costs.count(Cost.SOME)]
+
+
+def _break_among(jumps: Iterable[ast.stmt]) -> Reason | None:
+    for jump in jumps:
+        if isinstance(jump, ast.Break):
+            return Reason(jump.lineno, "can end the loop, which is not known before the work", Cause.BREAK)
+    return None
 
 
 def obstacle_in(body: Sequence[ast.stmt]) -> Reason | None:
     """Return what keeps a loop in order, whatever its variables are."""
-    for jump in jumps_in(body):
-        if isinstance(jump, ast.Break):
-            return Reason(jump.lineno, "can end the loop with break", Cause.BREAK)
+    if (reason := _break_among(jumps_in([each for each in body if guarded_jump(each) is None]))) is not None:
+        return reason
     for node in (node for statement in body for node in ast.walk(statement)):
         match node:
             case ast.Await() | ast.AsyncFor() | ast.AsyncWith() | ast.comprehension(is_async=1):
@@ -214,19 +234,32 @@ def _settled_division(body: Sequence[ast.stmt], targets: Collection[str], contex
 def _best_division(body: list[ast.stmt], targets: set[str], context: LoopContext, may_own: set[str]) -> Division:
     variables = LoopVariables(body, targets, context, may_own)
     plain = _Divider(variables, [], {}).division()
-    if plain.slowest_in_order is None:
+    if plain.slowest_in_order is None and plain.late_break is None:
         return plain
-    lookups = with_lookups(variables)
 
-    def read(version: list[ast.stmt]) -> LoopVariables:
-        given = targets | lookups.expressions.keys()
-        return LoopVariables(version, given, context, may_own, variables.reader)
+    def read(version: list[ast.stmt], lookups: Collection[str]) -> LoopVariables:
+        return LoopVariables(version, {*targets, *lookups}, context, may_own, variables.reader)
 
-    ahead = with_statements_ahead(read(lookups.body) if lookups.expressions else variables, read)
-    if not (lookups.expressions or ahead.statements):
-        return plain
-    other = _Divider(ahead.variables, ahead.statements, lookups.expressions).division()
-    return other if other._cost_in_order() < plain._cost_in_order() else plain
+    def with_lines_ahead(version: LoopVariables, known: dict[str, ast.expr]) -> Division:
+        lookups = with_lookups(version)
+        expressions = known | lookups.expressions
+        if lookups.expressions:
+            version = read(lookups.body, expressions)
+        ahead = with_statements_ahead(version, partial(read, lookups=expressions))
+        if not (expressions or ahead.statements):
+            return plain
+        return _Divider(ahead.variables, ahead.statements, expressions).division()
+
+    candidates = [plain, with_lines_ahead(variables, {})]
+    if any(isinstance(statement, ast.If) for statement in body):
+        tests = KeyTests(variables)
+        if tests.expressions or any(jumps_in(body)):
+            decided = with_decisions(read(tests.body, tests.expressions))
+            other = with_lines_ahead(read(decided, tests.expressions), tests.expressions)
+            # A length can only be predicted if it is known which iterations are skipped.
+            if not other.undecided or not any(each.length in tests.expressions for each in tests.growing):
+                candidates.append(replace(other, growing=tests.growing))
+    return min(candidates, key=Division._cost_in_order)
 
 
 @dataclass

@@ -6,16 +6,29 @@ The body of a loop stays in the cell. A `for` becomes:
         for x in xs: ...                        # as it was written
     else:
         with site:
-            for x in site.items(xs): ...        # gets only the items that run in the notebook
+            site.begin(xs)
+            while site.advance():               # runs the iterations that the cell does not
+                if site.is_slow:
+                    for x in site.stretch: ...  # with `callee(f)(x)` for each `f(x)`
+                    else: continue
+                else:
+                    for x in site.stretch: ...  # with its calls as they were written
+                    else: continue
+                break
 
-The first branch keeps a brief inner loop as fast as it is in Python.
+The first branch keeps a brief inner loop as fast as it is in Python, and the last does so for brief iterations.
+`callee` returns a copy of a function that is rewritten in the same way. After `advance`, such a copy assigns its local
+variables the values that the other iterations have left.
 """
 
 from __future__ import annotations
 
 import ast
+import builtins
+import copy
 from collections.abc import Callable
 from dataclasses import dataclass
+from types import CodeType
 from typing import Any, Literal, cast
 
 from mpreg_lab.cells.reading.scopes import Definition
@@ -25,12 +38,18 @@ from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.values.inspection.texts import names_in
 
 from .division import obstacle_in
-from .liveness import bound_by, jumps_in
+from .liveness import bound_by, jumps_in, named_first, statements_in
 
 SITES, CLOCK = "__mpreg_sites__", "__mpreg_clock__"
 """The built-in names that a rewritten cell uses."""
 ADD = "collected values"
 """The list to which the loop of a comprehension appends its values."""
+NAMED = "named values"
+"""The dict in which it stores what `:=` has assigned."""
+RETURNED = "mpreg_place_of_return"
+"""The variable with which the stages of a loop in a function say which `return` they have reached."""
+_DEEPEST = 4
+"""Loops inside so many others stay as they are. Each level doubles the code, and Python allows 20 nested blocks."""
 METHODS = ("apply", "map", "applymap", "progress_apply", "progress_map", "progress_applymap")
 _USE_ALL_ITEMS = ("sum", "list", "tuple", "set", "dict", "sorted", "min", "max", "Counter")
 _METHODS_THAT_USE_ALL = ("join", "concat", "DataFrame", "Series")
@@ -45,31 +64,71 @@ class WrittenLoop:
     Attributes:
         node: A comprehension is given as the statements that it stands for. For a method, this is its call.
         obstacle: What keeps it in order in any case.
+        function: The code of the function that has it. None: the cell has it.
+        library_call: The function of a library whose tasks are its items.
     """
 
     kind: Literal["for", "while", "comprehension", "method"]
     node: Any
     obstacle: Reason | None = None
+    function: CodeType | None = None
+    library_call: str = ""
 
     @property
     def title(self) -> str:
         """Its first line, in short."""
+        if self.library_call:
+            return f"line {self.line}: {self.library_call}"
         if self.kind == "method":
-            return f"line {self.node.lineno}: {self.node.func.attr}"
-        return f"line {self.node.lineno}: " + ("while" if self.kind == "while" else f"for {_text(self.node.target)}")
+            return f"line {self.line}: {self.node.func.attr}"
+        return f"line {self.line}: " + ("while" if self.kind == "while" else f"for {_text(self.node.target)}")
+
+    @property
+    def line(self) -> LineNumber:
+        """The number of that line."""
+        line = LineNumber(self.node.lineno)
+        line.library_call = self.library_call
+        if self.function is not None:
+            line.function = self.function.co_qualname.rpartition("<locals>.")[2]
+        return line
+
+
+class LineNumber(int):
+    """The number of a line. As text, it also names the function, because the cell need not have that line."""
+
+    function = ""
+    library_call = ""
+
+    def __str__(self) -> str:
+        return f"{self:d} of {self.function}()" if self.function else f"{self:d}"
+
+
+def place_of(node: ast.stmt) -> str:
+    """Return what tells a statement from the others of its file."""
+    return f"{node.lineno}:{node.col_offset}"
+
+
+def assigned_by(loop: ast.For) -> list[str]:
+    """Return the variables that the iterations of a loop may assign or delete."""
+    return sorted({name for part in (loop.target, *loop.body) for name in bound_by(part)})
 
 
 def _text(target: ast.expr) -> str:
     return ast.unparse(target).removeprefix("(").removesuffix(")")
 
 
-def rewrite(cell: ast.Module, register: Callable[[WrittenLoop], int]) -> ast.Module:
+def rewrite(
+    cell: ast.Module, register: Callable[[WrittenLoop], int], callees: int | None = None, *, is_function: bool = False
+) -> ast.Module:
     """Return a cell with rewritten loops, except those inside functions and classes.
 
     Args:
         register: Receives each loop, and returns its number in SITES.
+        callees: The number of the `Callees` in SITES. None: calls stay as they are.
+        is_function: Whether it is the body of a function.
     """
-    rewritten: ast.Module = _Rewriter(register).visit(cell)
+    rewriter = _Rewriter(register, callees, is_function=is_function)
+    rewritten: ast.Module = rewriter.with_callees(rewriter.visit(cell))
     return ast.fix_missing_locations(rewritten)
 
 
@@ -89,8 +148,32 @@ def has_plain_targets(loop: ast.For) -> bool:
 
 
 class _Rewriter(ast.NodeTransformer):
-    def __init__(self, register: Callable[[WrittenLoop], int]) -> None:
+    def __init__(self, register: Callable[[WrittenLoop], int], callees: int | None, *, is_function: bool) -> None:
         self._register = register
+        self._callees = callees
+        self._is_function = is_function
+        self._depth = 0
+
+    def with_callees(self, code: Any) -> Any:
+        """Return a copy of a node or a list in which the calls outside of loops ask for their callee."""
+        if isinstance(code, list):
+            return [self.with_callees(part) for part in code]
+        is_left = isinstance(code, ast.AsyncFor | ast.While | Definition | ast.ClassDef | ast.Name)
+        if self._callees is None or is_left or not isinstance(code, ast.AST):
+            return code
+        node = copy.copy(code)
+        if isinstance(node, ast.For):
+            node.iter = self.with_callees(node.iter)
+        elif isinstance(node, _Comprehension):
+            first = copy.copy(node.generators[0])
+            first.iter = self.with_callees(first.iter)
+            node.generators = [first, *node.generators[1:]]
+        else:
+            for name, part in ast.iter_fields(code):
+                setattr(node, name, part if name == "annotation" else self.with_callees(part))
+        if isinstance(node, ast.Call) and _may_be_of_user(node.func):
+            node.func = _at(node.func, _call(self._callees, "callee", node.func))
+        return node
 
     def visit(self, node: ast.AST) -> Any:
         if isinstance(node, Definition | ast.ClassDef | ast.GeneratorExp | ast.AsyncFor | ast.JoinedStr):
@@ -100,7 +183,13 @@ class _Rewriter(ast.NodeTransformer):
             return node
         if isinstance(node, ast.ListComp | ast.SetComp | ast.DictComp):
             return self._comprehension(node)
-        return super().visit(node)
+        is_loop = isinstance(node, ast.For | ast.While)
+        if is_loop and (self._depth >= _DEEPEST or (self._is_function and not _may_be_slow(node))):
+            return node
+        self._depth += is_loop
+        rewritten = super().visit(node)
+        self._depth -= is_loop
+        return rewritten
 
     def visit_For(self, node: ast.For) -> ast.AST:
         original = copied_tree(node)
@@ -109,16 +198,26 @@ class _Rewriter(ast.NodeTransformer):
             obstacle = Reason(node.lineno, f"assigns each item to {ast.unparse(node.target)}", Cause.TARGET)
         number = self._register(WrittenLoop("for", original, obstacle))
         self.generic_visit(node)
-        if obstacle is None:
-            node.iter = _at(node.iter, _call(number, "items", self._sources(number, node.iter)))
-        return _with_site(number, original, node)
+        items = self._sources(number, node.iter) if obstacle is None else node.iter
+
+        def stretch(body: list[ast.stmt]) -> ast.stmt:
+            return ast.copy_location(ast.For(node.target, _field(number, "stretch"), body, [ast.Continue()]), node)
+
+        brief = original if self._is_function else node
+        choice = ast.If(_field(number, "is_slow"), [stretch(self.with_callees(node.body))], [stretch(brief.body)])
+        first = _taking_over(number, original) if self._is_function else []
+        end = ast.If(_field(number, "has_ended"), [ast.Break()], [])
+        loop = ast.While(_call(number, "advance"), [*first, end, choice, ast.Break()], self.with_callees(node.orelse))
+        return _with_site(number, original, [ast.Expr(_call(number, "begin", items)), loop])
 
     def visit_While(self, node: ast.While) -> ast.AST:
         original = copied_tree(node)
         obstacle = Reason(node.lineno, "is a while loop, whose end depends on its iterations", Cause.WHILE)
         number = self._register(WrittenLoop("while", original, obstacle))
         self.generic_visit(node)
-        return _with_site(number, original, node)
+        test = ast.BoolOp(ast.And(), [_call(number, "stays_slow"), self.with_callees(node.test)])
+        rest = ast.If(_field(number, "is_slow"), node.orelse or [ast.Pass()], [original if self._is_function else node])
+        return _with_site(number, original, [ast.While(test, self.with_callees(node.body), [rest])])
 
     def visit_Call(self, node: ast.Call) -> ast.AST:
         name = getattr(node.func, "attr", None) or getattr(node.func, "id", "")
@@ -142,7 +241,14 @@ class _Rewriter(ast.NodeTransformer):
         node.generators[0].iter = _at(node, ast.Name("<items>", ast.Load()))
         parameters = ast.arguments([], [ast.arg("<items>")], None, [], [], None, [])
         method = "generate" if isinstance(node, ast.GeneratorExp) else "collect"
-        call = _at(node, _call(number, method, source, _at(node, ast.Lambda(parameters, node))))
+        versions: list[ast.expr] = [ast.Lambda(parameters, node)]
+        if bound_by(node):  # A lambda would keep these variables to itself, and a generator expression does not.
+            level = ast.comprehension(ast.Name("<items>", ast.Store()), _call(number, "feed"), [], 0)
+            versions = [_call(number, "fed", ast.GeneratorExp(node, [level]))]
+        elif len(node.generators) == 1:
+            parts = {name: self.with_callees(part) for name, part in ast.iter_fields(node)}
+            versions.append(ast.Lambda(parameters, _at(node, type(node)(**parts))))
+        call = _at(node, _call(number, method, source, *versions))
         rewritten: ast.expr = _at(node, ast.IfExp(_is_brief(number), original, call))
         return rewritten
 
@@ -169,7 +275,7 @@ def _as_loop(node: _Comprehension) -> ast.For | None:
     if not any(isinstance(part, ast.Call | ast.MatMult) and part not in first for part in inner):
         return None
     for part in inner:
-        if isinstance(part, ast.NamedExpr | ast.Await) or getattr(part, "is_async", False):
+        if isinstance(part, ast.Await) or getattr(part, "is_async", False) or getattr(part, "id", "") == "super":
             return None
         # Libraries look for the names in a query among the local variables of their caller.
         if isinstance(part, ast.Constant) and isinstance(part.value, str) and targets & {*names_in(part.value)}:
@@ -177,40 +283,90 @@ def _as_loop(node: _Comprehension) -> ast.For | None:
     node = copied_tree(node)
     value = ast.Tuple([node.key, node.value], ast.Load()) if isinstance(node, ast.DictComp) else node.elt
     append = ast.Attribute(ast.Name(ADD, ast.Load()), "append", ast.Load())
-    body: Any = _at(node, ast.Expr(ast.Call(append, [value], [])))
+    parts = [value, *(test for level in node.generators for test in level.ifs)]
+    if any(bound_by(part) != named_first(part) for part in parts):
+        return None
+    body: list[Any] = [_at(node, ast.Expr(ast.Call(append, [value], [])))]
+    if bound_by(value):
+        body[0].value.args = [ast.Name("collected_value", ast.Load())]
+        body[:0] = [_at(node, ast.Assign([ast.Name("collected_value", ast.Store())], value)), *_storing_names(value)]
     for level in reversed(node.generators):
         for test in reversed(level.ifs):
-            body = _at(node, ast.If(test, [body], []))
-        body = _at(node, ast.For(level.target, level.iter, [body], []))
-    loop: ast.For = ast.fix_missing_locations(body)
+            body = [_at(node, ast.If(test, [*_storing_names(test), *body], _storing_names(test)))]
+        body = [_at(node, ast.For(level.target, level.iter, body, []))]
+    loop: ast.For = ast.fix_missing_locations(body[0])
     return loop if has_plain_targets(loop) else None
 
 
-def _with_site(number: int, original: ast.stmt, loop: ast.stmt) -> ast.stmt:
-    header = ast.Pass(lineno=loop.lineno, col_offset=loop.col_offset, end_lineno=loop.lineno, end_col_offset=999)
-    watched = _at(header, ast.With([ast.withitem(_site(number))], [loop]))
+def _storing_names(expression: ast.expr) -> list[ast.stmt]:
+    stores: list[ast.stmt] = []
+    for name in sorted(bound_by(expression)):
+        target = ast.Subscript(ast.Name(NAMED, ast.Load()), ast.Constant(name), ast.Store())
+        stores.append(ast.Assign([target], ast.Name(name, ast.Load())))
+    return stores
+
+
+def _may_be_of_user(function: ast.expr) -> bool:
+    match function:
+        case ast.Name(name):
+            return name != CLOCK and not hasattr(builtins, name)
+        case ast.Attribute(ast.Subscript(ast.Name(name))):
+            return name != SITES
+    return True
+
+
+def _may_be_slow(loop: Any) -> bool:
+    """Whether an iteration has a call or a loop. Even counting the others would slow them down in a function."""
+    kinds = ast.Call | ast.For | ast.While | ast.comprehension | ast.MatMult
+    return any(isinstance(node, kinds) for statement in loop.body for node in ast.walk(statement))
+
+
+def _taking_over(number: int, loop: ast.For) -> list[ast.stmt]:
+    """Return the code with which a function gets its variables from other iterations, and follows their `return`."""
+    values = _field(number, "values")
+    body: list[ast.stmt] = []
+    for name in assigned_by(loop):
+        value = ast.Call(ast.Attribute(values, "pop", ast.Load()), [ast.Constant(name), ast.Constant(None)], [])
+        assignment = ast.Assign([ast.Name(name, ast.Store())], value)
+        has_value = ast.Compare(ast.Constant(name), [ast.In()], [values])
+        body.append(ast.If(has_value, [assignment], [assignment, ast.Delete([ast.Name(name, ast.Del())])]))
+    reached = ast.Call(ast.Attribute(values, "get", ast.Load()), [ast.Constant(RETURNED)], [])
+    for statement in statements_in(loop.body):
+        if isinstance(statement, ast.Return):
+            body.append(ast.If(ast.Compare(reached, [ast.Eq()], [ast.Constant(place_of(statement))]), [statement], []))
+    return [ast.If(ast.Compare(values, [ast.IsNot()], [ast.Constant(None)]), body or [ast.Pass()], [])]
+
+
+def _with_site(number: int, original: ast.stmt, body: list[ast.stmt]) -> ast.stmt:
+    line = original.lineno
+    header = ast.Pass(lineno=line, col_offset=original.col_offset, end_lineno=line, end_col_offset=999)
+    watched = _at(header, ast.With([ast.withitem(_site(number))], body))
     choice: ast.stmt = _at(header, ast.If(_is_brief(number), [original], [watched]))
     return choice
 
 
 def _is_brief(number: int) -> ast.expr:
     now = ast.Call(ast.Name(CLOCK, ast.Load()), [], [])
-    return ast.Compare(now, [ast.Lt()], [ast.Attribute(_site(number), "brief_until_s", ast.Load())])
+    return ast.Compare(now, [ast.Lt()], [_field(number, "brief_until_s")])
 
 
 def _site(number: int) -> ast.expr:
     return ast.Subscript(ast.Name(SITES, ast.Load()), ast.Constant(number), ast.Load())
 
 
+def _field(number: int, name: str) -> ast.expr:
+    return ast.Attribute(_site(number), name, ast.Load())
+
+
 def _call(number: int, method: str, *arguments: ast.expr) -> ast.expr:
-    return ast.Call(ast.Attribute(_site(number), method, ast.Load()), list(arguments), [])
+    return ast.Call(_field(number, method), list(arguments), [])
 
 
 def _at(place: ast.AST, node: Any) -> Any:
     return ast.copy_location(node, place)
 
 
-def loop_of_method(call: ast.Call, targets: str, value: str) -> ast.For:
+def loop_of_method(call: ast.AST, targets: str, value: str) -> ast.For:
     """Return the loop that a method of pandas runs, from the text of its variables and of the value for each item."""
     loop: Any = parse_module(f"for {targets} in (): values.append({value})").body[0]
     loop.body[0].value.func.value.id = ADD

@@ -25,6 +25,8 @@ Node = TypeVar("Node", bound=ast.AST)
 
 TRACE, RUN, PLAN = "<trace>", "<run>", "<plan>"
 """Names that no code of the user can have."""
+HAS_ENDED = "<has ended>"
+"""The variable that the replay and the plain body assign after a `break`. The site of the loop removes it."""
 ENTRANCE = "<loop>"
 """The name of the code that a node calls."""
 _AS_IN_CELL = "<module>"
@@ -74,7 +76,7 @@ def compile_work(division: Division, origin: Origin, mentioned: Collection[str])
 def compile_replay(division: Division, origin: Origin) -> CodeType:
     """Return the code of a function that receives the trace of an iteration, and runs its `after` statements."""
     body = [_FromInputs().visit(copied_tree(statement)) for statement in _Replay(division).block(division.lines)]
-    return _compiled(_function("replay", [TRACE], _once(body), division.variables.assigned), origin)
+    return _compiled(_function("replay", [TRACE], _noting_break(body), division.variables.assigned), origin)
 
 
 def compile_plain(
@@ -87,7 +89,7 @@ def compile_plain(
     """
     shared = set() if is_comprehension else {name for statement in body for name in bound_by(statement)}
     statements = [WithoutAnnotations().visit(copied_tree(statement)) for statement in body]
-    return _compiled(_function("body", parameters, _once(statements), shared), origin)
+    return _compiled(_function("body", parameters, _noting_break(statements), shared), origin)
 
 
 def compile_statement(statement: ast.stmt, origin: Origin) -> CodeType:
@@ -362,6 +364,13 @@ def _try(node: ast.Try, blocks: list[list[ast.stmt]]) -> ast.stmt:
 def _once(body: list[ast.stmt]) -> list[ast.stmt]:
     """Give `continue` a loop to end."""
     return [ast.For(ast.Name("<local>", ast.Store()), _texts(["once"]), body or [ast.Pass()], [])]
+
+
+def _noting_break(body: list[ast.stmt]) -> list[ast.stmt]:
+    """Like `_once`, and assign HAS_ENDED if the body ends with `break`."""
+    loop: Any = _once(body)[0]
+    loop.orelse = [ast.Return(None)]
+    return [ast.Global([HAS_ENDED]), loop, _assign(HAS_ENDED, ast.Constant(True))]
 
 
 def _function(name: str, parameters: Iterable[str], body: list[ast.stmt], shared: Collection[str] = ()) -> Any:

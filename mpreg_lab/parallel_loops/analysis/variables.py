@@ -11,7 +11,7 @@ from typing import Any
 
 from mpreg_lab.cells.reading import conventions, kinds
 from mpreg_lab.cells.reading.objects import is_array
-from mpreg_lab.cells.reading.scopes import Definition
+from mpreg_lab.cells.reading.scopes import Definition, free_names
 from mpreg_lab.parallel_loops.scope import Scope
 
 from .accesses import (
@@ -54,6 +54,7 @@ class LoopContext:
         on_threads: Whether the work will run in this process.
         has_own_items: Whether the items are made for the loop, as the groups of a table are.
         is_hopeful: Whether to drop the suspicions that the check of the work can decide.
+        figures: The variables of the `for` that get parts of a figure.
     """
 
     scope: Scope
@@ -62,6 +63,7 @@ class LoopContext:
     on_threads: bool = False
     has_own_items: bool = False
     is_hopeful: bool = False
+    figures: Collection[str] = ()
 
 
 class LoopVariables:
@@ -100,10 +102,12 @@ class LoopVariables:
         loop = [*body, *targets]
         scope = context.scope
         if other is None:
-            self.reader = AccessReader(scope.variables, scope.globals, loop, is_hopeful=context.is_hopeful)
+            self.reader = AccessReader(
+                scope.variables, scope.globals, loop, is_hopeful=context.is_hopeful, name_of_global=scope.name_of_global
+            )
         else:
             self.reader = other.with_loop(loop)
-        self._is_figure = cache(lambda name: kinds.is_figure(self._outer(name)))
+        self._is_figure = cache(lambda name: name in context.figures or kinds.is_figure(self._outer(name)))
         self._statements = list(statements_in(body))
         self._captured: dict[str, set[str]] = defaultdict(set)
         self._find_captures()
@@ -318,6 +322,25 @@ class LoopVariables:
         for name, reason in context.learned.items():
             if name in self.whole.reads | self.assigned and name not in self.given:
                 self.carried.setdefault(name, reason)
+
+
+def figures_among(target: ast.expr, items: ast.expr, namespace: Mapping[str, Any]) -> set[str]:
+    """Return the variables of a `for` that get parts of a figure, as `ax` does from `zip(axes.flat, sizes)`."""
+    match target, items:
+        case ast.Tuple([_, inner]), ast.Call(ast.Name("enumerate"), [source, *_]):
+            return figures_among(inner, source, namespace)
+        case ast.Tuple(targets), ast.Call(ast.Name("zip"), sources):
+            return {name for pair in zip(targets, sources, strict=False) for name in figures_among(*pair, namespace)}
+        case _, ast.Call(function, [source, *_]) if ast.unparse(function).endswith("tqdm"):
+            return figures_among(target, source, namespace)
+        case ast.Tuple([_, inner]), ast.Call(ast.Attribute(source, "items")):
+            return figures_among(inner, ast.Starred(source, ast.Load()), namespace)
+        case (_, ast.Call(ast.Name("range"))) | (_, ast.Call(ast.Attribute(_, "keys"))):
+            return set()
+        case _, ast.Name(name) if isinstance(namespace.get(name), dict):
+            return set()
+    has_figure = any(kinds.is_figure(namespace.get(name.id)) for name in free_names(items))
+    return bound_by(target) if has_figure else set()
 
 
 def _viewed_by(value: ast.expr) -> str:

@@ -3,21 +3,30 @@
 from __future__ import annotations
 
 import ast
+import gc
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from types import FunctionType
+from functools import partial
+from itertools import islice
+from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.parallel_loops import policy
-from mpreg_lab.parallel_loops.reasons import Reason
+from mpreg_lab.parallel_loops.analysis.accesses import is_own_function
+from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.libraries import is_library, module_of
+from mpreg_lab.workflow.steps.attributes import attribute_of
 
 from .meter import Meter
 from .options import CellOptions
 
 _MOST_REMEMBERED = 256
+_MOST_VISITED = 2000
+_FIRST_ITEMS = 8
+"""These limit the search for code. An edit that it misses only keeps a loop in order."""
 
 
 @dataclass
@@ -76,16 +85,36 @@ def forget_loops() -> None:
     waste.clear()
 
 
+def forget_failures() -> None:
+    """Let loops try the nodes again. Between two cells, the user may have installed what they lacked."""
+    for memory in _remembered.values():
+        if memory.reason is not None and memory.reason.cause is Cause.CLUSTER:
+            memory.reason = None
+
+
 def own_code(names: Iterable[str], namespace: Mapping[str, Any]) -> frozenset[Any]:
     """Return the code of the functions that some variables lead to. What was learned of a loop holds only for this."""
-    found = set()
-    todo = list(names)
-    for name in todo:
-        value = namespace.get(name)
-        members = vars(value).values() if isinstance(value, type) else [value]
-        for function in members:
-            if type(function) is FunctionType and function.__code__ not in found:
-                found.add(function.__code__)
-                if function.__globals__.get("__name__") == namespace.get("__name__"):
-                    todo += mentions(function.__code__).variables
-    return frozenset(found)
+    seen: dict[int, Any] = {}
+    todo = [namespace.get(name) for name in sorted(names)]
+    for value in islice(todo, _MOST_VISITED):
+        if id(value) not in seen:
+            seen[id(value)] = value
+            todo += _leads_to(value)
+    return frozenset(value.__code__ for value in seen.values() if is_own_function(value))
+
+
+def _leads_to(value: Any) -> Iterable[Any]:
+    """Return the parts of a value that may have code. Of a container, the first items stand for the others."""
+    kind = type(value)
+    if kind is FunctionType:
+        names = sorted(mentions(value.__code__).variables) if is_own_function(value) else []
+        return [*map(value.__globals__.get, names), *gc.get_referents(*value.__closure__ or ())]
+    if kind in (list, tuple, dict):
+        return islice(value.values() if kind is dict else value, _FIRST_ITEMS)
+    if kind in (MethodType, partial, staticmethod, classmethod, property):
+        return gc.get_referents(value)
+    if issubclass(kind, ModuleType):
+        return () if is_library(vars(value).get("__name__")) else vars(value).values()
+    if issubclass(kind, type):
+        return () if is_library(module_of(value)) else [*vars(value).values(), *value.__bases__]
+    return () if is_library(module_of(kind)) else [kind, *attribute_of(value, "__dict__", {}).values()]

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import functools
 import json
+import linecache
 import sys
 from base64 import b64encode
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
@@ -17,6 +18,7 @@ from mpreg_lab.engine.settings.loop_settings import Assigned, library_of, loop_s
 from mpreg_lab.parallel_loops import earlier_cells
 from mpreg_lab.parallel_loops.analysis.library_variables import OF_THE_KERNEL, assigned_to_libraries
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.parallel_loops.scope import Scope
 from mpreg_lab.values.comparing.fingerprint import combined
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.inspection.libraries import is_library, module_of
@@ -32,16 +34,19 @@ class LibrarySettings:
     """The settings for one execution of a loop.
 
     Args:
+        file: That of the loop. A function can make a setting above its loop.
         libraries: The packages that the work names.
         is_remote: Whether the nodes can be on other machines. These get only what the work is seen to need.
     """
 
     def __init__(
-        self, namespace: Mapping[str, Any], libraries: frozenset[str], *, on_threads: bool, is_remote: bool
+        self, scope: Scope, file: str, libraries: frozenset[str], *, on_threads: bool, is_remote: bool
     ) -> None:
         self._assigned: list[Assigned] = []
         self._unsent: list[str] = []
-        values = {} if on_threads else assigned_to_libraries(earlier_cells.texts_of(namespace), namespace)
+        values = {} if on_threads else assigned_to_libraries(earlier_cells.texts_of(scope.notebook), scope.notebook)
+        if not on_threads and (scope.local_names or scope.globals is not scope.notebook):
+            values |= assigned_to_libraries(["".join(linecache.getlines(file))], scope.variables)
         for (module, path), value in values.items():
             may_send = not is_remote or not libraries.isdisjoint(users_of(library_of(module)))
             if may_send and (assigned := _packed(module, path, value)) is not None:

@@ -54,6 +54,8 @@ class Loop:
     Args:
         node: None for a loop whose items are not known here.
         private: The further variables of a comprehension or a method. None for a `for` statement.
+        enclosing: Returns the present variables around the loop. None: they are those of the cell.
+        peek: The same for the log, which also looks at them in the middle of a stretch.
 
     Attributes:
         reason: Why the rest runs in the notebook.
@@ -69,17 +71,20 @@ class Loop:
         nest: Nest,
         sources: Sources,
         private: dict[str, Any] | None = None,
+        enclosing: Callable[[], Scope] | None = None,
+        peek: Callable[[], Mapping[str, Any]] | None = None,
     ) -> None:
         self._node = node
         self._options = options
         self._origin = origin
-        self._globals = globals_
+        self.enclosing = enclosing or partial(Scope.of_cell, globals_)
         self._nest = nest
         self.sources = sources
         self._private = private
         self.values: list[Any] = []
         """What the iterations of a comprehension have appended, as far as they did not run in the cell."""
-        self.logbook = Logbook(title, node, (lambda: globals_) if private is None else None, self.values)
+        peek = peek or (lambda: self._variables)
+        self.logbook = Logbook(title, node, peek if private is None else None, self.values)
         self.progress: LoopProgress | None = None
         self.size = 1
         """The number of items in the next stretch in the notebook."""
@@ -97,10 +102,14 @@ class Loop:
 
     # --- where iterations run ---
 
+    @property
+    def _variables(self) -> dict[str, Any]:
+        return self.enclosing().variables
+
     def _scope(self) -> Scope:
         if self._private is None:
-            return Scope.of_cell(self._globals)
-        return Scope.of_comprehension(self._globals, {**self._private, ADD: self.values})
+            return self.enclosing()
+        return self.enclosing().for_comprehension({**self._private, ADD: self.values})
 
     def begins_in_parallel(self) -> bool:
         """Decide before the first iteration. If the answer is yes, a parallel run can begin."""
@@ -212,8 +221,8 @@ class Loop:
         if reason is not None:
             self.stay(reason)
             return
-        unpacking = _Unpacking(prepared, items, self._globals)
-        ahead = unpacking if prediction is None else _Unpacking(prepared, prediction, self._globals)
+        unpacking = _Unpacking(prepared, items, self._variables)
+        ahead = unpacking if prediction is None else _Unpacking(prepared, prediction, self._variables)
         parallel_run = self.begin_run(ahead.iterations(), source=source, is_predicted=prediction is not None)
         begun = 0
         if prediction is None:
@@ -242,7 +251,7 @@ class Loop:
                 raise parallel_run.reader.error
         self._is_complete = unpacking.has_ended
         if self._private is None:
-            self._globals.update(unpacking.after_last)
+            self._variables.update(unpacking.after_last)
 
     def _run_here(
         self, prepared: Prepared, rest: list[tuple[int, dict[str, Any], str]], unpacking: _Unpacking, begun: int
@@ -275,25 +284,25 @@ class Loop:
             code = compile_plain(
                 prepared.levels[-1].body, parameters, self._origin, is_comprehension=private is not None
             )
-            return FunctionType(code, self._globals)
+            return FunctionType(code, self._variables)
 
         def body(variables: Mapping[str, Any]) -> Callable[[], object]:
             if private is not None:
                 return partial(function(), *map({**private, **variables}.get, parameters))
-            self._globals.update(variables)
+            self._variables.update(variables)
             return function()
 
         return body
 
     def _prediction(self, prepared: Prepared) -> Iterator[Any] | None:
         """Return a second iterator over the remaining items, which can be read ahead while the loop changes them."""
-        expression = repeatable(self._node.iter, self._globals)
+        expression = repeatable(self._node.iter, self._variables)
         if expression is None or len(prepared.levels) > 1 or self._private is not None:
             return None
         if any(prepared.division.variables.is_inside(name.id) for name in free_names(expression)):
             return None
         try:
-            return islice(eval(compile_expression(expression, self._origin), self._globals), self.planner.done, None)  # noqa: S307
+            return islice(eval(compile_expression(expression, self._origin), self._variables), self.planner.done, None)  # noqa: S307
         except Exception:  # noqa: BLE001  # The earlier iterations have changed what it needs.
             return None
 
@@ -358,7 +367,7 @@ class Loop:
             self.sources.close(is_complete=error is None)
         if error is None:
             self.planner.close()
-        if self._private is None and (missing := sorted({*self._missing} - self._globals.keys())):
+        if self._missing and self._private is None and (missing := sorted({*self._missing} - self._variables.keys())):
             text = f"{', '.join(map(repr, missing))} stayed on a node, and the notebook has no value for it"
             if error is None:
                 messages.say(self._origin.line, f"{text}, because it cannot be sent")

@@ -7,12 +7,14 @@ from collections.abc import Sequence
 
 from mpreg_lab import terminal
 from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FILES, GENERATORS, OUTPUT, PROCESS
+from mpreg_lab.parallel_loops.analysis.rewriting import LineNumber
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 
 HOW_TO_DEBUG = "To debug it with its variables, run %mpreg debug in another cell"
 _SEED = "For other numbers that are reproducible too, add --seed 0. Or make a generator in each iteration"
 _REMEDIES = {
-    Cause.BREAK: "Select the items before the loop, or use continue",
+    Cause.BREAK: "Only an `if` on the item or a counter, directly in the loop, can be decided ahead",
+    Cause.CLOSURE: "Define it above the loop, and pass it the values as arguments",
     Cause.CONTINUE: "Select the items before the loop",
     Cause.WHILE: "If the items are known, write a for loop over them",
     Cause.AWAIT: "Use asyncio.gather, or mpreg_lab.parallel_map with an async function",
@@ -55,6 +57,8 @@ def remedy_for(reason: Reason) -> str:
         return f"Make a list of it before the loop, such as sorted({reason.variable})"
     if "cannot be" in reason.text:
         return f"Create {reason.variable!r} in the function that uses it"
+    if reason.text == f"changes {reason.variable!r}":  # The check has found that, and the text does not show it.
+        return "If that change does not affect the results, as when a tokenizer or a model is used, add --independent"
     return f"If the iterations are independent, do the slow work in a line that does not use {reason.variable!r}"
 
 
@@ -67,7 +71,7 @@ def say_in_order(line: int, reason: Reason, flags: Sequence[str]) -> None:
     without = f", without {' and '.join(flags)}" if flags else ""
     text = f"line {line}: the loop runs in order{without}, because {_cause(line, reason)}"
     # A seed or a rate that does not hold is more than a matter of speed.
-    _say(text, remedy_for(reason), is_advice=not flags)
+    _say(text, _remedy_at(line, reason), is_advice=not flags)
 
 
 def say_repeated(line: int, reason: Reason, item: str, has_begun: bool) -> None:
@@ -76,7 +80,7 @@ def say_repeated(line: int, reason: Reason, item: str, has_begun: bool) -> None:
     _say(
         f"line {line}: from {item} on, the loop runs in order, because {_cause(line, reason)}",
         repeated,
-        remedy_for(reason),
+        _remedy_at(line, reason),
     )
 
 
@@ -101,6 +105,15 @@ def say_kept(line: int, reason: Reason, effect: str) -> None:
 def say(line: int, text: str) -> None:
     """Say something else about a loop."""
     _say(f"line {line}: {text}")
+
+
+def _remedy_at(line: int, reason: Reason) -> str:
+    """The user cannot edit the loop of a library, and the flags for each item do not reach it."""
+    if not isinstance(line, LineNumber) or not line.library_call:
+        return remedy_for(reason)
+    if reason.variable in GENERATORS:
+        return f"That is the loop of {line.library_call}(). Give its models a random_state"
+    return f"That is the loop of {line.library_call}(). To run it in parallel anyway, set n_jobs"
 
 
 def _cause(line: int, reason: Reason) -> str:

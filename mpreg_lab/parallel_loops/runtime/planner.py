@@ -127,7 +127,7 @@ class Planner:
 
     def _prepare_blindly(self, cost: Cost) -> bool:
         """Prepare a loop with few items whose duration is not known, if that is cheap. They may all be long."""
-        runs_here = self._options.runs_here(self._scope().globals)
+        runs_here = self._options.runs_here(self._scope().notebook)
         budget_s = policy.BLIND_BUDGET_S
         if cost is not Cost.HEAVY:
             if self.left is None or runs_here:
@@ -213,7 +213,7 @@ class Planner:
         weight = self._weight = Weight(values, 2 * budget_s / PASSES_TO_PREPARE)
         self.meter.variables_pass_s = weight.pass_s * self.meter.underestimate
         shared_bytes = weight.array_bytes + weight.object_bytes // 2
-        is_copied = shared_bytes > _SMALL_BYTES and not self._options.runs_here(scope.globals)
+        is_copied = shared_bytes > _SMALL_BYTES and not self._options.runs_here(scope.notebook)
         if is_copied and self._nodes.are_on_this_machine and (free_bytes := free_memory_bytes()) is not None:
             # The check of a copy needs about as much again.
             self._nodes.most_copies = policy.copies_that_fit(2 * weight.object_bytes, shared_bytes, free_bytes)
@@ -257,9 +257,9 @@ class Planner:
         levels = self._levels(scope)
         context = LoopContext(
             scope,
-            seeded=() if options.seed is not None else seeded_generators(scope.globals),
+            seeded=() if options.seed is not None else seeded_generators(scope.notebook),
             learned=dict(self._memory.learned),
-            on_threads=options.runs_here(scope.globals),
+            on_threads=options.runs_here(scope.notebook),
             has_own_items=self._sources.are_own and self._sources.number <= 1 and len(levels) == 1,
         )
         try:
@@ -319,7 +319,7 @@ class Planner:
         if not is_forced and (self.left is None or not policy.is_few(self.left, self._nodes.slots)):
             return levels[:1]
         for depth, level in enumerate(levels[1:], 1):
-            if not has_plain_targets(level) or repeatable(level.iter, scope.globals) is not level.iter:
+            if not has_plain_targets(level) or repeatable(level.iter, scope.variables) is not level.iter:
                 return levels[:depth]
             if not self._options.asks_for_nodes and (self._length_of(level) or math.inf) > _MOST_UNMEASURED:
                 return levels[:depth]  # It may have millions of tiny iterations, and can become parallel itself.

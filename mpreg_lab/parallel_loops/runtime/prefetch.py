@@ -15,6 +15,7 @@ from mpreg_lab import runtime
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.engine.output import capture
 from mpreg_lab.parallel_loops.analysis.accesses import GENERATORS, Cost
+from mpreg_lab.parallel_loops.analysis.jumps import SKIP, STOP
 from mpreg_lab.parallel_loops.analysis.stages import compile_expression, compile_statement, input_name
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.worker.places import Places, is_constant
@@ -26,6 +27,7 @@ from mpreg_lab.values.copies.copying import SubmittedMemo, copied
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.workflow.steps.blocks import generator_states, set_generators
 
+from .forecast import Forecast
 from .lazy_items import LazySource, has_iterator
 from .preparation import Prepared
 from .reach import has_identity
@@ -118,6 +120,7 @@ class Prefetcher:
         self.lookups = {name: compile_expression(node, prepared.origin) for name, node in division.lookups.items()}
         self._lines = [(line, compile_statement(line.node, prepared.origin)) for line in division.before]
         self._scope = dict(namespace) if self._lines or self.lookups else {}
+        self._forecasts = [Forecast(growing, prepared.origin) for growing in division.growing]
         self._counters = sorted(
             {name for line in division.before for name in line.accesses.assigns} & {*variables.carried}
         )
@@ -248,6 +251,8 @@ class Prefetcher:
                 iteration.size_bytes += estimated_bytes(value)
                 if name in self.lookups or (self._is_predicted and name in iteration.variables):
                     iteration.marks[name] = value
+            elif name not in self._prepared.division.work.reads and kinds.is_figure(value):
+                sent = sent | {name: None}  # As in `zip(axes, sizes)`. Only the notebook draws on it.
             else:
                 sent = sent | {name: self._to_send(iteration, name, value)}
         if self.reason is not None:
@@ -322,6 +327,9 @@ class Prefetcher:
         scope.update(inputs)
         for name, code in self.lookups.items():
             scope[name] = inputs[name] = eval(code, scope)  # noqa: S307  # It is a part of the user's cell.
+        for forecast in self._forecasts:
+            inputs.update(forecast.lookups(scope))
+            scope.update(inputs)
         for name in self._counters:
             inputs[name] = scope[name]
         for line, code in self._lines:
@@ -335,6 +343,11 @@ class Prefetcher:
                 exec(code, scope)  # noqa: S102
             for name in line.accesses.assigns:
                 inputs[input_name(line, name)] = scope[name]
+                if name.startswith((STOP, SKIP)) and scope[name]:
+                    self.has_ended = name.startswith(STOP)
+                    return
+        for forecast in self._forecasts:
+            forecast.add(inputs)
 
     def _state_of(self, name: str) -> Any:
         if name in GENERATORS:

@@ -17,9 +17,9 @@ from mpreg_lab.engine.tracking.watch import paths_for_native_code
 from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FOLDERS, GENERATORS, is_own_function
 from mpreg_lab.parallel_loops.analysis.division import Division, Stage, divide, lines_in, sets_module, times_both_stages
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
-from mpreg_lab.parallel_loops.analysis.rewriting import ADD
+from mpreg_lab.parallel_loops.analysis.rewriting import ADD, NAMED
 from mpreg_lab.parallel_loops.analysis.stages import PLAN, RUN, Origin, compile_work, earlier_input_names
-from mpreg_lab.parallel_loops.analysis.variables import LoopContext
+from mpreg_lab.parallel_loops.analysis.variables import LoopContext, figures_among
 from mpreg_lab.parallel_loops.earlier_cells import observed_seeds
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.worker import work
@@ -60,11 +60,15 @@ def why_in_order(division: Division, *, is_forced: bool = False) -> Reason | Non
     Args:
         is_forced: Whether any work is enough.
     """
-    if (reason := sets_module(division) or times_both_stages(division)) is not None:
+    if (reason := division.late_break or sets_module(division) or times_both_stages(division)) is not None:
         return reason
     ordered = [line for line in lines_in(division.lines) if line.stage is Stage.AFTER]
     has_work = any(line.stage is Stage.WORK or line.hoisted for line in lines_in(division.lines))
     is_comprehension = division.variables.context.scope.is_comprehension
+    whole = division.variables.whole
+    for name in sorted(whole.in_functions | whole.in_methods) if NAMED in whole.reads else ():
+        if name in whole.assigns:
+            return Reason(0, f"calls code that reads {name!r} as a global variable", Cause.GLOBAL)
     # The variables of a comprehension do not exist in the notebook.
     if not has_work or (is_comprehension and not all(line.only_stores for line in ordered)):
         return reason_of(division)
@@ -93,6 +97,8 @@ class Prepared:
         self.origin = origin
         self.targets = {name for level in levels for name in bound_by(level.target)}
         self.is_comprehension = context.scope.is_comprehension
+        figures = [figures_among(level.target, level.iter, context.scope.variables) for level in levels]
+        context = replace(context, figures=set().union(*figures))
         while True:
             self.context = context
             self.division = divide(levels[-1].body, self.targets, context)
@@ -108,10 +114,12 @@ class Prepared:
         self._check_modules_and_classes()
         self.function = self._function()
         self.earlier_names = earlier_input_names(self.division) if options.cache else ()
-        globals_ = context.scope.globals
+        globals_ = context.scope.notebook
         libraries = self.libraries | self._imported_by_work()
         is_remote = not options.is_on_this_machine(globals_)
-        self.library_settings = LibrarySettings(globals_, libraries, on_threads=context.on_threads, is_remote=is_remote)
+        self.library_settings = LibrarySettings(
+            context.scope, origin.file, libraries, on_threads=context.on_threads, is_remote=is_remote
+        )
         if (reason := self.library_settings.missing_for(libraries)) is not None:
             raise StaysError(reason)
 
@@ -289,6 +297,8 @@ class Prepared:
             has_run_work: Whether the work has run in this process too.
         """
         variables = self.division.variables
+        for name in self.context.scope.outdated():
+            return changes(name)
         for change in self._check.changes():
             if change.kind == "generator":
                 name = f"<{change.name}>"

@@ -141,7 +141,7 @@ class SetFlow:
             case ast.Attribute(owner, "loc" | "iloc" | "at" | "iat" | "values"):
                 return self._of(owner)
             case ast.Name(name) | ast.Attribute(attr=name) | ast.Subscript(slice=ast.Constant(str(name))):
-                return self._depths[name]
+                return self._depths[name] | self._depths[name.rpartition(".")[2]]  # "self.words" can be a variable.
             case ast.Subscript(owner, index):
                 return _shifted(self._of(owner), 0 if isinstance(index, ast.Slice) else -1)
             case ast.BinOp(left, _, right) | ast.IfExp(_, left, right):
@@ -197,7 +197,7 @@ def _ignores_order(call: ast.Call) -> bool:
 
 
 def _name_of(function: ast.expr) -> str:
-    return str(getattr(function, "attr", None) or getattr(function, "id", ""))
+    return str(getattr(function, "attr", None) or getattr(function, "id", "")).rpartition(".")[2]
 
 
 def _shifted(depths: Depths, by: int) -> Depths:

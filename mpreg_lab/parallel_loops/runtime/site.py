@@ -11,13 +11,15 @@ from types import CodeType, FrameType, TracebackType
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
-from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop, loop_of_method
-from mpreg_lab.parallel_loops.analysis.stages import ENTRANCE, Origin
+from mpreg_lab.parallel_loops.analysis.rewriting import NAMED, WrittenLoop, assigned_by, loop_of_method
+from mpreg_lab.parallel_loops.analysis.stages import ENTRANCE, HAS_ENDED, Origin
 from mpreg_lab.parallel_loops.reasons import Reason
+from mpreg_lab.parallel_loops.scope import Scope, ScopeKind
 from mpreg_lab.values.inspection.libraries import imported
 from mpreg_lab.workflow.loop_log import LoopLog
 
-from . import tables
+from . import history, tables
+from .callees import Callees
 from .items import Sources
 from .loop import Loop, Nest
 from .options import CellOptions
@@ -25,8 +27,19 @@ from .options import CellOptions
 if TYPE_CHECKING:
     from mpreg_lab.view.summaries.gain import Gain
 
+    from .frames import FunctionFrame
     from .progress import LoopProgress
 
+_Comprehension = Callable[[Iterable[Any]], Any]
+
+_BRIEF_IN_FUNCTION_S = 0.05
+_TRIALS_IN_FUNCTION = 6
+"""A loop in a function takes longer to begin. Its first calls are often small ones, so these are all watched."""
+_SLOW_ITERATION_S = 300e-6
+_SLOW_STRETCH = 32
+_MOST_FOLLOWED = 1000
+"""Asking for a callee takes a microsecond. So only slower iterations do, which come in shorter stretches, and only
+comprehensions with at most so many items."""
 _BRIEF_S = 0.01
 _REST_S = 0.1
 """A loop that has taken less than `_BRIEF_S` is not watched if it begins again within this time."""
@@ -38,6 +51,9 @@ _ANNOTATIONS = 0x1000000
 class Cell:
     """One execution of a cell.
 
+    Args:
+        add_site: Adds an object to SITES, and returns its number.
+
     Attributes:
         nests: That of each loop that is running, the innermost last.
         has_slow_loop: Whether one of its loops has used nodes, or has said why it does not.
@@ -47,16 +63,32 @@ class Cell:
         last_progress, slowest_line: The progress of the last of these, and the line of the slowest.
     """
 
-    def __init__(self, options: CellOptions) -> None:
+    def __init__(self, options: CellOptions, notebook: dict[str, Any], add_site: Callable[[Any], int]) -> None:
         self.options = options
+        self.notebook = notebook
+        history.forget_failures()
+        self._add_site = add_site
+        self.callees = Callees(options, notebook, add_site, self._make_site)
         self.nests: list[Nest] = []
         self.has_slow_loop = False
         self.is_explained = False
-        self.refused: dict[CodeType, str] = {}
+        self.refused = self.callees.refused
         self.gain: Gain | None = None
         self.last_progress: LoopProgress | None = None
         self.slowest_line = 0
         self._slowest_s = 0.0
+
+    def register(self, loop: WrittenLoop) -> int:
+        """Give a loop its site, and return the number of that."""
+        return self._add_site(self._make_site(loop))
+
+    def _make_site(self, loop: WrittenLoop) -> Site:
+        if not loop.library_call:
+            return Site(loop, self, self.options)
+        # The flags for each item would send even the briefest tasks one by one.
+        given = self.options
+        options = CellOptions(given.jobs, independent=given.independent, always=given.always, cluster=given.cluster)
+        return Site(loop, self, options)
 
     def count(self, log: LoopLog, line: int) -> None:
         """Note a loop that has used nodes, and has ended."""
@@ -72,15 +104,30 @@ class Site:
 
     Attributes:
         brief_until_s: Until this time, the cell runs the loop as it was written.
+        stretch: The items that the cell runs next. `is_slow` says whether their calls ask for their callees.
+        values: The variables that a function must assign first. None: it has them.
+        has_ended: Whether an iteration that the cell has not run itself has left the loop.
     """
 
-    def __init__(self, written: WrittenLoop, cell: Cell) -> None:
+    def __init__(self, written: WrittenLoop, cell: Cell, options: CellOptions) -> None:
+        self._options = options
         self._written = written
         self._cell = cell
         self.brief_until_s = 0.0
         self._sources = Sources()
         self._loop: Loop | None = None
         self._began_s = 0.0
+        self.stretch: Iterable[Any] = ()
+        self.is_slow = True
+        self.values: dict[str, Any] | None = None
+        self.has_ended = False
+        self._stretches: Iterator[Iterable[Any]] = iter(())
+        self._frame: FunctionFrame | None = None
+        self._assigned = assigned_by(written.node) if written.kind == "for" else []
+        self._error: BaseException | None = None
+        self._rounds = 0
+        self._brief_executions = 0
+        self._fed: list[Iterable[Any]] = []
 
     # --- the header of a loop ---
 
@@ -101,28 +148,81 @@ class Site:
         self._sources = Sources()
         self._loop = self._begin(sys._getframe(1), self._written.node, self._sources)
 
-    def items(self, source: Iterable[Any]) -> Iterable[Any]:
-        """Return the items whose iterations the cell must run. The others run while it asks for the next one."""
+    def begin(self, source: Iterable[Any]) -> None:
+        """Receive the items of a `for`."""
         assert self._loop is not None
-        return chain.from_iterable(chain.from_iterable(filter(None, self._loop.stretches(source))))
+        self._stretches = self._stretches_of(self._loop, source)
+
+    def _stretches_of(self, loop: Loop, source: Iterable[Any]) -> Iterator[Iterable[Any]]:
+        for stretches in loop.stretches(source):
+            if stretches is not None:
+                yield from stretches
+            elif loop.enclosing().variables.pop(HAS_ENDED, False):
+                self.has_ended = True
+                loop.sources.close(is_complete=False)
+                yield ()
+
+    def advance(self) -> bool:
+        """Run the iterations up to the next `stretch`. Return False at the end of the items."""
+        loop, frame = self._loop, self._frame
+        assert loop is not None
+        if self._error is not None:
+            raise self._error
+        if frame is not None and loop.planner.prepared is not None:
+            frame.scope()  # The prepared loop has this dict.
+        try:
+            stretch = next(self._stretches, None)
+        except BaseException as error:
+            if frame is None:
+                raise
+            self._error = error  # The handlers of the function must see its variables.
+            stretch = ()
+        self.values = None if frame is None else frame.take(self._assigned)
+        self.stretch = () if stretch is None else stretch
+        self.is_slow = loop.size < _SLOW_STRETCH
+        return stretch is not None or self.values is not None
+
+    def stays_slow(self) -> bool:
+        """Begin an iteration of a `while`. Return False if the rest should run as it was written."""
+        self._rounds += 1
+        self.is_slow = (self._rounds - _SLOW_STRETCH) * _SLOW_ITERATION_S <= runtime.monotonic() - self._began_s
+        return self.is_slow
 
     def __exit__(self, _kind: object, error: BaseException | None, _frames: TracebackType | None) -> None:
         loop, self._loop = self._loop, None
         assert loop is not None
-        self._end(loop, error)
+        if self._frame is not None and loop.planner.prepared is not None:
+            self._frame.scope()
+        try:
+            self._end(loop, error)
+        finally:
+            self.stretch = self._stretches = iter(())
+            self.values = self._error = self._frame = None
+            self.has_ended = False
+            self._rounds = 0
 
     # --- expressions ---
 
-    def collect(self, source: Iterable[Any], comprehension: Callable[[Iterable[Any]], Any]) -> Any:
-        """Return the list, set or dict of a comprehension, which is given as a function of its items."""
+    def collect(
+        self, source: Iterable[Any], *versions: _Comprehension, frame: FrameType | None = None, **private: Any
+    ) -> Any:
+        """Return the list, set or dict of a comprehension.
+
+        Args:
+            versions: The comprehension as a function of its items, and perhaps one that asks for its callees.
+            frame: The one that has the comprehension, if that is not the caller.
+            private: Its further variables.
+        """
         __tracebackhide__ = True
+        frame = frame or sys._getframe(1)
+        comprehension = self._version(versions)
         found = comprehension(())
         add = found.extend if isinstance(found, list) else found.update
-        with self._expression(sys._getframe(1), self._written.node, {}) as loop:
+        named: dict[str, Any] = {}
+        with self._expression(frame, self._written.node, private | {NAMED: named}) as loop:
             for stretches in loop.stretches(source):
                 if stretches is None:
-                    add(loop.values)
-                    loop.values.clear()
+                    add(_take_values(loop, named))
                 elif found:
                     add(comprehension(chain.from_iterable(stretches)))
                 else:
@@ -132,18 +232,40 @@ class Site:
                 loop.logbook.add_results(found)
         return found
 
-    def generate(self, source: Iterable[Any], generator: Callable[[Iterable[Any]], Any]) -> Iterator[Any]:
+    def generate(self, source: Iterable[Any], *versions: _Comprehension) -> Iterator[Any]:
         """The same for a generator expression whose items are all used at once."""
-        return self._generate(self._expression(sys._getframe(1), self._written.node, {}), source, generator)
+        generator = self._version(versions)
+        named: dict[str, Any] = {}
+        context = self._expression(sys._getframe(1), self._written.node, {NAMED: named})
 
-    def _generate(
-        self, context: _Running, source: Iterable[Any], generator: Callable[[Iterable[Any]], Any]
-    ) -> Iterator[Any]:
-        __tracebackhide__ = True
-        with context as loop:
-            for stretches in loop.stretches(source):
-                yield from loop.values if stretches is None else generator(chain.from_iterable(stretches))
-                loop.values.clear()
+        def values() -> Iterator[Any]:
+            __tracebackhide__ = True
+            with context as loop:
+                for stretches in loop.stretches(source):
+                    yield from (
+                        _take_values(loop, named) if stretches is None else generator(chain.from_iterable(stretches))
+                    )
+
+        return values()
+
+    def _version(self, versions: tuple[_Comprehension, ...]) -> _Comprehension:
+        total = self._sources.total
+        return versions[-1] if total is not None and total <= _MOST_FOLLOWED else versions[0]
+
+    def feed(self) -> Iterator[Iterable[Any]]:
+        """Yield what the function of `fed` receives."""
+        while True:
+            yield self._fed.pop()
+
+    def fed(self, results: Iterator[Any]) -> _Comprehension:
+        """Turn a generator that runs a comprehension for each entry of `feed` into a function."""
+
+        def comprehension(items: Iterable[Any]) -> Any:
+            __tracebackhide__ = True
+            self._fed.append(items)
+            return next(results)
+
+        return comprehension
 
     def method(self, method: Any) -> Any:
         """Return what the cell calls in place of a method named `apply` or `map`."""
@@ -174,12 +296,24 @@ class Site:
         self._began_s = runtime.monotonic()
         nests = self._cell.nests
         nests.append(nests[-1] if nests else Nest())
-        origin = Origin(frame.f_code.co_filename, node.lineno, frame.f_code.co_flags & _ANNOTATIONS)
         written = self._written
-        loop = Loop(node, written.title, self._cell.options, origin, frame.f_globals, nests[-1], sources, private)
+        notebook = self._cell.notebook
+        origin = Origin(frame.f_code.co_filename, written.line, frame.f_code.co_flags & _ANNOTATIONS)
+        enclosing: Callable[[], Scope] = partial(Scope, ScopeKind.CELL, frame.f_globals, frame.f_globals, notebook)
+        if written.function is not None and written.obstacle is None and written.kind != "method":
+            from .frames import FunctionFrame
+
+            function = FunctionFrame(frame, written.function, notebook)
+            enclosing = function.present_scope
+            if written.kind == "for":
+                node = function.separate_attributes(node)
+                enclosing = function.scope
+                self._frame = function
+        peek = None if self._frame is None else self._frame.peek
+        loop = Loop(node, written.title, self._options, origin, notebook, nests[-1], sources, private, enclosing, peek)
         if written.obstacle is not None:
             loop.stay(written.obstacle)
-        elif frame.f_locals is not frame.f_globals:  # As below `%%timeit`.
+        elif not (written.function or written.library_call) and frame.f_locals is not frame.f_globals:
             loop.stay(Reason(0, "has become a part of a function"))
         return loop
 
@@ -187,21 +321,41 @@ class Site:
         nest = self._cell.nests.pop()
         loop.close(error)
         now_s = runtime.monotonic()
-        options = self._cell.options
         self._cell.is_explained |= nest.is_explained
         self._cell.has_slow_loop |= loop.has_used_nodes or nest.is_explained
-        if now_s - self._began_s < _BRIEF_S and not loop.has_used_nodes and not options.always:
-            self.brief_until_s = now_s + _REST_S
+        if not loop.has_used_nodes and not self._options.always:
+            self._rest_if_brief(now_s)
         is_statement = self._written.kind in ("for", "while")
         if error is not None:
             error.with_traceback(_as_in_python(error.__traceback__, is_statement=is_statement))
         if loop.has_used_nodes:
             loop.logbook.close(error, loop.nodes.start_s)
             self._cell.last_progress = loop.progress
-            self._cell.count(loop.logbook.log, self._written.node.lineno)
+            self._cell.count(loop.logbook.log, self._written.line)
         if error is not None and (stop := _stop_behind(error)) is not None:
             error.__cause__ = None  # It becomes the context of its cause.
             raise stop.with_traceback(_as_in_python(stop.__traceback__, is_statement=is_statement)) from None
+
+    def _rest_if_brief(self, now_s: float) -> None:
+        if self._written.function is None:
+            if now_s - self._began_s < _BRIEF_S:
+                self.brief_until_s = now_s + _REST_S
+        elif now_s - self._began_s < _BRIEF_IN_FUNCTION_S:
+            # A cell can reach many such loops, so their rests grow.
+            self._brief_executions += 1
+            self.brief_until_s = now_s + _REST_S * (self._brief_executions - _TRIALS_IN_FUNCTION)
+        else:
+            self._brief_executions = 0
+
+
+def _take_values(loop: Loop, named: dict[str, Any]) -> list[Any]:
+    """Return what an iteration of a comprehension has appended, and assign what it has named with `:=`."""
+    if named:
+        loop.enclosing().variables.update(named)
+        named.clear()
+    values = loop.values.copy()
+    loop.values.clear()
+    return values
 
 
 class _Running:
@@ -226,6 +380,20 @@ def _stop_behind(error: BaseException) -> StopIteration | None:
     return stop if str(stop.__traceback__.tb_frame.f_globals.get("__name__")).startswith(_OUR_MODULES) else None
 
 
+def _is_stage_of(function: CodeType, code: CodeType) -> bool:
+    return code.co_name == "<module>" and code.co_filename == function.co_filename
+
+
+def _at_line(frame: FrameType, line: int) -> TracebackType | None:
+    """Return an entry of a traceback for the widest expression that begins in a line of a function."""
+    spans = [
+        ((end or 0) - (begin or 0), 2 * index)
+        for index, (first, _, begin, end) in enumerate(frame.f_code.co_positions())
+        if first == line
+    ]
+    return TracebackType(None, frame, max(spans)[1], line) if spans else None
+
+
 def _as_in_python(frames: TracebackType | None, *, is_statement: bool) -> TracebackType | None:
     """Return a traceback without our frames. Of those that stand for the cell, only the last stays."""
     kept: list[TracebackType] = []
@@ -237,6 +405,8 @@ def _as_in_python(frames: TracebackType | None, *, is_statement: bool) -> Traceb
         is_cell = code.co_name == "<module>" and all(each.tb_frame.f_code.co_name == "<module>" for each in kept)
         if is_cell and is_statement:
             kept = [frames]
+        elif is_statement and len(kept) == 1 and _is_stage_of(kept[0].tb_frame.f_code, code):
+            kept = [_at_line(kept[0].tb_frame, frames.tb_lineno) or kept[0]]
         elif not is_ours and not is_cell:
             kept.append(frames)
         frames = frames.tb_next

@@ -11,6 +11,7 @@ import pytest
 
 from mpreg_lab.engine.settings.loop_settings import current_assignments
 from mpreg_lab.parallel_loops.runtime.library_settings import LibrarySettings
+from mpreg_lab.parallel_loops.scope import Scope
 from tests.notebook.parallel.comparing import open_notebook
 
 
@@ -56,7 +57,7 @@ def test_an_assigned_key_reaches_the_work_that_imports_its_library_and_no_file(n
 def test_another_machine_gets_only_what_the_work_needs(secret):
     names = {"In": [ASSIGNS, "calendar.EPOCH = 1970"], "ftplib": ftplib, "calendar": calendar}
     for library, expected in (("math", []), ("ftplib", ["ftplib"]), ("pandas", ["calendar"])):
-        settings = LibrarySettings(names, frozenset([library]), on_threads=False, is_remote=True)
+        settings = LibrarySettings(Scope.of_cell(names), "", frozenset([library]), on_threads=False, is_remote=True)
 
         with settings.sending(is_cached=False):
             sent = {each.module for each in current_assignments()}

@@ -164,7 +164,7 @@ SEEN_IN_THE_TEXT = {
         "for i in range(3):\n  t = time.time()\n  y = f(i)\n  x = f(x + y)\n  out.append(time.time() >= t)\ndel t",
     ),
     "the order of a set": (
-        "words = set('abcdefgh')\ndef f(text):\n  return [slow(w in text) for w in words]",
+        "words = set('abcdefgh')\ndef f(text):\n  return [*(slow(w in text) for w in words)]",
         "found = [f(text) for text in ('ab', 'c', 'h')]",
     ),
     "a list of a set": (

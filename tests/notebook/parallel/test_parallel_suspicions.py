@@ -60,6 +60,17 @@ INDEPENDENT = {
     """,
     "stores in try and except": GUARDED.replace("COLUMNS", "2"),
     "an assignment in a test": "for i in range(4):\n  if (s := slow(i)) > 0 and s < 9:\n    out.append(slow(s))",
+    "an assignment in a filter": "out = [s for i in range(4) if (s := slow(i)) > 0.3]",
+    "an assignment in a value": "out = sum((s := slow(i)) * s for i in range(4))",
+    "axes as items": """
+        figure, axes = plt.subplots(1, 3)
+        for ax, k in zip(axes.flat, [1, 2, 3]):
+            values = np.ones(2) * slow(k)
+            ax.plot(values)
+            bars = ax.bar([0, 1], values)
+            ax.grid()
+        out = [(each.lines[0].get_ydata().tolist(), len(each.patches)) for each in axes]
+    """,
     "an annotation": "for i in range(4):\n  s: float = i / 2\n  out.append(slow(s))",
     "the number of the process": "out = [slow(i + (os.getpid() > 0)) for i in range(4)]",
 }

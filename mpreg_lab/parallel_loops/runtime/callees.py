@@ -1,0 +1,159 @@
+"""What a rewritten cell calls in place of a function of the user: a copy whose loops and calls are rewritten too.
+
+The copy exists for one call. Variables, nodes and cache keys only ever see the original.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from types import CodeType, FrameType, FunctionType, MethodType
+from typing import Any
+
+from mpreg_lab import runtime
+from mpreg_lab.parallel_loops.analysis.accesses import is_own_function
+from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop
+
+from .options import CellOptions
+
+_MOST_CALLS = 20
+_PERIOD_S = 0.1
+"""A function that is called more often in this time is brief, and runs as it is for the rest of that time."""
+_REWRITING_S = 0.25
+_REWRITING_SHARE = 0.05
+"""Rewriting may take so much processor time, and this share of the cell's time. A large package could take seconds."""
+
+
+@dataclass(slots=True)
+class _Known:
+    """What a cell knows of some code. `original` keeps its address from being used again."""
+
+    original: CodeType
+    rewritten: CodeType | None = None
+    has_tasks: bool = False
+    calls: int = 0
+    until_s: float = 0.0
+
+
+class Callees:
+    """The functions that one execution of a cell calls.
+
+    Args:
+        add_site: Adds an object to SITES, and returns its number.
+        make_site: Returns the `Site` for a loop.
+
+    Attributes:
+        number: Its own in SITES.
+        refused: Why some functions run as they are.
+    """
+
+    def __init__(
+        self,
+        options: CellOptions,
+        notebook: dict[str, Any],
+        add_site: Callable[[Any], int],
+        make_site: Callable[[WrittenLoop], Any],
+    ) -> None:
+        self._options = options
+        self._notebook = notebook
+        self._add_site = add_site
+        self._make_site = make_site
+        self.number = add_site(self)
+        self.refused: dict[CodeType, str] = {}
+        self._known: dict[int, _Known] = {}
+        self._began_s = runtime.monotonic()
+        self._rewriting_s = 0.0
+
+    def callee(self, called: Any) -> Any:
+        """Return what to call instead. For most values, that is the value itself."""
+        kind: Any = type(called)
+        if kind is FunctionType:
+            return self._copy_of(called) or called
+        if kind is MethodType:
+            copy = self._copy_of(called.__func__)
+            return called if copy is None else MethodType(copy, called.__self__)
+        if kind is partial:
+            copy = self._copy_of(called.func)
+            return called if copy is None else partial(copy, *called.args, **called.keywords)
+        if kind is type:
+            copy = self._copy_of(_member(called, "__init__")) if called.__new__ is object.__new__ else None
+            return called if copy is None else partial(_construct, called, copy)
+        copy = self._copy_of(_member(kind, "__call__"))
+        return called if copy is None else MethodType(copy, called)
+
+    def _copy_of(self, function: Any) -> Callable[..., Any] | None:
+        if type(function) is not FunctionType:
+            return None
+        known = self._known.get(id(function.__code__)) or self._examine(function)
+        if (known.rewritten is None and not known.has_tasks) or self._is_brief(known):
+            return None
+        if known.rewritten is None:
+            from .estimators import CallingCell, with_parallel_tasks
+
+            return with_parallel_tasks(function, CallingCell(self._options, self._notebook, self._make_site))
+        if _is_running(known.rewritten):  # Its loops have the state of that call, and recursion must stay fast.
+            return None
+        copy = FunctionType(known.rewritten, function.__globals__, None, function.__defaults__, function.__closure__)
+        copy.__kwdefaults__ = function.__kwdefaults__
+        copy.__qualname__ = function.__qualname__
+        return copy
+
+    def _is_brief(self, known: _Known) -> bool:
+        now_s = runtime.monotonic()
+        if now_s >= known.until_s:
+            known.calls = 0
+            known.until_s = now_s + _PERIOD_S
+        known.calls += 1
+        return known.calls > _MOST_CALLS and not self._options.asks_for_nodes
+
+    def _examine(self, function: FunctionType) -> _Known:
+        code = function.__code__
+        known = _Known(code)
+        if is_own_function(function):
+            if self._rewriting_s > _REWRITING_S + _REWRITING_SHARE * (runtime.monotonic() - self._began_s):
+                self.refused[code] = "was called after too many other functions"
+                return known
+            known.rewritten = self._rewritten(code)
+        else:
+            known.has_tasks = str(function.__globals__.get("__name__")).startswith("sklearn.")
+        self._known[id(code)] = known
+        return known
+
+    def _rewritten(self, code: CodeType) -> CodeType | None:
+        from mpreg_lab.parallel_loops.analysis.functions import NotRewrittenError, rewritten_code
+
+        self.refused.pop(code, None)
+        began_s = runtime.thread_time()
+        try:
+            return rewritten_code(code, lambda loop: self._add_site(self._make_site(loop)), self.number)
+        except NotRewrittenError as error:
+            self.refused[code] = str(error)
+        except RecursionError:
+            self.refused[code] = "is nested too deeply"
+        finally:
+            self._rewriting_s += runtime.thread_time() - began_s
+        return None
+
+
+def _member(kind: type, name: str) -> Any:
+    for base in kind.__mro__:
+        if name in base.__dict__:
+            return base.__dict__[name]
+    return None
+
+
+def _construct(kind: type, initialise: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    __tracebackhide__ = True
+    made: Any = object.__new__(kind)
+    if (returned := initialise(made, *args, **kwargs)) is not None:
+        raise TypeError(f"__init__() should return None, not {type(returned).__name__!r}")
+    return made
+
+
+def _is_running(code: CodeType) -> bool:
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None and frame.f_code is not code:
+        frame = frame.f_back
+    return frame is not None

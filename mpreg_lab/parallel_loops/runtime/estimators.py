@@ -1,0 +1,217 @@
+"""Runs the tasks of scikit-learn as a parallel loop, where the user has set neither `n_jobs` nor a backend.
+
+As a loop, they begin in the notebook, and get the checks of any work: a task that draws from a seeded generator or
+changes a variable runs in order. A backend of joblib would have no such checks, and its `n_jobs` would also change how
+forests add up their predictions.
+"""
+
+from __future__ import annotations
+
+import ast
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from contextvars import ContextVar
+from functools import partial
+from itertools import chain, islice
+from types import FrameType, FunctionType
+from typing import Any, NamedTuple
+
+from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop, loop_of_method
+from mpreg_lab.parallel_loops.worker.tasks import Arguments, run_task
+from mpreg_lab.support.patches import Patch, Patches
+
+from .options import CellOptions
+
+_CALLS = (
+    *("fit", "fit_transform", "fit_predict", "cross_validate", "cross_val_score", "cross_val_predict"),
+    *("learning_curve", "validation_curve", "permutation_test_score", "permutation_importance"),
+)
+_MODULES = (
+    *("model_selection._search", "model_selection._validation", "inspection._permutation_importance"),
+    *("ensemble._forest", "ensemble._bagging", "ensemble._voting", "ensemble._stacking"),
+    *("multiclass", "multioutput", "calibration"),
+)
+_MOST_TASKS = 1000
+_TASKS_BYTES = 64 << 20
+"""So many tasks are made ahead. Those of `LeaveOneOut` would otherwise need memory for the square of the rows."""
+_PARTS_PER_SLOT = 4
+"""Bagging makes one task for each job. With more, the notebook can measure the first."""
+_Task = tuple[Any, tuple[Any, ...], dict[str, Any]]
+
+
+class CallingCell(NamedTuple):
+    """The flags and the variables of a cell, and what returns the `Site` for a further loop of it."""
+
+    options: CellOptions
+    notebook: dict[str, Any]
+    make_site: Callable[[WrittenLoop], Any]
+
+
+class _Call(NamedTuple):
+    """A call of scikit-learn, and the frame of the user that makes it."""
+
+    name: str
+    subject: Any
+    cell: CallingCell
+    frame: FrameType
+
+
+_call: ContextVar[_Call | None] = ContextVar("mpreg_estimator_call", default=None)
+
+
+def with_parallel_tasks(function: FunctionType, cell: CallingCell) -> Callable[..., Any] | None:
+    """Return what a cell calls in place of a function of scikit-learn. None: it has no tasks that may be slow."""
+    # On threads, draws from a seeded generator could not be repeated.
+    if function.__name__ not in _CALLS or _has_backend() or cell.options.runs_here(cell.notebook):
+        return None
+    return partial(_run, function, cell)
+
+
+def _run(function: FunctionType, cell: CallingCell, /, *args: Any, **kwargs: Any) -> Any:
+    __tracebackhide__ = True
+    token = _call.set(_Call(function.__name__, args[0] if args else kwargs.get("estimator"), cell, sys._getframe(1)))
+    try:
+        _PATCHES.hold(token)
+        return function(*args, **kwargs)
+    finally:
+        _PATCHES.release(token)
+        _call.reset(token)
+
+
+def _has_backend() -> bool:
+    """Whether a `parallel_config` of the user is in force."""
+    module = sys.modules["joblib.parallel"]
+    default = getattr(module, "default_parallel_config", None)
+    return default is None or getattr(module._backend, "config", default) != default
+
+
+def _unconfigured_call() -> _Call | None:
+    """Return the running call, unless the user has said how any part of its model runs."""
+    call = _call.get()
+    if call is None or _has_backend() or not hasattr(type(call.subject), "get_params"):
+        return None
+    parameters = call.subject.get_params()
+    has_jobs = any(name.endswith("n_jobs") and value is not None for name, value in parameters.items())
+    return None if has_jobs else call
+
+
+# --- in place of the names in the modules of scikit-learn ---
+
+
+class _Parts(int):
+    """A number of jobs that the user has not asked for."""
+
+
+def _partition(original: Callable[..., Any], estimators: int, n_jobs: int | None) -> Any:
+    caller = sys._getframe(1)
+    is_fit = caller.f_code.co_name == "_fit" and not getattr(caller.f_locals.get("self"), "verbose", True)
+    call = _unconfigured_call() if is_fit and n_jobs is None else None
+    if call is None:
+        return original(estimators, n_jobs)
+    parts, *rest = original(estimators, _PARTS_PER_SLOT * call.cell.options.slots(call.cell.notebook))
+    return _Parts(parts), *rest
+
+
+def _parallel(original: Callable[..., Any], n_jobs: int | None = None, **options: Any) -> Any:
+    if isinstance(n_jobs, _Parts):
+        n_jobs = None
+    plain = original(n_jobs=n_jobs, **options)
+    if _call.get() is None:
+        return plain
+    if n_jobs is not None and sys._getframe(1).f_globals["__name__"].startswith("sklearn.model_selection"):
+        _call.set(None)  # It holds for the tasks inside these too.
+    is_special = n_jobs is not None or any(map(options.get, ("require", "verbose", "return_as")))
+    call = None if is_special else _unconfigured_call()
+    return plain if call is None else _Parallel(plain, call)
+
+
+def _patches_of(module: Any) -> Iterator[Patch]:
+    yield Patch(module, "Parallel", lambda original: partial(_parallel, original))
+    if module.__name__.endswith("_bagging"):
+        yield Patch(module, "_partition_estimators", lambda original: partial(_partition, original))
+
+
+_PATCHES = Patches({f"sklearn.{name}": _patches_of for name in _MODULES})
+
+
+class _Parallel:
+    """Stands for a `Parallel` of scikit-learn, which still runs the tasks that stay in the notebook."""
+
+    def __init__(self, plain: Callable[[Iterable[_Task]], list[Any]], call: _Call) -> None:
+        self._plain = plain
+        self._call = call
+
+    def __enter__(self) -> _Parallel:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        pass
+
+    def __call__(self, tasks: Iterable[_Task]) -> list[Any]:
+        __tracebackhide__ = True
+        token = _call.set(None)  # Only the outermost tasks are parallel.
+        try:
+            results: list[Any] = []
+            rest = iter(tasks)
+            while True:
+                ahead, has_drawn = _read_ahead(rest)
+                if has_drawn or len(ahead) < 2 or len({task[0].function for task in ahead}) > 1:
+                    return results + self._plain(chain(ahead, rest))
+                results += self._in_loop(ahead)
+        finally:
+            _call.reset(token)
+
+    def _in_loop(self, tasks: list[_Task]) -> list[Any]:
+        __tracebackhide__ = True
+        name, subject, cell, frame = self._call
+        function = tasks[0][0].function
+        items, common = _separated(tasks)
+        by_item = dict(zip(map(id, items), tasks, strict=True))
+        line = frame.f_lineno
+        place = ast.Pass(lineno=line, end_lineno=line, col_offset=0, end_col_offset=0)
+        node = loop_of_method(place, "task", "one_task(task_function, task, training_data)")
+        # What is remembered of a loop goes by its text, which must differ for each call.
+        node.iter = ast.Constant(f"{frame.f_code.co_filename} {line} {type(subject).__name__} {function.__name__}")
+        site = cell.make_site(WrittenLoop("comprehension", node, library_call=name))
+        private: dict[str, Any] = {"one_task": run_task, "task_function": function, "training_data": common}
+
+        def in_notebook(some: Iterable[Arguments]) -> list[Any]:
+            __tracebackhide__ = True
+            return self._plain(by_item[id(item)] for item in some)
+
+        results: list[Any] = site.collect(site.source(items), in_notebook, frame=frame, **private)
+        return results
+
+
+def _read_ahead(tasks: Iterator[_Task]) -> tuple[list[_Task], bool]:
+    """Return the next tasks, and whether making the last has drawn seeded numbers, which running it may do too."""
+    generator = sys.modules["numpy.random"].get_bit_generator()
+
+    def state() -> object:
+        is_seeded = getattr(generator, "seed_seq", None) is None
+        return is_seeded and [
+            bytes(part) if hasattr(part, "flat") else part for part in generator.state["state"].values()
+        ]
+
+    before = state()
+    ahead: list[_Task] = []
+    seen: set[int] = set()
+    size_bytes = 0
+    for task in islice(tasks, _MOST_TASKS):
+        new = {id(value): value for value in (*task[1], *task[2].values()) if id(value) not in seen}
+        seen.update(new)
+        if ahead:  # The first one has the data that all share.
+            size_bytes += sum(getattr(value, "nbytes", 0) for value in new.values())
+        ahead.append(task)
+        if state() != before:
+            return ahead, True
+        if size_bytes > _TASKS_BYTES:
+            break
+    return ahead, False
+
+
+def _separated(tasks: list[_Task]) -> tuple[list[Arguments], Arguments]:
+    """Return the arguments of each task, and those that are the same object in all. Nodes get these only once."""
+    every: list[Arguments] = [dict([*enumerate(args), *kwargs.items()]) for _, args, kwargs in tasks]
+    common = {key: value for key, value in every[0].items() if all(each.get(key, each) is value for each in every)}
+    return [{key: value for key, value in each.items() if key not in common} for each in every], common

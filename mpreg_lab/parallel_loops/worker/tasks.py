@@ -1,0 +1,20 @@
+"""Runs one of the tasks into which scikit-learn divides a search, a cross-validation or an ensemble."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable
+from typing import Any
+
+Arguments = dict[int | str, Any]
+"""By their positions and keywords."""
+
+
+def run_task(function: Callable[..., Any], own: Arguments, common: Arguments) -> Any:
+    """Call a function with the arguments of one task, and those that all tasks have."""
+    __tracebackhide__ = True
+    # A task returns its model if that is needed. Fitting the item itself would always send the model back.
+    models = {key: copy.deepcopy(value) for key, value in own.items() if hasattr(type(value), "fit")}
+    arguments = common | own | models
+    keywords = {key: value for key, value in arguments.items() if isinstance(key, str)}
+    return function(*[arguments[position] for position in range(len(arguments) - len(keywords))], **keywords)

@@ -1,0 +1,41 @@
+"""A loop that had to run in order is tried again when its cause may be gone."""
+
+import importlib
+import sys
+
+SOLVER = """
+class Base:
+    def answer(self, x):
+        CHANGE
+        return slow(x)
+class Solver(Base):
+    pass
+solvers = {"first": Solver()}
+"""
+
+
+def test_a_loop_is_parallel_after_an_inherited_method_is_edited(notebook):
+    cell = "%%mpreg_parallel --always\nfound = [solvers['first'].answer(x) for x in range(3)]"
+    notebook.begin(SOLVER.replace("CHANGE", "vars(self).update(last=x)"))
+    first = notebook.run(cell)
+
+    notebook.run(SOLVER.replace("CHANGE", "pass"))
+    corrected = notebook.run(cell)
+
+    assert (first.here, corrected.here, corrected.error) == (3, 0, None), corrected.reasons
+    assert "--independent" in first.said
+
+
+def test_a_loop_is_parallel_after_a_module_is_installed(notebook, tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    cell = "%%mpreg_parallel --always\nfound = [converted(x) for x in range(3)]"
+    notebook.begin("def converted(x):\n  import late_units\n  return slow(x * late_units.INCH)")
+    first = notebook.run(cell)
+
+    (tmp_path / "late_units.py").write_text("INCH = 2.54")
+    importlib.invalidate_caches()
+    corrected = notebook.run(cell)
+    sys.modules.pop("late_units", None)
+
+    assert isinstance(first.error, ImportError)
+    assert (corrected.here, corrected.error) == (0, None)

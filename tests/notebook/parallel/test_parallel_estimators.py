@@ -1,0 +1,63 @@
+"""Calls of scikit-learn without `n_jobs` in a `%%mpreg_parallel` cell."""
+
+import pytest
+
+SETUP = """
+import joblib
+from sklearn.ensemble import BaggingRegressor, RandomForestRegressor
+from sklearn.linear_model import Ridge
+from sklearn.model_selection import GridSearchCV, ShuffleSplit, cross_val_score
+X = np.random.default_rng(0).normal(size=(12, 2))
+y = X[:, 0] ** 2
+class Slow(Ridge):
+    def fit(self, X, y, sample_weight=None):
+        slow(1)
+        return super().fit(X, y, sample_weight)
+np.random.seed(1)
+"""
+
+
+def compare(notebook, call, flags="--always"):
+    seen = notebook.compare(SETUP, f"{call}\nfollowing = np.random.rand()", flags)
+    assert seen.error is None
+    return seen
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "cross_val_score(Slow(), X, y, cv=3)",
+        "GridSearchCV(Slow(), {'alpha': [1, 2]}, cv=2, refit=False).fit(X, y).cv_results_['mean_test_score']",
+        "BaggingRegressor(Slow(), 3).fit(X, y).predict(X)",
+        "RandomForestRegressor(3).fit(X, y).predict(X)",
+    ],
+)
+def test_tasks_run_on_nodes_with_the_seeded_results_of_python(notebook, call):
+    seen = compare(notebook, f"found = {call}")
+
+    assert (seen.here, seen.reasons) == (0, ()), seen.said
+
+
+def test_tasks_that_draw_from_the_seeded_generator_keep_their_numbers(notebook):
+    for splits in ("2", "ShuffleSplit(2, test_size=4)"):
+        compare(notebook, f"found = cross_val_score(RandomForestRegressor(2), X, y, cv={splits})")
+
+
+def test_a_choice_of_the_user_wins(notebook):
+    for call in (
+        "found = cross_val_score(Slow(), X, y, cv=2, n_jobs=1)",
+        "found = BaggingRegressor(Slow(), 2, n_jobs=1).fit(X, y).predict(X)",
+        "found = cross_val_score(BaggingRegressor(Slow(), 1, n_jobs=1, random_state=0), X, y, cv=2)",
+        "with joblib.parallel_config('threading'): found = cross_val_score(Slow(), X, y, cv=2)",
+    ):
+        assert compare(notebook, call).here == 2, call
+
+
+def test_scikit_learn_is_unchanged_after_a_call_has_failed(notebook):
+    from sklearn.model_selection import _validation
+    from sklearn.utils.parallel import Parallel
+
+    seen = notebook.compare(SETUP, "cross_val_score(Slow(-1), X, y, cv=2, error_score='raise')")
+
+    assert isinstance(seen.error, ValueError)
+    assert _validation.Parallel is Parallel

@@ -1,0 +1,229 @@
+"""Loops in the functions, methods and modules that a `%%mpreg_parallel` cell calls."""
+
+import sys
+import textwrap
+import traceback
+
+import pytest
+
+from mpreg_lab.parallel_loops.runtime import callees, loop
+
+SETUP = """
+import functools
+i, scale, calls = 100, 3, 0
+def scaled(x):
+    return slow(x * scale + i)
+def count():
+    global calls
+    calls += 1
+def total_of(n, *, scale=2):
+    total = 0
+    for i in range(n):
+        part = scaled(i) * scale
+        total += part
+    else:
+        print("done")
+    return total, i, part
+def logged(function):
+    @functools.wraps(function)
+    def wrapper(*args):
+        print("calls", function.__name__)
+        return function(*args)
+    return wrapper
+class Base:
+    def score(self, k):
+        return slow(k + self.k)
+class Study(Base):
+    def __init__(self, n=0):
+        self.k, self.__shift, self.total = 2, 1, 0
+        self.results = [slow(x) for x in range(n)]
+    def __call__(self, n):
+        for k in range(n):
+            self.results.append(self.score(k) + slow(self.k + self.__shift))
+            self.total += slow(k)
+        return self
+    def inherited(self):
+        for k in range(3):
+            print(super().score(k))
+    def next_score(self):
+        return slow(len(self.results))
+    def chained(self):
+        for _ in range(3):
+            self.results.append(self.next_score())
+    def through(self, alias):
+        for k in range(4):
+            self.results.append(self.score(k))
+            alias.k += 1
+study = Study()
+"""
+PARALLEL = {
+    "local variables that hide global ones": "found = total_of(4)",
+    "several calls deep": "def f(n):\n  return logged(functools.partial(total_of).func)(n)\nprint(f'{f(3)}')",
+    "attributes and methods": "same = study(4)",
+    "a constructor": "other = Study(3)",
+    "super": "study.inherited()",
+    "inside while": "while calls < 2:\n  count()\n  print(total_of(2))",
+    "a closure": "def f(a):\n  def g():\n    return sum(slow(a + x) for x in range(3))\n  return g()\nf(2)",
+    "apply": "def f(a):\n  return pd.Series([1, 2]).apply(lambda x: slow(x + a))\nf(2)",
+    "a rebound global": "def f():\n  for x in range(3):\n    y = slow(x)\n    count()\n    print(calls, y)\nf()",
+    "return on the item": """
+        def f(items):
+            for x in items:
+                y = slow(x)
+                if x == 2:
+                    return y, next(items)
+        f(iter(range(9)))
+    """,
+    "a handler around the loop": """
+        def f():
+            total = 0
+            try:
+                for x in range(4):
+                    total = (total + slow(x)) / (x - 2)
+            except ZeroDivisionError:
+                return total, x
+        f()
+    """,
+    "a deleted variable": "def f(y):\n  for x in range(2):\n    y = slow(x)\n    del y\n  return dir()\nf(1)",
+}
+ONLY_EQUAL = {
+    "a method that reads the results": "study.chained()",
+    "an attribute with another name": "study.through(study)",
+    "a closure over the item": "def f():\n  g = lambda: slow(x)\n  for x in range(3):\n    print(g())\nf()",
+    "kept closures": "def f(out):\n  for x in range(3):\n    out.append(lambda: x)\n  x = 7\n  return out[0]()\nf([])",
+    "global": "def f():\n  global i\n  for i in range(3):\n    print(scaled(1))\nf()",
+    "nonlocal": """
+        def f(n):
+            def bump():
+                nonlocal n
+                n += 1
+            for x in range(3):
+                bump()
+                print(slow(n))
+        f(1)
+    """,
+    "sets in attributes, closures and hidden variables": """
+        class Words:
+            def joined(self, x):
+                return "".join(self.words), slow(x)
+            def run(self, words):
+                def inner():
+                    return "".join(words)
+                for x in range(2):
+                    print(slow(x), "".join(self.words))
+                for x in range(2):
+                    print(self.joined(x))
+                for x in range(2):
+                    print(inner())
+                for x in range(2):
+                    print(outer(), len(words))
+        def outer():
+            return "".join(words)
+        owner, words = Words(), set("stuvwxyz")
+        owner.words = set("abcdefgh")
+        owner.run(set("ijklmnop"))
+    """,
+    "a seed above the loop": """
+        class Walk:
+            def step(self):
+                return random.random() + np.random.rand()
+            def run(self):
+                random.seed(1), np.random.seed(1)
+                for x in range(3):
+                    print(self.step())
+        Walk().run()
+    """,
+    "return on a result": "def f():\n  for x in range(9):\n    if slow(x) > 1:\n      return x\nf()",
+    "recursion": "def f(n, t=0):\n  for x in range(n):\n    t = f(n - 1, t) + 1\n  return t\nf(3)",
+    "a generator": "def f():\n  for x in range(3):\n    yield slow(x)\nlist(f())",
+    "locals": "def f():\n  known = locals()\n  for x in range(2):\n    slow(x)\n  return sorted(known)\nf()",
+    "deep nests": "".join(f"{' ' * n}for x in [1]:\n" for n in range(10)) + " " * 10 + "scale = slow(scale)",
+}
+MODULE = """
+import os
+OFFSET = 1
+def place(x):
+    return x + OFFSET, os.getpid()
+def places(n):
+    found = []
+    for x in range(n):
+        found.append(place(x))
+    return found
+"""
+
+
+@pytest.mark.parametrize("name", PARALLEL)
+def test_a_loop_in_a_function_is_parallel(notebook, name):
+    seen = notebook.compare(SETUP, PARALLEL[name])
+
+    assert (seen.error, seen.here) == (None, 0), (seen.reasons, seen.said)
+
+
+@pytest.mark.parametrize("name", ONLY_EQUAL)
+def test_a_function_whose_iterations_are_linked_has_the_result_of_python(notebook, name):
+    assert notebook.compare(SETUP, ONLY_EQUAL[name]).error is None
+
+
+def test_a_function_is_unchanged_outside_of_the_cell(notebook):
+    notebook.begin(SETUP + "code = total_of.__code__")
+    notebook.run("%%mpreg_parallel --always\ntotal_of(3)\ndef later():\n  return total_of(3)")
+
+    seen = notebook.run("later()\nassert total_of.__code__ is code")
+
+    assert (seen.error, seen.here) == (None, 3)
+
+
+def test_a_module_is_parallel_until_its_file_differs_from_its_code(notebook, tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    file = tmp_path / "survey_places.py"
+    file.write_text(MODULE)
+    notebook.begin("import survey_places")
+    cell = "%%mpreg_parallel --always\nprint([(x, pid == here) for x, pid in survey_places.places(2)])"
+    notebook.run("here = os.getpid()")
+    try:
+        first = notebook.run(cell)
+        file.write_text(MODULE.replace("place(x))", "place(10 * x))"))
+        edited = notebook.run(cell)
+    finally:
+        del sys.modules["survey_places"]
+
+    assert first.printed == "[(1, False), (2, False)]\n", first
+    assert edited.printed == "[(1, True), (2, True)]\n"
+
+
+def test_a_traceback_has_the_functions_and_lines_of_python(notebook):
+    for line in ("y = slow(None)", "total += None"):
+        setup = f"def f(total):\n  for x in range(3):\n    slow(x)\n    {line}\n    print(x)"
+
+        errors = [seen.error for seen in notebook.both(setup, "f(0)", "--always")]
+
+        plain, parallel = ([(f.name, f.lineno) for f in traceback.extract_tb(e.__traceback__)] for e in errors)
+        assert parallel == plain
+
+
+def test_a_message_names_the_function(notebook, monkeypatch):
+    monkeypatch.setattr(loop, "SLOW_S", 0)
+
+    seen = notebook.compare("", "def f(y):\n  for x in range(3):\n    y = slow(y)\nf(1)")
+
+    assert "line 3 of f()" in seen.said
+
+
+def test_brief_iterations_and_recursion_ask_for_few_callees(notebook, monkeypatch):
+    asked = []
+    callee = callees.Callees.callee
+    monkeypatch.setattr(callees.Callees, "callee", lambda self, called: asked.append(1) or callee(self, called))
+    cell = """
+        def fib(n):
+            return n if n < 2 else fib(n - 1) + fib(n - 2)
+        n = fib(20)
+        for x in range(50_000):
+            n += fib(1)
+        while n:
+            n -= fib(1)
+        n = len([fib(1) for x in range(50_000)])
+    """
+
+    notebook.compare("", textwrap.dedent(cell), "")
+
+    assert len(asked) < 10_000
