@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ast
 import builtins
+import linecache
 import sys
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -217,6 +218,7 @@ class Transformers(ast.NodeTransformer):
         match getattr(cell, "body", None):
             case [ast.Expr(ast.Call(ast.Name(name), [ast.Constant(str(flags))])), *_] if name == _MARK:
                 del cell.body[0]
+                _hide_mark(flags)
             case _ if timed_line and self._running is not None:
                 flags = None
                 ast.increment_lineno(cell, timed_line - 1)
@@ -288,6 +290,13 @@ class Transformers(ast.NodeTransformer):
         for name, value in values.items():
             setattr(builtins, name, value)
             self._undo.callback(vars(builtins).pop, name, None)
+
+
+def _hide_mark(flags: str) -> None:
+    """Let tracebacks show the line of the magic in place of the mark. It is a comment, because they parse the cell."""
+    for entry in list(linecache.cache.values()):
+        if len(entry) == 4 and entry[2][:1] == [f"{_MARK}({flags!r});\n"]:
+            entry[2][0] = f"# {MAGIC} {flags}".rstrip() + "\n"
 
 
 def _announce_magics(node: ast.AST) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import sys
+from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
@@ -27,6 +28,7 @@ class Report:
         self._statements = tree.body
         self._variables = variables
         self._began_s = began_s
+        self._own_s = runtime.monotonic() - began_s
         self._processor_s = runtime.process_time()
         self.sampler = Sampler(variables)
 
@@ -41,16 +43,17 @@ class Report:
             self._say_gain(cell, gain, samples, took_s)
         elif gain is None and not cell.has_slow_loop and took_s >= 2 * loop.SLOW_S:
             self._explain(cell, samples, took_s)
+        cell.last_progress = None  # The cell's loops are kept long after its end, and would keep this log.
 
     def _say_gain(self, cell: Cell, gain: Gain, samples: dict[Stack, float], took_s: float) -> None:
         from mpreg_lab import terminal
 
         if not is_wanted():
             return
-        verdict = gain.verdict(took_s)
+        verdict = gain.verdict(took_s, self._own_s)
         # Importing the widgets for this line alone would cost a good part of the gain.
         display = sys.modules.get("mpreg_lab.notebook.progress_display")
-        if display is None or not display.conclude(verdict, cell.last_progress):
+        if display is None or cell.last_progress is None or not display.conclude(verdict, cell.last_progress):
             terminal.advise(str(verdict))
         if verdict.is_gain or cell.is_explained or took_s < 2 * loop.SLOW_S:
             return
@@ -67,7 +70,9 @@ class Report:
 
         from .slow_lines import SlowCell, explain
 
-        slow = SlowCell(self._statements, self._variables, samples, took_s, busy, usable_processors(), cell.refused)
+        slow = SlowCell(
+            self._statements, self._variables, samples, took_s, busy, usable_processors(), cell.refused, cell.stayed_s
+        )
         if not is_in_nbval() and (text := explain(slow)):
             terminal.advise(text)
 
@@ -82,5 +87,6 @@ def _offer_debugger(error: BaseException) -> None:
     from mpreg_lab.parallel_loops.runtime.messages import HOW_TO_DEBUG
     from mpreg_lab.values.packing.error_pickling import notes_of
 
-    if isinstance(error, Exception) and is_wanted() and HOW_TO_DEBUG not in notes_of(error):
+    is_failure = isinstance(error, Exception) and not isinstance(error, CancelledError)
+    if is_failure and is_wanted() and HOW_TO_DEBUG not in notes_of(error):
         terminal.advise(HOW_TO_DEBUG)

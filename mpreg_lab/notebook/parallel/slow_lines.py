@@ -49,6 +49,7 @@ class SlowCell:
         statements: As the user has written them.
         busy: The mean number of processors that the notebook's process has used.
         refused: Why the loops of some functions were left as they are, such as "is a generator".
+        stayed_s: The time of the loops that could have used nodes but did not, by their lines.
     """
 
     statements: Sequence[ast.stmt]
@@ -58,10 +59,18 @@ class SlowCell:
     busy: float
     processors: int
     refused: Mapping[CodeType, str]
+    stayed_s: Mapping[int, float]
 
 
 def explain(cell: SlowCell) -> str:
     """Return the advice. Empty: the time went into a parallel call of this package, which speaks for itself."""
+    for line, loop_s in cell.stayed_s.items():
+        if loop_s >= _DOMINANT_SHARE * cell.took_s and cell.busy < _PARALLEL:
+            return (
+                f"line {line}: the loop took {seconds(loop_s)} of {seconds(cell.took_s)} in the notebook. Nodes "
+                "were not ready in time, or too few iterations were left for them. Split the work into more items, or "
+                "add --always to send all of them."
+            )
     times_s = {statement: sum(_samples_of(cell, statement).values()) for statement in cell.statements}
     if sum(times_s.values()) < _NOTABLE_SHARE * cell.took_s:
         return _without_samples(cell)
@@ -166,7 +175,7 @@ def _cause(cell: SlowCell, statement: ast.stmt, calls: Sequence[Call]) -> str:
     if cell.busy < _WAITING:
         return (
             f"{place}, and mostly waited. It has no loop that the magic can reach. "
-            "To wait for several things at once, loop over them with --threads"
+            "To wait for several things at once, loop over them. Add --threads if what they share is thread-safe"
         )
     return (
         f"{place}, and has no loop that the magic can reach. If the work can be split, loop over its parts. "

@@ -239,7 +239,8 @@ export class EventsTab {
     const rows = events.map((event) => this.createRow(event));
     this.element.replaceChildren();
     if (earlier_events) {
-      const text = `${earlier_events.toLocaleString("en")} earlier events are not shown: run.events() has all.`;
+      const code = this.run.scene.noun === "step" ? "run.events()" : "%mpreg run --only events";
+      const text = `${earlier_events.toLocaleString("en")} earlier events are not shown: ${code} has all.`;
       this.element.append(element("p", { class: "mpreg-muted mpreg-earlier" }, text));
     }
     const columns = ["Time", "What", capitalized(this.run.scene.noun), "Node", ""];

@@ -59,6 +59,7 @@ class Cell:
         has_slow_loop: Whether one of its loops has used nodes, or has said why it does not.
         is_explained: Whether one has said why it runs in order.
         refused: Why the loops of some functions were left as they are, such as "is a generator".
+        stayed_s: The time of the other loops that have no reason to run in order, by their lines.
         gain: The sums over the loops that have used nodes. None: there is none.
         last_progress, slowest_line: The progress of the last of these, and the line of the slowest.
     """
@@ -73,6 +74,7 @@ class Cell:
         self.has_slow_loop = False
         self.is_explained = False
         self.refused = self.callees.refused
+        self.stayed_s: dict[int, float] = {}
         self.gain: Gain | None = None
         self.last_progress: LoopProgress | None = None
         self.slowest_line = 0
@@ -328,6 +330,9 @@ class Site:
         is_statement = self._written.kind in ("for", "while")
         if error is not None:
             error.with_traceback(_as_in_python(error.__traceback__, is_statement=is_statement))
+        if not loop.has_used_nodes and loop.reason is None:
+            line = self._written.line
+            self._cell.stayed_s[line] = self._cell.stayed_s.get(line, 0.0) + now_s - self._began_s
         if loop.has_used_nodes:
             loop.logbook.close(error, loop.nodes.start_s)
             self._cell.last_progress = loop.progress

@@ -123,9 +123,9 @@ class Gain:
         before = self.plain
         self.plain = PlainTime(before.least_s + least_s, before.most_s + most_s, before.is_compared and is_compared)
 
-    def verdict(self, cell_s: float) -> Verdict:
-        """Return the line of a cell that has taken so long."""
-        comparison, is_gain = self._comparison(cell_s)
+    def verdict(self, cell_s: float, own_s: float = 0.0) -> Verdict:
+        """Return the line of a cell that has taken so long, of which the magic has used `own_s` before it began."""
+        comparison, is_gain = self._comparison(cell_s, own_s)
         start = f" ({seconds(self.start_s)} to start)" if self.start_s >= NOTABLE_START_S else ""
         return Verdict(self._counts(), f"in {seconds(cell_s)}{comparison}{start}", is_gain)
 
@@ -141,10 +141,10 @@ class Gain:
             return f"{text} on {len(self.nodes)} {'process' if len(self.nodes) == 1 else 'processes'}"
         return text
 
-    def _comparison(self, cell_s: float) -> tuple[str, bool]:
+    def _comparison(self, cell_s: float, own_s: float) -> tuple[str, bool]:
         if self.cached:  # Their times are those of another day, and perhaps of another machine.
             return "", True
-        others_s = max(0.0, cell_s - self.took_s)
+        others_s = max(0.0, cell_s - self.took_s - own_s)
         least_s = others_s + self.plain.least_s
         most_s = others_s + self.plain.most_s
         if least_s >= _CLEAR * cell_s:

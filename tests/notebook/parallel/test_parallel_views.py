@@ -1,9 +1,12 @@
 """What a `%%mpreg_parallel` cell says about itself, and how views show its iterations."""
 
 import io
+import linecache
 import pdb
 import re
 import sys
+import traceback
+from concurrent.futures import CancelledError
 
 import pytest
 
@@ -110,6 +113,32 @@ def test_the_debugger_has_the_variables_wherever_the_iteration_has_failed(notebo
     monkeypatch.setattr(type(notebook.shell), "debugger_cls", pdb.Pdb, raising=False)
 
     assert "222" in notebook.run("%mpreg debug").printed
+
+
+def test_a_traceback_and_its_source_have_no_generated_code(notebook):
+    notebook.begin("import time")
+    for cell in ("--always\n[1 / slow(n) for n in (1, 0)]", "--timeout 1\nfor n in (600, 600):\n  time.sleep(n)"):
+        error = notebook.run(f"%%mpreg_parallel {cell}").error
+
+        files = [frame.filename for frame in traceback.extract_tb(error.__traceback__) if "input" in frame.filename]
+        assert linecache.getline(files[0], 1).startswith("# %%mpreg_parallel --")
+        assert not re.search(r"<loop>|__mpreg|\[0\]|sent function", "".join(traceback.format_exception_only(error)))
+
+
+def test_a_cancelled_run_ends_its_loop(notebook, monkeypatch):
+    notebook.begin("import time\nout = []")
+    end = logbook.Logbook.end
+
+    def cancel_after_turn(self):
+        end(self)
+        runs_of(notebook)[-1].cancel()
+
+    monkeypatch.setattr(logbook.Logbook, "end", cancel_after_turn)
+
+    seen = notebook.run("%%mpreg_parallel --always\nfor n in (0, 30):\n  time.sleep(n)\n  out.append(n)")
+
+    assert (type(seen.error), seen.said, notebook.shell.user_ns["out"]) == (CancelledError, "", [0])
+    assert repr(runs_of(notebook)).endswith("1 done, 1 cancelled")
 
 
 def test_only_a_slow_cell_ends_with_its_line(notebook, monkeypatch):

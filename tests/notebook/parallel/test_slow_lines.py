@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from mpreg_lab.notebook.parallel import report, sampling
-from mpreg_lab.parallel_loops.runtime import loop
+from mpreg_lab.parallel_loops.runtime import loop, site
 from tests.notebook.parallel.comparing import open_notebook
 
 SETUP = """
@@ -59,6 +59,7 @@ def said(notebook, monkeypatch):
     fake = SimpleNamespace(**{**vars(sampling.runtime), **times, "Event": Stopped})
     for module in ("sampling", "report", "magic"):
         monkeypatch.setattr(f"{report.__package__}.{module}.runtime", fake)
+    monkeypatch.setattr(site, "runtime", fake)
     monkeypatch.setattr(loop, "SLOW_S", 1.0)
 
     def said(cell, busy=1.0):
@@ -86,6 +87,10 @@ def test_only_independent_statements_are_a_job_for_a_workflow(said):
     assert "%%mpreg_workflow" in text
     for cell in ("a = load(1)\nn = a + 1\nb = load(n)", "a = []\na.append(load(1))\nb = load(a)"):
         assert "independent" not in said(cell)
+
+
+def test_a_loop_with_too_few_items_is_not_called_unreachable(said):
+    assert "line 2: the loop took 2.0 s of 2.0 s in the notebook" in said("for n in [1]:\n  a = load(load(n))")
 
 
 def test_the_slow_line_is_named_with_its_reason(said):
