@@ -9,8 +9,10 @@ import matplotlib.pyplot as plt
 import numpy as np
 import pytest
 
+from mpreg_lab.engine.tracking.outside import Outside
 from mpreg_lab.errors import UnserialisableResultError
 from mpreg_lab.parallel_loops.runtime.reach import Reach
+from mpreg_lab.parallel_loops.runtime.shared_files import SharedFiles
 from mpreg_lab.parallel_loops.worker import results
 
 FIGURES = "import matplotlib.pyplot as plt\nplt.close('all')\nout = []\n"
@@ -139,6 +141,19 @@ def test_a_file_that_an_earlier_iteration_has_read_and_a_later_one_writes_is_nam
 
     assert "may differ" in seen.said
     assert "'1.txt'" in seen.said
+
+
+@pytest.mark.parametrize("use", ["read", "listed", "other"])
+def test_a_write_is_too_late_also_if_it_follows_the_turn_of_the_iteration_that_has_read_the_file(tmp_path, use):
+    path = str(tmp_path / "data.txt")
+    files = SharedFiles([], is_observed=True)
+    read = {path if use == "read" else f"{path}.old": None}
+    listed = {str(tmp_path)} if use == "listed" else set()
+    assert files.conflict_of(Outside(read, listed, set(), False, "")) is None
+
+    conflict = files.conflict_of(Outside({}, set(), {path}, False, ""))
+
+    assert bool(conflict and conflict.is_too_late) == (use != "other")
 
 
 def test_the_search_for_shared_objects_passes_a_proxy_whose_object_is_gone():
