@@ -60,6 +60,7 @@ class ChangeCheck:
         libraries: The packages that they use.
         parts: All that they reach.
         has_sets: Whether there is a set among that.
+        attached: See `LastingFingerprints`.
     """
 
     def __init__(self, values: Mapping[str, object], *, process: bool = True, is_strict: bool = False) -> None:
@@ -92,6 +93,7 @@ class ChangeCheck:
         self.names = frozenset(name for function in own_functions for name in mentions(function.__code__).names)
         self.libraries = frozenset(parts.libraries)
         self.parts = parts
+        self.attached = self._fingerprints.attached
         self.has_sets = self._fingerprints.has_sets
         self._process = ProcessMarks() if process else None
 

@@ -14,7 +14,7 @@ from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.parallel_loops.analysis.accesses import AccessReader
 from mpreg_lab.parallel_loops.analysis.division import divide
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
-from mpreg_lab.parallel_loops.analysis.rewriting import ADD, NAMED, WrittenLoop, rewrite
+from mpreg_lab.parallel_loops.analysis.rewriting import ADD, NAMED, WrittenLoop, function_in, rewrite
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext
 from mpreg_lab.parallel_loops.earlier_cells import seeded_generators
 from mpreg_lab.parallel_loops.reasons import Reason
@@ -107,7 +107,7 @@ def _report(
         yield _in_order(loop, loop.obstacle)
         return
     if loop.kind == "method":
-        accesses = AccessReader(namespace, namespace, []).of(node.args[0])
+        accesses = AccessReader(namespace, namespace, []).of(function_in(node) or node)
         shared = sorted((accesses.changes | accesses.rebinds) & {*accesses.reads, *(n.id for n in free_names(node))})
         reason = Reason(0, f"changes {shared[0]!r}", variable=shared[0]) if shared else None
         yield _in_order(loop, reason) if reason else f"{loop.title}: parallel, if it is a method of pandas"

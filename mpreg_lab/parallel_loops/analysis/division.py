@@ -36,7 +36,7 @@ from .accesses import (
 )
 from .ahead import replace_part, with_lookups, with_statements_ahead
 from .jumps import Growing, KeyTests, guarded_jump, undecided_jumps, with_decisions
-from .liveness import Compound, blocks_of, evaluated_parts, header_of, jumps_in, statements_in
+from .liveness import Compound, blocks_of, bound_by, evaluated_parts, header_of, jumps_in, statements_in
 from .variables import LoopContext, LoopVariables
 
 HOISTED = "<hoisted>"
@@ -170,13 +170,14 @@ def obstacle_in(body: Sequence[ast.stmt]) -> Reason | None:
     """Return what keeps a loop in order, whatever its variables are."""
     if (reason := _break_among(jumps_in([each for each in body if guarded_jump(each) is None]))) is not None:
         return reason
+    assigned = {name for statement in body for name in bound_by(statement)}
     for node in (node for statement in body for node in ast.walk(statement)):
         match node:
             case ast.Await() | ast.AsyncFor() | ast.AsyncWith() | ast.comprehension(is_async=1):
                 return Reason(getattr(node, "lineno", body[0].lineno), "awaits something", Cause.AWAIT)
             case ast.ClassDef() | ast.Global() | ast.Nonlocal() | ast.alias("*") | ast.ImportFrom("__future__"):
                 return Reason(node.lineno, "defines something for the whole notebook", Cause.DEFINITION)
-            case ast.Name(name) if name in _NEED_NAMESPACE:
+            case ast.Name(name) if name in _NEED_NAMESPACE and name not in assigned:
                 what = "a magic or a shell command" if name == "get_ipython" else f"{name}()"
                 return Reason(node.lineno, f"uses {what}, which can reach any variable", Cause.NAMESPACE)
             case ast.Call(ast.Name("vars" | "dir" as name), []):

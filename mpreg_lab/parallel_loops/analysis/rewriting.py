@@ -103,6 +103,11 @@ class LineNumber(int):
         return f"{self:d} of {self.function}()" if self.function else f"{self:d}"
 
 
+def function_in(call: ast.Call) -> ast.expr | None:
+    """Return the function that a call of `apply` or `map` receives."""
+    return next(iter([*call.args, *(each.value for each in call.keywords if each.arg == "func")]), None)
+
+
 def place_of(node: ast.stmt) -> str:
     """Return what tells a statement from the others of its file."""
     return f"{node.lineno}:{node.col_offset}"
@@ -224,9 +229,12 @@ class _Rewriter(ast.NodeTransformer):
         original = copied_tree(node) if name in METHODS else node
         self.generic_visit(node)
         uses_all = name in (_USE_ALL_ITEMS if isinstance(node.func, ast.Name) else _METHODS_THAT_USE_ALL)
+        if name == "extend" and isinstance(owner := getattr(node.func, "value", None), ast.Name):
+            # A generator that reads the list sees it grow.
+            uses_all = sum(getattr(part, "id", "") == owner.id for part in ast.walk(node)) == 1
         if uses_all and node.args and isinstance(items := node.args[0], ast.GeneratorExp):
             node.args[0] = self._comprehension(items)
-        if name in METHODS and isinstance(node.func, ast.Attribute) and node.args:
+        if name in METHODS and isinstance(node.func, ast.Attribute) and function_in(node) is not None:
             number = self._register(WrittenLoop("method", original))
             node.func = _at(node.func, _call(number, "method", node.func))
         return node

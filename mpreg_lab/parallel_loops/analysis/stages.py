@@ -55,15 +55,18 @@ def earlier_input_names(division: Division) -> tuple[tuple[str, str], ...]:
     )
 
 
-def compile_work(division: Division, origin: Origin, mentioned: Collection[str]) -> CodeType:
+def compile_work(
+    division: Division, origin: Origin, mentioned: Collection[str], *, notes_handlers: bool = False
+) -> CodeType:
     """Return the code of `loop(batch)`, which calls `RUN(work, PLAN, batch)`.
 
     The work is an inner function, so that the variables and the code in it are sent and compared like any other.
 
     Args:
         mentioned: Further variables to send.
+        notes_handlers: Whether a `try` without an `after` line tells the trace what it catches. It changes cache keys.
     """
-    body = _Work(division).block(division.lines)
+    body = _Work(division, _NotingDeletions(notes_handlers=notes_handlers)).block(division.lines)
     work = _function("work", [TRACE], _once(body), division.variables.assigned)
     names = ast.Tuple([_name(name) for name in sorted(mentioned)], ast.Load())
     call = ast.Call(_name(RUN), [_name("<work>"), _name(PLAN), _name("<task>")], [])
@@ -135,7 +138,8 @@ def _may_change(line: Line) -> bool:
 
 
 class _Work:
-    def __init__(self, division: Division) -> None:
+    def __init__(self, division: Division, noting: ast.NodeTransformer) -> None:
+        self._noting = noting
         self._variables = division.variables
         self._numbers = count()
         self._is_in_loop = False
@@ -145,7 +149,7 @@ class _Work:
         for is_whole, group in groupby(lines, _is_whole):
             if is_whole:
                 neighbours = list(group)
-                code = [_NotingDeletions().visit(copied_tree(line.node)) for line in neighbours]
+                code = [self._noting.visit(copied_tree(line.node)) for line in neighbours]
                 may_change = any(map(_may_change, lines_in(neighbours)))
                 statements.append(_piece(neighbours[0].node, [*_flat(code), _tell("give")], may_change=may_change))
             else:
@@ -239,17 +243,33 @@ def _deciding(place: ast.AST, decision: str, test: ast.expr) -> ast.stmt:
 class _NotingDeletions(ast.NodeTransformer):
     """Tells the trace which variables the work deletes, because the notebook may have earlier values of them."""
 
+    def __init__(self, *, notes_handlers: bool) -> None:
+        self._notes_handlers = notes_handlers
+
     def visit_FunctionDef(self, node: ast.FunctionDef) -> ast.AST:
         return node
 
     def visit_AsyncFunctionDef(self, node: ast.AsyncFunctionDef) -> ast.AST:
         return node
 
+    def visit_For(self, node: ast.For | ast.While) -> ast.AST:
+        """It is no sign of a fault if one of many inner items fails."""
+        notes_handlers, self._notes_handlers = self._notes_handlers, False
+        self.generic_visit(node)
+        self._notes_handlers = notes_handlers
+        return node
+
+    def visit_While(self, node: ast.While) -> ast.AST:
+        return self.visit_For(node)
+
     def visit_Delete(self, node: ast.Delete) -> list[ast.stmt]:
         return [node, *(_at(node, _tell("delete", ast.Constant(name))) for name in sorted(bound_by(node)))]
 
     def visit_ExceptHandler(self, node: ast.ExceptHandler) -> ast.AST:
         self.generic_visit(node)
+        is_broad = node.type is None or ast.unparse(node.type) in ("Exception", "BaseException")
+        if self._notes_handlers and is_broad:
+            node.body.insert(0, _at(node, _tell("catch")))
         if node.name:
             node.body.insert(0, _at(node, _tell("delete", ast.Constant(node.name))))
         return node

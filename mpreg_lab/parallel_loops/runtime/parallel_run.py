@@ -379,7 +379,7 @@ class ParallelRun:
         if conflict is not None:
             self._goes_on(conflict)
 
-    def _check_first_errors(self, caught: type) -> None:
+    def _check_first_errors(self, caught: str) -> None:
         """A handler in the loop would hide an error that only the nodes have."""
         dispatcher = self.dispatcher
         assert dispatcher is not None
@@ -388,9 +388,9 @@ class ParallelRun:
         for position in range(1, _FIRST_ITERATIONS):
             if position == len(self._returned) and dispatcher.sent:
                 self._receive(dispatcher)
-            if position < len(self._returned) and self._returned[position].caught is not caught:
+            if position < len(self._returned) and self._returned[position].caught != caught:
                 return
-        text = f"has caught {caught.__name__} in each of its first iterations, which may only happen on a node"
+        text = f"has caught {caught} in each of its first iterations, which may only happen on a node"
         self._go_back(Reason(0, text, Cause.CHECK), has_begun=True)
 
     def _run_again(self, returned: Returned, variables: Mapping[str, Any]) -> None:

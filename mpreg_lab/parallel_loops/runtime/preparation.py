@@ -120,7 +120,9 @@ class Prepared:
         self.library_settings = LibrarySettings(
             context.scope, origin.file, libraries, on_threads=context.on_threads, is_remote=is_remote
         )
-        if (reason := self.library_settings.missing_for(libraries)) is not None:
+        if (
+            reason := self.library_settings.missing_for(libraries) or self.lost_among(self._check.attached)
+        ) is not None:
             raise StaysError(reason)
 
     def _values(self, names: Iterable[str]) -> dict[str, Any]:
@@ -180,6 +182,7 @@ class Prepared:
     def _ordered_sets(self) -> dict[str, str]:
         """Return the variable of the work with a set whose order it would get wrong."""
         self._sets: SetFlow | None = None
+        self._code_of_items = Parts(only_code)
         if not self._check.has_sets:
             return {}
         reason = self.ordered_set_in([(part.name, part.value) for part in self._check.parts.found], ())
@@ -191,7 +194,8 @@ class Prepared:
         """Return why the work would get the order of a set in some values wrong. `code` has their classes."""
         if self.context.on_threads or self.options.independent:
             return None
-        references = Parts(only_code).follow(*code).references
+        known = len(self._code_of_items.references)
+        references = self._code_of_items.follow(*code).references[known:]
         if self._sets is None:
             lines = list(lines_in(self.division.lines))
             nodes = [part for line in lines for part in ([line.node] if line.stage is Stage.WORK else line.hoisted)]
@@ -200,6 +204,14 @@ class Prepared:
         name = self._sets.ordered_use(values, list(filter(is_own_function, references)))
         text = f"uses the order of the set {name!r}, which differs in other processes"
         return Reason(0, text, variable=name) if name else None
+
+    def lost_among(self, attached: set[str]) -> Reason | None:
+        """Return why the work would miss one of these attributes of tables."""
+        for function in [self.function, *filter(is_own_function, self._check.parts.references)] if attached else ():
+            named = mentions(function.__code__)
+            for name in sorted(attached & {*named.names, *named.texts}):
+                return Reason(0, f"reads the attribute {name!r} of a table, which a copy does not have", Cause.SETTING)
+        return None
 
     def _imported_by_work(self) -> set[str]:
         parts = Parts(only_code).follow(self.function) if self.options.independent else self._check.parts
@@ -262,7 +274,11 @@ class Prepared:
         )
         # A module that is named without an attribute would be compared as a whole.
         mentioned = [name for name, value in self.outer.items() if not isinstance(value, ModuleType)]
-        function = FunctionType(compile_work(self.division, self.origin, mentioned), self._scope, "loop")
+        function = FunctionType(
+            compile_work(self.division, self.origin, mentioned, notes_handlers=not self.options.cache),
+            self._scope,
+            "loop",
+        )
         vars(function)[CHECKS_ITSELF] = True
         return function
 

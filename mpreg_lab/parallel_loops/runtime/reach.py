@@ -103,11 +103,7 @@ class Reach:
                 self.addresses.add(value.untyped_storage().data_ptr() or id(value))
         elif kind in (set, frozenset, dict):
             if not LEAVES.issuperset(map(type, value)):
-                self.identities.update(
-                    id(key)
-                    for key in value
-                    if type(key).__eq__ is object.__eq__ and not callable(key) and not isinstance(key, _CODE)
-                )
+                self.identities.update(map(id, filter(_is_found_by_identity, value)))
         elif has_identity(value):
             self.identities.add(id(value))
         package = kinds.package_of(value)
@@ -131,3 +127,9 @@ def has_identity(value: Any) -> bool:
     """Whether a value is an object of the user that is not equal to its copy."""
     kind: Any = type(value)
     return kind.__eq__ is object.__eq__ and not is_library(module_of(kind))
+
+
+def _is_found_by_identity(key: Any) -> bool:
+    """Whether a set or a dict would not find the copy of a key. Code is sent by its name, or only once."""
+    kind: Any = type(key)
+    return kind.__eq__ is object.__eq__ and not callable(key) and not issubclass(kind, _CODE)

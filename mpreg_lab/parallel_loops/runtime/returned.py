@@ -96,11 +96,16 @@ class Returned:
         return self.work_s < _BRIEF_FAILURE_S and not is_specified
 
     @property
-    def caught(self) -> type | None:
-        """The class of the first exception of its work that the loop has handled."""
+    def caught(self) -> str | None:
+        """The name of the first exception of its work that the loop has handled."""
         if self.error is not None or self.irreversible:
             return None
-        return next((type(value) for event, value in self.trace or () if event == Event.ERROR), None)
+        for event, value in self.trace or ():
+            if event == Event.ERROR:
+                return type(value).__name__
+            if event == Event.CAUGHT:
+                return str(value)
+        return None
 
 
 def iterations_of(

@@ -62,7 +62,8 @@ class SharedFiles:
             reason = Reason(0, f"reads {short(rewritten[0])}, which has changed since", Cause.FILES)
             return Conflict(reason, "native code of that iteration or of another one may have written it")
         if stale:
-            return Conflict(Reason(0, f"reads {short(stale[0])}, which an earlier iteration writes", Cause.FILES))
+            what = "has changed since" if stale[0] in outdated else "an earlier iteration writes"
+            return Conflict(Reason(0, f"reads {short(stale[0])}, which {what}", Cause.FILES))
         return None
 
     def conflict_of_notebook(self, outside: Outside) -> Conflict | None:

@@ -275,8 +275,12 @@ class Site:
             return method
         return partial(self._apply, method)
 
-    def _apply(self, method: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+    def _apply(self, method: Any, /, *args: Any, **kwargs: Any) -> Any:
         __tracebackhide__ = True
+        if not args and "func" not in kwargs:  # pandas raises the error.
+            return method(**kwargs)
+        function = args[0] if args else kwargs.pop("func")
+        args = args[1:]
         node = self._written.node
         call = tables.applied(method, node.func.attr, function, args, kwargs)
         if call is None:

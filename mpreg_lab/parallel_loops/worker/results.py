@@ -10,6 +10,7 @@ from types import CellType, FunctionType
 from typing import Any, NamedTuple
 
 from mpreg_lab.engine.tracking.outside import Outside
+from mpreg_lab.values.comparing.sharing import attached_to
 from mpreg_lab.values.comparing.snapshots import LEAVES
 from mpreg_lab.values.inspection.libraries import imported
 from mpreg_lab.values.packing.pickling import pack_value
@@ -102,6 +103,16 @@ class CannotReturnError(Exception):
     """A copy of a value would behave differently in the notebook."""
 
 
+class _Attach:
+    """Unpickling it gives a table an attribute that its own pickle leaves out, and returns None."""
+
+    def __init__(self, table: Any, name: str, value: Any) -> None:
+        self._arguments = table, name, value
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return object.__setattr__, self._arguments
+
+
 class Packer:
     """Pickles the values of a batch.
 
@@ -140,6 +151,7 @@ class Packer:
         kept: list[Any] = []  # The address of a temporary object could be used again.
         # The second list grows while it is pickled, which pickle only notices if it has several items.
         functions: list[Any] = [None, None]
+        tables: dict[int, Any] = {}
 
         def number_of(part: Any) -> int | None:
             kind = type(part)
@@ -151,6 +163,9 @@ class Packer:
             if reference is None:
                 if not allows_gradients and hasattr(kind, "grad_fn") and part.grad_fn is not None:
                     raise CannotReturnError("the gradients of a tensor do not flow between processes")
+                if kind.__name__ == "DataFrame" and id(part) not in tables:
+                    tables[id(part)] = part
+                    functions.extend(_Attach(part, *each) for each in attached_to(part).items())
                 return None
             kept.append(part)
             references.append(reference)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import copy
 import io
+import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from enum import IntEnum
@@ -39,6 +40,7 @@ class Event(IntEnum):
     SHOW = 13
     BEHIND = 14  # The work has gone on, and the notebook only gets the variables that the next statement reads.
     REMOVAL = 15  # A function that deletes or moves, with its paths and keywords. No cached trace has it.
+    CAUGHT = 16  # The name of an exception that the work has handled by itself. No cached trace has this either.
 
 
 Trace = list[tuple[int, Any]]
@@ -142,6 +144,10 @@ class Recorder:
     def delete(self, name: str) -> None:
         """Note that the work deletes a variable."""
         self._deleted.add(name)
+
+    def catch(self) -> None:
+        """Note that a handler of the work begins."""
+        self.trace.append((Event.CAUGHT.value, type(sys.exception()).__name__))
 
     def protect(self) -> None:
         """Note the state of the objects that were sent. They are only pickled at the end, and more work follows."""

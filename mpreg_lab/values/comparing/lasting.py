@@ -22,6 +22,7 @@ from mpreg_lab.values.inspection.libraries import is_library, module_of
 
 from .fingerprint import CONSTANTS, Fingerprint, _contents, _Reader, _reduced_items, fingerprint
 from .http_clients import without_traffic
+from .sharing import attached_to
 
 _lazy_names: WeakKeyDictionary[type, frozenset[str]] = WeakKeyDictionary()
 
@@ -35,11 +36,13 @@ class LastingFingerprints:
 
     Attributes:
         has_sets: Whether a value so far had a set. A fingerprint does not have its order.
+        attached: The attributes of the tables so far that neither a fingerprint nor a copy has.
     """
 
     def __init__(self, *, is_strict: bool = False) -> None:
         self._is_strict = is_strict
         self.has_sets = False
+        self.attached: set[str] = set()
         self._private: dict[int, frozenset[str]] = {}
         """The private attributes that each object had at its first reading."""
         self._objects: list[Any] = []  # They are kept, so that their addresses are not used again.
@@ -114,6 +117,8 @@ class _LastingReader(_Reader):
 
     def _of_object(self, value: Any, kind: type) -> bytes:
         self._fingerprints.has_sets |= issubclass(kind, (set, frozenset))
+        if kind.__name__ == "DataFrame":
+            self._fingerprints.attached.update(attached_to(value))
         if kind is getattr(sys.modules.get("numpy"), "memmap", None) and value.mode in ("r", "r+", "w+"):
             # All processes share its file, which can be larger than the memory.
             return self._of((str(value.filename), value.shape))

@@ -54,6 +54,14 @@ def cells_of(table: Any) -> list[Any] | None:
     ]
 
 
+def attached_to(table: Any) -> dict[str, Any]:
+    """Return what the user has attached to a table, as in `table.name = "sales"`. Its copies lack that."""
+    kind = type(table)
+    if kind.__name__ != "DataFrame" or package_of(kind) != "pandas":
+        return {}
+    return {name: value for name, value in vars(table).copy().items() if name[0] != "_" and not hasattr(kind, name)}
+
+
 def figure_of(value: Any) -> Any:
     """Return the figure of which a value is a part, or an array of parts. None for other values."""
     if type(value).__name__ == "ndarray" and value.dtype.kind == "O" and value.size:

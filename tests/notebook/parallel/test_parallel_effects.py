@@ -176,6 +176,10 @@ ONLY_ON_A_NODE = {
         "out = []",
         "for i in range(4):\n  try:\n    out.append(slow(i) / (not on_node()))\n  except Exception:\n    out.append(0)",
     ),
+    "a handler in the work": (
+        "",
+        "for i in range(3):\n  try:\n    y = slow(i) / (not on_node())\n  except Exception:\n    y = None",
+    ),
     "a signal": (
         "import signal\ndef f(i):\n  try:\n    signal.signal(signal.SIGINT, signal.getsignal(signal.SIGINT))\n"
         "    return slow(i)\n  except Exception:\n    return None",

@@ -152,6 +152,9 @@ def mark(part):
 letters = "abcdefghijkl"
 """
 IN_ORDER = {
+    "the name of a table": "table.name = 'x'\nv = [(slow(1), getattr(table, 'name', 0)) for _ in 'ab']",
+    "the names of items": "table.name = 'x'\nv = [(slow(1), getattr(t, 'name', 0)) for t in (table[:1], table)]",
+    "extend that reads its list": "out.extend(slow(len(out)) for _ in range(3))",
     "groupby": "for k, members in itertools.groupby('aabccc'):\n  out.append(slow(len(list(members))))",
     "a pruned walk": "os.makedirs('a/b/c')\nfor top, folders, _ in os.walk('a'):\n  folders[:] = []\n"
     "  out.append(slow(len(top)))",
@@ -167,6 +170,11 @@ IN_ORDER = {
     "StopIteration": "for i in range(3):\n  out.append(slow(i))\n  next(iter(range(1 - i)))",
 }
 IN_PARALLEL = {
+    "names of results": "for i in range(2):\n  t = table.copy()\n  t.name = slow(i)\n  out.append(t)\nv = out[0].name",
+    "a variable named eval": "for i in range(2):\n  eval = slow(i)\n  out.append(eval)",
+    "a function as a keyword": "v = table['x'].apply(func=slow)",
+    "extend": "out.extend(slow(i) for i in range(3))",
+    "two first errors": "for i in range(4):\n  try:\n    y = slow(i) / (i > 1)\n  except Exception:\n    y = 0",
     "match": "for i in range(3):\n  match i:\n    case 1:\n      y = slow(i)\n    case n:\n      y = slow(-n)\n"
     "  out.append(y)",
     "a generator that only reads": "for day in reading():\n  out.append(slow(world.time + day))",
