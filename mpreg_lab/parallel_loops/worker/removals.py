@@ -16,13 +16,11 @@ import functools
 import os
 import shutil
 import sys
-import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, NamedTuple, NoReturn
 
-from mpreg_lab import runtime
 from mpreg_lab.engine.tracking import hooks
 from mpreg_lab.engine.tracking.ledger import Writing
 from mpreg_lab.engine.tracking.network_errors import keep_out_of_cache
@@ -62,7 +60,6 @@ class GuardingLedger(OutsideLedger):
         self.refused = ""
         self._made: dict[str, int] = {}
         """The paths that did not exist before the iteration, each with `Recorder.handovers` at that time."""
-        self._began_ns = runtime.time_ns()
         self._put_off: dict[str, _PutOff] = {}
 
     @contextmanager
@@ -119,13 +116,7 @@ class GuardingLedger(OutsideLedger):
         return True
 
     def _made_at(self, name: str) -> int | None:
-        known = next((self._made[each] for each in _with_folders(name) if each in self._made), None)
-        if known is not None:
-            return known
-        # Native code makes its files unseen. Folders do not count, because a new entry changes their time.
-        stamp = stamp_of(name)
-        is_new = stamp is not None and self._began_ns < stamp[0] <= runtime.time_ns() and name not in self._written
-        return 0 if is_new and self._read.get(name, stamp) == stamp and _is_temporary(name) else None
+        return next((self._made[each] for each in _with_folders(name) if each in self._made), None)
 
     # --- what the hooks report ---
 
@@ -191,11 +182,6 @@ def _with_folders(name: str) -> Iterator[str]:
     while (folder := os.path.dirname(name)) != name:
         name = folder
         yield name
-
-
-def _is_temporary(name: str) -> bool:
-    """A new file elsewhere may be an input that another program has just delivered."""
-    return os.path.dirname(name) == tempfile.gettempdir()
 
 
 def _would_work(function: str, names: list[str]) -> bool:

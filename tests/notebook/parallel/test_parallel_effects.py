@@ -61,7 +61,8 @@ def files_of(notebook):
     return sorted(str(path.relative_to(notebook.folder)) for path in notebook.folder.rglob("*"))
 
 
-def test_after_a_failure_the_files_of_later_iterations_are_still_there(notebook, service):
+@pytest.mark.parametrize("flags", ["--always", "--always --threads"])
+def test_after_a_failure_the_files_of_later_iterations_are_still_there(notebook, service, flags):
     for removal in (*REMOVALS, "unlink(name)"):
         service.asked.clear()
         function = f"""
@@ -76,7 +77,7 @@ def consume(name):
 """
         notebook.begin(service.setup + INBOX + function)
 
-        seen = notebook.run("%%mpreg_parallel --always\nfor name in names:\n  stored[name] = consume(name)")
+        seen = notebook.run(f"%%mpreg_parallel {flags}\nfor name in names:\n  stored[name] = consume(name)")
 
         assert (type(seen.error), service.asked["/removed"] > 0) == (ValueError, True), removal
         assert files_of(notebook) == ["0.txt", "1.txt", "2.txt", "3.txt", "done"], removal
