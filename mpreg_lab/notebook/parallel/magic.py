@@ -22,6 +22,7 @@ from mpreg_lab import runtime
 from mpreg_lab.errors import MagicError, MpregError
 from mpreg_lab.notebook import settings
 from mpreg_lab.notebook.command_line import Command, Parameter, number_above_zero, signed, whole
+from mpreg_lab.support.frames import importing_much
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -209,18 +210,19 @@ class Transformers(ast.NodeTransformer):
         if position == len(lines) - 1 and body:
             # IPython accepts `ls` for `%ls` only in a cell of one line, and the mark is a second one.
             python = self._shell.input_transformer_manager.transform_cell(body[-1])
+            assert self._shell.prefilter_manager is not None
             body[-1] = self._shell.prefilter_manager.prefilter_lines(python) + "\n"
         return [f"{_MARK}({line!r});\n", *body]
 
     def visit(self, cell: Any) -> Any:
         """Return the syntax tree of a cell, with rewritten loops if it has the mark or is timed by such a cell."""
         timed_line, self._timed_line = self._timed_line, 0
+        flags: str | None = None
         match getattr(cell, "body", None):
             case [ast.Expr(ast.Call(ast.Name(name), [ast.Constant(str(flags))])), *_] if name == _MARK:
                 del cell.body[0]
                 _hide_mark(flags)
             case _ if timed_line and self._running is not None:
-                flags = None
                 ast.increment_lineno(cell, timed_line - 1)
             case _:
                 return cell
@@ -233,12 +235,13 @@ class Transformers(ast.NodeTransformer):
     def _rewritten(self, cell: ast.Module, flags: str | None) -> ast.Module:
         """Return a rewritten copy of a cell. Without flags, it is the code of a `%time` in the running cell."""
         began_s = runtime.monotonic()  # The first cell also waits for these imports.
-        from mpreg_lab.cells.reading.trees import copied_tree
-        from mpreg_lab.parallel_loops.analysis.rewriting import CLOCK, SITES, rewrite
-        from mpreg_lab.parallel_loops.runtime.site import Cell
+        with importing_much():
+            from mpreg_lab.cells.reading.trees import copied_tree
+            from mpreg_lab.parallel_loops.analysis.rewriting import CLOCK, SITES, rewrite
+            from mpreg_lab.parallel_loops.runtime.site import Cell
 
-        from .report import Report
-        from .shown_values import lines_with_values, reason_for
+            from .report import Report
+            from .shown_values import lines_with_values, reason_for
 
         written, cell = cell, copied_tree(cell)
         shown_lines = []
