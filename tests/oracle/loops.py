@@ -19,6 +19,7 @@ from pathlib import Path
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
 from mpreg_lab.support.parsing import parse_module
 from tests.notebook.parallel.comparing import Notebook, open_notebook
+from tests.thresholds.drawing import DRAWN
 from tests.thresholds.override import Override
 
 SETUP = """
@@ -230,19 +231,7 @@ _EXPRESSIONS = (
     *("found = frame['x'].apply(lambda x: {x})", "found = frame.apply(lambda row: {row}, axis=1)"),
     *("found = frame[['x']].map(lambda x: {x})", "found = frame.groupby('k')[['x']].apply(lambda group: {group})"),
 )
-_THRESHOLDS = {
-    "parallel_loops.policy.FIRST_BATCH_S": (0, None, 10),
-    "parallel_loops.policy.BATCH_S": (0, None, 10),
-    "parallel_loops.policy.BATCHES_PER_SLOT": (1, None),
-    "parallel_loops.policy.ITERATION_OVERHEAD_S": (0,),
-    "parallel_loops.policy.LEAST_GAIN": (-1e9, -1e9, None),
-    "parallel_loops.policy.LONG_ITERATION_S": (0, None),
-    "parallel_loops.runtime.dispatch._JUDGED_AFTER_S": (0, None),
-    "parallel_loops.runtime.meter.EVIDENCE_S": (0,),
-    "parallel_loops.runtime.parallel_run._CHECK_REST": (0, None),
-    "parallel_loops.runtime.loop._STRETCH_S": (0, None),
-}
-"""The values that a seed draws. None stands for the real one."""
+_THRESHOLDS = {name: values for name, values in DRAWN.items() if name.startswith("parallel_loops.")}
 
 
 @dataclass
@@ -332,14 +321,21 @@ def setup_for(text: str) -> str:
     return "".join(f"\n{statement}" for statement in needed) + "\npass\n"
 
 
+def _thresholds_of(seed: int) -> dict:
+    """Return the constants that differ from the real ones. One seed in four has all the values that users have."""
+    # Without a flag, these brief loops only reach the nodes if several constants change together.
+    share = (0.0, 0.5, 0.8, 1.0)[seed % 4]
+    # Each has its own generator, so that a new line of the table does not change the others.
+    chances = {name: random.Random(f"{name} {seed}") for name in _THRESHOLDS}
+    return {name: chance.choice(_THRESHOLDS[name]) for name, chance in chances.items() if chance.random() < share}
+
+
 def generate(seed: int) -> DrawnCell:
     """Return the cell of a seed."""
     drawing = _Drawing(seed)
     choose = drawing.random.choice
     text = drawing.expression() if seed % 7 == 0 else drawing.loop()
-    drawn = {name: choose(values) for name, values in _THRESHOLDS.items()}
-    # One seed in four has all the values that users have.
-    thresholds = {name: value for name, value in drawn.items() if value is not None and seed % 4}
+    thresholds = _thresholds_of(seed)
     flags = choose(("--always", "--always", "", "", "--always --jobs 2", "--always --retries 0"))
     setup = setup_for(text) + (
         "np.random.seed(1)\n" if "draw" in text or "np.random" in text or "seeding" in text else ""
