@@ -8,9 +8,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
 from types import FunctionType
-from typing import Any
+from typing import Any, cast
 
 from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.client.cache.outdated import Cluster
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
 from mpreg_lab.parallel_loops.analysis.rewriting import ADD, NAMED, WrittenLoop
 from mpreg_lab.parallel_loops.analysis.stages import Origin, compile_expression, compile_statement, compile_unpacking
@@ -149,7 +150,7 @@ def _look_up(prepared: Prepared, iterations: Sequence[Iteration], options: CellO
         batch = Batch([iteration.sent or {}], True)
         called, arguments = (function, (batch,)) if isinstance(function, str) else (SENT_FUNCTION, (function, batch))
         steps.append(Step(f"{name}[{position}]", called, arguments, cache=True, seed=options.seed))
-    record = submitter.look_up(lookups_of(Workflow(steps, name=name)))
+    record = cast("Cluster", submitter).look_up(lookups_of(Workflow(steps, name=name)))
     by_reason: defaultdict[str, list[Iteration]] = defaultdict(list)
     for iteration, step in zip(iterations, record.steps.values(), strict=True):
         if not step.status.succeeded:

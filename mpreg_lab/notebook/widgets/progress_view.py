@@ -14,7 +14,8 @@ from mpreg_lab.workflow.record import RunStatus, StepStatus
 
 from . import View, script, source
 
-_LOOKS = {status: LOOKS[status] for status in (*map(StepStatus, RunStatus), Freshness.OUTDATED)}
+_STATES: list[StepStatus | Freshness] = [*map(StepStatus, RunStatus), Freshness.OUTDATED]
+_LOOKS = {state: LOOKS[state] for state in _STATES}
 
 
 class ProgressView(View):

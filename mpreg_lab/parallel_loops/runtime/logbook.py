@@ -15,7 +15,7 @@ from mpreg_lab.parallel_loops.analysis.division import Division, Stage, lines_in
 from mpreg_lab.view.formats.cells import cells_of
 from mpreg_lab.workflow.loop_log import Cells, LoggedBatch, LoggedIteration, LoopLog, StagedLine, Timings
 
-from .outcomes import Outcomes, variables_in
+from .outcomes import Outcomes, variables_in, variables_of_task
 
 if TYPE_CHECKING:
     from mpreg_lab.parallel_loops.worker.results import BatchResult
@@ -36,6 +36,7 @@ class Logbook:
 
     Attributes:
         is_detailed: Whether the next stretch in the notebook should have entries.
+        has_tasks: Whether the items are the tasks of a call of scikit-learn.
     """
 
     def __init__(
@@ -48,6 +49,7 @@ class Logbook:
         self._began_s = runtime.monotonic()
         self._outcomes: Outcomes | None = None
         self.is_detailed = True
+        self.has_tasks = False
         self._next_to_send = 0
         self._stretch_from = 0
         self._inner = 1
@@ -55,6 +57,17 @@ class Logbook:
 
     def _now_s(self) -> float:
         return runtime.monotonic() - self._began_s
+
+    def _cells(self, variables: Mapping[str, Any]) -> Cells:
+        if self.has_tasks:
+            variables = variables_of_task(*variables.values())
+        cells: Cells = {}
+        for name, value in variables.items():
+            if type(value) is int and value.bit_length() < 64:
+                cells[name] = value
+            else:
+                cells |= cells_of(name, value)
+        return cells
 
     # --- in the notebook ---
 
@@ -96,7 +109,7 @@ class Logbook:
         self._next_to_send = max(self._next_to_send, log.done + 1)
         if len(log.iterations) < MOST_ENTRIES or log.done in log.iterations:
             self._watch_outcomes()
-            log.iterations[log.done] = LoggedIteration(_cells(variables), started_s=self._now_s())
+            log.iterations[log.done] = LoggedIteration(self._cells(variables), started_s=self._now_s())
 
     def _watch_outcomes(self) -> None:
         if self._outcomes is None and self._variables is not None:
@@ -148,7 +161,7 @@ class Logbook:
         batch = LoggedBatch(record.table, key, numbers, (record.began_at or log.began_at) - log.began_at)
         room = max(0, MOST_ENTRIES - len(log.iterations))
         for number, iteration in zip(numbers[:room], islice(waiting, numbers.start - log.done, None), strict=False):
-            log.iterations[number] = LoggedIteration(_cells(iteration.variables), batch)
+            log.iterations[number] = LoggedIteration(self._cells(iteration.variables), batch)
         return batch
 
     def take_back(self, batch: LoggedBatch) -> None:
@@ -178,7 +191,7 @@ class Logbook:
 
     def fail(self, variables: Mapping[str, Any], batch: LoggedBatch | None) -> None:
         """Give the current iteration an entry in any case."""
-        self.log.iterations.setdefault(self.log.done, LoggedIteration(_cells(variables), batch))
+        self.log.iterations.setdefault(self.log.done, LoggedIteration(self._cells(variables), batch))
 
     def close(self, error: BaseException | None, start_s: float) -> None:
         """Note the end of a loop that has used nodes."""
@@ -194,16 +207,6 @@ class Logbook:
         else:
             log.failure = failure(error)
             log.status = "failed"
-
-
-def _cells(variables: Mapping[str, Any]) -> Cells:
-    cells: Cells = {}
-    for name, value in variables.items():
-        if type(value) is int and value.bit_length() < 64:
-            cells[name] = value
-        else:
-            cells |= cells_of(name, value)
-    return cells
 
 
 def staged_lines(node: ast.For, division: Division, file: str) -> list[StagedLine]:

@@ -112,3 +112,12 @@ def variables_in(target: ast.expr, item: Any) -> dict[str, Any]:
         parts = map(variables_in, target.elts, item)
         return {name: value for part in parts for name, value in part.items()}
     return {"item": item}
+
+
+def variables_of_task(task: Mapping[int | str, Any]) -> dict[str, Any]:
+    """Return what tells a task of scikit-learn from the others, given the arguments that they do not share."""
+    found = dict(task.get("parameters") or {})
+    match task.get("split_progress"):
+        case (int(split), _):
+            found["fold"] = split + 1
+    return found

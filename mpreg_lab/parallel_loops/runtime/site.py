@@ -317,6 +317,7 @@ class Site:
                 self._frame = function
         peek = None if self._frame is None else self._frame.peek
         loop = Loop(node, written.title, self._options, origin, notebook, nests[-1], sources, private, enclosing, peek)
+        loop.logbook.has_tasks = bool(written.library_call)
         if written.obstacle is not None:
             loop.stay(written.obstacle)
         elif not (written.function or written.library_call) and frame.f_locals is not frame.f_globals:

@@ -22,7 +22,7 @@ _WITH_SHORT_TEXT = ("datetime", "decimal", "fractions", "pathlib", "uuid")
 
 
 def cells_of(name: str, value: Any) -> dict[str, Cell]:
-    """Return the cells of a value by their headings. A dict, a tuple or a record has one for each part."""
+    """Return the cells of a value by their headings. A dict, a tuple, a row or a record has one for each part."""
     kind = type(value)
     if kind is float:
         return {name: value}
@@ -43,6 +43,8 @@ def _parts_of(name: str, value: Any) -> list[tuple[str, Any]]:
     if issubclass(kind, tuple) and tuple.__len__(value) <= MOST_COLUMNS:
         headings = getattr(kind, "_fields", None) or [f"{name}[{at}]" for at in range(MOST_COLUMNS)]
         return list(zip(headings, tuple.__iter__(value), strict=False))
+    if kind.__name__ == "Series" and kind.__module__.startswith("pandas") and len(value) <= MOST_COLUMNS:
+        value = dict(zip(value.index.tolist(), value.tolist(), strict=True))
     if "__dataclass_fields__" in vars(kind) and kind.__dictoffset__:
         value = object.__getattribute__(value, "__dict__")
     if type(value) is dict and len(value) <= MOST_COLUMNS and all(type(key) is str for key in value):
@@ -76,7 +78,8 @@ def cell_of(value: Any, *, is_part: bool = False) -> Cell:
         return _text_of(value)
     if package in ("numpy", "pandas", "polars", "torch") and hasattr(kind, "shape"):
         shape = " \N{MULTIPLICATION SIGN} ".join(f"{length:,}" for length in value.shape)
-        return f"{kind.__name__} of {shape or 1}"
+        label = cell_of(value.name, is_part=True) if kind.__name__ == "Series" else None
+        return f"{kind.__name__} of {shape or 1}" + ("" if label is None else f" ({label})")
     return _model_text(value) if package == "sklearn" else kind.__name__
 
 

@@ -36,6 +36,8 @@ def test_each_way_to_keep_a_result_gives_a_column(notebook):
         ("for n in (3, 4, 5):\n  y = double(n)", "y"),
         ("out = {n: double(n) for n in (3, 4, 5)}", "result"),
         ("out = sum(double(n) for n in (3, 4, 5))", "result"),
+        ("def f():\n  for n in (3, 4, 5):\n    y = double(n)\nf()", "y"),
+        ("out = pd.DataFrame({'n': [3, 4, 5]}).apply(lambda row: double(row.n), axis=1)", "result"),
         ("out = pd.Series([3, 4, 5]).apply(double)", "result"),
     ]:
         notebook.compare(SETUP, cell)
@@ -44,6 +46,18 @@ def test_each_way_to_keep_a_result_gives_a_column(notebook):
         assert columns[heading] == ["6", "8", "10"], cell
         assert ["3", "4", "5"] in columns.values(), cell
         assert all(columns["Time"]), cell
+
+
+@pytest.mark.slow
+def test_the_tasks_of_a_search_have_their_parameters_and_scores(notebook):
+    notebook.begin("from sklearn import dummy, model_selection\nmodel = dummy.DummyClassifier(strategy='constant')")
+    search = "model_selection.GridSearchCV(model, {'constant': [0, 1]}, cv=2).fit([[0]] * 8, [0, 0, 0, 1] * 2)"
+
+    notebook.run(f"%%mpreg_parallel --always\n{search};")
+
+    columns = columns_of(notebook)
+    assert (columns["constant"], columns["fold"]) == (list("0011"), list("1212"))
+    assert columns["test_scores"] == ["0.75", "0.75", "0.25", "0.25"]
 
 
 def test_an_iteration_that_skips_a_line_does_not_show_the_value_of_an_earlier_one(notebook):

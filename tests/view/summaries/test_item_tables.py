@@ -34,6 +34,8 @@ def test_a_value_becomes_a_few_small_cells():
         ({"a": 1, "b": [1, 2]}, {"a": 1, "b": "[1, 2]"}),
         ((1, "z"), {"x[0]": 1, "x[1]": "z"}),
         (namedtuple("Pair", "low high")(1, 2), {"low": 1, "high": 2}),
+        (pd.Series({"a": 1, "b": "u"}), {"a": 1, "b": "u"}),
+        (pd.Series(range(13), name=7), {"x": "Series of 13 (7)"}),
         (Fit(2.0), {"slope": 2.0}),
         (np.array([0.25, 0.75]), {"mean of x": 0.5, "x": "[0.25, 0.75]"}),
         (np.zeros((50, 50)), {"x": "ndarray of 50 \N{MULTIPLICATION SIGN} 50"}),
