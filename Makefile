@@ -211,7 +211,8 @@ execute: $(READY)
 
 # Records the animation of the README, and takes the screenshots of the README and the manual.
 images: $(READY)
-	$(RUN) pytest -q tests/browser/test_first_workflow.py tests/browser/test_loops.py
+	$(RUN) pytest -q tests/browser/test_first_workflow.py tests/browser/test_loops.py tests/browser/test_items.py
+	cp build/screenshots/loop_light_done_results.png docs/images/loop_results.png
 	cp build/screenshots/readme_graph.gif build/screenshots/readme_results.png build/screenshots/readme_latency.png docs/images/
 	for name in loop workflow results timeline latency step; do cp build/screenshots/first_$$name.png docs/images/; done
 

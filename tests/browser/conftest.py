@@ -20,6 +20,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from typing import TextIO
 
 import pytest
 from playwright.sync_api import Browser, expect, sync_playwright
@@ -126,6 +127,16 @@ def notebook_7(browser: Browser, lab_server: LabServer) -> Iterator[Notebook7]:
     yield opened
     opened.close()
     opened.page.close()
+
+
+@pytest.fixture
+def gate(tmp_path: Path) -> Iterator[TextIO]:
+    """A file that is locked until it is closed. A parallel loop would repeat an iteration whose file changes."""
+    import fcntl  # Windows collects this module too.
+
+    with (tmp_path / "gate").open("w") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        yield file
 
 
 def _places(home: Path) -> dict[str, str]:

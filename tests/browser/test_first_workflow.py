@@ -30,6 +30,7 @@ def test_the_first_cell_of_the_readme_runs_its_loop_as_parallel_steps(lab: Lab):
 
     view.get_by_role("tab", name="Results").click()
     expect(view.get_by_role("tabpanel")).to_contain_text("0.98")
+    expect(view.locator(".mpreg-items tbody tr")).to_contain_text(["0.938", "0.969", "0.981"])
     lab.screenshot("readme_results", view)
 
     view.get_by_role("tab", name="Latency").click()
@@ -52,6 +53,7 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
 
     view.get_by_role("tab", name="Results").click()
     expect(view.get_by_role("tabpanel")).to_contain_text("neighbours")
+    expect(view.locator(".mpreg-items").first).to_be_visible()
     lab.screenshot("first_results", view)
 
     expect(lab.output(CHANGED).locator(".mpreg-headline")).to_contain_text("2 done, 6 cached")

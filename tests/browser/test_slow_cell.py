@@ -10,16 +10,17 @@ from tests.browser.lab import Lab, notebook_of
 SETUP = """
 %env MPREG_PROGRESS=on
 %load_ext mpreg_lab
-import time
+import fcntl, time
 import matplotlib.pyplot as plt
 
 def score(depth):
     time.sleep(0.4)
-    while depth == 5 and os.path.exists("closed"):
-        time.sleep(0.05)
+    if depth == 5:
+        with open("gate") as gate:
+            fcntl.flock(gate, fcntl.LOCK_SH)
     return depth * (7 - depth)
 """
-INDEPENDENT = """%%mpreg_parallel
+INDEPENDENT = """%%mpreg_parallel --always
 scores = {}
 for depth in range(6):
     scores[depth] = score(depth)
@@ -40,9 +41,7 @@ for depth in (3, 2, 0, 1):
 """
 
 
-def test_a_slow_cell_shows_its_iterations_as_they_arrive_and_says_why_it_stays_in_order(lab: Lab, tmp_path: Path):
-    gate = tmp_path / "closed"
-    gate.touch()
+def test_a_slow_cell_shows_its_iterations_as_they_arrive_and_says_why_it_stays_in_order(lab: Lab, tmp_path: Path, gate):
     setup = f"import os\nos.chdir({str(tmp_path)!r}){SETUP}"
     lab.open("slow_cell.ipynb", notebook_of([setup, INDEPENDENT, DEPENDENT, FAILING, "shares"]))
     lab.start_all()
@@ -51,10 +50,10 @@ def test_a_slow_cell_shows_its_iterations_as_they_arrive_and_says_why_it_stays_i
     expect(line).to_contain_text(re.compile(r"for depth: 5 of 6 done"))
     expect(lab.output(1)).to_contain_text("depth 4 scores 12")
     lab.screenshot("slow_cell_running", lab.cell(1))
-    gate.unlink()
+    gate.close()
 
     assert not lab.finished()
-    expect(line).to_contain_text("6 of 6 done")
+    expect(line).to_contain_text("6 iterations on")
     expect(lab.output(1)).not_to_contain_text("for part in parts")
     expect(lab.output(2)).to_contain_text("needs 'best' from the iteration before")
     expect(lab.output(3)).to_contain_text("ZeroDivisionError")
