@@ -66,7 +66,7 @@ def _in_function(loop: WrittenLoop, source: Source) -> WrittenLoop:
         return loop
     node = copied_tree(loop.node)
     node.orelse = []  # The function runs that itself.
-    node = ast.fix_missing_locations(_SpelledOut(source).generic_visit(node))
+    ast.fix_missing_locations(_SpelledOut(source).generic_visit(node))
     obstacle = next(_obstacles(node, source, is_statement=loop.kind == "for"), None) or obstacle_in(node.body)
     return replace(loop, node=node, obstacle=obstacle)
 

@@ -62,6 +62,7 @@ class Callees:
         self._make_site = make_site
         self.number = add_site(self)
         self.refused: dict[CodeType, str] = {}
+        self._brief_calls: dict[tuple[int, int], int] = {}
         self._known: dict[int, _Known] = {}
         self._began_s = runtime.monotonic()
         self._rewriting_s = 0.0
@@ -92,7 +93,9 @@ class Callees:
         if known.rewritten is None:
             from .estimators import CallingCell, with_parallel_tasks
 
-            return with_parallel_tasks(function, CallingCell(self._options, self._notebook, self._make_site))
+            return with_parallel_tasks(
+                function, CallingCell(self._options, self._notebook, self._make_site, self._brief_calls)
+            )
         if _is_running(known.rewritten):  # Its loops have the state of that call, and recursion must stay fast.
             return None
         copy = FunctionType(known.rewritten, function.__globals__, None, function.__defaults__, function.__closure__)

@@ -16,6 +16,7 @@ from itertools import chain, islice
 from types import FrameType, FunctionType
 from typing import Any, NamedTuple
 
+from mpreg_lab import runtime
 from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop, loop_of_method
 from mpreg_lab.parallel_loops.worker.tasks import Arguments, run_task
 from mpreg_lab.support.patches import Patch, Patches
@@ -31,6 +32,9 @@ _MODULES = (
     *("ensemble._forest", "ensemble._bagging", "ensemble._voting", "ensemble._stacking"),
     *("multiclass", "multioutput", "calibration"),
 )
+_BRIEF_S = 0.2
+_MOST_BRIEF_CALLS = 3
+"""After so many brief calls in a row, those of the same place run as they are, until one of them is slow."""
 _MOST_TASKS = 1000
 _TASKS_BYTES = 64 << 20
 """So many tasks are made ahead. Those of `LeaveOneOut` would otherwise need memory for the square of the rows."""
@@ -40,11 +44,17 @@ _Task = tuple[Any, tuple[Any, ...], dict[str, Any]]
 
 
 class CallingCell(NamedTuple):
-    """The flags and the variables of a cell, and what returns the `Site` for a further loop of it."""
+    """The cell in which a call is made.
+
+    Attributes:
+        make_site: Returns the `Site` for a further loop.
+        brief_calls: For each place of a call, how many in a row were brief.
+    """
 
     options: CellOptions
     notebook: dict[str, Any]
     make_site: Callable[[WrittenLoop], Any]
+    brief_calls: dict[tuple[int, int], int]
 
 
 class _Call(NamedTuple):
@@ -69,13 +79,21 @@ def with_parallel_tasks(function: FunctionType, cell: CallingCell) -> Callable[.
 
 def _run(function: FunctionType, cell: CallingCell, /, *args: Any, **kwargs: Any) -> Any:
     __tracebackhide__ = True
-    token = _call.set(_Call(function.__name__, args[0] if args else kwargs.get("estimator"), cell, sys._getframe(1)))
+    frame = sys._getframe(1)
+    place = id(frame.f_code), frame.f_lasti
+    brief_calls = cell.brief_calls.get(place, 0)
+    is_watched = brief_calls < _MOST_BRIEF_CALLS or cell.options.always
+    subject = args[0] if args else kwargs.get("estimator")
+    token = _call.set(_Call(function.__name__, subject, cell, frame) if is_watched else None)
+    began_s = runtime.monotonic()
     try:
-        _PATCHES.hold(token)
+        if is_watched:
+            _PATCHES.hold(token)
         return function(*args, **kwargs)
     finally:
         _PATCHES.release(token)
         _call.reset(token)
+        cell.brief_calls[place] = brief_calls + 1 if runtime.monotonic() - began_s < _BRIEF_S else 0
 
 
 def _has_backend() -> bool:

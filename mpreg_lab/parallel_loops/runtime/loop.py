@@ -342,8 +342,11 @@ class Loop:
         planner = self.planner
         if parallel_run.meter is not planner.meter:
             planner.meter.add_inner(parallel_run.meter, items)
-        if parallel_run.learned is not None:
-            planner.learn(parallel_run.learned)
+        learned = parallel_run.learned
+        if learned is not None and parallel_run.dispatcher is None and planner.forgives(learned):
+            parallel_run.reason = parallel_run.reader.reason
+        elif learned is not None:
+            planner.learn(learned)
         planner.discard()
         self._missing += parallel_run.missing
         self._nest.is_explained |= parallel_run.is_explained

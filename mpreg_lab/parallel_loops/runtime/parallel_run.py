@@ -230,6 +230,9 @@ class ParallelRun:
             reason = reason or self._prepared.changed_here(has_run_work=True)
         else:
             reason = reason or self._conflicts.files.after_run_alone()
+            # Otherwise, a change would only be found and explained when the nodes are ready.
+            if self._ran_here == 1 and self._prepared.check_s < policy.budget_s(self._costs().in_order_s):
+                reason = reason or self._prepared.changed_here(has_run_work=True)
         if reason is not None:
             self._goes_on(Conflict(reason))
         return True

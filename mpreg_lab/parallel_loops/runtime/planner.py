@@ -40,6 +40,8 @@ _SMALL_BYTES = 16 << 20
 """Smaller variables take less memory than the process of a node does."""
 _CHECK_OF_SETTINGS_S = 0.01
 """The first check can take so long without any variables."""
+_WORTH_SECOND_TRIAL_S = 5.0
+"""A second trial costs a preparation and two iterations in the notebook. The rest of the loop must take this long."""
 UNREADABLE = "cannot be examined"
 TOO_BRIEF = Reason(0, "has iterations that take less time than sending them", Cause.BRIEF)
 
@@ -78,6 +80,7 @@ class Planner:
         self.sends_at_once = True
         self._weight: Weight | None = None
         self._blind_s = 0.0
+        self._has_forgiven = False
 
     @property
     def left(self) -> int | None:
@@ -172,11 +175,12 @@ class Planner:
         assert self.prepared is not None
         if not was_prepared:
             # One more stretch shows the changes that the text does not, and nothing has to be repeated for that.
-            return is_long
+            return is_long and not self._has_forgiven
         reason = self.prepared.changed_here(has_run_work=True)
         if reason is None:
             return True
-        self.learn(reason)
+        if not self.forgives(reason):
+            self.learn(reason)
         self.discard()
         return False
 
@@ -335,6 +339,16 @@ class Planner:
             len(bound_by(level.target)) for level in prepared.levels
         )
         return is_apart and names.isdisjoint(variables.assigned | variables.changed | variables.carried.keys())
+
+    def forgives(self, reason: Reason) -> bool:
+        """Decide whether to prepare the loop again after its first iterations in the notebook have changed a variable.
+
+        Many objects only change when they are first used, as a tokenizer does that notes its options.
+        """
+        if self._has_forgiven or reason.text != f"changes {reason.variable!r}":
+            return False
+        self._has_forgiven = self._costs().in_order_s >= _WORTH_SECOND_TRIAL_S
+        return self._has_forgiven
 
     def learn(self, reason: Reason) -> None:
         """Let later preparations know of a conflict."""

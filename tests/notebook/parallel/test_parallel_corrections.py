@@ -3,6 +3,10 @@
 import importlib
 import sys
 
+import pytest
+
+from mpreg_lab.parallel_loops.runtime.planner import Planner
+
 SOLVER = """
 class Base:
     def answer(self, x):
@@ -39,3 +43,24 @@ def test_a_loop_is_parallel_after_a_module_is_installed(notebook, tmp_path, monk
 
     assert isinstance(first.error, ImportError)
     assert (corrected.here, corrected.error) == (0, None)
+
+
+@pytest.mark.parametrize(("noted", "items", "is_parallel"), [("8", 3000, True), ("x", 3000, False), ("8", 300, False)])
+def test_a_long_loop_is_parallel_if_a_model_only_changes_once(notebook, clock, monkeypatch, noted, items, is_parallel):
+    clock.step_s = 0.01
+    # The change must come after the preparation, whenever the policy makes that.
+    prepare = Planner._prepare
+    monkeypatch.setattr(Planner, "_prepare", lambda self: notebook.shell.push({"is_late": True}) or prepare(self))
+    notebook.begin(f"""
+        options, is_late = {{}}, False
+        def encode(x):
+            if is_late:
+                getattr(options, "up" + "date")(length={noted})
+            return slow(x)
+    """)
+
+    seen = notebook.run(f"%%mpreg_parallel\nfound = [encode(x) for x in range({items})]")
+
+    assert seen.reasons == (() if is_parallel else ("changes 'options'",))
+    assert "twice" not in seen.said
+    assert notebook.run(f"assert found == [slow(x) for x in range({items})]").error is None

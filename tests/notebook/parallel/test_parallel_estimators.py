@@ -1,6 +1,10 @@
 """Calls of scikit-learn without `n_jobs` in a `%%mpreg_parallel` cell."""
 
+from unittest import mock
+
 import pytest
+
+from mpreg_lab.parallel_loops.runtime import estimators
 
 SETUP = """
 import joblib
@@ -61,3 +65,14 @@ def test_scikit_learn_is_unchanged_after_a_call_has_failed(notebook):
 
     assert isinstance(seen.error, ValueError)
     assert _validation.Parallel is Parallel
+
+
+@pytest.mark.parametrize(("brief_s", "loops"), [(3600, 3), (0, 5)])
+def test_a_call_that_is_brief_again_and_again_is_left_alone(notebook, monkeypatch, brief_s, loops):
+    monkeypatch.setattr(estimators, "_BRIEF_S", brief_s)
+    cell = "n = 0\nwhile n < 5:\n  n += 1\n  found = cross_val_score(Ridge(n), X, y, cv=2)"
+
+    with mock.patch.object(estimators, "_separated", wraps=estimators._separated) as separated:
+        compare(notebook, cell, "")
+
+    assert separated.call_count == loops
