@@ -28,6 +28,7 @@ class Cause(Enum):
     GLOBAL = auto()
     ITEM = auto()
     ITEMS = auto()
+    SEED = auto()
     SETTING = auto()
     # What cannot be done on a node, or costs too much.
     BRIEF = auto()

@@ -20,6 +20,7 @@ _REMEDIES = {
     Cause.AWAIT: "Use asyncio.gather, or mpreg_lab.parallel_map with an async function",
     Cause.DEFINITION: "Move that line above the loop",
     Cause.NAMESPACE: "Use a dict for the values, or a function in place of the magic",
+    Cause.SEED: "Add --always",
     Cause.SETTING: "Pass the value as an argument",
     Cause.SHOWN: "Assign the value of that line to a variable",
     Cause.TARGET: "Use a variable",
@@ -68,6 +69,7 @@ def say_in_order(line: int, reason: Reason, flags: Sequence[str]) -> None:
     Args:
         flags: Those of the cell that do not hold in the notebook.
     """
+    flags = [flag for flag in flags if flag != "--seed"]  # The notebook has a stream of its own.
     without = f", without {' and '.join(flags)}" if flags else ""
     text = f"line {line}: the loop runs in order{without}, because {_cause(line, reason)}"
     # A seed or a rate that does not hold is more than a matter of speed.

@@ -166,6 +166,9 @@ class Planner:
         work_s = self.meter.work_s or 0.0
         if self.reason is not None or work_s < policy.ITERATION_OVERHEAD_S or not self.meter.has_evidence:
             return False
+        if self._options.seed is not None:  # Its numbers would depend on the moment at which the nodes take over.
+            self.reason = Reason(0, "has begun with the random numbers of the notebook", Cause.SEED)
+            return False
         was_prepared = self.prepared is not None
         decision = self._decide([item])
         is_long = work_s >= policy.LONG_ITERATION_S

@@ -6,6 +6,9 @@ import textwrap
 
 import pytest
 
+from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.parallel_loops.runtime.messages import remedy_for
+
 _numbers = itertools.count()
 
 
@@ -76,6 +79,17 @@ def test_the_flag_gives_each_loop_each_pass_and_the_notebook_a_reproducible_stre
     assert rounds[0][0] == rounds[1][0]
     assert len(set(names["found"])) == 11
     assert (rounds[0][1] != rounds[1][1], later.here) == (True, 0)
+
+
+def test_the_numbers_of_the_flag_do_not_depend_on_the_time_of_the_iterations(notebook, clock):
+    found = []
+    for step_s in (0.0, 0.01):
+        clock.step_s = step_s
+        notebook.begin()
+        notebook.run("%%mpreg_parallel --seed 1\nv = [os.times() and np.random.rand() for _ in range(1001)]")
+        found.append(notebook.shell.user_ns["v"])
+
+    assert found[0] == found[1]
 
 
 # --- lines above the work ---
@@ -212,3 +226,9 @@ def test_a_model_whose_fit_is_private_is_seen_to_change(notebook):
     setup += "def f(i):\n  vars(model).update(_booster=i)\n  return slow(i)"
 
     assert "'model'" in notebook.compare(setup, "v = [f(i) for i in range(3)]").said
+
+
+def test_no_remedy_for_an_unknown_object_advises_threads():
+    reasons = [Reason(0, "uses 'source', which cannot be sent", cause, "source") for cause in Cause]
+
+    assert not any("--threads" in remedy_for(reason) for reason in reasons)
