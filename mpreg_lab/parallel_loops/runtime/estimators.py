@@ -110,7 +110,8 @@ def _unconfigured_call() -> _Call | None:
         return None
     parameters = call.subject.get_params()
     has_jobs = any(name.endswith("n_jobs") and value is not None for name, value in parameters.items())
-    return None if has_jobs else call
+    has_callbacks = any(getattr(part, "_skl_callbacks", None) for part in (call.subject, *parameters.values()))
+    return None if has_jobs or has_callbacks else call
 
 
 # --- in place of the names in the modules of scikit-learn ---

@@ -124,6 +124,7 @@ class Site:
         self.values: dict[str, Any] | None = None
         self.has_ended = False
         self._stretches: Iterator[Iterable[Any]] = iter(())
+        self._is_exhausted = False
         self._frame: FunctionFrame | None = None
         self._assigned = assigned_by(written.node) if written.kind == "for" else []
         self._error: BaseException | None = None
@@ -153,6 +154,7 @@ class Site:
     def begin(self, source: Iterable[Any]) -> None:
         """Receive the items of a `for`."""
         assert self._loop is not None
+        self._is_exhausted = False
         self._stretches = self._stretches_of(self._loop, source)
 
     def _stretches_of(self, loop: Loop, source: Iterable[Any]) -> Iterator[Iterable[Any]]:
@@ -170,6 +172,8 @@ class Site:
         assert loop is not None
         if self._error is not None:
             raise self._error
+        if self._is_exhausted:  # The last round has only given the function its variables.
+            return False
         if frame is not None and loop.planner.prepared is not None:
             frame.scope()  # The prepared loop has this dict.
         try:
@@ -180,6 +184,7 @@ class Site:
             self._error = error  # The handlers of the function must see its variables.
             stretch = ()
         self.values = None if frame is None else frame.take(self._assigned)
+        self._is_exhausted = stretch is None
         self.stretch = () if stretch is None else stretch
         self.is_slow = loop.size < _SLOW_STRETCH
         return stretch is not None or self.values is not None

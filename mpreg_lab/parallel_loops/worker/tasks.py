@@ -13,8 +13,7 @@ Arguments = dict[int | str, Any]
 def run_task(function: Callable[..., Any], own: Arguments, common: Arguments) -> Any:
     """Call a function with the arguments of one task, and those that all tasks have."""
     __tracebackhide__ = True
-    # A task returns its model if that is needed. Fitting the item itself would always send the model back.
-    models = {key: copy.deepcopy(value) for key, value in own.items() if hasattr(type(value), "fit")}
-    arguments = common | own | models
+    # A task changes its own arguments, and returns what is needed of them, because joblib gives it copies too.
+    arguments = common | copy.deepcopy(own)
     keywords = {key: value for key, value in arguments.items() if isinstance(key, str)}
     return function(*[arguments[position] for position in range(len(arguments) - len(keywords))], **keywords)

@@ -9,7 +9,7 @@ from mpreg_lab.parallel_loops.runtime import estimators
 SETUP = """
 import joblib
 from sklearn.ensemble import BaggingRegressor, RandomForestRegressor
-from sklearn.linear_model import Ridge
+from sklearn.linear_model import LogisticRegression, Ridge
 from sklearn.model_selection import GridSearchCV, ShuffleSplit, cross_val_score
 X = np.random.default_rng(0).normal(size=(12, 2))
 y = X[:, 0] ** 2
@@ -32,6 +32,7 @@ def compare(notebook, call, flags="--always"):
     [
         "cross_val_score(Slow(), X, y, cv=3)",
         "GridSearchCV(Slow(), {'alpha': [1, 2]}, cv=2, refit=False).fit(X, y).cv_results_['mean_test_score']",
+        "GridSearchCV(LogisticRegression(), {'C': [1, 2]}, cv=2).fit(X, y > 0.3).best_score_",
         "BaggingRegressor(Slow(), 3).fit(X, y).predict(X)",
         "RandomForestRegressor(3).fit(X, y).predict(X)",
     ],

@@ -133,6 +133,14 @@ ONLY_EQUAL = {
                     print(self.step())
         Walk().run()
     """,
+    "items that grow": """
+        def f(xs):
+            for x in iter(xs):
+                if slow(x) < 1:
+                    xs.append(x + 1)
+            return xs
+        f([0])
+    """,
     "return on a result": "def f():\n  for x in range(9):\n    if slow(x) > 1:\n      return x\nf()",
     "recursion": "def f(n, t=0):\n  for x in range(n):\n    t = f(n - 1, t) + 1\n  return t\nf(3)",
     "a generator": "def f():\n  for x in range(3):\n    yield slow(x)\nlist(f())",
