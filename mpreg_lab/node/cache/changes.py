@@ -23,6 +23,7 @@ _MOST_NAMED_INPUTS = 3
 _MOST_DIFF_LINES = 40
 _MOST_FORMER = 300
 _KEYS, _INPUTS, _FORMER, _FORGOTTEN = "keys", "inputs", "former", "forgotten"
+_MEMBERS = "members"
 
 
 class Line(msgspec.Struct):
@@ -42,6 +43,16 @@ class Line(msgspec.Struct):
             if argument.inputs:
                 seen.setdefault(_INPUTS, {}).update((digest, "") for _, digest in argument.inputs)
 
+    @property
+    def members(self) -> int:
+        """The number of its steps. `set_members` adds those that have failed, and so have no key."""
+        noted = next(iter(self.seen.get(_MEMBERS, ())), "")
+        return int(noted) if noted.isdecimal() else len(self.seen.get(_KEYS, ()))
+
+    def set_members(self, count: int) -> None:
+        """Note the number of its steps."""
+        self.seen[_MEMBERS] = {str(count): ""}
+
     def add_members_of(self, earlier: Line) -> None:
         """Add the values that differed between the steps of an earlier run, because some steps have not run now."""
         for name, digests in earlier.seen.items():
@@ -52,7 +63,7 @@ class Line(msgspec.Struct):
         """Note which digests earlier runs had. The cache may still have their results."""
         former = dict(earlier.seen.get(_FORMER, {}))
         for name, digests in earlier.seen.items():
-            if name not in (_KEYS, _INPUTS, _FORMER, _FORGOTTEN):
+            if name not in (_KEYS, _INPUTS, _FORMER, _FORGOTTEN, _MEMBERS):
                 former |= {f"{name} {digest}": "" for digest in digests if digest not in self.seen.get(name, ())}
         names = {entry: entry.rpartition(" ")[0] for entry in former}
         counts, forgotten = Counter(names.values()), {*earlier.seen.get(_FORGOTTEN, ())}
@@ -101,7 +112,7 @@ def reasons_for(
     if is_member and any(_makes_new_step(argument, last, is_new) for argument in changed):
         return (NEW,)
     # An object among the items may have been edited. But if there are more items than before, it is an added one.
-    earlier = len(last.seen.get(_KEYS, ()))
+    earlier = last.members
     items = [each for each in changed if not each.inputs and len(last.seen.get(each.name, ())) >= min(2, earlier)]
     if items and members > earlier:
         return (NEW,)

@@ -307,6 +307,8 @@ class RunNotes:
         partial = {line_of(name) for name, status in zip(table.names, table.status, strict=False) if status not in ran}
         for line, now in self._now.items():
             last = self._last[line]
+            if line in partial:
+                now.set_members(self._members_of(line))
             if last is not None and line in partial:
                 now.add_members_of(last)
             if last is not None:

@@ -77,7 +77,7 @@ def test_the_figures_and_tables_of_a_function_appear_as_in_python(kernel):
     loop = "for k in range(3):\n    report(k)"
 
     plain = outputs_of(client, loop)
-    parallel = outputs_of(client, f"%%mpreg_parallel\n{loop}")
+    parallel = outputs_of(client, f"%%mpreg_parallel --always\n{loop}")
 
     assert parallel == plain
     assert sum("image/png" in output for output in plain) == 3
@@ -98,7 +98,8 @@ def test_the_line_names_a_stuck_item_and_stop_keeps_the_items_before_it(kernel):
             stuck.append(line)
             manager.interrupt_kernel()
 
-    cell = "%%mpreg_parallel\nout = []\nfor k in range(6):\n    out.append(waiting(k))"
+    # With the flag, no other iteration shares a batch with the stuck one.
+    cell = "%%mpreg_parallel --retries 0\nout = []\nfor k in range(6):\n    out.append(waiting(k))"
     [(name, traceback)] = outputs_of(client, cell, stop_when_stuck)
 
     assert stuck[0]["headline"] == "line 3: for k: 5 of 6 done"
@@ -111,7 +112,7 @@ def test_the_line_names_a_stuck_item_and_stop_keeps_the_items_before_it(kernel):
 @pytest.mark.dask
 def test_a_loop_runs_on_dask(kernel):
     _, client = kernel
-    cell = """%%mpreg_parallel
+    cell = """%%mpreg_parallel --always
 pids = []
 for k in range(4):
     pids.append(where(k))

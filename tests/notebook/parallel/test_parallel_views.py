@@ -197,3 +197,12 @@ def test_an_object_that_is_added_to_a_cached_fan_out_is_new(notebook):
         notebook.run("%%mpreg_workflow halves --cache\nout = [half(n) for n in items];")
 
         assert runs_of(notebook)[-1].frame("out").reason.tolist() == reasons
+
+
+def test_an_item_that_is_repaired_after_a_failure_has_changed(notebook):
+    notebook.begin("from decimal import Decimal\ndef inverse(x):\n  return 1 / x")
+    for items in ("012", "312"):
+        notebook.run(f"items = list(map(Decimal, {items!r}))")
+        notebook.run("%%mpreg_workflow inverses --cache\nout = [inverse(n) for n in items];")
+
+    assert "changed" in runs_of(notebook)[-1].frame("out").reason.iloc[0]
