@@ -136,7 +136,15 @@ class RunDisplay:
             self._run = run
             self._items = ItemResults(run)
             self.view.has_output = run._has_output
-            self._feed = RunFeed(run, self.view.update, partial(self.view.shows, "Results"))
+            self._feed = RunFeed(run, partial(self._show, self.view.update), partial(self.view.shows, "Results"))
+
+    def _show(self, update: Callable[..., bool], record: RunRecord, results: dict[str, object] | None) -> bool:
+        is_behind = update(record, results)
+        items = vars(self).get("_items")  # A display that was released has none.
+        is_small_cell = record.cell is not None and len(record.table) <= _MOST_PRELOADED
+        if items is not None and is_small_cell and record.status is RunStatus.DONE and not record.faults:
+            items.tables(by_lines(record))
+        return is_behind
 
     def switch_to(self, run: Run) -> None:
         """Show another run, if the one in the view has ended."""
@@ -236,6 +244,8 @@ class RunDisplay:
         raise MpregError("the notebook has no name for this run. Keep it in a variable: %%mpreg_workflow -o run")
 
 
+_MOST_PRELOADED = 50
+"""A cell with at most so many steps loads the rows of its tab Results at once. A later cell may stop the cluster."""
 _displayed = WeakSet[RunDisplay]()
 
 

@@ -53,7 +53,7 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
 
     view.get_by_role("tab", name="Results").click()
     expect(view.get_by_role("tabpanel")).to_contain_text("neighbours")
-    expect(view.locator(".mpreg-items").first).to_be_visible()
+    expect(view.locator(".mpreg-items").first).to_contain_text("0.8")  # The last cell has stopped the cluster.
     lab.screenshot("first_results", view)
 
     expect(lab.output(CHANGED).locator(".mpreg-headline")).to_contain_text("2 done, 6 cached")
