@@ -2,6 +2,7 @@
 
 The bodies mix independent lines with accumulators, failures, aliases, files, random draws and hidden state, also
 in modules, classes and the code that makes the items.
+Two seeds in five have their loop in a function or a method.
 """
 
 import argparse
@@ -19,6 +20,7 @@ from pathlib import Path
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
 from mpreg_lab.support.parsing import parse_module
 from tests.notebook.parallel.comparing import Notebook, open_notebook
+from tests.oracle.functions import in_function
 from tests.thresholds.drawing import DRAWN
 from tests.thresholds.override import Override
 
@@ -216,6 +218,8 @@ _PASSAGES = (
 _BLOCKS = (
     *("if {a} > 1:\n{0}", "if i % 2:\n{0}\nelse:\n{1}", "if total > 2:\n{0}", "if {e} > 0.5:\n{0}\nelif i:\n{1}"),
     *("if i % 3 == 1:\n  continue\n{-}", "if total > 3:\n  continue\n{-}", "if total > 6:\n  break\n{-}"),
+    *("if i == 4:\n  break\n{-}", "{-}\ncount += 1\nif count > 3:\n  break", "{-}\nif len(out) > 2:\n  break"),
+    "if i in table:\n  continue\n{-}\ntable[i] = {e}",
     *("for j in range(i % 3):\n{0}", "for j in range(3):\n{0}\n  if j == i:\n    break\nelse:\n{1}"),
     "for j in range(2):\n  if total > 4:\n    continue\n{0}",
     "turn = 0\nwhile turn < 2:\n  turn += 1\n{0}",
@@ -225,6 +229,7 @@ _BLOCKS = (
     "with io.StringIO() as buffer:\n{0}",
 )
 _EXPRESSIONS = (
+    "found = [t for i in range(6) if (t := {e}) > 0.5]",
     *("found = [{e} for i in range(6)]", "found = {{i: {e} for i in range(7) if i != 2}}"),
     *("found = sum({e} for i in range(6))", "found = [({e}, j) for i in range(3) for j in range(i)]"),
     *("found = {{round({e}) for i in chatty()}}", "found = [same(each) for each in boxes[:4]]"),
@@ -340,6 +345,8 @@ def generate(seed: int) -> DrawnCell:
     setup = setup_for(text) + (
         "np.random.seed(1)\n" if "draw" in text or "np.random" in text or "seeding" in text else ""
     )
+    if seed % 5 in (1, 3):
+        text = in_function(text, bound_by(parse_module(setup)), drawing.random, is_method=seed % 5 == 3)
     setup = f"if True:{textwrap.indent(setup, '  ')}"  # IPython compiles each statement of a cell on its own.
     after = "\nfollowing = np.random.rand()" if "seed(1)" in setup else ""
     return DrawnCell(seed, setup, text + after, flags, thresholds)

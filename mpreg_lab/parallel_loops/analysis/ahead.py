@@ -55,6 +55,7 @@ def with_lookups(variables: LoopVariables) -> Lookups:
         name for name in containers if name in namespace and not defines(type(namespace[name]), "__missing__")
     }
     containers -= _shifted(body)
+    containers -= {name for name in containers if variables.aliases_of(name) & variables.changed}
     containers -= {name for name in containers if kinds.is_figure(namespace[name])}  # The work would draw on a copy.
     constant_columns = _columns_only_read(body)
     names: dict[str, str] = {}
@@ -134,7 +135,7 @@ def with_statements_ahead(variables: LoopVariables, read: Callable[[list[ast.stm
     Args:
         read: Returns the variables of another version of the body.
     """
-    generators = set(variables.generators)
+    generators = {name for name in variables.generators if not variables.aliases_of(name)}
     while True:
         separated = read(_with_own_draws(variables, generators)) if generators else variables
         chosen = _chosen(separated)

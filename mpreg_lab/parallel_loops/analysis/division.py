@@ -546,7 +546,7 @@ class _Divider:
         uses = [part for part in _nodes_in(variables.body) if isinstance(part, ast.Name) and part.id == name]
         stores = [part for part in statements_in(variables.body) if _stores_into(part, name)]
         in_code = variables.whole.in_functions | variables.whole.in_methods
-        return is_plain and len(uses) == len(stores) and name not in in_code
+        return is_plain and len(uses) == len(stores) and name not in in_code and not variables.aliases_of(name)
 
     def _follow(self, line: Line, rest: Accesses, flow: _Flow) -> None:
         """Note what an `after` statement means for the later ones."""

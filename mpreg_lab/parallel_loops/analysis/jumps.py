@@ -105,7 +105,7 @@ def _needs_no_result(expression: ast.expr, variables: LoopVariables, seen: set[s
         if not variables.is_inside(name) and type(variables.context.scope.variables.get(name)) not in IMMUTABLE:
             # As in `stopper(loss)`, any other use may change it.
             others = [part for each in variables.body for part in _without_test(each)]
-            if name in variables.accesses(*others).reads:
+            if name in variables.accesses(*others).reads or variables.aliases_of(name):
                 return False
     return True
 
@@ -135,8 +135,7 @@ class KeyTests:
         whole = variables.whole
         for name in sorted(variables.changed - whole.in_functions - whole.in_methods):
             container = None if variables.is_inside(name) else namespace.get(name)
-            has_alias = any(namespace.get(other) is container for other in whole.reads - {name})
-            if type(container) in (list, set, dict, defaultdict, OrderedDict) and not has_alias:
+            if type(container) in (list, set, dict, defaultdict, OrderedDict) and not variables.aliases_of(name):
                 self._add(name, is_list=type(container) is list)
         self.body = [ast.fix_missing_locations(copied_tree(each, self._replaced)) for each in variables.body]
 

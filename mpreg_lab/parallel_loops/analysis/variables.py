@@ -147,6 +147,11 @@ class LoopVariables:
         """Whether a variable has another value in each iteration."""
         return name in self.assigned or name in self.given
 
+    def aliases_of(self, name: str) -> set[str]:
+        """Return the other names under which the loop reads an object, as when a global variable is an argument."""
+        value = self._outer(name)
+        return {other for other in self.whole.reads - {name} if value is not None and self._outer(other) is value}
+
     def relatives_of(self, names: Iterable[str]) -> set[str]:
         """Return the variables of an iteration that may share an object with some of these."""
         links = self._links

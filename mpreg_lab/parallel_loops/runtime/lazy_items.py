@@ -48,7 +48,10 @@ class LazySource:
             of_code += [known[name] for name in mentions(code).variables if name in known]
             if _removes_files(mentions(code).names):
                 self.obstacle = _reason("removes or moves files")
-        addresses = reach.addresses | Reach(of_code).addresses
+        of_globals = Reach(of_code).addresses
+        if not of_globals.isdisjoint(prepared.changing):  # The loop may have the object under another name.
+            self.obstacle = _reason("reads what the loop changes")
+        addresses = reach.addresses | of_globals
         self.shared = {
             name: value
             for name, value in prepared.read_by_body().items()

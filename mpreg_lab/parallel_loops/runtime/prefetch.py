@@ -21,8 +21,9 @@ from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.worker.places import Places, is_constant
 from mpreg_lab.parallel_loops.worker.rows import Row, RowReader, is_same_constant
 from mpreg_lab.parallel_loops.worker.work import InVariables
-from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint
+from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint, only_references
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
+from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.copies.copying import SubmittedMemo, copied
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.workflow.steps.blocks import generator_states, set_generators
@@ -320,6 +321,11 @@ class Prefetcher:
         late = inside | variables.models | variables.carried.keys()
         for shared in sorted((accesses.reads & late) | accesses.changes | accesses.rebinds):
             self.reason = Reason(0, f"calls code in {name!r} that uses {shared.strip('<>')!r}", Cause.GLOBAL)
+        if self.reason is None and self._prepared.changing:
+            # The loop may have the same object under another name, as a parameter of its function.
+            for part in Parts(only_references).add("", code).found:
+                if part.is_variable and not self._prepared.leaves_alone([part.value]):
+                    self.reason = Reason(0, f"calls code in {name!r} that uses {part.name!r}", Cause.GLOBAL)
 
     # --- the lines that run ahead ---
 

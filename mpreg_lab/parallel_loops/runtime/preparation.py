@@ -227,7 +227,9 @@ class Prepared:
     def read_by_body(self) -> dict[str, Any]:
         """Return the variables that the loop reads in any stage, and does not change."""
         variables = self.division.variables
-        return self._values(variables.whole.reads - variables.carried.keys())
+        names = variables.whole.reads - variables.carried.keys()
+        # Code that has `self` can assign the variable "self.k".
+        return self._values(names | {name.partition(".")[0] for name in names})
 
     def addresses_of(self, name: str) -> set[int]:
         """Return those of the objects in a variable."""

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain
-from types import CodeType, FrameType, TracebackType
+from types import CodeType, FrameType, FunctionType, TracebackType
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
@@ -400,13 +400,19 @@ def _is_stage_of(function: CodeType, code: CodeType) -> bool:
 
 
 def _at_line(frame: FrameType, line: int) -> TracebackType | None:
-    """Return an entry of a traceback for the widest expression that begins in a line of a function."""
-    spans = [
-        ((end or 0) - (begin or 0), 2 * index)
-        for index, (first, _, begin, end) in enumerate(frame.f_code.co_positions())
-        if first == line
-    ]
-    return TracebackType(None, frame, max(spans)[1], line) if spans else None
+    """Return an entry of a traceback for another line of a function.
+
+    It needs a frame of its own, because IPython in a kernel shows the line of the frame and not that of the entry.
+    """
+    code = frame.f_code
+    text = "def stop():" + "\n" * (line - code.co_firstlineno) + " raise KeyError"
+    made = next(each for each in compile(text, code.co_filename, "exec").co_consts if isinstance(each, CodeType))
+    made = made.replace(co_name=code.co_name, co_qualname=code.co_qualname, co_firstlineno=code.co_firstlineno)
+    try:
+        FunctionType(made, {**frame.f_globals, **frame.f_locals})()  # A debugger finds the variables.
+    except KeyError as error:
+        return error.__traceback__ and error.__traceback__.tb_next
+    return None
 
 
 def _as_in_python(frames: TracebackType | None, *, is_statement: bool) -> TracebackType | None:

@@ -7,6 +7,7 @@ import traceback
 import pytest
 
 from mpreg_lab.parallel_loops.runtime import callees, loop
+from mpreg_lab.parallel_loops.runtime.planner import Planner
 
 SETUP = """
 import functools
@@ -141,6 +142,37 @@ ONLY_EQUAL = {
             return xs
         f([0])
     """,
+    "global variables as arguments": """
+        out, rng = [], np.random.default_rng(0)
+        def growing():
+            for x in range(3):
+                yield len(out)
+        def noise():
+            return rng.random()
+        def length():
+            return slow(len(out))
+        def f(out, rng, functions):
+            for x in growing():
+                out.append(slow(x))
+            for x in range(3):
+                y = slow(rng.random())
+                if y >= 0:
+                    print(y, noise())
+            for function in functions:
+                out.append(function())
+        f(out, rng, [length] * 3)
+    """,
+    "a generator that assigns an attribute": """
+        class Sweep:
+            def steps(self):
+                for self.k in range(4):
+                    yield 1
+            def run(self):
+                self.k = 0
+                for x in self.steps():
+                    print(slow(x + self.k))
+        Sweep().run()
+    """,
     "return on a result": "def f():\n  for x in range(9):\n    if slow(x) > 1:\n      return x\nf()",
     "recursion": "def f(n, t=0):\n  for x in range(n):\n    t = f(n - 1, t) + 1\n  return t\nf(3)",
     "a generator": "def f():\n  for x in range(3):\n    yield slow(x)\nlist(f())",
@@ -207,6 +239,14 @@ def test_a_traceback_has_the_functions_and_lines_of_python(notebook):
 
         plain, parallel = ([(f.name, f.lineno) for f in traceback.extract_tb(e.__traceback__)] for e in errors)
         assert parallel == plain
+        frames = [frame for frame, _ in traceback.walk_tb(errors[1].__traceback__) if frame.f_code.co_name == "f"]
+        assert [frame.f_lineno for frame in frames] == [dict(plain)["f"]]  # A kernel shows this line.
+
+
+def test_a_loop_ends_that_is_prepared_but_stays_in_the_notebook(notebook, monkeypatch):
+    monkeypatch.setattr(Planner, "begins_in_parallel", lambda self: self._prepare() and False)
+
+    assert notebook.compare(SETUP, "total_of(1)", "").here == 1
 
 
 def test_a_message_names_the_function(notebook, monkeypatch):

@@ -2,6 +2,8 @@
 
 import pytest
 
+from mpreg_lab.parallel_loops.runtime.parallel_run import ParallelRun
+
 SETUP = """
 out, done, n, items, rng = [], {2: 0}, 0, iter([1, 2, 3, 1, 4, 5, 6, 7]), np.random.default_rng(1)
 def saved(x):
@@ -52,6 +54,13 @@ def test_a_break_that_needs_a_result_stays_in_order(notebook, name):
 
     assert (seen.error, seen.here) == (None, 2)
     assert "can end the loop" in seen.reasons[0]
+
+
+def test_a_jump_holds_in_iterations_that_were_read_ahead_but_run_in_the_notebook(notebook, monkeypatch):
+    monkeypatch.setattr(ParallelRun, "_is_time_to_send", lambda self: False)
+
+    for body in DECIDED.values():
+        assert notebook.compare(SETUP, cell_with(body)).here > 0
 
 
 def test_a_key_that_was_not_stored_is_tried_again(notebook):
