@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.parallel_loops.analysis.accesses import is_trivial
+from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import module_of
 
 from .loop import Loop
@@ -47,11 +48,14 @@ class Applied(NamedTuple):
         """Return the variables of an iteration."""
         return {"name": item.name, "group": item} if self.item == "group" else {self.item: item}
 
-    def predicted(self, start: int) -> Iterator[Any]:
+    def predicted(self, start: int, *, is_cached: bool) -> Iterator[Any]:
         """Yield the items that the function will probably receive, from a position on."""
         table = self.method.__self__
         if self.item == "row" and not self.kwargs.get("raw"):  # pandas passes one object again and again.
-            yield from (row for _, row in table.iloc[start:].iterrows())
+            if is_cached:  # The keys of cached iterations have these rows, whose dtype can differ.
+                yield from (row for _, row in table.iloc[start:].iterrows())
+            else:
+                yield from adapter("pandas").separate_rows_of(table.iloc[start:])
             return
         items: list[Any] = []
 
@@ -123,7 +127,9 @@ def in_loop(function: Callable[..., Any], call: Applied, loop: Loop, private: di
         if loop.parallel_run is None:
             private.update({_ARGS: args, _KWARGS: kwargs})
             if loop.begins_in_parallel() if is_first else loop.goes_parallel_after_stretch(item):
-                predicted = enumerate(map(call.variables_for, call.predicted(loop.planner.done)))
+                predicted = enumerate(
+                    map(call.variables_for, call.predicted(loop.planner.done, is_cached=loop.nodes.use_cache))
+                )
                 loop.begin_run(predicted, source=None, is_predicted=True)
             is_first = False
         if (parallel_run := loop.parallel_run) is not None:
