@@ -13,10 +13,12 @@ audit event comes before the effect.
 from __future__ import annotations
 
 import functools
+import inspect
 import os
+import re
 import shutil
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, NamedTuple, NoReturn
@@ -60,6 +62,7 @@ class GuardingLedger(OutsideLedger):
         self.refused = ""
         self._made: dict[str, int] = {}
         """The paths that did not exist before the iteration, each with `Recorder.handovers` at that time."""
+        self._overwritten: set[str] = set()
         self._put_off: dict[str, _PutOff] = {}
 
     @contextmanager
@@ -81,6 +84,7 @@ class GuardingLedger(OutsideLedger):
             keep_out_of_cache(f"it {self.refused or 'removes or moves a file'}")
         self._put_off.clear()
         self._made.clear()
+        self._overwritten.clear()
         return super().take()
 
     def refuse(self, reason: str) -> NoReturn:
@@ -138,7 +142,7 @@ class GuardingLedger(OutsideLedger):
         super().connect(path)
 
     def run_program(self, words: list[str]) -> None:
-        for word in words:
+        for word in re.split(r"[\s;&|()`]+", " ".join(words)):  # A shell needs no space between commands.
             if os.path.basename(word) in _PROGRAMS:
                 self.refuse(f"runs {word}, which must wait for the earlier iterations")
         super().run_program(words)
@@ -149,7 +153,7 @@ class GuardingLedger(OutsideLedger):
 
     def _note_if_new(self, path: str, *, own: bool) -> None:
         name = self._path(path, own=own)
-        if name and not os.path.lexists(name):
+        if name and name not in self._overwritten and not os.path.lexists(name):
             self._made.setdefault(name, self._recorder.handovers)
 
     def _remove_for_overwriting(self, name: str) -> None:
@@ -160,6 +164,7 @@ class GuardingLedger(OutsideLedger):
             return
         trace[put_off.position] = Event.STDOUT.value, ""  # The recorder knows other entries by their positions.
         del self._put_off[name]
+        self._overwritten.add(name)
         os.remove(name)  # Inside a report, it is not put off.
 
     def _path(self, path: str, *, own: bool) -> str:
@@ -215,6 +220,9 @@ def _uses_again(name: str) -> str:
 class _PuttingOff(hooks.Replacement):
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         ledger = _current.get()
+        parameters = ("path",) if _PATHS[self.__module__][self._name] == 1 else ("src", "dst")
+        if kwargs.keys() >= {*parameters[len(args) :]}:
+            args += tuple(map(kwargs.pop, parameters[len(args) :]))
         paths = list(map(hooks.path_of, args))
         is_plain = len(paths) == _PATHS[self.__module__][self._name] and kwargs.keys() <= {"ignore_errors"}
         if ledger is not None and is_plain and all(paths) and sys._getframe(1).f_globals is not vars(shutil):
@@ -222,6 +230,22 @@ class _PuttingOff(hooks.Replacement):
                 if origin is not None and ledger.put_off(origin, f"{self.__module__}.{self._name}", paths, kwargs):
                     return _target_of(*args) if self._name == "move" else None
         return super().__call__(*args, **kwargs)
+
+
+@contextmanager
+def under_imported_names(namespaces: Iterable[dict[str, Any]]) -> Iterator[None]:
+    """While a ledger watches, replace the functions in some variables too, as after `from shutil import move`."""
+    replacements = [getattr(sys.modules[module], name) for module, names in _PATHS.items() for name in names]
+    by_original = {id(inspect.unwrap(each)): each for each in replacements}
+    found = [(known, *each) for known in namespaces for each in known.items() if id(each[1]) in by_original]
+    for known, name, original in found:
+        known[name] = by_original[id(original)]
+    try:
+        yield
+    finally:
+        for known, name, original in found:
+            if known.get(name) is by_original[id(original)]:
+                known[name] = original
 
 
 def _refusing_signal(original: Callable[..., Any]) -> Callable[..., Any]:

@@ -25,7 +25,7 @@ from .library_variables import with_assigned
 from .loaded import LoadedWork, running
 from .own_items import OwnItems
 from .places import Path, Places, follow, is_constant, is_same_state, shallow_state
-from .removals import GuardingLedger, NeedsNotebook
+from .removals import GuardingLedger, NeedsNotebook, under_imported_names
 from .results import BatchResult, Packed, Packer, note_with
 from .rows import Row
 from .seeding import SeedWatch
@@ -173,7 +173,12 @@ class _Running:
         ledger = GuardingLedger(self._recorder)
         recorder = self._recorder
         error = None
-        with self._recording(), ledger.watching(), noticing_network_errors():
+        with (
+            self._recording(),
+            ledger.watching(),
+            under_imported_names(self._own_namespaces()),
+            noticing_network_errors(),
+        ):
             began_s = runtime.monotonic()
             cpu_before_s = runtime.thread_time()
             for position, inputs in enumerate(all_inputs):
@@ -210,6 +215,13 @@ class _Running:
             if batch.mpreg_hints.is_last and not self._plan.private:  # The variable keeps it after the loop.
                 self._traces[-1].append((Event.OTHERS.value, {name: self._scope[name]}))
         return error
+
+    def _own_namespaces(self) -> list[dict[str, Any]]:
+        """Return the copies of the notebook's variables, which no other thread uses."""
+        check = self._loaded.check
+        owners = {id(part.owner): part.owner for part in (() if check is None else check.parts.found)}
+        copies = [owner for owner in owners.values() if type(owner) is dict and owner.get("__name__") == "__main__"]
+        return [self._scope, *copies]
 
     def _resolved(self, inputs: dict[str, Any]) -> dict[str, Any]:
         resolved = inputs

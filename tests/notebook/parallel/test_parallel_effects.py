@@ -48,7 +48,11 @@ def service():
 
 
 INBOX = """
-from os import unlink
+import functools
+from shutil import move
+unlink = functools.partial(os.unlink)  # It bypasses the replaced functions.
+def archive(name):
+    move(name, 'done')
 os.mkdir("done")
 names, stored = [f"{n}.txt" for n in range(4)], {}
 for name in names:
@@ -63,7 +67,8 @@ def files_of(notebook):
 
 @pytest.mark.parametrize("flags", ["--always", "--always --threads"])
 def test_after_a_failure_the_files_of_later_iterations_are_still_there(notebook, service, flags):
-    for removal in (*REMOVALS, "unlink(name)"):
+    twice = "os.remove(name); Path(name).write_text(''); os.remove(name)"
+    for removal in (*REMOVALS, "unlink(name)", "archive(name)", twice, "os.system(f'true;rm {name}')"):
         service.asked.clear()
         function = f"""
 def consume(name):
@@ -87,7 +92,7 @@ def test_a_loop_that_removes_its_inputs_is_parallel(notebook, service):
     own = "with tempfile.TemporaryDirectory() as d:\n    Path(d, 'a').touch()\n  del d"
     rewritten = "os.remove(name)\n  Path(name).write_text('new')"
     replaced = "Path(name + '.new').write_text('new')\n  os.replace(name + '.new', name)"
-    for removal in (*REMOVALS, own, rewritten, replaced):
+    for removal in (*REMOVALS, own, rewritten, replaced, "archive(name)", "move(src=name, dst='done')"):
         cell = f"for name in names:\n  stored[name] = slow(len(Path(name).read_text()))\n  {removal}"
 
         seen = notebook.compare(f"import tempfile{service.setup}{INBOX}", cell)
