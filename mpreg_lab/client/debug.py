@@ -36,6 +36,7 @@ from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.parts import variables_of
 from mpreg_lab.values.copies.copying import copied_arguments
 from mpreg_lab.values.copies.handles import packing_for
+from mpreg_lab.values.packing.cell_texts import without_assigned_texts
 from mpreg_lab.values.payload import CannotTravelError, Payload, message_of
 from mpreg_lab.values.stand_in import StandIn
 from mpreg_lab.view.formats.tracebacks import library_of
@@ -344,8 +345,8 @@ def _shown(sources: Mapping[str, str]) -> Iterator[None]:
 def _sources_of(function: Any) -> dict[str, str]:
     """Return the source code of a function and of those that it uses, by file name, except libraries."""
     names = dict.fromkeys(code.co_filename for code in _codes(function))
-    texts = {name: "".join(linecache.getlines(name)) for name in names if library_of(name) is None}
-    return {name: text for name, text in texts.items() if text}
+    files = {name: tuple(linecache.getlines(name)) for name in names if library_of(name) is None}
+    return {name: "".join(without_assigned_texts(lines)) for name, lines in files.items() if lines}
 
 
 def _codes(function: Any) -> Iterator[CodeType]:

@@ -13,6 +13,9 @@ from mpreg_lab.values.inspection.libraries import imported, is_importable, is_li
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
 _ASSIGNMENT = re.compile(r"(?<![\w.])(\w+(?:\.\w+)*)\.(\w+) *[-+*|]?=(?!=)")
+_SEVERAL_TARGETS = re.compile(r"(?m)(?:^|;) *\(?([\w.]+(?:, *[\w.]+)+)\)? *=(?!=)")
+_TARGET = re.compile(r"([\w.]+)\.(\w+)")
+_SETATTR = re.compile(r"""\bsetattr\( *([\w.]+), *["'](\w+)["']""")
 OF_THE_KERNEL = ("sys", "os", "IPython", "ipykernel", "ipywidgets", "mpreg_lab")
 """A node has its own values for these, or gets them as settings."""
 _ABSENT: Any = object()
@@ -47,7 +50,8 @@ def assigned_to_libraries(cells: Iterable[str], namespace: Mapping[str, object])
 @cache  # IPython keeps all of its cells anyway.
 def _targets(cell: str) -> frozenset[tuple[str, str]]:
     """Search any text, also that of a magic. A wrong match only sends a value that the node has too."""
-    return frozenset(_ASSIGNMENT.findall(cell))
+    unpacked = _TARGET.findall(" ".join(_SEVERAL_TARGETS.findall(cell)))
+    return frozenset(_ASSIGNMENT.findall(cell) + _SETATTR.findall(cell) + unpacked)
 
 
 def _place_of(value: Any) -> tuple[str, ...]:

@@ -29,6 +29,7 @@ from mpreg_lab.values.inspection.libraries import is_always_code, is_library, is
 from mpreg_lab.values.inspection.structs import struct_fields, struct_options
 
 from . import arriving_classes
+from .cell_texts import without_assigned_texts
 from .main_module import note_quoted, note_received
 from .shared_caches import Version, earlier_copy, version_to_send
 from .skeletons import empty_class, empty_enum, empty_struct, enum_state, members_of, ordered_attributes, set_enum_state
@@ -63,7 +64,7 @@ def code_pickler() -> Any:
         name = code.co_filename
         entry: tuple[Any, ...] = linecache.cache.get(name, ())
         in_no_file = len(entry) == 4 and entry[1] is None
-        return (_made_code, (make, args, name, entry[2])) if in_no_file else (make, args)
+        return (_made_code, (make, args, name, without_assigned_texts(tuple(entry[2])))) if in_no_file else (make, args)
 
     def is_as_code(module: str) -> bool:
         return module == "__main__" or module in cloudpickle.list_registry_pickle_by_value()
@@ -264,7 +265,9 @@ def _set_class_state(kind: type, state: tuple[Any, ...]) -> None:
 
 
 def _made_code(make: Callable[..., CodeType], args: tuple[Any, ...], name: str, lines: list[str]) -> CodeType:
-    linecache.cache[name] = sum(map(len, lines)), None, lines, name
+    known: tuple[Any, ...] = linecache.cache.get(name, ())
+    if len(known) != 4 or without_assigned_texts(tuple(known[2])) != lines:  # The notebook keeps its whole text.
+        linecache.cache[name] = sum(map(len, lines)), None, lines, name
     return make(*args)
 
 

@@ -54,6 +54,24 @@ def test_an_assigned_key_reaches_the_work_that_imports_its_library_and_no_file(n
     assert not any(form in stored for form in forms)
 
 
+def test_a_key_in_the_text_of_a_cell_reaches_no_file(notebook, store, secret):
+    notebook.begin(f"import ftplib\nKEY = '{secret}'\nftplib.api_key = KEY\ndef marked(i):\n  return slow(i)")
+
+    seen = notebook.run(f"%%mpreg_parallel --cache\nftplib.api_key = '{secret}'\nv = [marked(i) for i in (1, 2)]")
+    notebook.run("%mpreg runs")
+
+    stored = b"".join(path.read_bytes() for path in store.rglob("*") if path.is_file())
+    assert (seen.here, b"def marked" in stored, secret.encode() in stored) == (0, True, False)
+
+
+def test_unpacking_and_setattr_assign_to_a_library_too(notebook, monkeypatch):
+    for name in "abc":
+        monkeypatch.setattr(calendar, name, 0, raising=False)
+    setup = "import calendar\ncalendar.a, calendar.b = 1, 2\nsetattr(calendar, 'c', 3)"
+
+    assert notebook.compare(setup, "v = [slow(getattr(calendar, name, 0)) for name in 'abc']").here == 0
+
+
 def test_another_machine_gets_only_what_the_work_needs(secret):
     names = {"In": [ASSIGNS, "calendar.EPOCH = 1970"], "ftplib": ftplib, "calendar": calendar}
     for library, expected in (("math", []), ("ftplib", ["ftplib"]), ("pandas", ["calendar"])):
