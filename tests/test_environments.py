@@ -98,7 +98,7 @@ def test_tutorials_run_with_the_libraries_of_colab(tmp_path: Path):
         "%load_ext mpreg_lab\n%mpreg start 2 --processes\nimport time, mpreg_lab, pandas as pd",
         "mpreg_lab.parallel_map(time.sleep, [1.5, 1.5])",
         "%%mpreg_workflow --assign\ntable = pd.DataFrame({'sold': [1]})\ndisplay(table);",
-        "%%mpreg_parallel\nfor pause in (1.5, 1.4):\n    time.sleep(pause)\n    print(pause)",
+        "%%mpreg_parallel --always\nfor pause in (1.5, 1.4):\n    time.sleep(pause)\n    print(pause)",
     ]
     nbformat.write(new_notebook(cells=list(map(new_code_cell, cells))), own)
     inside = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "MPREG_PROGRESS")}
@@ -116,7 +116,7 @@ def test_tutorials_run_with_the_libraries_of_colab(tmp_path: Path):
     _, loop, step, cell = [[output.get("data", {}) for output in each.outputs] for each in nbformat.read(own, 4).cells]
     assert "application/vnd.jupyter.widget-view+json" in loop[0]
     assert loop[1]["text/plain"].startswith("sleep: 2 of 2 done")
-    assert any(forms.get("text/plain", "").startswith("line 2: for pause: 2 of 2 done") for forms in cell)
+    assert any(forms.get("text/plain", "").startswith("2 iterations on 2 processes in ") for forms in cell)
     assert any("<th>sold</th>" in forms.get("text/html", "") and "sold" in forms["text/plain"] for forms in step)
 
 

@@ -110,7 +110,9 @@ def _failed(run: Run, cell: str, lines: Mapping[StepName, int], variable: str) -
         shown.append(f"Skipped as a result: {listed(skipped, 8)}")
     shown += [_kept(run), *map(plain, run._advice_for(variable))]
     # The debugger cannot show why a result was not sent, or why a reference was wrong.
-    if failed[0].failure is not None and 'File "' in failed[0].failure.traceback:
+    # After a timeout, it would call a function that hangs.
+    failure = failed[0].failure
+    if failure is not None and 'File "' in failure.traceback and failure.type_name != "StepTimeoutError":
         shown.append(_how_to_debug(run))
     return shown
 

@@ -47,10 +47,10 @@ LABEL_BOXES = """view => [...view.querySelectorAll(".mpreg-ticks span")]
   .map(label => label.getBoundingClientRect())"""
 CONTENTS = {
     "Graph": ".mpreg-node",
-    "Results": ".mpreg-result",
+    "Results": ".mpreg-items tbody tr",
     "Timeline": ".mpreg-bar",
     "Latency": ".mpreg-slowest",
-    "Steps": "td.mpreg-name",
+    "Steps": "td.mpreg-name:visible",
     "Events": ".mpreg-events",
 }
 
@@ -135,7 +135,7 @@ def test_a_fan_out_has_true_times_and_can_be_sorted_in_both_themes_and_on_a_narr
     open_tab(view, "Steps")
     for column, name in (("Ran", "trials[270]"), ("Memory", "trials[250]")):
         view.get_by_role("button", name=column, exact=True).click()
-        expect(view.locator("td.mpreg-name").first).to_contain_text(name)
+        expect(view.locator("td.mpreg-name:visible").first).to_contain_text(name)
 
     open_tab(view, "Latency")
     expect(view.locator(".mpreg-share-text").first).to_have_text(re.compile(r", \d\d+% (computing|running)"))

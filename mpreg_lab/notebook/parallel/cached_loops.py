@@ -123,7 +123,8 @@ def _predict(
     assumed = [name for name in assumed if not prepared.division.variables.is_inside(name)]
     if missing := [name for name in assumed if name not in globals_]:
         raise _UnknownError(f"it assigns {missing[0]!r}")
-    lines = _look_up(prepared, _iterations(prepared, items), options)
+    with prepared.library_settings.sending(is_cached=True):  # They decide which settings count in the keys.
+        lines = _look_up(prepared, _iterations(prepared, items), options)
     if assumed:
         lines.append(f"This assumes that the lines above leave {listed(map(repr, assumed), 6)} as it is now.")
     return lines

@@ -462,7 +462,10 @@ class _Syntax:
         if not callable(value) or not isinstance(name, str):
             return ""
         for module in ("random", "numpy.random"):  # Their functions are methods of a hidden generator.
-            if getattr(sys.modules.get(module), name, None) is value:
+            offered = getattr(sys.modules.get(module), name, None)
+            # `random.seed` may have been imported before `%load_ext` has replaced it.
+            is_replaced = type(offered) is MethodType and attribute_of(value, "__self__") is offered.__self__
+            if offered is value or is_replaced:
                 return f"{module}.{name}"
         return f"{module_of(value)}.{name}"
 

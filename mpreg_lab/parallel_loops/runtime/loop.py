@@ -46,6 +46,8 @@ class Nest:
 
     is_explained: bool = False
     has_used_nodes: bool = False
+    runs: int = 0
+    """The number of their parallel runs that have not ended."""
 
 
 class Loop:
@@ -166,7 +168,7 @@ class Loop:
 
     def _explain(self, reason: Reason, *, has_used_nodes: bool = False) -> None:
         nest = self._nest
-        if not nest.is_explained and (has_used_nodes or not nest.has_used_nodes):
+        if not nest.is_explained and (has_used_nodes or not (nest.has_used_nodes or nest.runs)):
             nest.is_explained = True
             messages.say_in_order(self._origin.line, reason, self._options.for_each_item)
 
@@ -331,6 +333,7 @@ class Loop:
         self.logbook.log.has_own_bar |= self.sources.has_bar
         reader = Prefetcher(prepared, iterations, source=source, is_predicted=is_predicted, expected=expected)
         self.parallel_run = ParallelRun(prepared, reader, self.nodes, meter, course)
+        self._nest.runs += 1
         return self.parallel_run
 
     def end_run(self, error: BaseException | None, items: int = 1) -> None:
@@ -338,7 +341,10 @@ class Loop:
         parallel_run, self.parallel_run = self.parallel_run, None
         if parallel_run is None:
             return
-        parallel_run.close(error)
+        try:
+            parallel_run.close(error)
+        finally:
+            self._nest.runs -= 1
         planner = self.planner
         if parallel_run.meter is not planner.meter:
             planner.meter.add_inner(parallel_run.meter, items)

@@ -88,7 +88,9 @@ def _name_of(value: Any) -> str:
             return f"{root}.{name}" if (root := _name_of(owner)) else ""
         module = module_of(type(owner))  # `random.seed` is a method of a hidden object.
         offered = getattr(sys.modules.get(module), "__dict__", {}).get(name)
-        return f"{module}.{name}" if is_library(module) and type(offered) is kind and offered == value else ""
+        # By its object, because it may have been imported before `%load_ext` has replaced `random.seed`.
+        is_offered = type(offered) is kind and getattr(offered, "__self__", None) is owner
+        return f"{module}.{name}" if is_library(module) and is_offered else ""
     is_named = issubclass(kind, (type, FunctionType, BuiltinFunctionType)) or kind.__name__.startswith(
         "cython_function"
     )

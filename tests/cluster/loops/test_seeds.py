@@ -100,7 +100,7 @@ def test_a_failed_item_is_debugged_with_its_numbers(entrance, monkeypatch):
         return 0
 
     errors = []
-    monkeypatch.setattr("mpreg_lab.client.debug._post_mortem", lambda _, error: errors.append(error))
+    monkeypatch.setattr("mpreg_lab.client.debug.post_mortem", lambda _, error: errors.append(error))
     with LocalCluster(2) as cluster:
         with pytest.raises(OSError, match=r"0\.") as raised:
             ENTRANCES[entrance](cluster, fails, list(range(50)), {"seed": 42})
@@ -173,7 +173,7 @@ def test_a_saved_failure_is_debugged_with_the_numbers_of_its_step(expected, thre
     run.join()
     run.save_failure(None, tmp_path / "failure")
     errors = []
-    monkeypatch.setattr("mpreg_lab.client.debug._post_mortem", lambda _, error: errors.append(error))
+    monkeypatch.setattr("mpreg_lab.client.debug.post_mortem", lambda _, error: errors.append(error))
 
     run.load_failure(tmp_path / "failure").debug()
 

@@ -131,3 +131,12 @@ def test_batches_of_rows_and_of_series_results_equal_those_of_pandas(notebook):
     for cell in ("found = table.apply(f, axis=1)", "found = [f(row) for _, row in table.iterrows()]"):
         assert notebook.compare(setup, cell).here == 0
         assert len(steps_of(notebook)) < 30
+
+
+def test_an_outer_loop_in_order_says_nothing_while_its_inner_loop_is_on_nodes(notebook, monkeypatch):
+    monkeypatch.setattr(loop, "SLOW_S", 2)
+    notebook.begin("import time\nout = []")
+
+    seen = notebook.run("%%mpreg_parallel --always\nwhile not out:\n  out = [time.sleep(2.2) for _ in range(2)]")
+
+    assert (seen.error, "in order" in seen.said) == (None, False)

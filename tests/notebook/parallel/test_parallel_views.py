@@ -190,6 +190,17 @@ def test_a_dry_run_and_then_the_run_say_which_iterations_the_cache_lacks(noteboo
     assert columns_of(notebook)["Why"] == ["", "", "", "new"]
 
 
+def test_a_dry_run_counts_the_settings_of_libraries_as_the_run_does(notebook):
+    notebook.begin(SETUP)
+    cell = "\nout = [double(n) for n in (71, 72)]"
+
+    with notebook.shell.user_ns["pd"].option_context("display.max_rows", 7):
+        notebook.run(f"%%mpreg_parallel --cache{cell}")
+        seen = notebook.run(f"%%mpreg_parallel --cache --dry-run{cell}")
+
+    assert "0 of 2 iterations would run" in seen.printed
+
+
 def test_an_object_that_is_added_to_a_cached_fan_out_is_new(notebook):
     notebook.begin("from decimal import Decimal\ndef half(x):\n  return x / 2")
     for items, reasons in [("1", ["new"]), ("12", ["", "new"]), ("312", ["new", "", ""])]:

@@ -9,6 +9,7 @@ import numpy as np
 
 from mpreg_lab.values.comparing.library_names import Use, library_names
 from mpreg_lab.values.comparing.parts import Parts
+from tests.notebook.parallel.comparing import open_notebook
 
 
 def names(function):
@@ -41,3 +42,8 @@ def test_methods_of_own_objects_are_not_the_functions_of_their_module():
 def test_a_name_is_found_beside_other_local_variables_and_with_any_constant():
     assert names(lambda items, draw=random.gauss: map(draw, items)) == {Use("random.gauss")}
     assert names(lambda: (random.seed(0), random.seed(True), random.seed(""))) == {Use("random.seed")}
+
+
+def test_a_seed_that_was_imported_before_the_extension_is_found(tmp_path):
+    with open_notebook(tmp_path):
+        assert Use("random.seed") in names(lambda n: seed(n))
