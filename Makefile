@@ -4,7 +4,7 @@
 #   make fmt         fixes what a tool can fix         make demo    an example workflow, in this terminal
 #   make lock        takes up new library versions     make lab     the tutorials in JupyterLab
 #   make lite        the tutorials as a website, in which clusters run in the browser
-#   make bench       measures speed and memory beside other projects, for docs/measurements.md
+#   make bench       measures speed and memory beside other projects, for docs/reference/measurements.md
 #   make windows     the demo, tests and tutorials on Python for Windows, with Wine
 #   make conda       the demo and the fast tests on conda-forge's newest Python
 #   make coverage    which lines the fast tests execute
@@ -225,7 +225,7 @@ docs: $(READY) $(NODE_READY)
 lite: $(READY) $(NODE_READY)
 	$(RUN) scripts.lite build/lite
 
-# Measures mpreg_lab and other projects for about 40 minutes and writes the figures into docs/measurements.md and the README.
+# Measures mpreg_lab and other projects for about 40 minutes and writes the figures into docs/reference/measurements.md and the README.
 # Nothing else should run on the machine.
 # `make bench LOADS="shuffle pairs"` only measures these loads with large data, and prints their figures.
 # `make bench ONLY=unchanged` only runs one part: cells, everyday, loops, speed, memory, unchanged or limits.

@@ -212,7 +212,7 @@ def main() -> None:
     text = "\n".join([*rows, "", footer])
     print(text)
     if options.rounds >= 3 and options.scale == 1 and not options.only:
-        for page in (ROOT / "docs" / "measurements.md", ROOT / "README.md"):
+        for page in (ROOT / "docs/reference/measurements.md", ROOT / "README.md"):
             replace_section(page, "cells", text)
 
 

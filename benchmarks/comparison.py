@@ -1,4 +1,4 @@
-"""Measures the versions of a task on the page docs/comparison.md, and writes a table into docs/measurements.md.
+"""Measures the task of docs/reference/comparison.md, and writes a table into docs/reference/measurements.md.
 
 python -m benchmarks.comparison [ROUNDS]
 """
@@ -18,7 +18,7 @@ from pathlib import Path
 from benchmarks.sections import replace_section
 from tests.docs.pages import ROOT, blocks
 
-PAGE = ROOT / "docs" / "comparison.md"
+PAGE = ROOT / "docs/reference/comparison.md"
 GRID = Path(__file__).with_name("grid.py")
 VERSIONS = ["mpreg_lab: workflow cell", "mpreg_lab: executor", "joblib", "Dask", "pipefunc"]
 _MPREG = "from mpreg_lab import LocalCluster; cluster = LocalCluster(2, processes=True)"
@@ -98,7 +98,7 @@ def main(rounds: int) -> None:
         wall_s, cpu_s = statistics.median(run[0] for run in runs), statistics.median(run[1] for run in runs)
         rows.append(f"| {version} | {len(lines)} lines | {wall_s:.1f} | {cpu_s:.1f} |")
     machine = f"Machine: {os.cpu_count()} processors, Python {platform.python_version()}. Medians of {rounds} runs."
-    replace_section(ROOT / "docs" / "measurements.md", "comparison", "\n".join([machine, "", *rows]))
+    replace_section(ROOT / "docs/reference/measurements.md", "comparison", "\n".join([machine, "", *rows]))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The functions of the task on docs/comparison.md: seven models on four views of scikit-learn's digits."""
+"""The functions of the task on docs/reference/comparison.md: seven models on four views of scikit-learn's digits."""
 
 import numpy as np
 import pandas as pd

@@ -1,6 +1,6 @@
 """Measures how much of the rate of a service is used, and whether it refuses calls, while a node is killed.
 
-python -m benchmarks.limits    takes about a minute, and writes its table into docs/measurements.md
+python -m benchmarks.limits    takes about a minute, and writes its table into docs/reference/measurements.md
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from tests.limited_service import LimitedService
 
 from .sections import replace_section
 
-PAGE = Path(__file__).parents[1] / "docs" / "measurements.md"
+PAGE = Path(__file__).parents[1] / "docs/reference/measurements.md"
 CALLS, AT_ONCE, PER_SECOND, WORK_S = 2000, 5, 100, 0.02
 
 

@@ -175,8 +175,8 @@ def main() -> None:
     print(text)
     if (options.only, options.steps, options.megabytes) == (list(CONTENDERS), STEPS, MEGABYTES):
         machine = f"Machine: {os.cpu_count()} processors, Python {platform.python_version()}. Rounds: {options.rounds}."
-        replace_section(ROOT / "docs" / "measurements.md", "unchanged", f"{machine}\n\n{text}")
-        print("docs/measurements.md is written")
+        replace_section(ROOT / "docs/reference/measurements.md", "unchanged", f"{machine}\n\n{text}")
+        print("docs/reference/measurements.md is written")
 
 
 if __name__ == "__main__":

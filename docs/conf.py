@@ -61,12 +61,14 @@ def point_outside(app: Sphinx, name: str, text: list[str]) -> None:
     def link(found: re.Match[str]) -> str:
         target = (HERE / name).parent / found[2]
         inside = target.resolve().relative_to(ROOT)
+        if inside.parts[0] == "docs" and inside.parts[1] != "examples":
+            return found[0]
         if inside.parts[0] == "notebooks" and inside.suffix == ".ipynb":
             return f"{found[1]}({'../' * name.count('/')}tutorials/{inside.name})"
         return f"{found[1]}({REPOSITORY}/blob/main/{inside})" if REPOSITORY else found[1][1:-1]
 
     if not name.startswith("tutorials/"):
-        text[0] = re.sub(r"(\[[^\]]*\])\((?!https?:)((?:\.\./)+[^)]*|examples/[^)#]*|\.\./)\)", link, text[0])
+        text[0] = re.sub(r"(\[[^\]]*\])\((?!https?:)((?:\.\./)+[^)]*)\)", link, text[0])
         return
     notebook = Path(name).name
     if notebook not in UNSUITABLE:

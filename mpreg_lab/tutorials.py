@@ -10,7 +10,7 @@ DEFAULT_FOLDER = "mpreg-lab-tutorials"
 
 _PACKAGE = Path(__file__).parent
 # The tutorials link to the pages, so both keep the layout of the repository. pyproject.toml puts them into the wheel.
-_PATTERNS = ("notebooks/*.ipynb", "docs/*.md", "docs/images/*", "docs/examples/*.*")
+_PATTERNS = ("notebooks/*.ipynb", "docs/**/*.md", "docs/images/*", "docs/examples/*.*")
 _MARK = ".mpreg-lab-tutorials"
 """An empty file in each copy. Nothing is added to other folders with tutorials, such as a checkout."""
 
@@ -48,7 +48,7 @@ def _originals() -> Iterator[tuple[Path, Path]]:
 
 def _create(path: Path, content: bytes) -> bool:
     """Write a file unless it exists. Return whether it was written."""
-    path.parent.mkdir(exist_ok=True)
+    path.parent.mkdir(parents=True, exist_ok=True)
     try:
         file = path.open("xb")
     except FileExistsError:

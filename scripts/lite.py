@@ -52,10 +52,10 @@ def main(site: Path) -> None:
     with tempfile.TemporaryDirectory() as folder:
         # The same directories as in the repository, so that links work.
         contents = Path(folder) / "contents"
-        for path in (*ROOT.glob("notebooks/*.ipynb"), *ROOT.glob("docs/*.md")):
+        for path in (*ROOT.glob("notebooks/*.ipynb"), *ROOT.glob("docs/**/*.md")):
             if path.stem not in UNSUITABLE:
-                (contents / path.parent.name).mkdir(parents=True, exist_ok=True)
-                shutil.copy(path, contents / path.parent.name)
+                (contents / path.parent.relative_to(ROOT)).mkdir(parents=True, exist_ok=True)
+                shutil.copy(path, contents / path.parent.relative_to(ROOT))
         build = ["jupyter-lite", "build", "--no-sourcemaps", "--lite-dir", folder, "--contents", str(contents)]
         _run("uv", "tool", "run", *JUPYTERLITE, *_PINNED, *build, "--output-dir", str(site), cwd=folder)
     _replace(site, "index.html", r"await import\('./config-utils.js'\)", f'location.replace("{FIRST}")')

@@ -16,7 +16,7 @@ from mpreg_lab.notebook.parallel.magic import PARALLEL
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, signature
 
 DOCS = Path(__file__).parents[1] / "docs"
-PAGES = (DOCS / "magics.md", DOCS / "notation.md", DOCS / "options.md")
+PAGES = (DOCS / "reference/magics.md", DOCS / "reference/notation.md", DOCS / "reference/options.md")
 _EXPLAINED_ONCE = (
     "A variable, or the name of a cluster. Default: the newest cluster",
     "A variable that holds a run, or its number in %mpreg runs. Default: the last run",
@@ -42,7 +42,7 @@ def main() -> int:
         if write:
             page.write_text(text, encoding="utf-8")
         else:
-            print(f"docs/{page.name} differs from the code. Run python scripts/magics.py --write")
+            print(f"docs/reference/{page.name} differs from the code. Run python scripts/magics.py --write")
     return 1 if pages and not write else 0
 
 

@@ -1,4 +1,4 @@
-"""The example in docs/mpreg.md, run against the cluster that the page defines."""
+"""The example in docs/reference/mpreg.md, run against the cluster that the page defines."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def cluster() -> Iterator[LocalCluster]:
     """The cluster that the page creates."""
-    [program] = re.findall(r"^```python\n(.*?)^```$", (DOCS / "mpreg.md").read_text("utf-8"), re.M | re.S)
+    [program] = re.findall(r"^```python\n(.*?)^```$", (DOCS / "reference/mpreg.md").read_text("utf-8"), re.M | re.S)
     names: dict[str, Any] = {"print": lambda url: None}
     exec(program, names)
     with names["cluster"] as cluster:
@@ -58,7 +58,7 @@ def test_the_example_prints_the_output_given_on_the_page(folder: Path, cluster: 
     ran = node(folder, cluster.url, "3,4,5")
 
     assert ran.stderr == ""
-    assert ran.stdout.strip() in (DOCS / "mpreg.md").read_text("utf-8")
+    assert ran.stdout.strip() in (DOCS / "reference/mpreg.md").read_text("utf-8")
     assert json.loads(ran.stdout) == {"report": {"title": "Sum", "total": 12}}
 
 

@@ -1,4 +1,4 @@
-"""Compare the results of the tools, and write their times into `docs/measurements.md`, and a few into the README."""
+"""Compare the results of the tools, and write their times into `docs/reference/measurements.md` and the README."""
 
 from __future__ import annotations
 
@@ -78,5 +78,5 @@ def _table(title: str, tools: Sequence[str], figure: Callable[[str, str], str]) 
 
 def write(rounds: Sequence[Round], footer: str, root: Path) -> None:
     """Write the tables into the page of measurements, and the headline figures into the README."""
-    replace_section(root / "docs" / "measurements.md", "everyday", f"{tables(rounds)}\n\n{footer}")
+    replace_section(root / "docs/reference/measurements.md", "everyday", f"{tables(rounds)}\n\n{footer}")
     replace_section(root / "README.md", "everyday", f"{headlines(rounds)}\n\n{footer}")

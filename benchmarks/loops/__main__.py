@@ -31,8 +31,8 @@ def main() -> None:
         loops = drawn.table(drawn.measure(options.count, options.seed, options.scale))
         print(loops, waits, footer, sep="\n\n", file=report)
     if not sys.argv[1:]:
-        replace_section(ROOT / "docs" / "measurements.md", "drawn", f"{loops}\n\n{footer}")
-        replace_section(ROOT / "docs" / "measurements.md", "waiting", f"{waits}\n\n{footer}")
+        replace_section(ROOT / "docs/reference/measurements.md", "drawn", f"{loops}\n\n{footer}")
+        replace_section(ROOT / "docs/reference/measurements.md", "waiting", f"{waits}\n\n{footer}")
         replace_section(ROOT / "README.md", "drawn", loops)
 
 

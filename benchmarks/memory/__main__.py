@@ -1,4 +1,4 @@
-"""Measure loads with large data on mpreg_lab and on Dask, for `docs/measurements.md`: `make bench`."""
+"""Measure loads with large data on mpreg_lab and on Dask, for `docs/reference/measurements.md`: `make bench`."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def main() -> int:
     text = f"Machine: {machine}.\n\n{tables(results)}"
     print(text)
     if not options.loads and set(options.only) == set(compared):
-        replace_section(ROOT / "docs" / "measurements.md", "memory", text)
+        replace_section(ROOT / "docs/reference/measurements.md", "memory", text)
     return any(type(why) is str for found in results.values() for name, why in found.items() if name != PEER)
 
 

@@ -1,4 +1,4 @@
-"""Measure the cost of calls, steps and the start beside other projects, for `docs/measurements.md`: `make bench`."""
+"""Measure the cost of calls, steps and the start beside other projects, for `docs/reference/measurements.md`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Write the results of a run into `docs/measurements.md`."""
+"""Write the results of a run into `docs/reference/measurements.md`."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def write(results: Results, root: Path) -> str:
         text += "\nNot measured:\n\n" + "".join(
             f"- {what}: {why}\n" for what, why in sorted(results["missing"].items())
         )
-    replace_section(root / "docs" / "measurements.md", "speed", text)
+    replace_section(root / "docs/reference/measurements.md", "speed", text)
     return text
 
 

@@ -1,4 +1,4 @@
-"""`mpreg-lab run`: a workflow from a file, as a job. See docs/jobs.md."""
+"""`mpreg-lab run`: a workflow from a file, as a job. See docs/guide/jobs.md."""
 
 from __future__ import annotations
 

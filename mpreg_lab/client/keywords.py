@@ -1,7 +1,7 @@
 """The options as typed keywords, each with one line of help.
 
 Type checkers read the classes below. `lists_options` makes signatures and docstrings from the same classes, for
-Shift-Tab and `help`, and `scripts/magics.py` the table in docs/options.md.
+Shift-Tab and `help`, and `scripts/magics.py` the table in docs/reference/options.md.
 
 The verbs have four overloads for a function. The first two match its parameters with the arguments, which gives a
 lambda or a generic function its types. The others take any arguments, because a future stands for its result and

@@ -129,7 +129,7 @@ class Verbs(Executor, ABC):
         `submit(workflow, timeout=...)` returns its run. Use `run.wait()` or `await run` to wait for it.
 
         `submit(function, *args, **kwargs)` returns a future, which can be an argument of further calls. The function is
-        the name of a registered one, or any callable. See docs/futures.md.
+        the name of a registered one, or any callable. See docs/reference/futures.md.
 
         Raises:
             WorkflowError: If the workflow is invalid. Nothing was sent.
@@ -149,7 +149,7 @@ class Verbs(Executor, ABC):
         """Return a run that grows: `with cluster.open_run("grid") as run:`.
 
         Each call and workflow that is submitted in the block adds steps to it. A notebook shows the run live. See
-        OpenRun and docs/futures.md.
+        OpenRun and docs/reference/futures.md.
         """
         self._check_running()
         run = OpenRun(self.submitter, name)
@@ -273,7 +273,7 @@ class Verbs(Executor, ABC):
     def options(self, **options: Any) -> CallOptions:
         """Return an executor whose calls have options: `options(limit=5, retries=3).map(fetch, urls)`.
 
-        They hold for each call of its `submit`, `map` and `apply`. See docs/options.md.
+        They hold for each call of its `submit`, `map` and `apply`. See docs/reference/options.md.
 
         Raises:
             TypeError: If there is no such option.

@@ -157,7 +157,7 @@ class BaseCluster(Verbs):
 
     @hide_internal_frames
     def apply(self, data: Any, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-        """Return `data.apply(function, ...)` of pandas, computed in parallel. See docs/loops.md.
+        """Return `data.apply(function, ...)` of pandas, computed in parallel. See docs/guide/loops.md.
 
         Each value, row, column or group is a step. For retries, the cache and other options, use `options(...).apply`.
 
@@ -304,7 +304,7 @@ class BaseCluster(Verbs):
     def view(self) -> object:
         """Return the live view of the cluster, with actions for each node and link.
 
-        A cluster as the last expression of a cell displays the same view. See docs/views.md.
+        A cluster as the last expression of a cell displays the same view. See docs/reference/views.md.
         """
         return frontend().cluster_view(self)
 

@@ -40,7 +40,7 @@ _WITHOUT_WORKERS = 16
 
 
 class DaskCluster(BaseCluster):
-    """A cluster whose steps run on Dask distributed. It is used like LocalCluster. See docs/dask.md.
+    """A cluster whose steps run on Dask distributed. It is used like LocalCluster. See docs/reference/dask.md.
 
     A step runs on a worker that has its resources, matched by the names in `dask worker --resources "gpu=1"`. Steps do
     not consume resources. Workers need the same version of Python, and the libraries that the functions import. They

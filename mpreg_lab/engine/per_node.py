@@ -70,7 +70,7 @@ def per_node(function: Callable[..., Any], /) -> Callable[..., Any]:
 
     It is built again after a change of the function or of its variables, and after a restart of the node. Each set of
     arguments has its own value. If the function yields the value, the code after `yield` cleans it up. See
-    docs/retries.md.
+    docs/guide/retries.md.
 
     Raises:
         FunctionError: If the object is not callable.

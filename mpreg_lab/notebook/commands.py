@@ -257,7 +257,7 @@ FAULTS = {
 
 
 def _faults_help() -> str:
-    lines = ["Faults. `at SECONDS` before one injects it later; docs/faults.md describes them.", ""]
+    lines = ["Faults. `at SECONDS` before one injects it later; docs/reference/faults.md describes them.", ""]
     for fault in FAULTS.values():
         options = (f"[{option.written}]" for option in fault.options[:-1])
         words = " ".join([fault.usage.removeprefix("%mpreg faults ").removesuffix(" [options]"), *options])

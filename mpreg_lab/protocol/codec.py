@@ -1,4 +1,4 @@
-"""Encode messages as JSON or binary frames, and split large frames into chunks. See docs/protocol.md."""
+"""Encode messages as JSON or binary frames, and split large frames into chunks. See docs/internals/protocol.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Test helpers: the classes and functions behind the fixtures of the pytest plugin. See docs/testing.md.
+"""Test helpers: the classes and functions behind the fixtures of the pytest plugin. See docs/guide/testing.md.
 
 Each public name is imported on first use.
 """

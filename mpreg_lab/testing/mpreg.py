@@ -1,7 +1,7 @@
 """The class names of MPREG, so that tests for MPREG only need different imports.
 
 These classes also behave like those of MPREG: a server runs one function at a time, arguments and results are converted
-to JSON types, and all failures raise MPREGException. See docs/mpreg.md for the remaining differences.
+to JSON types, and all failures raise MPREGException. See docs/reference/mpreg.md for the remaining differences.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The pytest plugin: fixtures for testing functions and workflows. See docs/testing.md.
+"""The pytest plugin: fixtures for testing functions and workflows. See docs/guide/testing.md.
 
 Every pytest session in an environment with mpreg_lab loads this module. Fixtures therefore import their dependencies
 when they are used. No fixture is async, and no object runs on the loop of a test, so all fixtures work with

@@ -89,7 +89,7 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     """A call of a function in a workflow.
 
     Its options are spelled as in a cell and in `parallel_map`: `Step("a", "load", retries=3, backoff=0.2, timeout=30)`.
-    See docs/options.md.
+    See docs/reference/options.md.
 
     Raises:
         InvalidStepError: If a field has the wrong type or an invalid value.

@@ -1,4 +1,4 @@
-"""Modules only import modules of lower levels. The levels are described in docs/architecture.md."""
+"""Modules only import modules of lower levels. The levels are described in docs/internals/architecture.md."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""docs/architecture.md and the texts in the code only name modules, classes and methods that exist."""
+"""docs/internals/architecture.md and the texts in the code only name modules, classes and methods that exist."""
 
 import ast
 import re
@@ -10,7 +10,7 @@ ROOT = Path(__file__).parents[2]
 
 
 def test_the_architecture_page_names_what_exists():
-    page = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/internals/architecture.md").read_text(encoding="utf-8")
     spans = set(re.findall(r"`([\w./]+)`", page))
     files = {span for span in spans if "/" in span}
     names = {span for span in spans if re.fullmatch(r"[A-Z]\w+(\.\w+)?", span)}

@@ -29,8 +29,8 @@ def test_other_results_are_refused(results):
 
 def written(rounds, folder):
     """Return the README and the page of measurements with the figures of these rounds."""
-    (folder / "docs").mkdir()
-    pages = [shutil.copy(ROOT / name, folder / name) for name in ("README.md", "docs/measurements.md")]
+    (folder / "docs/reference").mkdir(parents=True)
+    pages = [shutil.copy(ROOT / name, folder / name) for name in ("README.md", "docs/reference/measurements.md")]
     write(rounds, "Machine: a test.", folder)
     return [page.read_text(encoding="utf-8") for page in pages]
 

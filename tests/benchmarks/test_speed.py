@@ -27,8 +27,8 @@ def test_every_load_gives_the_right_result():
 def test_the_figures_replace_their_own_section_and_nothing_else(tmp_path):
     figures = {"Memory": {"call": 50.0}, "ThreadPool": {"call": 20.0}, "Dask": {"call": 10_600.0}}
     results: Results = {"machine": "a machine", "rounds": 1, "figures": figures, "missing": {"Ray": "not found"}}
-    (tmp_path / "docs").mkdir()
-    page = shutil.copy(ROOT / "docs" / "measurements.md", tmp_path / "docs" / "measurements.md")
+    (tmp_path / "docs/reference").mkdir(parents=True)
+    page = shutil.copy(ROOT / "docs/reference/measurements.md", tmp_path / "docs/reference/measurements.md")
     old = page.read_text(encoding="utf-8")
 
     write(results, tmp_path)

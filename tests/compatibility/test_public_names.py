@@ -71,7 +71,7 @@ def test_each_exception_is_listed():
 
 def test_the_manual_imports_only_public_names():
     imported = set()
-    for page in (ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("notebooks/*.ipynb")):
+    for page in (ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("notebooks/*.ipynb")):
         for module, names in re.findall(r"from (mpreg_lab[\w.]*) import (\w+(?:, \w+)*)", page.read_text("utf-8")):
             imported |= {f"{module}.{name}" for name in names.split(", ")}
     errors = {f"mpreg_lab.{name}" for name in MODULES["errors"].split()}
@@ -80,7 +80,7 @@ def test_the_manual_imports_only_public_names():
 
 
 def test_docstrings_refer_only_to_entries_of_the_reference():
-    reference = (ROOT / "docs" / "api.md").read_text(encoding="utf-8")
+    reference = (ROOT / "docs/reference/api.md").read_text(encoding="utf-8")
     classes = {kind.__name__: kind for kind in CLASSES if re.search(rf"autoclass:: {kind.__name__}\b", reference)}
     described = [pkgutil.resolve_name(name) for name in listed_names() if ".plugin." not in name]
     described += [getattr(kind, name, None) for kind in CLASSES for name in public_members(kind)]
@@ -88,7 +88,7 @@ def test_docstrings_refer_only_to_entries_of_the_reference():
     pairs = re.findall(rf"\b({'|'.join(classes)})\.(\w+)", texts)
 
     assert {(name, member) for name, member in pairs if member not in public_members(classes[name])} == set()
-    assert {page for page in re.findall(r"docs/[\w-]+\.md", texts) if not (ROOT / page).exists()} == set()
+    assert {page for page in re.findall(r"docs/[\w/-]+\.md", texts) if not (ROOT / page).exists()} == set()
 
 
 def test_a_new_snapshot_has_only_listed_names_and_holds():

@@ -21,7 +21,7 @@ from IPython.core.interactiveshell import InteractiveShell
 from mpreg_lab.support.parsing import parse_module
 
 ROOT = Path(__file__).parents[2]
-PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").glob("*.md")])
+PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
 _MARK = re.compile(r"<!-- (not run|run by|command): (.+) -->")
 _TOLD = re.compile(r"""[-\d\[{('"]|[A-Z]\w+\(|(True|False)$""")
 

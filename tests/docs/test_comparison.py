@@ -1,4 +1,4 @@
-"""All versions of the task on docs/comparison.md run and find the same model."""
+"""All versions of the task on docs/reference/comparison.md run and find the same model."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The settings for Ruff in docs/platforms.md."""
+"""The settings for Ruff in docs/reference/platforms.md."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.docs.pages import ROOT, blocks
 
-(SETTINGS,) = (block.text for block in blocks(ROOT / "docs" / "platforms.md") if block.language == "toml")
+(SETTINGS,) = (block.text for block in blocks(ROOT / "docs/reference/platforms.md") if block.language == "toml")
 CELLS = [
     "import math\n\n%load_ext mpreg_lab\n%mpreg start",
     "%%mpreg_workflow -o run\nroot  = math.sqrt(4) @ 'cpu'",

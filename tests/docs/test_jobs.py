@@ -1,4 +1,4 @@
-"""The job of docs/jobs.md, from a terminal, beside an open notebook, and in papermill."""
+"""The job of docs/guide/jobs.md, from a terminal, beside an open notebook, and in papermill."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from nbformat.v4 import new_code_cell, new_notebook
 from mpreg_lab import DaskCluster
 from tests.docs.pages import ROOT, blocks
 
-STEPS, WORKFLOW, JOB, _, START, PAPERMILL = (block.text for block in blocks(ROOT / "docs" / "jobs.md"))
+STEPS, WORKFLOW, JOB, _, START, PAPERMILL = (block.text for block in blocks(ROOT / "docs/guide/jobs.md"))
 KERNEL = {"kernelspec": {"name": "python3", "display_name": "Python", "language": "python"}}
 
 

@@ -56,7 +56,9 @@ def test_a_wrong_value_in_a_comment_is_detected(tmp_path):
 def test_every_public_name_is_in_the_reference():
     hooks = {"load_ipython_extension", "unload_ipython_extension"}
     errors = set(vars(mpreg_lab.errors))  # The reference documents this module as a whole.
-    told = set(re.findall(r"^\.\. auto\w+:: (\w+)(?:\(\))?$", (ROOT / "docs" / "api.md").read_text(), re.MULTILINE))
+    told = set(
+        re.findall(r"^\.\. auto\w+:: (\w+)(?:\(\))?$", (ROOT / "docs/reference/api.md").read_text(), re.MULTILINE)
+    )
 
     assert told == {*mpreg_lab.__all__, *mpreg_lab.testing.__all__} - hooks - errors
 

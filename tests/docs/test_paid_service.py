@@ -11,7 +11,7 @@ from tests.paid_service import PaidService
 def test_the_recipe_pays_once_for_each_text_also_after_a_restart(tmp_path):
     (recipe,) = [
         block.text
-        for block in blocks(ROOT / "docs" / "recipes.md")
+        for block in blocks(ROOT / "docs/guide/recipes.md")
         if block.mark == ("run by", "tests/docs/test_paid_service.py")
     ]
     program = f"{recipe}\nprint(reviews['label'].dropna().tolist(), *mpreg_lab.find_cluster().runs[-1].errors)"

@@ -1,4 +1,4 @@
-"""What running docs/recipes.md as a page does not show."""
+"""What running docs/guide/recipes.md as a page does not show."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 
 from tests.docs.pages import ROOT, blocks
 
-PAGE = ROOT / "docs" / "recipes.md"
+PAGE = ROOT / "docs/guide/recipes.md"
 RECIPES = blocks(PAGE)
 STAND_IN = """
 import os

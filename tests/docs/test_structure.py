@@ -1,4 +1,4 @@
-"""The manual has four parts, and a newcomer can finish the first two."""
+"""The manual has three parts, and a newcomer can finish the guide."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ def words(page: Path) -> int:
     return len(page.read_text(encoding="utf-8").split())
 
 
-def test_each_page_stands_in_one_of_four_parts():
+def test_each_page_stands_in_one_of_three_parts():
     listed = Counter(page for pages in parts().values() for page in pages)
 
-    assert list(parts()) == ["Start", "Guides", "Reference", "Internals"]
-    assert listed == Counter(page for page in DOCS.glob("*.md") if page.name != "index.md")
+    assert list(parts()) == ["Guide", "Reference", "Internals"]
+    assert listed == Counter(page for page in DOCS.rglob("*.md") if page.name != "index.md")
 
 
 def test_the_readme_leads_to_each_part():
@@ -37,12 +37,14 @@ def test_the_readme_leads_to_each_part():
     assert [part for part, pages in parts().items() if listed.isdisjoint(pages)] == []
 
 
-def test_start_and_guides_have_at_most_14000_words():
-    assert sum(map(words, parts()["Start"] + parts()["Guides"])) <= 14_000
+def test_the_guide_has_at_most_14000_words():
+    assert sum(map(words, parts()["Guide"])) <= 14_000
 
 
 def test_each_guide_has_code_that_runs_before_its_first_section():
-    for page in parts()["Guides"]:
+    for page in parts()["Guide"]:
+        if page.stem in ("quickstart", "why-not-parallel", "recipes", "tutorials"):  # These are not about one task.
+            continue
         first = blocks(page)[0]
         lines_before = page.read_text(encoding="utf-8").splitlines()[: first.line]
 
@@ -51,4 +53,4 @@ def test_each_guide_has_code_that_runs_before_its_first_section():
 
 
 def test_the_page_of_the_protocol_has_its_number():
-    assert f"The current number is {PROTOCOL};" in (DOCS / "protocol.md").read_text(encoding="utf-8")
+    assert f"The current number is {PROTOCOL};" in (DOCS / "internals/protocol.md").read_text(encoding="utf-8")

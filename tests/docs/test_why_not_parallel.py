@@ -1,4 +1,4 @@
-"""Each example of docs/why-not-parallel.md gives the message that the page quotes, and its remedy is parallel."""
+"""Each example of docs/guide/why-not-parallel.md gives the message that the page quotes, and its remedy is parallel."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from mpreg_lab.parallel_loops.runtime import loop
 from tests.docs.pages import ROOT, blocks
 from tests.notebook.parallel.comparing import open_notebook
 
-PAGE = ROOT / "docs" / "why-not-parallel.md"
+PAGE = ROOT / "docs/guide/why-not-parallel.md"
 SETUP, *CELLS = (block.text for block in blocks(PAGE))
 MESSAGES = re.findall(r"^> (.+)$", PAGE.read_text(encoding="utf-8"), re.MULTILINE)
 EXAMPLES = list(zip(MESSAGES, CELLS[::2], CELLS[1::2], strict=True))

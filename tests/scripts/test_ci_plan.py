@@ -110,7 +110,7 @@ def test_changed_tests_come_first_then_those_that_name_a_changed_module_then_tho
 @pytest.mark.parametrize(
     ("changed", "expected"),
     [
-        ("docs/loops.md", ["tests/docs/test_pages.py"]),
+        ("docs/guide/loops.md", ["tests/docs/test_pages.py"]),
         ("tests/browser/lab.py", ["tests/browser/test_tabs.py"]),
         ("tests/dags.py", ["tests/view/test_colours.py"]),
         ("LICENSE", []),
@@ -130,7 +130,7 @@ def test_a_change_of_everything_begins_with_other_files_in_each_turn():
 
 def test_a_change_of_the_system_layer_touches_windows():
     assert [target.arguments[0] for target in touched_targets(["mpreg_lab/system/forks.py"])] == ["windows"]
-    assert touched_targets(["docs/loops.md"]) == []
+    assert touched_targets(["docs/guide/loops.md"]) == []
 
 
 def commit(repository: Path, file: str, time_s: int) -> str:

@@ -66,7 +66,7 @@ def test_the_wheel_works_in_a_fresh_environment(tmp_path: Path):
     said(python, "-c", SMOKE, cwd=project)
     assert "report" in said(home / "bin" / "mpreg-lab", "demo", cwd=project)
     said(python, "-c", "import pathlib, mpreg_lab.tutorials as t; t.provide(pathlib.Path('copy'))", cwd=tmp_path)
-    for original in (*ROOT.glob("notebooks/*.ipynb"), *ROOT.glob("docs/*.md"), ROOT / "docs/examples/workflow.mjs"):
+    for original in (*ROOT.glob("notebooks/*.ipynb"), *ROOT.glob("docs/**/*.md"), ROOT / "docs/examples/workflow.mjs"):
         assert (tmp_path / "copy" / original.relative_to(ROOT)).read_bytes() == original.read_bytes()
     (project / "pytest.ini").write_text(
         "[pytest]\nasyncio_mode = auto\nasyncio_default_fixture_loop_scope = function\n"

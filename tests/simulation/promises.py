@@ -1,4 +1,4 @@
-"""Checks the guarantees of docs/faults.md for a simulated run. Each check yields descriptions of violations."""
+"""Checks the guarantees of docs/reference/faults.md for a simulated run. Each check yields its violations."""
 
 from __future__ import annotations
 

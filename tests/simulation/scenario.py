@@ -268,7 +268,7 @@ def _step(chance: random.Random, workflow: str, position: int, *, lossy: bool) -
         ),
         retries=retries,
         backoff_s=chance.choice((0.0, 0.1, 0.3)),
-        # See docs/faults.md: steps on lossy links need a timeout.
+        # See docs/reference/faults.md: steps on lossy links need a timeout.
         timeout_s=5.0 if lossy and timeout_s is None else timeout_s,
         wait_for_s=chance.choice((2.0, 10.0)) if chance.random() < 0.3 else None,
         resources={chance.choice(("cpu", "gpu"))} if where < 0.3 else frozenset(),

@@ -1,4 +1,4 @@
-"""The examples in docs/testing.md run without changes."""
+"""The examples in docs/guide/testing.md run without changes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from tests.docs.pages import PAGES, ROOT, blocks
 from tests.testing.projects import run_pytest
 
-TEXT = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
+TEXT = (ROOT / "docs/guide/testing.md").read_text(encoding="utf-8")
 OURS = ("run by", "tests/testing/test_docs.py")
 EXAMPLES = [b.text for page in PAGES for b in blocks(page) if b.language == "python" and b.mark == OURS]
 

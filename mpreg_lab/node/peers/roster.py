@@ -111,7 +111,7 @@ class Roster:
 
 
 class Timing(msgspec.Struct, frozen=True):
-    """The parameters of the protocol. docs/membership.md explains the values."""
+    """The parameters of the protocol. docs/internals/membership.md explains the values."""
 
     period_s: float = 0.4
     """The duration of a probe and, in most clusters, the time between probes."""

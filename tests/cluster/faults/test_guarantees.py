@@ -1,4 +1,4 @@
-"""The guarantees in docs/faults.md. Each start of a function appends a line to a file, which the tests count."""
+"""The guarantees in docs/reference/faults.md. Each start of a function appends a line to a file, to be counted."""
 
 from __future__ import annotations
 

@@ -146,7 +146,9 @@ def test_include_groups_is_not_an_argument_of_the_function(cluster):
 
 
 def test_the_errors_that_the_manual_names_can_be_imported():
-    named = {name for page in (ROOT / "docs").glob("*.md") for name in re.findall(r"\w+Error", page.read_text("utf-8"))}
+    named = {
+        name for page in (ROOT / "docs").rglob("*.md") for name in re.findall(r"\w+Error", page.read_text("utf-8"))
+    }
 
     for name in named & vars(errors).keys():
         assert getattr(mpreg_lab, name) is getattr(errors, name)

@@ -46,7 +46,7 @@ def test_a_new_row_is_read_written_completed_and_explained(options: dict[str, St
     assert [word.text for word in keywords.words] == ["pause="]
     assert "Attempt the step n times more." in (described(text, 12, ()) or "")
     assert "| again(n, pause=s)     Attempt the step n times more" in WORKFLOW.help()
-    assert "again(n, pause=s)" in with_reference((Path(__file__).parents[3] / "docs" / "notation.md").read_text())
+    assert "again(n, pause=s)" in with_reference((Path(__file__).parents[3] / "docs/reference/notation.md").read_text())
 
 
 def test_a_fan_out_with_the_cache_on_for_some_steps_cannot_be_written():
