@@ -9,6 +9,8 @@ from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.ranges import Column, ItemNames
 from mpreg_lab.workflow.record import RunRecord, StepTable
 
+from .loop_logs import decode_log, encode_log
+
 
 class KnownItems(msgspec.Struct, frozen=True):
     """Consecutive items: the key of the first one, and their positions in the loop."""
@@ -27,6 +29,7 @@ class KnownSteps(msgspec.Struct, frozen=True, omit_defaults=True):
     Attributes:
         items: Further steps, between those in the columns.
         loop: See `RunRecord.items`: the line, the start and the stop. It is not among the groups.
+        loop_log: The iterations of a loop of `%%mpreg_parallel`, once it has ended. Earlier releases ignore them.
     """
 
     name: str
@@ -38,6 +41,7 @@ class KnownSteps(msgspec.Struct, frozen=True, omit_defaults=True):
     began_at: float | None = None
     items: tuple[KnownItems, ...] = ()
     loop: tuple[str, int, int] | None = None
+    loop_log: str = ""
 
     @classmethod
     def of(cls, record: RunRecord) -> KnownSteps:
@@ -63,6 +67,7 @@ class KnownSteps(msgspec.Struct, frozen=True, omit_defaults=True):
             began_at=record.began_at,
             items=tuple(items),
             loop=None if loop is None else (loop.line, loop.positions.start, loop.positions.stop),
+            loop_log="" if record.loop is None or record.loop.status == "running" else encode_log(record.loop),
         )
 
     @property
@@ -76,6 +81,8 @@ class KnownSteps(msgspec.Struct, frozen=True, omit_defaults=True):
         if self.loop is not None:
             line, start, stop = self.loop
             record.items = ItemNames(line, range(start, stop))
+        if self.loop_log:
+            record.loop = decode_log(self.loop_log)
         return record
 
     def _table(self) -> StepTable:

@@ -322,7 +322,9 @@ class _UnsavedRun:
 
     @property
     def ended(self) -> bool:
-        return self._run.done
+        # A parallel loop goes on after its last batch, and its log is saved with the run.
+        loop = self._run.record.loop
+        return self._run.done and (loop is None or loop.status != "running")
 
     def _add(self, steps: dict[int, Step]) -> None:
         """Save steps that were added. Must be called before their arguments can be modified."""
@@ -360,7 +362,8 @@ class _UnsavedRun:
     def changes(self) -> SavedChanges | None:
         """Return what has changed since the last call of `saved`. None: nothing."""
         run = self._run
-        ended = run.done  # Before the record is read, so that no change is missed.
+        ended = self.ended  # Before the record is read, so that no change is missed.
+        has_all_errors = run.done
         with self._lock:
             record = run.record
             ranges = run.briefs.ranges if isinstance(run, MapRun) else []
@@ -370,7 +373,7 @@ class _UnsavedRun:
             changes = record.changes(max(0, self._version))
             self._saving_steps = len(record.table), len(record.other_groups) + len(record.items or ())
             grown = self._saving_steps != self._saved_steps
-            steps = KnownSteps.of(record) if grown else None
+            steps = KnownSteps.of(record) if grown or (ended and record.loop is not None) else None
             origins = origins_of(run)
             if (counts := (len(origins.versions), len(origins.reused))) != self._saved_origins:
                 self._calls[VERSIONS], self._saved_origins = origins.saved(), counts
@@ -383,7 +386,7 @@ class _UnsavedRun:
         }
         if ranges:  # Rows with a note of the cache have their results there, like any others.
             new = {key: attempts for key, attempts in new.items() if cast(MapRun, run).briefs.range_at(key) is None}
-        values = self._new_values(record.table, new, ended=ended)
+        values = self._new_values(record.table, new, ended=has_all_errors)
         return SavedChanges(run.id, steps, changes, values, run.timeout, ended=ended)
 
     def saved(self, saved: SavedChanges) -> None:
