@@ -138,7 +138,7 @@ def test_a_fan_out_has_true_times_and_can_be_sorted_in_both_themes_and_on_a_narr
         expect(view.locator("td.mpreg-name:visible").first).to_contain_text(name)
 
     open_tab(view, "Latency")
-    expect(view.locator(".mpreg-share-text").first).to_have_text(re.compile(r", \d\d+% (computing|running)"))
+    expect(view.locator(".mpreg-share-text").first).to_have_text(re.compile(r", \d\d+% running"))
     expect(view.locator(".mpreg-slowest tbody tr").first).to_contain_text("n=270")
 
     for width in (520, 380):

@@ -25,6 +25,8 @@ export class ItemTables {
     this.tables = new Map();
     /** The state of the run and the queries of the last request. */
     this.asked = "";
+    /** Whether the user waits for the first rows, or for those of a new query. */
+    this.isUrgent = true;
     this.isWaiting = false;
     this.error = "";
     this.timer = 0;
@@ -32,7 +34,7 @@ export class ItemTables {
 
   /** Asks for new rows. While the run goes on, it does so at most once in a second. */
   update() {
-    if (!this.asked || this.run.state.status !== "running") this.request();
+    if (this.isUrgent || this.run.state.status !== "running") this.request();
     else this.timer ||= setTimeout(() => this.request(), REFRESH_MS);
   }
 
@@ -44,6 +46,7 @@ export class ItemTables {
     const asked = JSON.stringify([runCount, state.status, state.counts, state.headline, queries]);
     if (this.isWaiting || this.asked === asked || isDisconnected || !actions.includes("items")) return;
     this.asked = asked;
+    this.isUrgent = false;
     this.isWaiting = true;
     this.run.request({ kind: "items", queries }, ({ isWaiting, items, error }) => {
       if (isWaiting) return;
@@ -100,6 +103,7 @@ class ItemTable {
   /** @param {Partial<ItemTable["query"]>} changes */
   change(changes) {
     this.query = { ...this.query, ...changes };
+    this.owner.isUrgent = true;
     this.owner.request();
   }
 
