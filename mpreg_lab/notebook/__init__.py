@@ -5,6 +5,8 @@ from __future__ import annotations
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
+from mpreg_lab.support.frames import importing_much
+
 from .shell import notebook_shell as notebook_shell
 
 if TYPE_CHECKING:
@@ -39,7 +41,8 @@ class NotebookFrontend:
         return bool(settings.current.view == "live")
 
     def show_progress(self, progress: Progress, *, is_shared: bool = True) -> None:
-        from .progress_display import show_own_line, show_progress
+        with importing_much():
+            from .progress_display import show_own_line, show_progress
 
         if not is_shared:
             show_own_line(progress)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextvars
 import threading
 import time
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -13,7 +14,6 @@ from ipywidgets import VBox
 
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.calls.progress import EVERY_S, Progress
-from mpreg_lab.client.frontend import frontend
 from mpreg_lab.view.reports.html import note_html
 from mpreg_lab.view.summaries.gain import Verdict
 from mpreg_lab.view.summaries.iterations import total_of
@@ -58,19 +58,16 @@ def show_progress(progress: Progress, shell: InteractiveShell) -> None:
     _current[0].follow(progress)
 
 
-def conclude(verdict: Verdict, progress: Progress) -> bool:
-    """Let the line of the current cell say what that has gained. Return False where there are no widgets."""
-    if not frontend().has_widgets():
-        return False
+def conclude(verdict: Verdict, loops: Mapping[str, Progress]) -> None:
+    """Let the line of the current cell say what that has gained. `loops` has its parallel loops by their titles."""
     if _current:
-        _current[0].verdict = verdict
+        _current[0].conclude(verdict, loops)
         _current[0].show_now()
     else:
-        shown = ProgressDisplay(progress)
-        shown.verdict = verdict
+        shown = ProgressDisplay(list(loops.values())[-1])
+        shown.conclude(verdict, loops)
         release_with_cell(shown.release)
         shown.display()
-    return True
 
 
 def show_own_line(progress: Progress) -> None:
@@ -87,6 +84,9 @@ class ProgressDisplay:
     def __init__(self, progress: Progress) -> None:
         self._progress = progress
         self._earlier: dict[str, Progress] = {}
+        self._loops: dict[str, Progress] = {}
+        """The last execution of each parallel loop, by its title."""
+        self._chosen = ""
         self._run: Run | None = progress.run
         self._cell = contextvars.copy_context()  # It identifies the cell for the kernel.
         self._lock = threading.RLock()
@@ -94,7 +94,9 @@ class ProgressDisplay:
         self._saved, self._saved_status = CellOutput(), ""
         self._details: RunDisplay | LoopDetails | None = None
         self.verdict: Verdict | None = None
-        self.view = ProgressView(self._cancel, self._show_details, lambda: plain(self._progress.stack()))
+        self.view = ProgressView(
+            self._cancel, self._show_details, lambda: plain(self._progress.stack()), self._choose_loop
+        )
         self.view.line = msgspec.to_builtins(progress.line())
         self.box = VBox([self.view])
         self.box.add_class("mpreg-details")
@@ -115,10 +117,28 @@ class ProgressDisplay:
                 self._earlier.pop(progress.name, None)
                 self._earlier = dict(list(self._earlier.items())[-_MOST_EARLIER:])
             self._progress, self._run = progress, progress.run
+            if progress.loop is not None:
+                self._loops[progress.name] = progress
             if not self._is_updating:
                 self._is_updating = True
                 here = self._cell.copy().run
                 threading.Thread(target=here, args=(self._update_all,), name="mpreg-progress", daemon=True).start()
+
+    def conclude(self, verdict: Verdict, loops: Mapping[str, Progress]) -> None:
+        """Show the gain of these loops from the next update on."""
+        with self._lock:
+            self.verdict = verdict
+            self._loops = dict(loops)
+
+    @property
+    def _detailed(self) -> Progress:
+        """What Details shows: the loop that the user has chosen, or else the latest wait."""
+        return self._loops.get(self._chosen, self._progress)
+
+    def _choose_loop(self, title: str) -> None:
+        with self._lock:
+            self._chosen = title
+            self._show_details(is_open=True)
 
     def _update_all(self) -> None:
         while True:
@@ -165,7 +185,7 @@ class ProgressDisplay:
             self._update_details(self._details)
 
     def _update_details(self, details: RunDisplay | LoopDetails) -> None:
-        log = self._progress.loop
+        log = self._detailed.loop
         if isinstance(details, RunDisplay) and log is None:
             if (run := self._progress.run) is not None:
                 details.switch_to(run)
@@ -185,7 +205,7 @@ class ProgressDisplay:
         note = ""
         if len(log.iterations) < log.done:
             note = f"The tabs show {len(log.iterations):,} of the {total_of(log):,} iterations."
-        self.view.loop = {"lines": lines, "note": note}
+        self.view.loop = {"lines": lines, "note": note, "title": log.title, "titles": list(self._loops)}
 
     def _with_hint(self, line: ProgressLine) -> ProgressLine:
         if _NO_STORE not in _said and _loses_cache(self._progress.run or self._run):
@@ -216,8 +236,8 @@ class ProgressDisplay:
                 self._details.release()
             run = self._progress.run or self._run
             self._details = None
-            if is_open and self._progress.loop is not None:
-                self._details = LoopDetails(self._progress.loop, self._progress)
+            if is_open and self._detailed.loop is not None:
+                self._details = LoopDetails(self._detailed.loop, self._detailed)
             elif is_open and run is not None:
                 self._details = RunDisplay(run)
                 # The line cancels all runs. A re-run would not reach the code that has waited for the results.

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
 from mpreg_lab.parallel_loops.runtime import loop
+from mpreg_lab.support.frames import importing_much
 from mpreg_lab.support.timed_output import is_in_nbval, is_wanted
 
 from .sampling import Sampler, Stack
@@ -43,17 +44,26 @@ class Report:
             self._say_gain(cell, gain, samples, took_s)
         elif gain is None and not cell.has_slow_loop and took_s >= 2 * loop.SLOW_S:
             self._explain(cell, samples, took_s)
-        cell.last_progress = None  # The cell's loops are kept long after its end, and would keep this log.
+        cell.progresses.clear()  # The cell's loops are kept long after its end, and would keep these logs.
 
     def _say_gain(self, cell: Cell, gain: Gain, samples: dict[Stack, float], took_s: float) -> None:
         from mpreg_lab import terminal
+        from mpreg_lab.client.frontend import frontend
+        from mpreg_lab.parallel_loops.runtime import progress
 
         if not is_wanted():
             return
-        verdict = gain.verdict(took_s, self._own_s)
-        # Importing the widgets for this line alone would cost a good part of the gain.
-        display = sys.modules.get("mpreg_lab.notebook.progress_display")
-        if display is None or cell.last_progress is None or not display.conclude(verdict, cell.last_progress):
+        # Only the widget has the reasons of the cache.
+        is_worth_it = took_s >= progress.WORTH_WIDGETS_S or gain.cached > 0
+        if (is_worth_it or "mpreg_lab.notebook.progress_display" in sys.modules) and frontend().has_widgets():
+            with importing_much():
+                from mpreg_lab.notebook.progress_display import conclude
+
+            import_s = runtime.monotonic() - self._began_s - took_s
+            verdict = gain.verdict(took_s + import_s, self._own_s + import_s)
+            conclude(verdict, cell.progresses)
+        else:
+            verdict = gain.verdict(took_s, self._own_s)
             terminal.advise(str(verdict))
         if verdict.is_gain or cell.is_explained or took_s < 2 * loop.SLOW_S:
             return

@@ -8,15 +8,16 @@ import { keepSavedOutput } from "./saved_output.js";
 /** @import { Model } from "./notebook_page.js" */
 /** @import { ProgressLine, RunStatus } from "./run_messages.d.ts" */
 
-/** @typedef {{ lines?: string[][], note?: string }} LoopLines */
+/** @typedef {{ lines?: string[][], note?: string, titles?: string[], title?: string }} LoopLines */
 /** @typedef {{ line: ProgressLine, marks: Record<RunStatus | "outdated", string>, loop: LoopLines, is_open: boolean, stack: string }} LineTraits */
 
 /**
  * The lines of a parallel loop, each with its stages.
  *
  * @param {LoopLines} loop
+ * @param {(title: string) => void} choose Shows another loop of the cell.
  */
-function createStages({ lines, note }) {
+function createStages({ lines, note, titles = [], title }, choose) {
   if (!lines) return [];
   const cells = lines.flatMap(([number, stages, code, why]) => [
     element("span", { class: "mpreg-muted mpreg-number" }, number),
@@ -25,7 +26,17 @@ function createStages({ lines, note }) {
     element("span", { class: "mpreg-muted" }, why),
   ]);
   const legend = `Lines marked "work" run in parallel. The others run in order, in the notebook. ${note}`;
-  return [element("div", { class: "mpreg-stage-lines" }, ...cells), element("div", { class: "mpreg-muted" }, legend)];
+  const buttons = titles.map((each) =>
+    createButton("mpreg-button mpreg-small-button", each, () => choose(each), {
+      "aria-pressed": String(each === title),
+    }),
+  );
+  const choice = titles.length > 1 ? [element("div", { class: "mpreg-loops" }, ...buttons)] : [];
+  return [
+    ...choice,
+    element("div", { class: "mpreg-stage-lines" }, ...cells),
+    element("div", { class: "mpreg-muted" }, legend),
+  ];
 }
 
 /**
@@ -55,7 +66,8 @@ function createLine(model, parent) {
   const stuck = element("div", { class: "mpreg-stuck" }, item, toggle, stack);
   const bar = element("div", { class: "mpreg-progress", "aria-hidden": "true" }, done, failed);
   const stages = element("div", { class: "mpreg-stages" });
-  const showStages = () => stages.replaceChildren(...createStages(model.get("loop")));
+  const showStages = () =>
+    stages.replaceChildren(...createStages(model.get("loop"), (title) => send({ kind: "loop", title })));
   const root = element(
     "div",
     { class: "mpreg-wait tex2jax_ignore mathjax_ignore", "data-lm-suppress-shortcuts": "true" },

@@ -193,6 +193,7 @@ class ParallelRun:
             parts = self._prepared, self.reader, self._nodes, self.meter
             self.dispatcher = Dispatcher(*parts, self._logbook, self._settings, self._costs)
         self.dispatcher.send(may_read=may_read)
+        self.dispatcher.progress.show_if_slow()
 
     def _run_here(self, iteration: Iteration, actual: Mapping[str, Any] | None) -> bool:
         """Run the iteration whose turn it is as plain Python. Nodes may begin the later ones meanwhile."""
@@ -265,6 +266,7 @@ class ParallelRun:
             return bool(self.reader.unsent) and self.reason is None
         dispatcher.is_stopped |= self.reason is not None
         dispatcher.send()
+        dispatcher.progress.show_if_slow()
         if self.reader.has_ended and self.reader.error is None:
             self._logbook.log.total = self._logbook.log.done + len(self.waiting)
         if dispatcher.error is not None and not dispatcher.sent:

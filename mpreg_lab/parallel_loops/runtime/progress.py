@@ -5,10 +5,14 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
-from mpreg_lab.client.calls.progress import Progress
+from mpreg_lab.client.calls.progress import Progress, is_wanted
+from mpreg_lab.client.frontend import frontend
 from mpreg_lab.view.summaries.iterations import total_of
 from mpreg_lab.view.summaries.progress import Counts, ProgressLine
 from mpreg_lab.workflow.loop_log import LoopLog
+
+WORTH_WIDGETS_S = 3.0
+"""Importing the widgets takes up to a tenth of this time. A briefer loop only does that while it waits for nodes."""
 
 
 class LoopProgress(Progress):
@@ -25,6 +29,14 @@ class LoopProgress(Progress):
         self.loop = log
         self.steps = 0
         self.is_over = False
+        self._is_shown = False
+
+    def show_if_slow(self) -> None:
+        """Show the line although the notebook does not wait for the nodes, but runs an iteration itself."""
+        if not self._is_shown and runtime.time() - self.loop.began_at >= WORTH_WIDGETS_S:
+            self._is_shown = True
+            if is_wanted() and frontend().has_widgets():
+                frontend().show_progress(self)
 
     @property
     def is_idle(self) -> bool:

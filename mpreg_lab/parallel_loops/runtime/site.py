@@ -61,7 +61,7 @@ class Cell:
         refused: Why the loops of some functions were left as they are, such as "is a generator".
         stayed_s: The time of the other loops that have no reason to run in order, by their lines.
         gain: The sums over the loops that have used nodes. None: there is none.
-        last_progress, slowest_line: The progress of the last of these, and the line of the slowest.
+        progresses, slowest_line: The last progress of each of these by its title, and the line of the slowest.
     """
 
     def __init__(self, options: CellOptions, notebook: dict[str, Any], add_site: Callable[[Any], int]) -> None:
@@ -76,7 +76,7 @@ class Cell:
         self.refused = self.callees.refused
         self.stayed_s: dict[int, float] = {}
         self.gain: Gain | None = None
-        self.last_progress: LoopProgress | None = None
+        self.progresses: dict[str, LoopProgress] = {}
         self.slowest_line = 0
         self._slowest_s = 0.0
 
@@ -331,7 +331,11 @@ class Site:
 
     def _end(self, loop: Loop, error: BaseException | None) -> None:
         nest = self._cell.nests.pop()
-        loop.close(error)
+        try:
+            loop.close(error)
+        except BaseException as failure:  # The line and the store wait for the end of the log.
+            loop.logbook.close(failure, loop.nodes.start_s)
+            raise
         now_s = runtime.monotonic()
         self._cell.is_explained |= nest.is_explained
         self._cell.has_slow_loop |= loop.has_used_nodes or nest.is_explained
@@ -345,7 +349,8 @@ class Site:
             self._cell.stayed_s[line] = self._cell.stayed_s.get(line, 0.0) + now_s - self._began_s
         if loop.has_used_nodes:
             loop.logbook.close(error, loop.nodes.start_s)
-            self._cell.last_progress = loop.progress
+            assert loop.progress is not None
+            self._cell.progresses[loop.progress.name] = loop.progress
             self._cell.count(loop.logbook.log, self._written.line)
         if error is not None and (stop := _stop_behind(error)) is not None:
             error.__cause__ = None  # It becomes the context of its cause.

@@ -109,6 +109,24 @@ def test_the_line_names_a_stuck_item_and_stop_keeps_the_items_before_it(kernel):
     assert outputs_of(client, "print(out)") == ["[0, 1]\n"]
 
 
+def test_the_line_appears_while_the_notebook_runs_the_first_iteration(kernel):
+    manager, client = kernel
+    lines = []
+
+    def stop_at_the_line(message):
+        line = message["content"].get("data", {}).get("state", {}).get("line", {})
+        if "for k: 3 of 4 done" in line.get("headline", "") and not lines:
+            lines.append(line)
+            manager.interrupt_kernel()
+
+    # Without a cluster, a loop begins in the notebook.
+    outputs_of(client, "import mpreg_lab\nfor each in mpreg_lab.running_clusters():\n    each.stop()")
+    [(name, _)] = outputs_of(client, "%%mpreg_parallel\nout = [waiting(k) for k in (2, 3, 4, 5)]", stop_at_the_line)
+
+    assert name == "KeyboardInterrupt"
+    assert outputs_of(client, "print(mpreg_lab.running_clusters()[-1].runs[-1].frame().node.iloc[0])") == ["notebook\n"]
+
+
 @pytest.mark.dask
 def test_a_loop_runs_on_dask(kernel):
     _, client = kernel
