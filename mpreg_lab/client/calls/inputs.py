@@ -5,12 +5,12 @@ from __future__ import annotations
 import itertools
 import re
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from types import GeneratorType
 from typing import Any
 
 from mpreg_lab.client.calls.futures import CallFuture, futures_in
-from mpreg_lab.client.calls.shared_inputs import originals_if_unchanged
+from mpreg_lab.client.calls.shared_inputs import Originals
 from mpreg_lab.values.blocks import LARGEST_BYTES, MOST_ITEMS, Block, BlockKind, Original
 from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.copies.copying import IMMUTABLE, SubmittedMemo, copied
@@ -39,11 +39,10 @@ _PASSIVE = re.compile(
     r"|(GET|FOR)_ITER|END_FOR|YIELD_VALUE|RETURN_\w+|RESUME|RERAISE|COPY_FREE_VARS|CALL_INTRINSIC_1"
 )
 """The instructions of a generator expression that only arranges objects which exist."""
-OnCopy = Callable[[Any, Any], object]
 
 
 def steady(
-    iterables: Sequence[Iterable[Any]], *, is_pickled: bool, shares_values: bool = False, on_copy: OnCopy | None = None
+    iterables: Sequence[Iterable[Any]], *, is_pickled: bool, shares_values: bool, originals: Originals
 ) -> list[Iterable[Any]]:
     """Return iterables whose items do not change when later ones are read.
 
@@ -52,14 +51,13 @@ def steady(
 
     Args:
         is_pickled: Whether the nodes are in other processes.
-        on_copy: Receives each copy and its original, if the calls should get the caller's own objects.
+        originals: Receives each copy and its original, if the calls should get the caller's own objects.
     """
     # One iterator could change the items of another.
     if shares_values and all(map(_changes_nothing, iterables)):
         return list(iterables)
-    if is_pickled or not shares_values:
-        on_copy = None
-    return [items if _holds_its_items(items) else _Copies(is_pickled, on_copy).of(iter(items)) for items in iterables]
+    noting = originals if shares_values and not is_pickled else None
+    return [items if _holds_its_items(items) else _Copies(is_pickled, noting).of(iter(items)) for items in iterables]
 
 
 def read_arguments(
@@ -74,12 +72,8 @@ def read_arguments(
     most = most_mapped(iterables)
     if width == 1 and type(whole := iterables[0]) is range:
         return FlatArguments(whole, 1), None  # A list would have an object for each number.
-    noted: list[tuple[Any, Any, bytes]] = []
-
-    def note(copy: Any, original: Any) -> None:
-        noted.append((copy, original, fingerprint(original).digest))
-
-    steady_iterables = steady(iterables, is_pickled=is_pickled, shares_values=shares_values, on_copy=note)
+    originals = Originals()
+    steady_iterables = steady(iterables, is_pickled=is_pickled, shares_values=shares_values, originals=originals)
     if width == 1:
         found: Iterable[Any] = steady_iterables[0]
     else:
@@ -96,7 +90,7 @@ def read_arguments(
         values.clear()  # The traceback keeps this frame.
         raise too_many_calls(most)
     try:
-        return FlatArguments(originals_if_unchanged(values, noted), width), failure
+        return FlatArguments(originals.restored(values), width), failure
     finally:
         del failure  # Its traceback refers to this frame.
 
@@ -185,14 +179,16 @@ def _changes_nothing(items: Any) -> bool:
 class _Copies:
     """Copies items. An object that occurs again and has not changed gets the same copy, so that it is sent once."""
 
-    def __init__(self, is_pickled: bool, on_copy: OnCopy | None) -> None:
-        self._on_copy = on_copy
+    def __init__(self, is_pickled: bool, originals: Originals | None) -> None:
+        self._originals = originals
         self._is_pickled = is_pickled
-        self._last: OrderedDict[int, tuple[Any, Any]] = OrderedDict()
+        self._last: OrderedDict[int, tuple[Any, Any]] = OrderedDict() if originals is None else originals.recent
 
     def of(self, items: Iterator[Any]) -> Iterator[Any]:
         for item in items:
-            yield item if type(item) in IMMUTABLE else self.copy(item)
+            copy = item if type(item) in IMMUTABLE else self.copy(item)
+            del item  # `Originals` counts the references to it.
+            yield copy
 
     def copy(self, value: Any) -> Any:
         if type(value) in IMMUTABLE or type(value) is CallFuture:
@@ -209,8 +205,8 @@ class _Copies:
         memo = SubmittedMemo()
         memo.is_pickled = self._is_pickled
         copy = copied(value, memo)
-        if self._on_copy is not None and copy is not value:
-            self._on_copy(copy, value)
+        if self._originals is not None and copy is not value:
+            self._originals.note(copy, value)
         self._last[id(value)] = value, copy  # The original, so that no other object gets its id.
         if len(self._last) > _REPEATED:
             self._last.popitem(last=False)

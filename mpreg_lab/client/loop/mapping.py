@@ -27,7 +27,7 @@ from mpreg_lab.client.calls.advice import advise
 from mpreg_lab.client.calls.futures import futures_in
 from mpreg_lab.client.calls.inputs import read_arguments, steady, unpacked
 from mpreg_lab.client.calls.progress import Progress
-from mpreg_lab.client.calls.shared_inputs import LostChanges
+from mpreg_lab.client.calls.shared_inputs import Originals
 from mpreg_lab.client.calls.submitter import Submitter, with_futures_as_references, with_keys
 from mpreg_lab.client.history import keep_failure
 from mpreg_lab.client.runs.failed_items import results_note, set_note
@@ -265,7 +265,9 @@ class Mapping:
         self._finalizer: weakref.finalize[..., MapResults] | None = None
         self._iterables = iterables
         self._cookies: CookieWatch | None = None
-        self._lost_changes: LostChanges | None = None
+        self._originals = Originals()
+        self._has_lent_items = False
+        """Whether an iterator could change the item of a call. It then continues only when all calls have ended."""
 
     def start(self) -> MapResults:
         """Add all calls, or as many as the buffer has room for."""
@@ -289,11 +291,10 @@ class Mapping:
                 self._packed_s = runtime.process_time() - before_s
                 self.close()
             else:
-                lost = self._lost_changes = LostChanges(self._buffered)
-                inputs = steady(iterables, is_pickled=is_pickled, shares_values=shares_values, on_copy=lost.note)
+                inputs = steady(
+                    iterables, is_pickled=is_pickled, shares_values=shares_values, originals=self._originals
+                )
                 self._unread = zip(*inputs, strict=False)
-                if shares_values and not is_pickled:
-                    self._unread = lost.watching(self._unread)
                 self._read(self._buffered)
         except BaseException:
             self.cancel()
@@ -349,12 +350,12 @@ class Mapping:
                 self._passed += len(keys)
                 if is_own(run) and not self._ranges and self._settings.progress:
                     self._advise(run.record)
-            if self._lost_changes is not None:
-                self._lost_changes.check()
+            self._originals.warn_of_lost_changes()
             if self._error is not None:
                 raise self._error
         finally:
-            self._unread = self._error = self._lost_changes = None
+            self._unread = self._error = None
+            self._originals = Originals()
             if self._cookies is not None:
                 self._cookies.end()
             for run in self._watched:
@@ -440,6 +441,7 @@ class Mapping:
 
     def _read(self, count: int) -> None:
         assert self._unread is not None
+        self._originals.warn_of_lost_changes()
         calls: list[tuple[Any, ...]] = []
         try:
             calls += islice(self._unread, count)
@@ -448,7 +450,10 @@ class Mapping:
                 raise
             self._error = error  # As in a loop, the items before it have their results.
         if calls:
-            self._add(FlatArguments(list(chain.from_iterable(calls)), len(calls[0])))
+            self._has_lent_items = self._originals.are_held_elsewhere()
+            values = self._originals.restored(list(chain.from_iterable(calls)))
+            self._originals.watch_copies()
+            self._add(FlatArguments(values, len(calls[0])))
         if len(calls) < count:
             self.close()
 
@@ -456,10 +461,12 @@ class Mapping:
         self._room += 1
         if self._room < self._refill or self._stopped_after:
             return
-        self._room = 0
+        if self._has_lent_items and self._room != self._buffered:
+            return
+        room, self._room = self._room, 0
         try:
             self._client.check_accepts_calls()
-            self._read(self._refill)
+            self._read(room)
         except Exception as error:  # noqa: BLE001  # raised after the results of the calls that have begun
             self._error = error
             self.close()

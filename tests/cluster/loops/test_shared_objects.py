@@ -1,9 +1,11 @@
 """On threads, calls change the caller's objects with `share_values=True`, or a warning says that they have not."""
 
 import queue
+import threading
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
 
 import numpy as np
 import pandas as pd
@@ -199,18 +201,75 @@ def test_an_expression_may_change_what_it_has_yielded(sharing):
     assert list(sharing.map(len, (seen.append(number) or seen for number in range(6)))) == [1, 2, 3, 4, 5, 6]
 
 
-def test_a_generator_gives_its_own_objects_except_with_a_buffer_which_warns(sharing):
-    def numbered(records):
-        yield from enumerate(records)
+@pytest.mark.parametrize("buffer", [{}, {"buffersize": 1}, {"buffersize": 3}, {"buffersize": 2, "chunksize": 2}])
+def test_a_generator_gives_its_own_objects_except_for_those_that_it_changes(sharing, buffer):
+    def jobs(records, log):
+        state = [0]
+        for number, record in enumerate(records):
+            state[0] = max(0, number - 5)
+            yield {"record": record}, state, log
 
-    records = [{} for _ in range(8)]
-    list(sharing.map(lambda pair: mark(pair[1]), numbered(records)))
-    assert records == [{"done": True}] * 8
+    def work(job):
+        wrapper, state, log = job
+        mark(wrapper["record"])
+        log.append(id(wrapper["record"]))
+        return state
 
-    for changed in (0, 7):
-        records = [{"done": number != changed} for number in range(8)]
-        with pytest.warns(CopyWarning, match="buffersize") as warned:
-            list(sharing.map(lambda pair: mark(pair[1]), numbered(records), buffersize=2))
+    records, log = [{} for _ in range(11)], []
+
+    states = list(sharing.map(work, jobs(records, log), **buffer))
+
+    assert states == [[max(0, number - 5)] for number in range(11)]
+    assert records == [{"done": True}] * 11
+    assert sorted(log) == sorted(map(id, records))
+
+
+def test_calls_with_the_objects_of_a_generator_run_together_and_within_the_buffer(sharing):
+    together = threading.Barrier(3)
+    made = []
+
+    def endless():
+        while True:
+            made.append({})
+            yield made[-1]
+
+    def work(record):
+        together.wait(60)
+        mark(record)
+
+    results = sharing.map(work, islice(endless(), 9), buffersize=3)
+
+    for used, _ in enumerate(results, 1):
+        assert made[used - 1] == {"done": True}
+        assert len(made) <= used + 3
+    assert len(made) == 9
+
+
+@pytest.mark.parametrize("make", [str, lambda number: {"parts": [number]}, lambda number: (number, [])])
+def test_a_generator_that_keeps_no_item_is_read_while_calls_run(sharing, make):
+    is_read = threading.Event()
+
+    def items():
+        yield from map(make, range(2))
+        is_read.set()
+        yield make(2)
+
+    def work(item):
+        return item != make(1) or is_read.wait(60)
+
+    assert list(sharing.map(work, items(), buffersize=2)) == [True] * 3
+
+
+def test_one_warning_names_the_changes_of_calls_to_an_object_that_the_generator_reuses(sharing):
+    def reusing():
+        record = {}
+        for number in range(8):
+            record["number"] = number
+            yield record
+
+    for buffersize in (2, 20):
+        with pytest.warns(CopyWarning, match="Yield a new object") as warned:
+            list(sharing.map(mark, reusing(), buffersize=buffersize))
         assert len(warned) == 1
 
 
