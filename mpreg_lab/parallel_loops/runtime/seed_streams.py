@@ -23,14 +23,19 @@ def seed_of_next_loop(seed: int) -> int:
 
 
 class SeedStreams:
-    """The streams of one execution of a cell. The notebook's generators have theirs until `close`."""
+    """The streams of one execution of a cell. The notebook's generators have theirs until `close`.
 
-    def __init__(self, seed: int) -> None:
+    Args:
+        seeded_before: The modules whose generators the user has seeded. The notebook continues their numbers.
+    """
+
+    def __init__(self, seed: int, seeded_before: Collection[str]) -> None:
         self._seed = seed
         self._loops = count()
         self._restore: dict[str, Callable[[], None]] = {}
+        unseeded = [name for name in GLOBAL_GENERATORS if name not in seeded_before]
         # The cell may be the one that imports a library.
-        self._on_import = Patches({name: functools.partial(self._seed_here, name) for name in GLOBAL_GENERATORS})
+        self._on_import = Patches({name: functools.partial(self._seed_here, name) for name in unseeded})
         self._on_import.hold(self)
         _open.append(self)
 
