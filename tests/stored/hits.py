@@ -15,7 +15,11 @@ import zipfile
 from pathlib import Path
 
 HERE = Path(__file__).parent
-FOLDERS = {"cached_work.py": HERE / "fixtures" / "hits", "cached_iterations.py": HERE / "fixtures" / "iterations"}
+FOLDERS = {
+    "cached_work.py": HERE / "fixtures" / "hits",
+    "cached_iterations.py": HERE / "fixtures" / "iterations",
+    "cached_assignments.py": HERE / "fixtures" / "assignments",
+}
 WAYS = ("threads", "processes")
 # Keys contain the build of Python and the versions of libraries. These must not decide the test, also on the nodes.
 _SITE = """

@@ -32,6 +32,10 @@ def test_the_cached_iterations_of_a_release_are_hits(release, way, tmp_path):
     assert_hits("cached_iterations.py", release, way, tmp_path)
 
 
+def test_cached_iterations_are_hits_after_assignments_to_libraries(tmp_path):
+    assert_hits("cached_assignments.py", "1be54e67", "processes", tmp_path)
+
+
 def test_a_new_field_or_event_of_cached_iterations_gets_a_new_format():
     assert (FORMAT, len(BatchResult._fields), len(Outside._fields), max(Event)) == (2, 11, 5, 16)
     assert f"format-{FORMAT}" in WITH_ITERATIONS

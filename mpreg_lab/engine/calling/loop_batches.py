@@ -6,6 +6,8 @@ from abc import ABC, abstractmethod
 from types import FunctionType
 from typing import Any
 
+from mpreg_lab.engine.settings.loop_settings import Assigned
+
 
 class LoopBatch(ABC):
     """The base of `parallel_loops.worker.work.Batch`, which is above the level of the cache."""
@@ -15,5 +17,9 @@ class LoopBatch(ABC):
         """Return the values that count as the arguments of a call do. They can name files."""
 
     @abstractmethod
-    def earlier_call(self, function: FunctionType) -> tuple[FunctionType, LoopBatch] | None:
-        """Return the function and the batch as release 0.6.0 made them. None: they are the same."""
+    def earlier_call(self, function: FunctionType, assigned: list[Assigned]) -> tuple[FunctionType, LoopBatch] | None:
+        """Return the function and the batch as release 0.6.0 made them. None: they are the same, or not known.
+
+        Args:
+            assigned: What the notebook has assigned to libraries.
+        """

@@ -55,12 +55,11 @@ def settings_in_key(settings: str, libraries: Collection[str]) -> str:
     return json.dumps(kept) if kept else ""
 
 
-def settings_in_earlier_key(settings: str) -> str | None:
-    """Return what counted for release 0.6.0. None: its key had assigned values, and is not looked up."""
+def settings_in_earlier_key(settings: str) -> tuple[str, list[Assigned]]:
+    """Return the settings that counted for release 0.6.0, and the assignments, which were a part of its function."""
     found = json.loads(settings or "{}")
-    if found.pop(OF_LOOP, {}).get("assigned"):
-        return None
-    return json.dumps(found) if found else ""
+    assigned = [Assigned(*each) for each in found.pop(OF_LOOP, {}).get("assigned", ())]
+    return json.dumps(found) if found else "", assigned
 
 
 def library_of(setting: str) -> str:

@@ -304,10 +304,10 @@ class CachedCall:
     def _earlier_key_of_batch(self, batch: LoopBatch) -> str:
         """For 0.6.0, all settings count for an iteration, and so does the place of a counter in its cell."""
         assert self._key is not None
-        settings = settings_in_earlier_key(self._settings)
+        settings, assigned = settings_in_earlier_key(self._settings)
         function = next(filter(is_checked, self._key.references), None)
-        call = None if function is None else batch.earlier_call(function)
-        if settings is None or (call is None and settings == self._settings):
+        call = None if function is None else batch.earlier_call(function, assigned)
+        if call is None and (assigned or settings == self._settings):
             return ""
         read = read_arguments(self._call, self._function, self._values, shared=self._shared)
         read.found.update(zip(list(read.found), map(fingerprint, call or ()), strict=False))

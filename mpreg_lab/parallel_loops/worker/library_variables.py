@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from base64 import b64decode
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -40,10 +41,22 @@ def with_assigned() -> Iterator[None]:
         yield
 
 
-def _assign(assigned: Assigned, stack: ExitStack, module: Any) -> Iterable[Patch]:
+def in_earlier_plan(assigned: list[Assigned]) -> tuple[tuple[Any, str, Any], ...] | None:
+    """Return `Plan.of_libraries` as release 0.6.0 had it. None: that needs a library which is not imported here."""
+    try:
+        return tuple(_loaded(each, sys.modules[each.module]) for each in assigned)
+    except Exception:  # noqa: BLE001  # Unpickling can raise anything. The iteration is then computed.
+        return None
+
+
+def _loaded(assigned: Assigned, module: Any) -> tuple[Any, str, Any]:
+    """Return the owner of the attribute, its name and its value."""
     *path, name = assigned.path.split(".")
-    owner = reduce(getattr, path, module)
-    value = load_with(b64decode(assigned.pickled), ())
+    return reduce(getattr, path, module), name, load_with(b64decode(assigned.pickled), ())
+
+
+def _assign(assigned: Assigned, stack: ExitStack, module: Any) -> Iterable[Patch]:
+    owner, name, value = _loaded(assigned, module)
     with _lock:
         if isinstance(owner, type | ModuleType):
             original = vars(owner).get(name, _ABSENT)

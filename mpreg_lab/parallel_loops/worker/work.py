@@ -12,6 +12,7 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.loop_batches import LoopBatch
 from mpreg_lab.engine.output import current_output
+from mpreg_lab.engine.settings.loop_settings import Assigned
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.engine.tracking.network_errors import noticing_network_errors
 from mpreg_lab.engine.tracking.outside import Outside
@@ -21,7 +22,7 @@ from mpreg_lab.values.packing.error_pickling import message_of, notes_of
 from mpreg_lab.view.formats.values import item_text
 from mpreg_lab.workflow.steps.blocks import with_globals
 
-from .library_variables import with_assigned
+from .library_variables import in_earlier_plan, with_assigned
 from .loaded import LoadedWork, running
 from .own_items import OwnItems
 from .places import Path, Places, follow, is_constant, is_same_state, shallow_state
@@ -93,11 +94,16 @@ class Batch(LoopBatch):
     def arguments(self) -> list[Any]:
         return [value for inputs in self.inputs for value in inputs.values()]
 
-    def earlier_call(self, function: FunctionType) -> tuple[FunctionType, Batch] | None:
+    def earlier_call(self, function: FunctionType, assigned: list[Assigned]) -> tuple[FunctionType, Batch] | None:
         names = dict(self.mpreg_hints.earlier_names)
-        if not names:
+        of_libraries = in_earlier_plan(assigned)
+        if of_libraries is None or not (names or of_libraries):
             return None
-        earlier = FunctionType(_renamed(function.__code__, names), function.__globals__, function.__name__)
+        variables = function.__globals__.copy()
+        for name, value in variables.items():
+            if type(value) is Plan:
+                variables[name] = value._replace(of_libraries=of_libraries)
+        earlier = FunctionType(_renamed(function.__code__, names), variables, function.__name__)
         vars(earlier).update(vars(function))
         inputs = [{names.get(name, name): value for name, value in each.items()} for each in self.inputs]
         return earlier, Batch(inputs, self.wants_temporaries)
