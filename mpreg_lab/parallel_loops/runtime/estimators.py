@@ -3,11 +3,14 @@
 As a loop, they begin in the notebook, and get the checks of any work: a task that draws from a seeded generator or
 changes a variable runs in order. A backend of joblib would have no such checks, and its `n_jobs` would also change how
 forests add up their predictions.
+
+This replaces private names of scikit-learn. Where they do not have the expected form, a call runs as it is.
 """
 
 from __future__ import annotations
 
 import ast
+import inspect
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
@@ -74,6 +77,8 @@ def with_parallel_tasks(function: FunctionType, cell: CallingCell) -> Callable[.
     # On threads, draws from a seeded generator could not be repeated.
     if function.__name__ not in _CALLS or _has_backend() or cell.options.runs_here(cell.notebook):
         return None
+    if not hasattr(sys.modules.get("numpy.random"), "get_bit_generator"):  # It is new in NumPy 1.24.
+        return None
     return partial(_run, function, cell)
 
 
@@ -98,9 +103,10 @@ def _run(function: FunctionType, cell: CallingCell, /, *args: Any, **kwargs: Any
 
 def _has_backend() -> bool:
     """Whether a `parallel_config` of the user is in force."""
-    module = sys.modules["joblib.parallel"]
+    module = sys.modules.get("joblib.parallel")
     default = getattr(module, "default_parallel_config", None)
-    return default is None or getattr(module._backend, "config", default) != default
+    state = getattr(module, "_backend", None)
+    return default is None or state is None or getattr(state, "config", default) != default
 
 
 def _unconfigured_call() -> _Call | None:
@@ -108,7 +114,10 @@ def _unconfigured_call() -> _Call | None:
     call = _call.get()
     if call is None or _has_backend() or not hasattr(type(call.subject), "get_params"):
         return None
-    parameters = call.subject.get_params()
+    try:
+        parameters = call.subject.get_params()
+    except Exception:  # noqa: BLE001  # A class of the user need not support it, as long as nothing clones it.
+        return None
     has_jobs = any(name.endswith("n_jobs") and value is not None for name, value in parameters.items())
     has_callbacks = any(getattr(part, "_skl_callbacks", None) for part in (call.subject, *parameters.values()))
     return None if has_jobs or has_callbacks else call
@@ -121,33 +130,42 @@ class _Parts(int):
     """A number of jobs that the user has not asked for."""
 
 
-def _partition(original: Callable[..., Any], estimators: int, n_jobs: int | None) -> Any:
+def _partition(original: Callable[..., Any], n_estimators: int, n_jobs: int | None) -> Any:
     caller = sys._getframe(1)
     is_fit = caller.f_code.co_name == "_fit" and not getattr(caller.f_locals.get("self"), "verbose", True)
     call = _unconfigured_call() if is_fit and n_jobs is None else None
     if call is None:
-        return original(estimators, n_jobs)
-    parts, *rest = original(estimators, _PARTS_PER_SLOT * call.cell.options.slots(call.cell.notebook))
+        return original(n_estimators, n_jobs)
+    parts, *rest = original(n_estimators, _PARTS_PER_SLOT * call.cell.options.slots(call.cell.notebook))
     return _Parts(parts), *rest
 
 
-def _parallel(original: Callable[..., Any], n_jobs: int | None = None, **options: Any) -> Any:
+def _parallel(original: Callable[..., Any], n_jobs: int | None = None, *args: Any, **options: Any) -> Any:
     if isinstance(n_jobs, _Parts):
         n_jobs = None
-    plain = original(n_jobs=n_jobs, **options)
+    plain = original(n_jobs, *args, **options)
     if _call.get() is None:
         return plain
     if n_jobs is not None and sys._getframe(1).f_globals["__name__"].startswith("sklearn.model_selection"):
         _call.set(None)  # It holds for the tasks inside these too.
-    is_special = n_jobs is not None or any(map(options.get, ("require", "verbose", "return_as")))
+    others = [value for name, value in options.items() if name not in ("prefer", "pre_dispatch")]
+    is_special = n_jobs is not None or any((*args, *others))
     call = None if is_special else _unconfigured_call()
     return plain if call is None else _Parallel(plain, call)
 
 
 def _patches_of(module: Any) -> Iterator[Patch]:
     yield Patch(module, "Parallel", lambda original: partial(_parallel, original))
-    if module.__name__.endswith("_bagging"):
-        yield Patch(module, "_partition_estimators", lambda original: partial(_partition, original))
+    if module.__name__.endswith("_bagging") and hasattr(module, "Parallel"):
+        yield Patch(module, "_partition_estimators", _with_more_parts)
+
+
+def _with_more_parts(original: Callable[..., Any]) -> Callable[..., Any]:
+    is_known = type(original) is FunctionType and [*inspect.signature(original).parameters] == [
+        "n_estimators",
+        "n_jobs",
+    ]
+    return partial(_partition, original) if is_known else original
 
 
 _PATCHES = Patches({f"sklearn.{name}": _patches_of for name in _MODULES})
@@ -159,6 +177,9 @@ class _Parallel:
     def __init__(self, plain: Callable[[Iterable[_Task]], list[Any]], call: _Call) -> None:
         self._plain = plain
         self._call = call
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._plain, name)
 
     def __enter__(self) -> _Parallel:
         return self
@@ -174,7 +195,8 @@ class _Parallel:
             rest = iter(tasks)
             while True:
                 ahead, has_drawn = _read_ahead(rest)
-                if has_drawn or len(ahead) < 2 or len({task[0].function for task in ahead}) > 1:
+                functions = {getattr(task[0], "function", None) for task in ahead}
+                if has_drawn or len(ahead) < 2 or len(functions) > 1 or None in functions:
                     return results + self._plain(chain(ahead, rest))
                 results += self._in_loop(ahead)
         finally:
