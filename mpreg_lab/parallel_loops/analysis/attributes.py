@@ -11,7 +11,7 @@ import ast
 import inspect
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from types import FunctionType, MethodType
+from types import FunctionType
 from typing import Any
 
 from mpreg_lab.cells.reading.trees import copied_tree
@@ -33,12 +33,18 @@ class Attribute:
 
     Attributes:
         noted: The attributes of the owner from which the value was made.
+        is_property: Whether the value is a stand-in for the owner, because each use must compute the attribute.
     """
 
     owner: Any
     name: str
     value: Any
     noted: dict[str, Any]
+    is_property: bool
+
+    def present_value(self) -> Any:
+        """Return what its variable means if it is outdated."""
+        return self.owner if self.is_property else getattr(self.owner, self.name)
 
     @property
     def is_outdated(self) -> bool:
@@ -73,7 +79,8 @@ def with_attributes(loop: ast.For, objects: Mapping[str, Any]) -> tuple[ast.For,
             if node.attr in attributes:
                 variable = f"{name}.{node.attr}"
                 found[variable] = attributes[node.attr]
-                replaced[node] = ast.copy_location(ast.Name(variable, ast.Load()), node)
+                part = node.value if found[variable].is_property else node
+                replaced[part] = ast.copy_location(ast.Name(variable, ast.Load()), node)
     return (copied_tree(loop, replaced) if replaced else loop), found
 
 
@@ -88,15 +95,14 @@ def _separable(owner: Any, nodes: Sequence[ast.Attribute]) -> dict[str, Attribut
         value = _stored(owner, name)
         if each.assigned or each.read & assigned or value is _ABSENT:
             continue
+        is_property = type(value) is property and _is_descriptor(owner, name)
         if _is_descriptor(owner, name):
-            if isinstance(value, property) or _overrides(type(owner), _HOOKS_OF_COPIES):
+            if _overrides(type(owner), _HOOKS_OF_COPIES):
                 continue
-            value = getattr(owner, name)
-            if isinstance(value, MethodType) and value.__self__ is owner:
-                stand_in = object.__new__(type(owner))
-                vars(stand_in).update({key: part for key, part in vars(owner).copy().items() if key in each.read})
-                value = MethodType(value.__func__, stand_in)
-        found[name] = Attribute(owner, name, value, {key: _stored(owner, key) for key in each.read})
+            stand_in = object.__new__(type(owner))
+            vars(stand_in).update({key: part for key, part in vars(owner).copy().items() if key in each.read})
+            value = stand_in if is_property else getattr(stand_in, name)
+        found[name] = Attribute(owner, name, value, {key: _stored(owner, key) for key in each.read}, is_property)
     return found
 
 
@@ -110,19 +116,48 @@ def _follow(owner: Any, name: str, how: ast.expr_context, uses: _Uses) -> None:
     if name in uses.read:
         return
     uses.read.add(name)
-    value = _stored(owner, name)
-    if not _is_descriptor(owner, name) or type(value) in (staticmethod, classmethod):
+    if _is_descriptor(owner, name):
+        _follow_method(owner, _stored(owner, name), uses)
+
+
+def _follow_method(owner: Any, value: Any, uses: _Uses) -> None:
+    if type(value) in (staticmethod, classmethod):
         return
     method = value.fget if type(value) is property else value
     if not isinstance(method, FunctionType) or not is_own_function(method):
         raise _PassedOnError
     code = method.__code__
     source = source_of(code)
-    # The cell of the class is there for `super()`.
-    if source is None or not code.co_argcount or "__class__" in code.co_freevars or frame_reader_in(source.definition):
+    if source is None or not code.co_argcount or frame_reader_in(source.definition):
         raise _PassedOnError
     for node in _attributes_in(source.definition.body, code.co_varnames[0]):
         _follow(owner, source.mangled(node.attr), node.ctx, uses)
+    for name in _taken_from_super(source.definition):
+        _follow_method(owner, _inherited(type(owner), method, source.mangled(name)), uses)
+
+
+def _taken_from_super(definition: ast.FunctionDef) -> list[str]:
+    """Return each name in a `super().name`. Raises _PassedOnError if `super` has other uses."""
+    names = []
+    mentions = 0
+    for node in ast.walk(definition):
+        match node:
+            case ast.Attribute(ast.Call(ast.Name("super"), []), name):
+                names.append(name)
+            case ast.Name("super"):
+                mentions += 1
+    if mentions > len(names):
+        raise _PassedOnError
+    return names
+
+
+def _inherited(kind: type, method: FunctionType, name: str) -> Any:
+    """Return what `super().name` finds in a method, for an object of some class. None: nothing."""
+    cell = dict(zip(method.__code__.co_freevars, method.__closure__ or (), strict=True)).get("__class__")
+    if cell is None or cell.cell_contents not in kind.__mro__:
+        return None
+    bases = kind.__mro__[kind.__mro__.index(cell.cell_contents) + 1 :]
+    return next((vars(base)[name] for base in bases if name in vars(base)), None)
 
 
 def _attributes_in(code: Sequence[ast.AST], variable: str) -> list[ast.Attribute]:
@@ -154,4 +189,6 @@ def _is_descriptor(owner: Any, name: str) -> bool:
 
 
 def _overrides(kind: type, names: Sequence[str]) -> bool:
-    return any(name in vars(base) for base in kind.__mro__[:-1] for name in names)
+    # The hooks of `BaseEstimator` only add its version to whatever attributes there are.
+    bases = [base for base in kind.__mro__[:-1] if module_of(base) != "sklearn.base"]
+    return any(name in vars(base) for base in bases for name in names)

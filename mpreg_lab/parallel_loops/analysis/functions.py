@@ -13,15 +13,15 @@ from dataclasses import replace
 from types import CodeType
 from typing import Any
 
-from mpreg_lab.cells.reading.scopes import Definition, outer_names
+from mpreg_lab.cells.reading.scopes import Definition
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 
+from .closures import captured_around, is_within, kept_in
 from .division import obstacle_in
 from .liveness import bound_by
 from .rewriting import RETURNED, WrittenLoop, place_of, rewrite
 from .sources import Source, source_of
-from .variables import is_used_at_once
 
 _SEE_THE_FRAME = ("locals", "vars", "eval", "exec", "breakpoint", "get_ipython")
 
@@ -44,7 +44,7 @@ def rewritten_code(code: CodeType, register: Callable[[WrittenLoop], int], calle
     if name := frame_reader_in(source.definition):
         raise NotRewrittenError(f"uses {name}(), which can reach any variable")
     body = ast.Module(copied_tree(source.definition.body), [])
-    body = rewrite(body, lambda loop: register(_in_function(loop, source)), callees, is_function=True)
+    body = rewrite(body, lambda loop: register(_in_function(loop, source)), callees, _local_names(source))
     try:
         return source.compiled(body.body)
     except SyntaxError:
@@ -58,6 +58,16 @@ def frame_reader_in(definition: ast.FunctionDef) -> str:
             case ast.Call(ast.Name(name), arguments) if name in _SEE_THE_FRAME and not (name == "vars" and arguments):
                 return name
     return ""
+
+
+def _local_names(source: Source) -> frozenset[str]:
+    """Since Python 3.12, the code also lists the variables of comprehensions, which hide no global ones."""
+    code, definition = source.code, source.definition
+    bound = {node.arg for node in ast.iter_child_nodes(definition.args) if isinstance(node, ast.arg)}
+    bound.update(*map(bound_by, definition.body))
+    levels = [node for node in ast.walk(definition) if isinstance(node, ast.comprehension)]
+    inlined = {name for level in levels for name in bound_by(level.target)} - bound
+    return (frozenset((*code.co_varnames, *code.co_cellvars)) - inlined).union(code.co_freevars)
 
 
 def _in_function(loop: WrittenLoop, source: Source) -> WrittenLoop:
@@ -97,12 +107,10 @@ class _SpelledOut(ast.NodeTransformer):
 
 def _obstacles(loop: ast.For, source: Source, *, is_statement: bool) -> Iterator[Reason]:
     definition = source.definition
-    for statement in loop.body:
-        for node in ast.walk(statement):
-            if isinstance(node, Definition | ast.GeneratorExp) and not is_used_at_once(node, statement):
-                yield Reason(node.lineno, "defines a function that may outlive its iteration", Cause.CLOSURE)
-            elif isinstance(node, ast.Return):
-                yield Reason(node.lineno, "can end the loop with return", Cause.BREAK)
+    for function in kept_in(loop, source):
+        yield Reason(function.lineno, "defines a function that may outlive its iteration", Cause.CLOSURE)
+    for statement in _returns_in(loop):
+        yield Reason(statement.lineno, "can end the loop with return", Cause.BREAK)
     assigned = bound_by(loop)
     used = assigned | {node.id for node in ast.walk(loop) if isinstance(node, ast.Name)}
     for name in sorted(used):
@@ -110,14 +118,11 @@ def _obstacles(loop: ast.For, source: Source, *, is_statement: bool) -> Iterator
             yield Reason(0, f"uses {name!r}, whose name is private to its class")
     if not is_statement:
         assigned = {node.target.id for node in ast.walk(loop) if isinstance(node, ast.NamedExpr)}
-    shared: set[str] = set()
+    shared = captured_around(loop, definition)
     for node in ast.walk(definition):
         if isinstance(node, ast.Global):
             shared.update(node.names)
-        elif isinstance(node, Definition | ast.GeneratorExp | ast.ClassDef) and node is not definition:
-            if not is_used_at_once(node, definition):
-                shared |= outer_names(node)
-        elif not is_statement and isinstance(node, ast.Name) and not _is_within(node, loop):
+        elif not is_statement and isinstance(node, ast.Name) and not is_within(node, loop):
             shared.add(node.id)
     shared &= assigned
     outermost = next(scope for scope in (*source.around, definition) if not isinstance(scope, ast.ClassDef))
@@ -128,6 +133,9 @@ def _obstacles(loop: ast.For, source: Source, *, is_statement: bool) -> Iterator
         yield Reason(0, f"shares the variable {name!r} with code outside of the loop", Cause.GLOBAL)
 
 
-def _is_within(node: ast.expr, loop: Any) -> bool:
-    begin, end = (loop.lineno, loop.col_offset), (loop.end_lineno, loop.end_col_offset)
-    return begin <= (node.lineno, node.col_offset) < end
+def _returns_in(code: ast.AST) -> Iterator[ast.Return]:
+    for node in ast.iter_child_nodes(code):
+        if isinstance(node, ast.Return):
+            yield node
+        elif not isinstance(node, Definition):
+            yield from _returns_in(node)

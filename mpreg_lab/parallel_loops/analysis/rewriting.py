@@ -26,12 +26,14 @@ from __future__ import annotations
 import ast
 import builtins
 import copy
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cached_property
 from types import CodeType
 from typing import Any, Literal, cast
 
-from mpreg_lab.cells.reading.scopes import Definition
+from mpreg_lab.cells.reading.scopes import Definition, free_names
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.support.parsing import parse_module
@@ -53,6 +55,7 @@ _DEEPEST = 4
 METHODS = ("apply", "map", "applymap", "progress_apply", "progress_map", "progress_applymap")
 _USE_ALL_ITEMS = ("sum", "list", "tuple", "set", "dict", "sorted", "min", "max", "Counter")
 _METHODS_THAT_USE_ALL = ("join", "concat", "DataFrame", "Series")
+_RUN_TEXTS = ("query", "eval", "sql", "execute")
 _PASS_ITEMS_ON = ("enumerate", "zip")
 _Comprehension = ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp
 
@@ -66,6 +69,7 @@ class WrittenLoop:
         obstacle: What keeps it in order in any case.
         function: The code of the function that has it. None: the cell has it.
         library_call: The function of a library whose tasks are its items.
+        local_names: The variables of its function that the loop can see.
     """
 
     kind: Literal["for", "while", "comprehension", "method"]
@@ -73,6 +77,7 @@ class WrittenLoop:
     obstacle: Reason | None = None
     function: CodeType | None = None
     library_call: str = ""
+    local_names: frozenset[str] = frozenset()
 
     @property
     def title(self) -> str:
@@ -123,16 +128,19 @@ def _text(target: ast.expr) -> str:
 
 
 def rewrite(
-    cell: ast.Module, register: Callable[[WrittenLoop], int], callees: int | None = None, *, is_function: bool = False
+    cell: ast.Module,
+    register: Callable[[WrittenLoop], int],
+    callees: int | None = None,
+    local_names: frozenset[str] | None = None,
 ) -> ast.Module:
     """Return a cell with rewritten loops, except those inside functions and classes.
 
     Args:
         register: Receives each loop, and returns its number in SITES.
         callees: The number of the `Callees` in SITES. None: calls stay as they are.
-        is_function: Whether it is the body of a function.
+        local_names: The variables of the function whose body it is. None: it is a cell.
     """
-    rewriter = _Rewriter(register, callees, is_function=is_function)
+    rewriter = _Rewriter(cell, register, callees, local_names)
     rewritten: ast.Module = rewriter.with_callees(rewriter.visit(cell))
     return ast.fix_missing_locations(rewritten)
 
@@ -153,10 +161,18 @@ def has_plain_targets(loop: ast.For) -> bool:
 
 
 class _Rewriter(ast.NodeTransformer):
-    def __init__(self, register: Callable[[WrittenLoop], int], callees: int | None, *, is_function: bool) -> None:
+    def __init__(
+        self,
+        cell: ast.Module,
+        register: Callable[[WrittenLoop], int],
+        callees: int | None,
+        local_names: frozenset[str] | None,
+    ) -> None:
+        self._cell = cell
         self._register = register
         self._callees = callees
-        self._is_function = is_function
+        self._is_function = local_names is not None
+        self._local_names = local_names or frozenset()
         self._depth = 0
 
     def with_callees(self, code: Any) -> Any:
@@ -177,7 +193,7 @@ class _Rewriter(ast.NodeTransformer):
             for name, part in ast.iter_fields(code):
                 setattr(node, name, part if name == "annotation" else self.with_callees(part))
         if isinstance(node, ast.Call) and _may_be_of_user(node.func):
-            node.func = _at(node.func, _call(self._callees, "callee", node.func))
+            _redirect(node, self._callees, "callee")
         return node
 
     def visit(self, node: ast.AST) -> Any:
@@ -201,7 +217,7 @@ class _Rewriter(ast.NodeTransformer):
         obstacle = obstacle_in(node.body)
         if not has_plain_targets(node):
             obstacle = Reason(node.lineno, f"assigns each item to {ast.unparse(node.target)}", Cause.TARGET)
-        number = self._register(WrittenLoop("for", original, obstacle))
+        number = self._register(WrittenLoop("for", original, obstacle, local_names=self._local_names))
         self.generic_visit(node)
         items = self._sources(number, node.iter) if obstacle is None else node.iter
 
@@ -236,7 +252,7 @@ class _Rewriter(ast.NodeTransformer):
             node.args[0] = self._comprehension(items)
         if name in METHODS and isinstance(node.func, ast.Attribute) and function_in(node) is not None:
             number = self._register(WrittenLoop("method", original))
-            node.func = _at(node.func, _call(number, "method", node.func))
+            _redirect(node, number, "method")
         return node
 
     def _comprehension(self, node: _Comprehension) -> ast.expr:
@@ -244,21 +260,36 @@ class _Rewriter(ast.NodeTransformer):
         if loop is None:
             return node
         original = copied_tree(node)
-        number = self._register(WrittenLoop("comprehension", loop, obstacle_in(loop.body)))
+        # Since Python 3.12, a comprehension runs in the frame of its function, where a query finds any variable.
+        is_inlined = sys.version_info >= (3, 12) and not isinstance(node, ast.GeneratorExp)
+        in_texts = self._locals_in_texts if is_inlined else frozenset()
+        hidden = self._locals_in_texts - in_texts - bound_by(node) - {name.id for name in free_names(node)}
+        if hidden:  # The settings that the function makes in a library are found through its name.
+            hidden = hidden.difference(*(bound_by(part) for part in ast.walk(self._cell) if type(part) is ast.alias))
+        visible = self._local_names - hidden
+        number = self._register(WrittenLoop("comprehension", loop, obstacle_in(loop.body), local_names=visible))
         source = self._sources(number, self.visit(node.generators[0].iter))
         node.generators[0].iter = _at(node, ast.Name("<items>", ast.Load()))
         parameters = ast.arguments([], [ast.arg("<items>")], None, [], [], None, [])
         method = "generate" if isinstance(node, ast.GeneratorExp) else "collect"
-        versions: list[ast.expr] = [ast.Lambda(parameters, node)]
+        versions: list[ast.expr] = [ast.Lambda(parameters, _seeing(in_texts, node))]
         if bound_by(node):  # A lambda would keep these variables to itself, and a generator expression does not.
             level = ast.comprehension(ast.Name("<items>", ast.Store()), _call(number, "feed"), [], 0)
-            versions = [_call(number, "fed", ast.GeneratorExp(node, [level]))]
+            versions = [_call(number, "fed", ast.GeneratorExp(_seeing(in_texts, node), [level]))]
         elif len(node.generators) == 1:
             parts = {name: self.with_callees(part) for name, part in ast.iter_fields(node)}
-            versions.append(ast.Lambda(parameters, _at(node, type(node)(**parts))))
+            versions.append(ast.Lambda(parameters, _seeing(in_texts, _at(node, type(node)(**parts)))))
         call = _at(node, _call(number, method, source, *versions))
+        # Python gives a call the line in which the name of its method ends.
+        _at(ast.Pass(lineno=node.lineno, end_lineno=node.lineno, col_offset=0, end_col_offset=0), call.func)
         rewritten: ast.expr = _at(node, ast.IfExp(_is_brief(number), original, call))
         return rewritten
+
+    @cached_property
+    def _locals_in_texts(self) -> frozenset[str]:
+        if not self._local_names or any(getattr(node, "attr", "") in _RUN_TEXTS for node in ast.walk(self._cell)):
+            return self._local_names  # The text can come from anywhere.
+        return self._local_names & _names_in_texts(self._cell)
 
     def _sources(self, number: int, items: ast.expr) -> ast.expr:
         """Show the site what its items come from, so that it finds their number and their progress bar."""
@@ -285,9 +316,8 @@ def _as_loop(node: _Comprehension) -> ast.For | None:
     for part in inner:
         if isinstance(part, ast.Await) or getattr(part, "is_async", False) or getattr(part, "id", "") == "super":
             return None
-        # Libraries look for the names in a query among the local variables of their caller.
-        if isinstance(part, ast.Constant) and isinstance(part.value, str) and targets & {*names_in(part.value)}:
-            return None
+    if targets & _names_in_texts(node):
+        return None
     node = copied_tree(node)
     value = ast.Tuple([node.key, node.value], ast.Load()) if isinstance(node, ast.DictComp) else node.elt
     append = ast.Attribute(ast.Name(ADD, ast.Load()), "append", ast.Load())
@@ -304,6 +334,30 @@ def _as_loop(node: _Comprehension) -> ast.For | None:
         body = [_at(node, ast.For(level.target, level.iter, body, []))]
     loop: ast.For = ast.fix_missing_locations(body[0])
     return loop if has_plain_targets(loop) else None
+
+
+def _names_in_texts(code: ast.AST) -> set[str]:
+    """Libraries look for the names in a query or a formula among the local variables of their caller."""
+    values = [node.value for node in ast.walk(code) if isinstance(node, ast.Constant)]
+    return {name for value in values if isinstance(value, str) for name in names_in(value)}
+
+
+def _seeing(names: frozenset[str], value: ast.expr) -> ast.expr:
+    """Return an equal expression that brings some variables into the frame of its lambda, without reading them."""
+    if not names:
+        return value
+    variables = ast.Tuple([ast.Name(name, ast.Load()) for name in sorted(names)], ast.Load())
+    return ast.IfExp(ast.Constant(True), value, variables)
+
+
+def _redirect(call: ast.Call, number: int, method: str) -> None:
+    """Let a call ask an object of SITES what it should call."""
+    function: Any = call.func
+    if isinstance(call.func, ast.Attribute) and function.end_lineno != call.lineno:
+        # In a chain of methods, Python's tracebacks and warnings have the line of the method.
+        call.lineno = function.end_lineno
+        call.col_offset = max(0, function.end_col_offset - len(function.attr))
+    call.func = _at(function, _call(number, method, function))
 
 
 def _storing_names(expression: ast.expr) -> list[ast.stmt]:

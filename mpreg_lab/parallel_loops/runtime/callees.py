@@ -78,10 +78,11 @@ class Callees:
         if kind is partial:
             copy = self._copy_of(called.func)
             return called if copy is None else partial(copy, *called.args, **called.keywords)
-        if kind is type:
+        call = _member(kind, "__call__")
+        if call is type.__call__:
             copy = self._copy_of(_member(called, "__init__")) if called.__new__ is object.__new__ else None
             return called if copy is None else partial(_construct, called, copy)
-        copy = self._copy_of(_member(kind, "__call__"))
+        copy = self._copy_of(call)
         return called if copy is None else MethodType(copy, called)
 
     def _copy_of(self, function: Any) -> Callable[..., Any] | None:

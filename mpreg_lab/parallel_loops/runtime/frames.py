@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 from collections import ChainMap
 from collections.abc import Collection, Mapping
-from types import CodeType, FrameType
+from types import FrameType
 from typing import Any
 
 from mpreg_lab.parallel_loops.analysis.attributes import Attribute, with_attributes
@@ -28,7 +28,7 @@ class _Variables(dict[str, Any]):
         elif name in self._globals:
             return self._globals[name]
         elif (attribute := self.attributes.get(name)) is not None and attribute.is_outdated:
-            return getattr(attribute.owner, attribute.name)
+            return attribute.present_value()
         return super().__getitem__(name)
 
     def outdated(self) -> list[str]:
@@ -42,8 +42,7 @@ class FunctionFrame:
         is_read: Whether the dict has the newest values. Otherwise, the function has them.
     """
 
-    def __init__(self, frame: FrameType, code: CodeType, notebook: dict[str, Any]) -> None:
-        local_names = frozenset((*code.co_varnames, *code.co_cellvars, *code.co_freevars))
+    def __init__(self, frame: FrameType, local_names: frozenset[str], notebook: dict[str, Any]) -> None:
         self._frame = frame
         variables = self._variables = _Variables(frame.f_globals, local_names)
         self._scope = Scope(ScopeKind.FUNCTION, variables, frame.f_globals, notebook, local_names, variables.outdated)
@@ -51,7 +50,7 @@ class FunctionFrame:
 
     def _locals(self) -> dict[str, Any]:
         view = self._frame.f_locals
-        values = dict(view)
+        values = {name: value for name, value in view.items() if name in self._scope.local_names}
         if type(view) is dict and self._frame.f_trace is None:
             view.clear()  # Before Python 3.13, it is a snapshot that would keep the values alive.
         return values

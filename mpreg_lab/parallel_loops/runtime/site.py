@@ -314,7 +314,7 @@ class Site:
         if written.function is not None and written.obstacle is None and written.kind != "method":
             from .frames import FunctionFrame
 
-            function = FunctionFrame(frame, written.function, notebook)
+            function = FunctionFrame(frame, written.local_names, notebook)
             enclosing = function.present_scope
             if written.kind == "for":
                 node = function.separate_attributes(node)
@@ -341,9 +341,8 @@ class Site:
         self._cell.has_slow_loop |= loop.has_used_nodes or nest.is_explained
         if not loop.has_used_nodes and not self._options.always:
             self._rest_if_brief(now_s)
-        is_statement = self._written.kind in ("for", "while")
         if error is not None:
-            error.with_traceback(_as_in_python(error.__traceback__, is_statement=is_statement))
+            error.with_traceback(_as_in_python(error.__traceback__, self._written))
         if not loop.has_used_nodes and loop.reason is None:
             line = self._written.line
             self._cell.stayed_s[line] = self._cell.stayed_s.get(line, 0.0) + now_s - self._began_s
@@ -354,7 +353,7 @@ class Site:
             self._cell.count(loop.logbook.log, self._written.line)
         if error is not None and (stop := _stop_behind(error)) is not None:
             error.__cause__ = None  # It becomes the context of its cause.
-            raise stop.with_traceback(_as_in_python(stop.__traceback__, is_statement=is_statement)) from None
+            raise stop.with_traceback(_as_in_python(stop.__traceback__, self._written)) from None
 
     def _rest_if_brief(self, now_s: float) -> None:
         if self._written.function is None:
@@ -420,16 +419,20 @@ def _at_line(frame: FrameType, line: int) -> TracebackType | None:
     return None
 
 
-def _as_in_python(frames: TracebackType | None, *, is_statement: bool) -> TracebackType | None:
+def _as_in_python(frames: TracebackType | None, loop: WrittenLoop) -> TracebackType | None:
     """Return a traceback without our frames. Of those that stand for the cell, only the last stays."""
+    is_statement = loop.kind in ("for", "while")
     kept: list[TracebackType] = []
     while frames is not None:
         code = frames.tb_frame.f_code
         is_ours = str(frames.tb_frame.f_globals.get("__name__")).startswith(_OUR_MODULES)
-        is_ours |= code.co_name == ENTRANCE or (code.co_varnames[:1] == ("<items>",) and code.co_name == "<lambda>")
+        is_comprehension = code.co_varnames[:1] == ("<items>",) and code.co_name == "<lambda>"
+        # The frame around a comprehension only shows its first line.
+        is_further_down = loop.kind == "comprehension" and frames.tb_lineno > loop.line
+        is_ours |= code.co_name == ENTRANCE or (is_comprehension and frames.tb_lineno <= code.co_firstlineno)
         is_ours |= code.co_filename == contextmanager.__code__.co_filename and len(kept) <= 1
         is_cell = code.co_name == "<module>" and all(each.tb_frame.f_code.co_name == "<module>" for each in kept)
-        if is_cell and is_statement:
+        if is_cell and (is_statement or is_further_down):
             kept = [frames]
         elif is_statement and len(kept) == 1 and _is_stage_of(kept[0].tb_frame.f_code, code):
             kept = [_at_line(kept[0].tb_frame, frames.tb_lineno) or kept[0]]

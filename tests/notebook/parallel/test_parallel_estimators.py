@@ -58,6 +58,46 @@ def test_a_choice_of_the_user_wins(notebook):
         assert compare(notebook, call).here == 2, call
 
 
+def test_a_pipeline_whose_step_has_no_readable_parameters_is_fitted(notebook):
+    cell = """
+from sklearn.base import BaseEstimator
+from sklearn.pipeline import make_pipeline
+class Scale(BaseEstimator):
+    def __init__(self, factor): self._factor = factor
+    def fit(self, X, y): return self
+    def transform(self, X): return X * self._factor
+found = make_pipeline(Scale(2), RandomForestRegressor(2)).fit(X, y).predict(X)"""
+
+    compare(notebook, cell)
+
+
+def test_the_loop_of_an_own_estimator_is_parallel(notebook):
+    cell = """
+class Many(Ridge):
+    def member(self, k): return slow(k + self.alpha)
+    def fit(self):
+        self.members_ = []
+        for k in range(3): self.members_.append(self.member(k))
+many = Many()
+many.fit()"""
+
+    assert compare(notebook, cell).here == 0
+
+
+def test_a_version_with_other_private_functions_runs_as_it_is(notebook, monkeypatch):
+    import joblib
+    from sklearn.ensemble import _bagging
+    from sklearn.model_selection import _validation
+
+    partition = _bagging._partition_estimators
+    monkeypatch.setattr(_validation, "delayed", joblib.delayed)
+    monkeypatch.setattr(_validation, "Parallel", joblib.Parallel)
+    monkeypatch.setattr(_bagging, "_partition_estimators", lambda count, jobs, sizes=None: partition(count, jobs))
+
+    assert compare(notebook, "found = cross_val_score(Slow(), X, y, cv=2)").here == 2
+    assert compare(notebook, "found = BaggingRegressor(Slow(), 2).fit(X, y).predict(X)").here == 2
+
+
 def test_scikit_learn_is_unchanged_after_a_call_has_failed(notebook):
     from sklearn.model_selection import _validation
     from sklearn.utils.parallel import Parallel

@@ -86,12 +86,98 @@ PARALLEL = {
         f()
     """,
     "a deleted variable": "def f(y):\n  for x in range(2):\n    y = slow(x)\n    del y\n  return dir()\nf(1)",
+    "a global variable with the name of a comprehension's": """
+        def f():
+            sizes = [i + 1 for i in range(3)]
+            for size in sizes:
+                print(slow(size + i), i)
+        f()
+    """,
+    "a property and super in the methods that it calls": """
+        class Child(Study):
+            @property
+            def twice(self):
+                return 2 * self.k
+            def score(self, k):
+                return super().score(k) + 1
+            def run(self):
+                for k in range(3):
+                    self.results.append(self.score(k + self.twice))
+        child = Child()
+        child.run()
+    """,
+    "the constructor of an abstract base class": "import abc\nclass Child(Study, abc.ABC): pass\nchild = Child(3)",
+    "functions that end with their iteration": """
+        def f(out):
+            for k in range(3):
+                def loss(t):
+                    return slow(t + k)
+                shifted = lambda t: loss(t) + k
+                out.append(min(range(3), key=shifted))
+            return out
+        f([])
+    """,
+    "a lambda without variables": "def f():\n  return [slow(*map(lambda v: abs(v), [k])) for k in range(3)]\nf()",
+    "a closure below the loop": """
+        def f(total):
+            for k in range(3):
+                total += slow(k)
+            return lambda: total
+        f(0)()
+    """,
 }
 ONLY_EQUAL = {
     "a method that reads the results": "study.chained()",
     "an attribute with another name": "study.through(study)",
     "a closure over the item": "def f():\n  g = lambda: slow(x)\n  for x in range(3):\n    print(g())\nf()",
     "kept closures": "def f(out):\n  for x in range(3):\n    out.append(lambda: x)\n  x = 7\n  return out[0]()\nf([])",
+    "closures that leave their iteration": """
+        def f(out):
+            for k in range(3):
+                def kept():
+                    return slow(k)
+                out.append(kept)
+            k = 7
+            return out[0]()
+        def g(out):
+            for k in range(3):
+                def lazy():
+                    yield slow(k)
+                out.append(lazy())
+            k = 7
+            return next(out[0])
+        def h():
+            for k in range(3):
+                last = lambda: slow(k)
+                print(last())
+            k = 7
+            return last()
+        f([]), g([]), h()
+    """,
+    "a closure from the round before": """
+        def f(read):
+            for _ in range(2):
+                for k in range(3):
+                    print(slow(read()))
+                read = lambda: k
+        f(int)
+    """,
+    "a property and super that read what changes": """
+        class Child(Study):
+            @property
+            def size(self):
+                return len(self.results) + self.k
+            def next_score(self):
+                return super().next_score()
+            def run(self, alias):
+                for _ in range(3):
+                    self.results.append(slow(self.size))
+                for _ in range(3):
+                    print(slow(self.size))
+                    alias.k += 1
+        child = Child()
+        child.run(child), child.chained()
+    """,
     "global": "def f():\n  global i\n  for i in range(3):\n    print(scaled(1))\nf()",
     "nonlocal": """
         def f(n):
@@ -241,6 +327,40 @@ def test_a_traceback_has_the_functions_and_lines_of_python(notebook):
         assert parallel == plain
         frames = [frame for frame, _ in traceback.walk_tb(errors[1].__traceback__) if frame.f_code.co_name == "f"]
         assert [frame.f_lineno for frame in frames] == [dict(plain)["f"]]  # A kernel shows this line.
+
+
+@pytest.mark.parametrize("flags", ["", "--always"])
+def test_a_traceback_has_the_failing_line_of_a_long_expression(notebook, flags):
+    for value in (
+        "[\n slow(x)\n + 1 / x\n for x in (1, 0)\n]",
+        "[1 / slow(x)\n for x in (1, 0)]",
+        "('a'\n .upper()\n .index('b')\n .bit_length())",
+        "(pd.Series(['a'])\n .apply(int)\n .sum())",
+    ):
+        lines = []
+        for seen in notebook.both(f"def f():\n  return {value}", "f()", flags):
+            entries = traceback.extract_tb(seen.error.__traceback__)
+            file = next(entry.filename for entry in entries if entry.name == "f")
+            lines.append([entry.lineno for entry in entries if entry.filename == file][-1])
+
+        assert lines[1] == lines[0], value
+
+
+@pytest.mark.parametrize("flags", ["", "--always"])
+def test_a_query_in_a_comprehension_finds_the_variable_that_python_finds(notebook, flags):
+    # Since Python 3.12, that is the local one.
+    setup = """
+        limit, table = 9, pd.DataFrame({"a": [1, 2, 3]})
+        def f(limit):
+            text = "a < @limit"
+            print([slow(len(table.query("a < @limit")) + k) for k in range(2)])
+            print([slow(len(table.query(text)) + k) for k in range(2)])
+            print(sum(slow(len(table.query("a < @limit")) + k) for k in range(2)))
+        def g(limit, texts):
+            print([slow(len(table.query(text))) for text in texts])
+    """
+
+    assert notebook.compare(setup, "f(3), g(3, ['a < @limit', 'a <= @limit'])", flags).error is None
 
 
 def test_a_loop_ends_that_is_prepared_but_stays_in_the_notebook(notebook, monkeypatch):
