@@ -10,7 +10,7 @@ DEFAULT_FOLDER = "mpreg-lab-tutorials"
 
 _PACKAGE = Path(__file__).parent
 # The tutorials link to the pages, so both keep the layout of the repository. pyproject.toml puts them into the wheel.
-_PATTERNS = ("notebooks/*.ipynb", "docs/**/*.md", "docs/images/*", "docs/examples/*.*")
+_PATTERNS = ("notebooks/*.ipynb", "notebooks/*.cfg", "docs/**/*.md", "docs/images/*", "docs/examples/*.*")
 _MARK = ".mpreg-lab-tutorials"
 """An empty file in each copy. Nothing is added to other folders with tutorials, such as a checkout."""
 

@@ -28,7 +28,7 @@ _VENV = FOLDER / "venv"
 _PYTHON = _VENV / "Scripts" / "python.exe"
 _VERSION = "3.11"
 """With later versions, pandas and ipykernel call `VariantToString`, which Wine 8 does not have."""
-_FOR_QUICK = ("--editable=.[notebook,test]", "filelock", "hypothesis", "joblib", "pytest-timeout")
+_FOR_QUICK = ("--editable=.[notebook]", "filelock", "hypothesis", "joblib", "pytest-asyncio", "pytest-timeout")
 _FOR_ALL = (
     "--editable=.[dask,examples,lab,test]",
     *("duckdb", "jsonschema", "nbval", "polars", "pyarrow", "pydantic", "trustme"),

@@ -62,7 +62,7 @@ def test_clusters_work_with_each_python(tmp_path: Path):
     inside = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
     failed = {}
     for minor, python in other_pythons().items():
-        home = environment(tmp_path / f"3.{minor}", "notebook,test", *needed, constraints, python=python)
+        home = environment(tmp_path / f"3.{minor}", "notebook", "pytest-asyncio", *needed, constraints, python=python)
         tests = [str(home / "python"), "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not slow", *TESTED]
         done = subprocess.run(tests, cwd=ROOT, env=inside, capture_output=True, text=True, check=False)
         if done.returncode:
@@ -74,7 +74,7 @@ def test_clusters_work_with_each_python(tmp_path: Path):
 def test_dask_clusters_work_with_the_lowest_version_of_distributed(tmp_path: Path):
     [requirement] = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]["dask"]
     needed = ("filelock", "hypothesis", "jupyter-client", "numpy", "pytest-timeout", "trustme")
-    home = environment(tmp_path / "lowest", "test", requirement.replace(">=", "=="), *needed)
+    home = environment(tmp_path / "lowest", "dask", "pytest-asyncio", requirement.replace(">=", "=="), *needed)
     tests = [
         home / "python",
         "-m",
@@ -121,7 +121,7 @@ def test_tutorials_run_with_the_libraries_of_colab(tmp_path: Path):
 
 
 def test_errors_of_aiohttp_keep_their_class_on_processes(tmp_path: Path):
-    home = environment(tmp_path / "aiohttp", "test", "aiohttp")
+    home = environment(tmp_path / "aiohttp", "", "aiohttp")
     program = """
 import sys, aiohttp, mpreg_lab
 

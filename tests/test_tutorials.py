@@ -29,7 +29,12 @@ def test_outside_a_checkout_the_tutorials_are_copied_with_the_pages_that_they_li
 
     assert lab() == [str(copy / "notebooks" / FIRST), f"--ServerApp.root_dir={copy}"]
 
-    for original in (*ROOT.glob("notebooks/*.ipynb"), ROOT / "docs/guide/runs.md", ROOT / "docs/examples/workflow.mjs"):
+    for original in (
+        *ROOT.glob("notebooks/*.ipynb"),
+        ROOT / "notebooks/nbval_sanitize.cfg",
+        ROOT / "docs/guide/runs.md",
+        ROOT / "docs/examples/workflow.mjs",
+    ):
         assert (copy / original.relative_to(ROOT)).read_bytes() == original.read_bytes()
     assert str(copy) in capsys.readouterr().out
 

@@ -61,7 +61,7 @@ def test_the_wheel_works_in_a_fresh_environment(tmp_path: Path):
 
     python = home / "bin" / "python"
     said(*UV, "venv", home, cwd=tmp_path)
-    said(*UV, "pip", "install", "--python", python, f"{wheel}[test]", cwd=tmp_path)
+    said(*UV, "pip", "install", "--python", python, wheel, "pytest-asyncio", cwd=tmp_path)
 
     said(python, "-c", SMOKE, cwd=project)
     assert "report" in said(home / "bin" / "mpreg-lab", "demo", cwd=project)
@@ -74,6 +74,11 @@ def test_the_wheel_works_in_a_fresh_environment(tmp_path: Path):
     (project / "test_samples.py").write_text(SAMPLES.format(mark=""))
     outcome = run_pytest(project, plugins=(), python=python)
     assert outcome.counts == {"passed": 5}, outcome.text
+
+    # Saved outputs are those of the pinned versions. These tutorials need scikit-learn and Dask.
+    said(*UV, "pip", "install", "--python", python, "-c", ROOT / "constraints.txt", f"{wheel}[test]", cwd=tmp_path)
+    nbval = ("--nbval", "--nbval-current-env", "--nbval-sanitize-with", "notebooks/nbval_sanitize.cfg")
+    said(python, "-m", "pytest", *nbval, "notebooks", "-k", "05_batches or 07_processes", cwd=tmp_path / "copy")
 
 
 def licences_in(wheel: Path) -> set[str]:
