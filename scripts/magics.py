@@ -13,10 +13,10 @@ from mpreg_lab.notebook.command_line import Command
 from mpreg_lab.notebook.commands import COMMANDS
 from mpreg_lab.notebook.magics import FUNCTIONS, WORKFLOW
 from mpreg_lab.notebook.parallel.magic import PARALLEL
-from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, signature
+from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS
 
 DOCS = Path(__file__).parents[1] / "docs"
-PAGES = (DOCS / "reference/magics.md", DOCS / "reference/notation.md", DOCS / "reference/options.md")
+PAGES = (DOCS / "reference/magics.md", DOCS / "reference/options.md")
 _EXPLAINED_ONCE = (
     "A variable, or the name of a cluster. Default: the newest cluster",
     "A variable that holds a run, or its number in %mpreg runs. Default: the last run",
@@ -52,11 +52,6 @@ _PART = re.compile(r"(<!-- made from the code: (\w+) -->\n).*?(<!-- end -->)", r
 def with_reference(page: str) -> str:
     """Return the page with its generated parts replaced by current ones."""
     return _PART.sub(lambda part: "\n".join([part[1], *_PARTS[part[2]](), part[3]]), page)
-
-
-def _step_options() -> Iterator[str]:
-    options = ((f"`| {signature(name)}`", option.text) for name, option in STEP_OPTIONS.items())
-    return _table("option", "what it does", options)
 
 
 def _keywords() -> Iterator[str]:
@@ -101,7 +96,6 @@ def _table(left: str, right: str, rows: Iterable[tuple[str, str]]) -> Iterator[s
 
 
 _PARTS: dict[str, Callable[[], Iterator[str]]] = {
-    "options": _step_options,
     "keywords": _keywords,
     "workflow": lambda: _command(WORKFLOW),
     "parallel": lambda: _command(PARALLEL),

@@ -1,4 +1,4 @@
-"""Compare the results of the tools, and write their times into `docs/reference/measurements.md` and the README."""
+"""Compare the results of the tools, and write their times into `docs/reference/measurements.md`."""
 
 from __future__ import annotations
 
@@ -10,16 +10,13 @@ from pathlib import Path
 import numpy as np
 
 from benchmarks.everyday.jobs import JOBS
-from benchmarks.everyday.tools import LOOP, OURS, PANDARALLEL
+from benchmarks.everyday.tools import LOOP
 from benchmarks.sections import replace_section
 
 Round = Mapping[str, Mapping[str, tuple[float, float, Sequence[float]]]]
 """For each tool and job: the seconds, the processor time of the caller, and the results."""
 _TICK_S = 0.001
 """With a small `--scale`, a coarse clock can report that a loop has taken no time."""
-_HEADLINE_JOBS = ("texts", "numbers", "rows")
-"""A typical loop, a loop of very brief calls, and `apply`."""
-_HEADLINE_RIVALS = (LOOP, "joblib", PANDARALLEL)
 
 
 def check(measured: Round) -> None:
@@ -49,17 +46,6 @@ def tables(rounds: Sequence[Round]) -> str:
     return f"{times}\n\n{shares}"
 
 
-def headlines(rounds: Sequence[Round]) -> str:
-    """Return the medians of a few jobs as a Markdown list."""
-    lines = []
-    for name in _HEADLINE_JOBS:
-        rivals = {tool: _seconds(rounds, tool, name) for tool in _HEADLINE_RIVALS}
-        beside = ", ".join(f"{tool} {seconds} s" for tool, seconds in rivals.items() if seconds)
-        job = JOBS[name]
-        lines.append(f"- {job.title.format(job.count)}: **{_seconds(rounds, OURS, name)} s** ({beside})")
-    return "\n".join(lines)
-
-
 def _seconds(rounds: Sequence[Round], tool: str, job: str) -> str:
     """Return the median time, or an empty text if the tool has not run the job."""
     times_s = [measured[tool][job][0] for measured in rounds if job in measured.get(tool, ())]
@@ -77,6 +63,5 @@ def _table(title: str, tools: Sequence[str], figure: Callable[[str, str], str]) 
 
 
 def write(rounds: Sequence[Round], footer: str, root: Path) -> None:
-    """Write the tables into the page of measurements, and the headline figures into the README."""
+    """Write the tables into the page of measurements."""
     replace_section(root / "docs/reference/measurements.md", "everyday", f"{tables(rounds)}\n\n{footer}")
-    replace_section(root / "README.md", "everyday", f"{headlines(rounds)}\n\n{footer}")

@@ -33,7 +33,6 @@ def main() -> None:
     if not sys.argv[1:]:
         replace_section(ROOT / "docs/reference/measurements.md", "drawn", f"{loops}\n\n{footer}")
         replace_section(ROOT / "docs/reference/measurements.md", "waiting", f"{waits}\n\n{footer}")
-        replace_section(ROOT / "README.md", "drawn", loops)
 
 
 if __name__ == "__main__":

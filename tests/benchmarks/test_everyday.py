@@ -1,4 +1,4 @@
-"""`make bench ONLY=everyday` with few items, and its pages for given figures."""
+"""`make bench ONLY=everyday` with few items, and its page for given figures."""
 
 import re
 import shutil
@@ -28,11 +28,12 @@ def test_other_results_are_refused(results):
 
 
 def written(rounds, folder):
-    """Return the README and the page of measurements with the figures of these rounds."""
+    """Return the page of measurements with the figures of these rounds."""
     (folder / "docs/reference").mkdir(parents=True)
-    pages = [shutil.copy(ROOT / name, folder / name) for name in ("README.md", "docs/reference/measurements.md")]
+    name = "docs/reference/measurements.md"
+    page = shutil.copy(ROOT / name, folder / name)
     write(rounds, "Machine: a test.", folder)
-    return [page.read_text(encoding="utf-8") for page in pages]
+    return page.read_text(encoding="utf-8")
 
 
 def test_the_tables_have_the_medians_with_the_default_of_a_cell_first(tmp_path):
@@ -44,32 +45,8 @@ def test_the_tables_have_the_medians_with_the_default_of_a_cell_first(tmp_path):
         for s in (1, 9, 2)
     ]
 
-    _, measurements = written(rounds, tmp_path)
+    measurements = written(rounds, tmp_path)
 
     assert re.search(r"over \d+ images \| 2.00 \| 4.00 \(1.00\) \|", measurements)
     assert re.search(r"over \d+ images \| 25 \(5\) \|", measurements)
     assert "Machine: a test." in measurements
-
-
-@pytest.mark.parametrize("has_pandarallel", [True, False])
-def test_the_readme_gets_three_jobs_beside_the_tools_that_ran_them(has_pandarallel, tmp_path):
-    def times(seconds, jobs):
-        return dict.fromkeys(jobs, (seconds, seconds, []))
-
-    rounds = [
-        {"loop": times(4 * s, JOBS), "joblib": times(3 * s, JOBS.keys() - {"rows"}), "mpreg_lab": times(s, JOBS)}
-        for s in (1, 9, 2)
-    ]
-    if has_pandarallel:
-        rounds = [measured | {"pandarallel": times(5, ["rows"])} for measured in rounds]
-
-    readme, _ = written(rounds, tmp_path)
-
-    section = readme.partition("<!-- measured: everyday -->")[2].partition("<!-- end -->")[0]
-    assert section.strip().splitlines() == [
-        "- `map` over 20,000 short texts: **2.00 s** (loop 8.00 s, joblib 6.00 s)",
-        "- `map` over 150,000 numbers: **2.00 s** (loop 8.00 s, joblib 6.00 s)",
-        f"- `apply` to 80,000 rows: **2.00 s** (loop 8.00 s{', pandarallel 5.00 s' * has_pandarallel})",
-        "",
-        "Machine: a test.",
-    ]

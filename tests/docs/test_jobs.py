@@ -15,12 +15,12 @@ from nbformat.v4 import new_code_cell, new_notebook
 from mpreg_lab import DaskCluster
 from tests.docs.pages import ROOT, blocks
 
-STEPS, WORKFLOW, JOB, _, START, PAPERMILL = (block.text for block in blocks(ROOT / "docs/guide/jobs.md"))
+STEPS, WORKFLOW, DATA, JOB, _, START, PAPERMILL = (block.text for block in blocks(ROOT / "docs/guide/jobs.md"))
 KERNEL = {"kernelspec": {"name": "python3", "display_name": "Python", "language": "python"}}
 
 
 def words(command: str) -> list[str]:
-    program, *arguments = shlex.split(command.removeprefix("$ ").partition(">>")[0])
+    program, *arguments = shlex.split(command)
     return [sys.executable, "-m", program.replace("-", "_"), *arguments]
 
 
@@ -28,9 +28,7 @@ def words(command: str) -> list[str]:
 def shops(tmp_path: Path) -> Path:
     (tmp_path / "steps.py").write_text(STEPS)
     (tmp_path / "nightly.mpreg").write_text(WORKFLOW)
-    (tmp_path / "data").mkdir()
-    for shop in ("east", "north", "west"):
-        (tmp_path / "data" / f"{shop}.csv").write_text("amount\n50\n200\n")
+    subprocess.run(["sh", "-ec", DATA], cwd=tmp_path, check=True)
     return tmp_path
 
 

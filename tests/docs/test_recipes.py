@@ -15,19 +15,6 @@ from tests.docs.pages import ROOT, blocks
 
 PAGE = ROOT / "docs/guide/recipes.md"
 RECIPES = blocks(PAGE)
-STAND_IN = """
-import os
-import numpy as np
-
-class SentenceTransformer:
-    def __init__(self, name):
-        with open(f"loaded-{os.getpid()}", "x") as file:
-            file.write(os.environ["CUDA_VISIBLE_DEVICES"])
-
-    def encode(self, texts, normalize_embeddings):
-        counts = np.array([np.bincount(list(text.encode()), minlength=384) for text in texts])
-        return counts / np.linalg.norm(counts, axis=1, keepdims=True)
-"""
 
 
 def recipe(word: str) -> str:
@@ -61,11 +48,16 @@ def test_each_recipe_fits_on_a_screen_and_defines_all_its_names(tmp_path: Path):
 
 @pytest.mark.slow
 def test_each_node_loads_the_model_once_and_sees_its_own_device(tmp_path: Path):
-    (tmp_path / "sentence_transformers.py").write_text(STAND_IN)
-    check = "print(vectors.shape, np.array_equal(vectors[:3], vectors[-3:]))"
+    check = """
+import os
 
-    ran = run_script(tmp_path, f"{recipe('SentenceTransformer')}\n{check}")
+def seen():
+    return os.environ["CUDA_VISIBLE_DEVICES"], model() is model()
 
-    assert ran.stdout == "(300, 384) True\n", ran.stderr
-    # A second model in a process would fail. One node may get all batches.
-    assert sorted(path.read_text() for path in tmp_path.glob("loaded-*")) in (["0", "1"], ["0"], ["1"])
+with LocalCluster({name: "gpu" for name in GPUS}, processes=True, slots=1, env=GPUS) as cluster:
+    print(vectors.shape, *(cluster.options(node=name).submit(seen).result() for name in GPUS))
+"""
+
+    ran = run_script(tmp_path, recipe("CUDA_VISIBLE_DEVICES") + check)
+
+    assert ran.stdout == "(300, 384) ('0', True) ('1', True)\n", ran.stderr

@@ -1,4 +1,4 @@
-"""The examples in docs/guide/testing.md run without changes."""
+"""The examples of tests in the README and the manual run as pasted, without a configuration."""
 
 from __future__ import annotations
 
@@ -9,19 +9,18 @@ import pytest
 from tests.docs.pages import PAGES, ROOT, blocks
 from tests.testing.projects import run_pytest
 
-TEXT = (ROOT / "docs/guide/testing.md").read_text(encoding="utf-8")
+TEXT = (ROOT / "docs/reference/fixtures.md").read_text(encoding="utf-8")
 OURS = ("run by", "tests/testing/test_docs.py")
 EXAMPLES = [b.text for page in PAGES for b in blocks(page) if b.language == "python" and b.mark == OURS]
 
 
 def test_every_example_runs(tmp_path: Path):
-    (tmp_path / "pytest.ini").write_text(
-        "[pytest]\nasyncio_mode = auto\nasyncio_default_fixture_loop_scope = function\n"
-    )
+    (tmp_path / "pytest.ini").write_text("[pytest]\n")
     for number, example in enumerate(EXAMPLES):
-        (tmp_path / f"test_example_{number:02}.py").write_text(f"import asyncio\n{example}\n")
+        (tmp_path / f"test_example_{number:02}.py").write_text(f"{example}\n")
 
-    outcome = run_pytest(tmp_path)
+    # pytest-asyncio itself warns about an option that these examples do not need.
+    outcome = run_pytest(tmp_path, "-W", 'ignore:The configuration option "asyncio_default_fixture_loop_scope"')
 
     assert outcome.counts == {"passed": sum(example.count("def test_") for example in EXAMPLES)}, outcome.text
 
@@ -38,4 +37,4 @@ def test_every_fixture_and_every_public_name_is_documented():
 
 @pytest.mark.parametrize("word", ["TODO", "sleep(0."])
 def test_no_example_has_to_wait(word: str):
-    assert word not in TEXT
+    assert word not in TEXT + "".join(EXAMPLES)

@@ -12,7 +12,6 @@ from mpreg_lab.notebook.magics import WORKFLOW
 from mpreg_lab.workflow.model import OPTION_DEFAULTS, Group, Step, Workflow
 from mpreg_lab.workflow.notation import parse_workflow, to_notation
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, StepOption
-from scripts.magics import with_reference
 
 
 def test_the_options_set_all_optional_fields_of_a_step():
@@ -46,7 +45,6 @@ def test_a_new_row_is_read_written_completed_and_explained(options: dict[str, St
     assert [word.text for word in keywords.words] == ["pause="]
     assert "Attempt the step n times more." in (described(text, 12, ()) or "")
     assert "| again(n, pause=s)     Attempt the step n times more" in WORKFLOW.help()
-    assert "again(n, pause=s)" in with_reference((Path(__file__).parents[3] / "docs/reference/notation.md").read_text())
 
 
 def test_a_fan_out_with_the_cache_on_for_some_steps_cannot_be_written():
