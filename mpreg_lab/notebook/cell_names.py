@@ -283,7 +283,8 @@ class CellNames:
         used.add(run, step)
         if number := outcome.unseen.get(name):
             terminal.say(
-                f"{name!r} does not have the change in line {number} of its cell. For that, add --assign there"
+                f"{name!r} does not have the change in line {number} of its cell. To keep that change, add --assign "
+                "to that cell"
             )
         alone = Outcome(names=outcome.names, results={name: outcome.results[name]})
         return alone.variables(run.__getitem__)[0]

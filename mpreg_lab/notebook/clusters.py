@@ -140,7 +140,10 @@ def start(notebook: Notebook, line: str, variable: str, name: str, **options: An
     if older:
         text = f"The cluster {name!r} was stopped and replaced. Its functions were removed."
         if had_store and cluster.store is None:
-            text += " The new one has no store, so its cache ends with the kernel. To keep it, add --store again."
+            text += (
+                " The new cluster has no store, so its cache ends with the kernel. To keep the cache, add --store "
+                "again."
+            )
         notebook.say(text)
     return cluster
 

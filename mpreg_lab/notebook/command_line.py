@@ -131,7 +131,8 @@ class Parameter(NamedTuple):
     @property
     def described(self) -> str:
         """The text with choices and default."""
-        choices = f": {' or '.join(self.choices)}" if self.choices else ""
+        separator = " or " if len(self.choices) == 2 else ", "
+        choices = f": {separator.join(self.choices)}" if self.choices else ""
         shows_default = self.default and "Default: " not in self.text
         return self.text + choices + (f". Default: {self.default}" if shows_default else "")
 
@@ -149,7 +150,7 @@ PARAMETERS = {
         "CLUSTER", "A variable, or the name of a cluster. Default: the newest cluster", "clusters", flags=("-c",)
     ),
     "detach": Parameter(text="Do not wait for the end of the run"),
-    "delay_s": Parameter("SECONDS", "The additional delay of each frame. 0 ends it", read=delay),
+    "delay_s": Parameter("SECONDS", "The additional delay of each frame. 0 ends the delay", read=delay),
     "example": Parameter("EXAMPLE", "The name of an example", "examples"),
     "from_": Parameter("STEP", "Run this step or fan-out again, and all steps that depend on it", "steps"),
     "functions": Parameter("FUNCTION", "Names of functions", "functions", nargs="+"),
@@ -171,7 +172,7 @@ PARAMETERS = {
     "store": Parameter("FOLDER"),
     "timeout": Parameter("SECONDS", "Cancel the run if it takes longer", read=seconds),
     "transport": Parameter("TRANSPORT", choices=("memory", "ws")),
-    "value": Parameter("VALUE", "Its new value", "setting_words"),
+    "value": Parameter("VALUE", "The new value of the setting", "setting_words"),
 }
 """By the name of the parameter, whichever function has it. A parameter that is False by default needs no entry."""
 
@@ -302,7 +303,7 @@ def typed_line(magic: str, line: str) -> str:
     """Return the line of a magic without its comment. Raises MagicError for curly quotes and other look-alikes."""
     line = without_comment(line)
     if problem := pasted_character(line):
-        raise MagicError(f"{magic}: {problem}. To keep it, put the word in straight quotes")
+        raise MagicError(f"{magic}: {problem}. To keep the character, put the word in straight quotes")
     return line
 
 

@@ -199,7 +199,9 @@ def _clear_cache(notebook: Notebook, cluster: str | None = None) -> None:
 
 
 @_command(
-    "add", LocalCluster.add, node=PARAMETERS["node"]._replace(text="Its name, or NAME=RESOURCE,RESOURCE", suggests="")
+    "add",
+    LocalCluster.add,
+    node=PARAMETERS["node"]._replace(text="The name of the node, or NAME=RESOURCE,RESOURCE", suggests=""),
 )
 def _add(notebook: Notebook, node: str, resources: list[str] | None = None, *, cluster: str | None = None) -> None:
     name, _, also = node.partition("=")
@@ -257,7 +259,7 @@ FAULTS = {
 
 
 def _faults_help() -> str:
-    lines = ["Faults. `at SECONDS` before one injects it later; docs/reference/faults.md describes them.", ""]
+    lines = ["Put `at SECONDS` before a fault to delay it. See docs/reference/faults.md.", ""]
     for fault in FAULTS.values():
         options = (f"[{option.written}]" for option in fault.options[:-1])
         words = " ".join([fault.usage.removeprefix("%mpreg faults ").removesuffix(" [options]"), *options])
@@ -373,7 +375,9 @@ def _compare(
     "rerun",
     Run.rerun,
     from_failed=Parameter(text="Run only the steps that did not succeed"),
-    from_outdated=Parameter(text="Run those too whose function has changed, and all that depend on them"),
+    from_outdated=Parameter(
+        text="Like --from-failed, but also run the steps whose function has changed, and all steps that depend on them"
+    ),
     examples={
         "%mpreg rerun --from-failed": "after a function was corrected",
         "%mpreg rerun first --from train -o second": "`train`, and the steps that depend on it",

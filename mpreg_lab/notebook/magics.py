@@ -116,13 +116,13 @@ class WorkflowCell:
         Args:
             name: The name of the workflow in views
             out: Keep the run in this variable, even if it fails
-            assign: Make the names of the cell variables of the notebook
-            no_assign: Do not, despite `%mpreg config assign on`
+            assign: Assign the results to variables of the notebook, as a plain cell does
+            no_assign: Do not assign the results, even after `%mpreg config assign on`
             cache: Run only the steps that are outdated
             dry_run: Check and draw the workflow, but do not run it. With the cache, show which steps are outdated
             plain: Show the run as text
             check: Compute the cached steps again, and name those whose results differ. The functions really run
-            sample: With --check, only so many steps, chosen at random. Below 1, it is a share
+            sample: With --check, check only N steps, chosen at random. An N below 1 is a fraction of the steps
         """
         if check and dry_run:
             raise MagicError("%%mpreg_workflow: --check runs the functions, and --dry-run does not. Use one of them")
@@ -214,7 +214,7 @@ class WorkflowCell:
 
     def _resume(self, rest: Rest, run: Run, name: str, **options: Any) -> object:
         """Run the lines that are left after a value could not leave its node, and return the value of the cell."""
-        reason = f"line {rest.line} must run once more, because its value cannot leave its node"
+        reason = f"line {rest.line} must run once more, because its value cannot be sent from the node"
         value = WorkflowCell(self._notebook, rest.in_notebook[1:], reason).run(assign=True, cluster=options["cluster"])
         if rest.on_nodes.strip():
             ending = "" if rest.has_last else "\npass"

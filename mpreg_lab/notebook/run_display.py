@@ -442,7 +442,10 @@ def in_progress(text: str) -> dict[str, str]:
 
 
 def _as_of() -> str:
-    return f"This was the state on {time.strftime('%Y-%m-%d at %H:%M:%S')}. The notebook does not have the end."
+    return (
+        f"This was the state on {time.strftime('%Y-%m-%d at %H:%M:%S')}. The end of the run was not saved in the "
+        "notebook."
+    )
 
 
 def _bundle(run: Run, said: str) -> dict[str, str]:

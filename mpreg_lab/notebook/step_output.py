@@ -94,7 +94,7 @@ class StepOutput:
             return
         value = outcome.value(self._run._shown) if find(((outcome.last,),), Ref) else outcome.last
         if type(value) is Missing:
-            terminal.say(f"<a {value.kind}, which cannot leave its node>")
+            terminal.say(f"<a {value.kind}, which cannot be sent from its node>")
         elif value is not None:
             with DRAWING:
                 display(value)  # type: ignore[no-untyped-call]  # IPython has no hints here
@@ -166,7 +166,9 @@ class StepOutput:
         else:
             terminal.write(text[: self._room])
             run = expression_for(self._run, self._variables)
-            terminal.say(f"\n[... A cell shows {MOST_CHARACTERS:,} characters. For all: {run}.print_output()]")
+            terminal.say(
+                f"\n[... A cell shows {MOST_CHARACTERS:,} characters. To see all output: {run}.print_output()]"
+            )
         self._room -= len(text)
 
 

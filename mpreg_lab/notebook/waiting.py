@@ -63,7 +63,7 @@ def wait(run: Waitable, ended: threading.Event, timeout_s: float | None) -> bool
         channel = _ShellChannel(kernel, loop)
         _make_reentrant(loop)
     except _UnknownKernelError as reason:
-        text = f"While a cell waits for a run, Cancel and asyncio tasks wait too: {reason}. Stop works"
+        text = f"While a cell waits for a run, Cancel and asyncio tasks wait too: {reason}. The Stop button still works"
         if text not in _said:
             _said.add(text)
             sys.stderr.write(f"mpreg_lab: {text}.\n")

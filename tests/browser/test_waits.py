@@ -79,7 +79,7 @@ def test_the_line_counts_cached_items_and_says_once_that_the_cache_needs_a_store
     assert "the cache ends with the kernel" in saved_text(lab, 1)
     assert "slow: 5 of 5 done (2 cached)" in saved_text(lab, 2)
     assert "kernel" not in saved_text(lab, 2)
-    assert "does not have the end" not in saved_text(lab, 3)
+    assert "end of the run was not saved" not in saved_text(lab, 3)
 
 
 def test_a_reloaded_page_shows_a_waiting_cell_live_and_saves_its_end(lab: Lab):

@@ -53,7 +53,7 @@ def test_advice_reaches_the_run_with_or_without_a_variable(shell, advice, monkey
     assert run(shell, frame).result.dropna().tolist() == [1.0, 0.5]
     failed = advice(magic + "parts = [fail(x) for x in range(6)]", "and 1 more: (.*)")
     assert len(run(shell, failed)) == 6
-    printing = advice(magic + "parts = [say(x) for x in range(3)];", "For all: (.*)]")
+    printing = advice(magic + "parts = [say(x) for x in range(3)];", "To see all output: (.*)]")
     assert advice(printing, "(said 2)")
 
 

@@ -288,7 +288,7 @@ def test_a_line_whose_value_cannot_be_sent_runs_in_the_notebook_and_no_other_run
 
     lines = said(notebook, text)
 
-    assert lines[0].startswith("line 3 must run once more, because its value cannot leave its node")
+    assert lines[0].startswith("line 3 must run once more, because its value cannot be sent from the node")
     assert run(notebook, "a, b, c") == ("AB", "b", "AB")
     assert sorted(log.read_text()) == ["A", "B", "a", "b"]
     with pytest.raises(UnserialisableResultError):

@@ -478,8 +478,8 @@ class Flow:
             for name in seeing:
                 if name in self.latest and kept_fit(self.latest[name].maker.node):
                     self.doubts.append(
-                        f"{name!r} keeps its own fit, because later lines fit copies. In Python, they would change it "
-                        "too. For that, add --assign"
+                        f"{name!r} keeps its own fit, because later lines fit copies. In plain Python, those lines "
+                        "would change this model too. To get that behavior, add --assign"
                     )
             was_used = bool(statement.changed)
             statement.changed = []
@@ -551,7 +551,7 @@ class Flow:
                 statement.foreseen.add(name)
                 self.doubts.append(
                     f"line {statement.node.lineno} may change {name!r} in a function, which has a copy, so line "
-                    f"{user.node.lineno} does not see that. Return the changed value, or add --assign"
+                    f"{user.node.lineno} does not see the change. Return the changed value, or add --assign"
                 )
 
     def _doubt_early_changes(self, statement: Statement) -> None:
@@ -562,7 +562,8 @@ class Flow:
             if names := self._seeing(early & reach(other.effects.passed), statement.effects.reads):
                 self.doubts.append(
                     f"line {statement.node.lineno} changes {names[0]!r} in an argument, before the run, so line "
-                    f"{other.node.lineno} may see that too early. For the order of Python, add --assign"
+                    f"{other.node.lineno} may see the change too early. To keep the order of plain Python, add "
+                    "--assign"
                 )
                 return
 
@@ -601,8 +602,8 @@ class Flow:
                     self._run_here(statement, f"uses {min(holders)!r}, whose code reads the variable {stale[0]!r}")
             else:
                 self.doubts.append(
-                    f"line {statement.node.lineno}: the code of {min(holders)!r} reads {stale[0]!r} from the notebook, "
-                    "and not from this cell. Pass it as an argument, or add --assign"
+                    f"line {statement.node.lineno}: the code of {min(holders)!r} reads {stale[0]!r} from the "
+                    "notebook, and not from this cell. Pass the variable as an argument, or add --assign"
                 )
             # The function may be called before the statement assigns one of its variables.
             if not hasattr(statement.node, "body") or function.code.names & self._values.keys():

@@ -30,8 +30,8 @@ def link(flow: Flow, namespace: Mapping[str, object]) -> None:
     for each in flow.steps:
         if each.effects.is_incomplete:
             flow.doubts.append(
-                f"line {each.node.lineno} reaches more functions of your modules than can be examined. If one of them "
-                "changes a value in place, later lines may not see that. Return the value instead"
+                f"line {each.node.lineno} calls more functions of your modules than can be examined. If one of them "
+                "changes a value in place, later lines may not see the change. Return the value instead"
             )
 
 
@@ -42,7 +42,7 @@ def _doubt_formatter(flow: Flow) -> None:
     if printing and (has_array_formatter() or any("formatter=" in text for text in settings)):
         flow.doubts.append(
             f"line {printing[0].node.lineno}: on processes, arrays are printed without the formatter of "
-            "np.set_printoptions. Its other options hold"
+            "np.set_printoptions. The other print options apply"
         )
 
 
@@ -159,8 +159,8 @@ def _order(flow: Flow) -> None:
             each.waits.update(checks)
         elif Act.WRITES_FILE in acts and checks:
             flow.doubts.append(
-                f"line {each.node.lineno} writes a file, also if the check in line {checks[-1].node.lineno} fails. "
-                "To make it wait, use assert, or add --assign"
+                f"line {each.node.lineno} writes a file, even if the check in line {checks[-1].node.lineno} fails. To "
+                "write only after the check, use assert, or add --assign"
             )
         elif Act.ASSERTS in acts and Act.WRITES_FILE not in acts and isinstance(each.node, ast.Expr):
             checks.append(each)  # As `validate(table)`, it is there to keep bad data from being saved.

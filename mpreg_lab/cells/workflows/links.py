@@ -143,8 +143,8 @@ class Links:
             name = self._observed.name_of(("step", holder)) or holder
             self._messages[name, ""] = (
                 f"line {self._observed.statements_of(step)[0].line}: in Python, {name!r} may share objects with other "
-                "variables. Here it has copies, because its earlier version cannot be read. If that matters, run the "
-                "line in a plain cell"
+                "variables. In this cell, the objects are copied, because the earlier value of the variable cannot "
+                "be read. If that matters, run the line in a plain cell"
             )
 
     def _as_passed_on(self, holder: str, value: Any) -> Any:
@@ -206,8 +206,8 @@ class Links:
             if other is not None and holder in self._final and other != self._final[holder]:
                 self._messages[self._final[holder], other] = (
                     f"line {self._observed.statements_of(step)[0].line}: in Python, {self._final[holder]!r} shares "
-                    f"objects with {other!r}. Here it has copies, so a later change of one does not reach the other. "
-                    "If that matters, run the line in a plain cell"
+                    f"objects with {other!r}. In this cell, the objects are copied, so a later change of one variable "
+                    "does not affect the other. If that matters, run the line in a plain cell"
                 )
 
     def _follow_change(self, step: str, name: str, deleted: Collection[str]) -> None:
@@ -223,9 +223,9 @@ class Links:
             for part, _ in shared_parts(value, places):
                 if not self._keep_part(name, part, places[id(part)][1]):
                     self._messages[name, other] = (
-                        f"line {self._observed.statements_of(step)[0].line} has changed a copy of {name!r}, which "
-                        f"replaces it. In Python, {other!r} shares objects with it, and would change too. Run the "
-                        "line in a plain cell, or use %%mpreg_parallel"
+                        f"line {self._observed.statements_of(step)[0].line} has changed a copy of {name!r}, and the "
+                        f"copy replaces the original. In Python, {other!r} shares objects with the original, and "
+                        "would change too. Run the line in a plain cell, or use %%mpreg_parallel"
                     )
                     break
 

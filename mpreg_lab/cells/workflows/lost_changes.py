@@ -131,8 +131,8 @@ class LostChanges:
                     f"<parts of {whole}>",
                     (
                         f"line {statements[0].line} has changed a copy of {name!r}, which shares objects with "
-                        f"{observed.name_of(others[0])!r} in Python, but not here. Make both in a plain cell, "
-                        f"{_ELSEWHERE}"
+                        f"{observed.name_of(others[0])!r} in Python, but not here. Create both variables in a plain "
+                        f"cell, {_ELSEWHERE}"
                     ),
                 )
 
@@ -212,7 +212,9 @@ class LostChanges:
         if reader is None and (not has_items or is_client(self._observed.variables.get(variable))):
             return ""
         race = (
-            "its items do not wait for each other" if reader is None else f"line {reader.line} does not wait for that"
+            "its items do not wait for each other"
+            if reader is None
+            else f"line {reader.line} does not wait for that change"
         )
         return (
             f"line {line} has changed {name!r} in a function, and {race}. "
@@ -252,8 +254,8 @@ class LostChanges:
             if use.needs_figure or draws_unseen:
                 return (
                     f"line {statements[0].line} has left a figure open, but line {use.line} is another step, and "
-                    "cannot draw in it. If it should, put both lines under one `if True:`. Otherwise, call plt.show() "
-                    "between them"
+                    "cannot draw on that figure. To share the figure, put both lines under one `if True:`. "
+                    "Otherwise, call plt.show() between them"
                 )
             if Act.PLOTS in use.acts:
                 break

@@ -74,7 +74,7 @@ class Outcome:
                 values[name] = value
             elif value.kind:
                 messages.append(
-                    f"line {self.names[name]}: {name!r} is not assigned: a {value.kind} cannot leave its node"
+                    f"line {self.names[name]}: {name!r} is not assigned: a {value.kind} cannot be sent from its node"
                 )
             elif name in self.deleted:
                 deleted.append(name)

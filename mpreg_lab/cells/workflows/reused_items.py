@@ -35,7 +35,8 @@ def warning_of_reuse(calls: Iterable[Any], line: int) -> Iterator[Any]:
     if changed := changed or _changed(watched):
         message = (
             f"line {line}: the loop changes its first item, of type {type(changed[0]).__name__}, while it makes the "
-            "others, so the steps get other values than in Python. Let it yield copies, as in `yield item.copy()`"
+            "others, so the steps get other values than in Python. Make the iterator yield copies, as in `yield "
+            "item.copy()`"
         )
         warn_caller(message, RuntimeWarning)
 

@@ -137,7 +137,8 @@ def _refuse_inner_options(source: Source, statement: ast.stmt, variables: Collec
         if isinstance(node, ast.Assign | ast.Expr) and _ends_with_option(getattr(*call_place(node)), variables):
             message = (
                 "options belong to a step, and this line is only a part of one. Move the work into a function, and "
-                "call that on a line of its own. In a loop, its only line can be: out.append(function(x)) | ..."
+                "call that on a line of its own. A loop can have options if its body is one line: "
+                "out.append(function(x)) | ..."
             )
             raise source.error(getattr(*call_place(node)).right, message)
         if not isinstance(node, Definition | ast.ClassDef | ast.expr):

@@ -446,7 +446,9 @@ class Line:
             return False
         if is_local or self._follows_option(left):
             return True
-        self._doubt(call, f"calls your function {name!r}, and is not the option. To use the option, rename it")
+        self._doubt(
+            call, f"calls your function {name!r}, and is not the option. To use the option, rename your function"
+        )
         return False
 
     def _follows_option(self, left: ast.expr) -> bool:
@@ -569,8 +571,8 @@ class Line:
             if is_own or _DRAWS.search(name):
                 self._source.doubts.append(
                     f"line {call.lineno}: {self._source.segment(call)} runs once, and all items get this value, "
-                    "because the items are not known before the run. For a value per item, call it in the function or "
-                    "pass it a loop variable. Otherwise, give it its own line"
+                    "because the items are not known before the run. For a value per item, move the call into the "
+                    "function, or pass a loop variable to the call. Otherwise, give the call its own line"
                 )
                 return
 

@@ -204,7 +204,7 @@ def _refuse_options_of_loops(source: Source, statements: Sequence[Written], reas
     for written in statements:
         if isinstance(written.node, ast.For) and written.options:
             reason = reasons.get(written.node, "it has no work for each item, or items that cannot be steps")
-            message = f"options hold for each item of a fan-out, but this loop is one step, because {reason}"
+            message = f"options apply to each item of a fan-out, but this loop is one step, because {reason}"
             raise source.error(written.options[0][1], message)
 
 

@@ -31,7 +31,7 @@ from mpreg_lab.workflow.model import SENT_FUNCTION, Step, Workflow
 
 _MOST_ITERATIONS = 10_000
 _MOST_REASONS = 8
-_NOT_KNOWN = "What the cache has is not known without running the cell"
+_NOT_KNOWN = "Which iterations are cached is not known without running the cell"
 _WITHOUT_EFFECT = ("range", "list", "dict", "set", "tuple")
 
 
@@ -50,7 +50,7 @@ def predict(
     origin = Origin(filename, loop.node.lineno)
     has_earlier_loop = any(isinstance(node, ast.For | ast.comprehension) for each in above for node in ast.walk(each))
     if options.seed is not None and has_earlier_loop:
-        return [f"{_NOT_KNOWN}, because its seed depends on the loops before it."]
+        return [f"{_NOT_KNOWN}, because the seed of this loop depends on the earlier loops."]
     try:
         with _with_constants(above, origin, globals_) as unknown:
             return _predict(loop, origin, globals_, options, unknown)
@@ -115,7 +115,7 @@ def _predict(
     )
     planner = Planner(node, options, origin, sources, lambda: scope, Nodes(options, globals_))
     if not planner.begins_in_parallel() or planner.prepared is None:
-        return ["It would begin in the notebook, without the cache."]
+        return ["The loop would begin in the notebook, without the cache."]
     prepared = planner.prepared
     if prepared.division.before:
         raise _UnknownError(f"the work needs the values of line {prepared.division.before[0].node.lineno}")
@@ -126,7 +126,7 @@ def _predict(
     with prepared.library_settings.sending(is_cached=True):  # They decide which settings count in the keys.
         lines = _look_up(prepared, _iterations(prepared, items), options)
     if assumed:
-        lines.append(f"This assumes that the lines above leave {listed(map(repr, assumed), 6)} as it is now.")
+        lines.append(f"This assumes that the lines above do not change {listed(map(repr, assumed), 6)}.")
     return lines
 
 

@@ -43,9 +43,9 @@ class LoopDetails:
         batch = self._record.logged[row][1].batch
         run = self._progress.run
         if batch is None:
-            return "  It runs in the notebook. Stop the cell to see its line"
+            return "  This iteration runs in the notebook. Stop the cell to see the current line"
         if run is None or run.table is not batch.table:
-            return "  It has ended"
+            return "  This iteration has ended"
         return RunningStep(run, batch.key).stack()
 
     def release(self) -> None:

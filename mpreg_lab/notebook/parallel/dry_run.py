@@ -40,7 +40,7 @@ def describe(source: str, filename: str, globals_: dict[str, Any], options: Cell
 
     rewrite(parse_module(source, filename), register)
     if not loops:
-        return "The cell has no loop outside of functions. Those in functions are examined when they run."
+        return "The cell has no loop outside of functions. Loops in functions are examined only when the cell runs."
     statements = parse_module(source, filename).body
     report = []
     for loop in sorted(loops, key=lambda loop: loop.node.lineno):
@@ -110,7 +110,7 @@ def _report(
         accesses = AccessReader(namespace, namespace, []).of(function_in(node) or node)
         shared = sorted((accesses.changes | accesses.rebinds) & {*accesses.reads, *(n.id for n in free_names(node))})
         reason = Reason(0, f"changes {shared[0]!r}", variable=shared[0]) if shared else None
-        yield _in_order(loop, reason) if reason else f"{loop.title}: parallel, if it is a method of pandas"
+        yield _in_order(loop, reason) if reason else f"{loop.title}: parallel, if this is a call of pandas"
         return
     scope = (
         Scope.of_cell(namespace)

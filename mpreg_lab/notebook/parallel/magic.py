@@ -60,16 +60,16 @@ def read_options(
     """Run the cell as Python does, with the work of its slow loops in parallel.
 
     Args:
-        jobs: At most so many iterations at once. -2: all processors but one
+        jobs: Run at most N iterations at once. -2 uses all processors but one
         threads: Run the work on threads, for iterations that wait for a service
         cache: Compute only the iterations that are new or outdated
-        retries: How often a failed iteration is tried again
+        retries: Retry a failed iteration up to N times
         timeout: The time limit for each attempt of each iteration
-        rate: At most so many iterations begin in a second
-        rate_per: The period of the rate. 60 makes it a rate per minute
-        seed: Give each iteration random numbers that depend only on this and on its position
+        rate: Start at most N iterations per second
+        rate_per: The period for --rate. With 60, the rate is per minute
+        seed: Give each iteration its own reproducible random numbers, derived from N
         independent: Do not check that the iterations are independent
-        always: Send brief loops too
+        always: Run independent iterations on the nodes even if that saves no time
         dry_run: Run nothing, and show where each line of the loops would run
     """
     from mpreg_lab.parallel_loops.runtime.options import CellOptions
@@ -83,15 +83,15 @@ def read_options(
     )
 
 
-_MORE = """It reaches for statements, comprehensions, and apply and map of pandas, also in
-the functions that the cell calls, and the searches and ensembles of
-scikit-learn. The lines of a loop run in three stages:
+_MORE = """The magic handles `for` loops, comprehensions, and apply and map of pandas, in
+the cell and in the functions that the cell calls. It also handles the searches
+and ensembles of scikit-learn. The lines of a loop run in three stages:
 
   before   in order, in the notebook: rows = rng.choice(n)   fold += 1
-  work     in parallel: all that needs nothing from earlier iterations
+  work     in parallel: every line that needs nothing from earlier iterations
   after    in order, in the notebook: scores.append(s)   total += s
 
-A slow loop that must run in order says why."""
+If a slow loop must run in order, a message gives the reason."""
 
 PARALLEL = Command(
     MAGIC,

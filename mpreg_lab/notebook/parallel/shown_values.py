@@ -21,7 +21,9 @@ def reason_for(loop: ast.For, lines: list[int]) -> Reason | None:
     """Return why a loop stays in order if it has one of these lines."""
     for line in lines:
         if loop.lineno <= line <= (loop.body[-1].end_lineno or loop.lineno):
-            return Reason(line, "may have a value to show, as ast_node_interactivity demands", Cause.SHOWN)
+            return Reason(
+                line, "may have a value to show under the current setting of ast_node_interactivity", Cause.SHOWN
+            )
     return None
 
 

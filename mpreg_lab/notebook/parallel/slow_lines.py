@@ -67,9 +67,9 @@ def explain(cell: SlowCell) -> str:
     for line, loop_s in cell.stayed_s.items():
         if loop_s >= _DOMINANT_SHARE * cell.took_s and cell.busy < _PARALLEL:
             return (
-                f"line {line}: the loop took {seconds(loop_s)} of {seconds(cell.took_s)} in the notebook. Nodes "
-                "were not ready in time, or too few iterations were left for them. Split the work into more items, or "
-                "add --always to send all of them."
+                f"line {line}: the loop took {seconds(loop_s)} of {seconds(cell.took_s)} in the notebook. Nodes were "
+                "not ready in time, or too few iterations were left by then. Split the work into more items, or add "
+                "--always to run every iteration on the nodes."
             )
     times_s = {statement: sum(_samples_of(cell, statement).values()) for statement in cell.statements}
     if sum(times_s.values()) < _NOTABLE_SHARE * cell.took_s:
@@ -151,7 +151,7 @@ def _changed_by(statement: ast.stmt) -> Iterable[str]:
 def _cause(cell: SlowCell, statement: ast.stmt, calls: Sequence[Call]) -> str:
     """Return the rest of the sentence about the slowest line, and the remedy."""
     if calls and "importlib" in calls[0].module:
-        return " for imports, which cannot run in parallel. They are quick from now on"
+        return " for imports, which cannot run in parallel. Later cells do not repeat these imports"
     place = next((f" in {_name(call)}()" for call in calls if _is_public(call)), "")
     if cell.busy >= _PARALLEL or any(map(_waits_for_pool, calls)):
         return f"{place}, which is parallel already. More processes would not help"
@@ -162,10 +162,10 @@ def _cause(cell: SlowCell, statement: ast.stmt, calls: Sequence[Call]) -> str:
             break
         if _is_in_loop(call):
             why = cell.refused.get(call.code)
-            because = f"the function {why}" if why else "the magic does not reach it"
+            because = f"the function {why}" if why else "the magic cannot rewrite that function"
             return (
-                f": the loop in {_name(call)}() has run in order, because {because}. "
-                "If its iterations are independent, move it into the cell, or use mpreg_lab.parallel_map there"
+                f": the loop in {_name(call)}() has run in order, because {because}. If the iterations are "
+                "independent, move the loop into the cell, or use mpreg_lab.parallel_map in the function"
             )
     if caller := _caller_of_own_function(statement, calls):
         return (
@@ -174,12 +174,13 @@ def _cause(cell: SlowCell, statement: ast.stmt, calls: Sequence[Call]) -> str:
         )
     if cell.busy < _WAITING:
         return (
-            f"{place}, and mostly waited. It has no loop that the magic can reach. "
-            "To wait for several things at once, loop over them. Add --threads if what they share is thread-safe"
+            f"{place}, and mostly waited. The line has no loop that the magic can run in parallel. To wait for "
+            "several things at once, loop over them. Add --threads if the objects that the iterations share are "
+            "thread-safe"
         )
     return (
-        f"{place}, and has no loop that the magic can reach. If the work can be split, loop over its parts. "
-        "To compute it only once, use %%mpreg_workflow --cache --assign"
+        f"{place}, and has no loop that the magic can run in parallel. If the work can be split, loop over its parts. "
+        "To compute the result only once, use %%mpreg_workflow --cache --assign"
     )
 
 

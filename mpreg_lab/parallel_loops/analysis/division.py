@@ -162,7 +162,9 @@ class Division:
 def _break_among(jumps: Iterable[ast.stmt]) -> Reason | None:
     for jump in jumps:
         if isinstance(jump, ast.Break):
-            return Reason(jump.lineno, "can end the loop, which is not known before the work", Cause.BREAK)
+            return Reason(
+                jump.lineno, "can end the loop early, on a condition that cannot be tested in advance", Cause.BREAK
+            )
     return None
 
 
@@ -179,9 +181,9 @@ def obstacle_in(body: Sequence[ast.stmt]) -> Reason | None:
                 return Reason(node.lineno, "defines something for the whole notebook", Cause.DEFINITION)
             case ast.Name(name) if name in _NEED_NAMESPACE and name not in assigned:
                 what = "a magic or a shell command" if name == "get_ipython" else f"{name}()"
-                return Reason(node.lineno, f"uses {what}, which can reach any variable", Cause.NAMESPACE)
+                return Reason(node.lineno, f"uses {what}, which can access any variable", Cause.NAMESPACE)
             case ast.Call(ast.Name("vars" | "dir" as name), []):
-                return Reason(node.lineno, f"uses {name}(), which can reach any variable", Cause.NAMESPACE)
+                return Reason(node.lineno, f"uses {name}(), which can access any variable", Cause.NAMESPACE)
     return None
 
 
@@ -220,7 +222,10 @@ def _settled_division(body: Sequence[ast.stmt], targets: Collection[str], contex
         division = _best_division(list(body), set(targets), context, may_own)
         # A figure or a generator cannot be in two places.
         shared = division.ordered.reads & division.variables.own_state
-        pinned = {name: f"changes {name!r}, which has a view" for name in division.pinned - {*context.learned}}
+        pinned = {
+            name: f"changes {name!r}, which shares data with another variable"
+            for name in division.pinned - {*context.learned}
+        }
         # The same holds for a row or a group that the loop changes.
         changed_items = division.variables.own_items & division.variables.whole.changes
         shares_items = not changed_items.isdisjoint(division.ordered.reads | division.ordered.changes)
@@ -361,7 +366,9 @@ class _Divider:
         for name in sorted(variables.changed_by(accesses)):
             return Reason(line, f"changes {name!r}, an item of the loop", Cause.ITEM)
         for name in sorted(accesses.changes & flow.lent):
-            return Reason(line, f"changes {name!r} after a line in the notebook has used it", variable=name)
+            return Reason(
+                line, f"changes {name!r} after a line that runs in order has used that variable", variable=name
+            )
         for name in sorted(accesses.in_methods) if not self._is_comprehension else ():
             if variables.is_inside(name):
                 return Reason(line, f"calls code that reads {name!r} as a global variable", Cause.GLOBAL)
@@ -573,10 +580,10 @@ class _Divider:
         if not line.only_stores:
             flow.lent |= used
         if FILES in rest.reads or any(jumps_in([statement])):
-            skips = Reason(statement.lineno, f"may skip the rest, and {reason.text}", Cause.CONTINUE)
+            skips = Reason(statement.lineno, f"may skip the rest of the iteration, and {reason.text}", Cause.CONTINUE)
             flow.stop = flow.stop or (reason if FILES in rest.reads else skips)
         elif WRITES in rest.reads and self._has_call_below(statement):
-            text = f"{reason.text}, and a file is written in order that the lines below may read"
+            text = f"{reason.text}, and the lines below may read a file that must be written in order"
             flow.stop = flow.stop or replace(reason, text=text)
 
     def _has_call_below(self, statement: ast.stmt) -> bool:

@@ -40,9 +40,9 @@ def rewritten_code(code: CodeType, register: Callable[[WrittenLoop], int], calle
         raise NotRewrittenError("is a lambda")
     source = source_of(code)
     if source is None:
-        raise NotRewrittenError("has a source text that is missing, or was edited after its import")
+        raise NotRewrittenError("has no source file, or the file was edited after the import")
     if name := frame_reader_in(source.definition):
-        raise NotRewrittenError(f"uses {name}(), which can reach any variable")
+        raise NotRewrittenError(f"uses {name}(), which can access any variable")
     body = ast.Module(copied_tree(source.definition.body), [])
     body = rewrite(body, lambda loop: register(_in_function(loop, source)), callees, _local_names(source))
     try:

@@ -39,7 +39,7 @@ _STATE = {
     FIGURE: "draws on the open figure",
     FILES: "writes to the same file in each iteration",
     OUTPUT: "shows something in the notebook",
-    PROCESS: "uses `is`, id() or hash(), which tell an object from its copy",
+    PROCESS: "uses `is`, id() or hash(), which give other answers for a copy of an object",
 }
 
 

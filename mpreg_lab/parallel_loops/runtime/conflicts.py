@@ -44,7 +44,9 @@ class Conflicts:
                 if not self._prepared.options.independent:
                     return Conflict(Reason(0, f"changes {name.strip('<>')!r}, an item of the loop", Cause.ITEM))
             elif kind == "sent":
-                return Conflict(Reason(0, f"changes {name!r} after a line in the notebook has used it", variable=name))
+                return Conflict(
+                    Reason(0, f"changes {name!r} after a line that runs in order has used that variable", variable=name)
+                )
             elif kind == "setting":
                 return Conflict(Reason(0, f"changes {name}", Cause.SETTING))
             elif kind == "value":
@@ -58,7 +60,7 @@ class Conflicts:
         if self._prepared.shared:
             for event, value in trace:
                 if event == Event.MODEL and id(value[0]) in self._prepared.shared:
-                    return Conflict(Reason(0, "fits a model that its work also reads under another name", Cause.ITEM))
+                    return Conflict(Reason(0, "fits a model that the loop also reads under another name", Cause.ITEM))
         if outside is None or self._prepared.options.independent:
             return None
         conflict = self.files.conflict_of(outside)

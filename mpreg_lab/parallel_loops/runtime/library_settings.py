@@ -58,7 +58,7 @@ class LibrarySettings:
         """Return why the work cannot use these packages on the nodes."""
         for name in self._unsent:
             if not libraries.isdisjoint(users_of(library_of(name))):
-                return Reason(0, f"may need {name}, which the nodes do not get", Cause.SETTING)
+                return Reason(0, f"may need {name}, which is not sent to the nodes", Cause.SETTING)
         return None
 
     @contextmanager

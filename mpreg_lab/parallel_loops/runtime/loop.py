@@ -210,7 +210,7 @@ class Loop:
         prediction = None
         if reason is None and not reach.addresses.isdisjoint(prepared.changing):
             prediction = self._prediction(prepared)
-            reason = None if prediction else Reason(0, "changes what its items come from", Cause.ITEMS)
+            reason = None if prediction else Reason(0, "changes the collection that it iterates over", Cause.ITEMS)
         source = LazySource(items, reach, prepared) if reach.is_lazy and reason is None else None
         if source is not None:
             reason = source.obstacle

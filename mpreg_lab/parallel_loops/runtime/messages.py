@@ -10,28 +10,34 @@ from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FILES, GENERATORS
 from mpreg_lab.parallel_loops.analysis.rewriting import LineNumber
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 
-HOW_TO_DEBUG = "To debug it with its variables, run %mpreg debug in another cell"
-_SEED = "For other numbers that are reproducible too, add --seed 0. Or make a generator in each iteration"
+HOW_TO_DEBUG = "To debug the iteration with its variables, run %mpreg debug in another cell"
+_SEED = (
+    "To get different numbers that are still reproducible, add --seed 0. Or create a random generator in each iteration"
+)
 _REMEDIES = {
-    Cause.BREAK: "Only an `if` on the item or a counter, directly in the loop, can be decided ahead",
-    Cause.CLOSURE: "Define it above the loop, and pass it the values as arguments",
+    Cause.BREAK: (
+        "A parallel loop can only end early in an `if` that is directly in its body and tests the item or a counter"
+    ),
+    Cause.CLOSURE: "Define the function above the loop, and pass the values as arguments",
     Cause.CONTINUE: "Select the items before the loop",
     Cause.WHILE: "If the items are known, write a for loop over them",
     Cause.AWAIT: "Use asyncio.gather, or mpreg_lab.parallel_map with an async function",
     Cause.DEFINITION: "Move that line above the loop",
-    Cause.NAMESPACE: "Use a dict for the values, or a function in place of the magic",
+    Cause.NAMESPACE: "Keep the values in a dict. Replace a magic or a shell command with a function call",
     Cause.SEED: "Add --always",
     Cause.SETTING: "Pass the value as an argument",
     Cause.SHOWN: "Assign the value of that line to a variable",
-    Cause.TARGET: "Use a variable",
-    Cause.ITEM: "Compute a new value instead, and store it in the last line",
-    Cause.GLOBAL: "Pass it as an argument",
+    Cause.TARGET: "Use a plain name as the loop variable",
+    Cause.ITEM: "Compute a new value instead, and store it in the last line of the loop",
+    Cause.GLOBAL: "Pass that variable as an argument",
     Cause.ITEMS: "Make a list of the items before the loop",
-    Cause.BRIEF: "Use NumPy or pandas for them, or loop over larger parts of the data",
+    Cause.BRIEF: "Vectorize the loop with NumPy or pandas, or loop over larger parts of the data",
     Cause.CHECK: "If the iterations are independent, add --independent",
-    Cause.COSTLY: "Keep the data in arrays or a table. If the loop does not change it, --independent saves the check",
+    Cause.COSTLY: (
+        "Keep the data in arrays or a table. If the loop does not change the data, add --independent to skip the check"
+    ),
     Cause.MEMORY: "Keep the data in arrays, which all processes share, or pass each iteration only its part",
-    Cause.RESULT: "Keep only plain data of it, such as a text or a list",
+    Cause.RESULT: "Convert the result to plain data, such as a string or a list",
     Cause.CLUSTER: "",
     Cause.DEPENDENT: "",
     Cause.LAPS: "Read the clock at the start and at the end of each iteration",
@@ -39,7 +45,7 @@ _REMEDIES = {
 }
 _REMEDIES_FOR_STATE = {
     FIGURE: "Compute the data in one line, and draw it in another",
-    FILES: "Give each iteration its own file, or write in the last line",
+    FILES: "Give each iteration its own file, or write the file in the last line of the loop",
     OUTPUT: "Compute the value in one line, and show it in another",
     PROCESS: "Compare names or values instead",
     **dict.fromkeys(GENERATORS, _SEED),
@@ -55,7 +61,7 @@ def remedy_for(reason: Reason) -> str:
     if reason.text.startswith("draws from"):
         return "Draw the numbers in a line of their own, or make a generator in each iteration"
     if reason.text.startswith("uses the order"):
-        return f"Make a list of it before the loop, such as sorted({reason.variable})"
+        return f"Convert the set to a list before the loop, for example with sorted({reason.variable})"
     if "cannot be" in reason.text:
         return f"Create {reason.variable!r} in the function that uses it"
     if reason.text == f"changes {reason.variable!r}":  # The check has found that, and the text does not show it.
@@ -79,8 +85,12 @@ def say_in_order(line: int, reason: Reason, flags: Sequence[str]) -> None:
 def say_repeated(line: int, reason: Reason, item: str, has_begun: bool) -> None:
     """Say that a loop returns to the notebook."""
     repeated = "That iteration, and later ones that had begun, may run twice" if has_begun else ""
+    rest = f"from {item} on, the loop"
+    if isinstance(line, LineNumber) and line.library_call:  # Its items are internal objects of the library.
+        rest = "the rest of the loop"
+        repeated = "Iterations that had begun may run twice" if has_begun else ""
     _say(
-        f"line {line}: from {item} on, the loop runs in order, because {_cause(line, reason)}",
+        f"line {line}: {rest} runs in order, because {_cause(line, reason)}",
         repeated,
         _remedy_at(line, reason),
     )
@@ -89,7 +99,7 @@ def say_repeated(line: int, reason: Reason, item: str, has_begun: bool) -> None:
 def say_may_differ(line: int, reason: Reason, why_not_repeated: str) -> None:
     """Warn that the results of a loop stay, although its iterations are not independent."""
     _say(
-        f"line {line}: warning: the results may differ from Python's, because {_cause(line, reason)}",
+        f"line {line}: warning: the results may differ from Python's, because {_cause(line, reason, 'the loop')}",
         f"Nothing was repeated, because {why_not_repeated}",
         "For Python's results, run the cell without the magic",
     )
@@ -98,8 +108,8 @@ def say_may_differ(line: int, reason: Reason, why_not_repeated: str) -> None:
 def say_kept(line: int, reason: Reason, effect: str) -> None:
     """Warn that some later iterations keep their results, although the loop has returned to the notebook."""
     _say(
-        f"line {line}: warning: the results may differ from Python's, because {_cause(line, reason)}",
-        f"The later iterations that had already {effect} are not repeated",
+        f"line {line}: warning: the results may differ from Python's, because {_cause(line, reason, 'the loop')}",
+        f"Later iterations that had already {effect} are not repeated",
         "For Python's results, run the cell without the magic",
     )
 
@@ -114,12 +124,12 @@ def _remedy_at(line: int, reason: Reason) -> str:
     if not isinstance(line, LineNumber) or not line.library_call:
         return remedy_for(reason)
     if reason.variable in GENERATORS:
-        return f"That is the loop of {line.library_call}(). Give its models a random_state"
-    return f"That is the loop of {line.library_call}(). To run it in parallel anyway, set n_jobs"
+        return f"The loop is inside {line.library_call}(). Give the models a random_state"
+    return f"The loop is inside {line.library_call}(). To run the loop in parallel anyway, set n_jobs"
 
 
-def _cause(line: int, reason: Reason) -> str:
-    return f"{'it' if reason.line in (0, line) else f'line {reason.line}'} {reason.text}"
+def _cause(line: int, reason: Reason, loop: str = "it") -> str:
+    return f"{loop if reason.line in (0, line) else f'line {reason.line}'} {reason.text}"
 
 
 def _say(*sentences: str, is_advice: bool = False) -> None:

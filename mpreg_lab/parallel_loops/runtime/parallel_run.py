@@ -61,8 +61,8 @@ _FIRST_ITERATIONS = 3
 _END_THE_LOOP = (StepTimeoutError, NodeLostError, CancelledError, ClusterStoppedError)
 """Other errors of a step without a result mean that its work could not begin."""
 _MAY_LACK = (
-    "This ran in another process. If the cell works without the magic, that process lacks a setting of a library: "
-    "make it in the function that needs it"
+    "This ran in another process. If the cell works without the magic, that process probably lacks a setting of a "
+    "library. Configure the library inside the function that the loop calls"
 )
 
 
@@ -114,7 +114,7 @@ class ParallelRun:
         self._overtaken: Reason | None = None
         self._has_failed = False
         self._has_warned = False
-        self._irreversible = "its work runs on threads" if prepared.context.on_threads else ""
+        self._irreversible = "the iterations run on threads" if prepared.context.on_threads else ""
         self._ran_here = 0
         self._replayed = 0
         self._replay_s = 0.0
@@ -321,7 +321,10 @@ class ParallelRun:
             return True
         if self._player.has_diverged and not self._has_warned:
             self._has_warned = True
-            messages.say(self._line, "a line in the notebook has raised inside try. The work after it had already run")
+            messages.say(
+                self._line,
+                "a line that runs in order has raised inside try, but the parallel lines below it had already run",
+            )
         if ended_s >= self._next_check_s and not self._prepared.context.on_threads:
             self._check_notebook()
         return True
@@ -395,7 +398,7 @@ class ParallelRun:
                 self._receive(dispatcher)
             if position < len(self._returned) and self._returned[position].caught != caught:
                 return
-        text = f"has caught {caught} in each of its first iterations, which may only happen on a node"
+        text = f"has caught {caught} in each of its first iterations, and that error may occur only on nodes"
         self._go_back(Reason(0, text, Cause.CHECK), has_begun=True)
 
     def _run_again(self, returned: Returned, variables: Mapping[str, Any]) -> None:
@@ -450,7 +453,7 @@ class ParallelRun:
             return False
         is_ahead = any(reason.variable in line.accesses.reads for line in prepared.division.before)
         if is_ahead or self._irreversible or prepared.division.variables.own_state or not can_leave():
-            self._goes_on(Conflict(reason, self._irreversible or "it was noticed too late"))
+            self._goes_on(Conflict(reason, self._irreversible or "the dependency was noticed too late"))
             return False
         self._overtaken = reason
         return True
@@ -463,7 +466,7 @@ class ParallelRun:
         is_only_read = division.variables.changed.isdisjoint(division.variables.given) and not division.work.fits
         if is_only_read and actual is None and self.reader.keep_as_read(iteration):
             reason = Reason(0, "gets its items from a generator that changes them later", Cause.ITEMS)
-            return Conflict(reason, "the items have been read")
+            return Conflict(reason, "the items have already been read")
         return Conflict(Reason(0, f"needs {name.strip('<>')!r} from an earlier iteration", Cause.DEPENDENT))
 
     def _check_notebook(self) -> None:
@@ -482,7 +485,7 @@ class ParallelRun:
         # What the lines that ran ahead have changed is not undone.
         is_ahead = any(reason.variable in line.accesses.reads for line in self._prepared.division.before)
         if is_ahead or not is_in_time:
-            self._goes_on(Conflict(reason, "it was noticed too late"))
+            self._goes_on(Conflict(reason, "the dependency was noticed too late"))
         elif self.waiting or self._irreversible:
             self._goes_on(Conflict(reason))
 
@@ -566,7 +569,7 @@ class ParallelRun:
             place = f"In the iteration with {Batch([variables], False)!r}"
             BaseException.__setattr__(error, "__notes__", [*others, place, offer])
         if len(self.waiting) > 1:
-            add_note(error, "The variables have the iterations before this one. Later ones may have begun")
+            add_note(error, "The variables hold the results of the earlier iterations. Later iterations may have begun")
 
     def close(self, error: BaseException | None) -> None:
         """Cancel the remaining iterations, and undo what was done ahead for them."""
@@ -581,7 +584,7 @@ class ParallelRun:
             self._contexts.close()
             self.reader.undo(self.waiting)
         if self.reader.overtaken is not None:
-            self._goes_on(Conflict(self.reader.overtaken, "the items have been read"))
+            self._goes_on(Conflict(self.reader.overtaken, "the items have already been read"))
         if self._unchecked and not self._has_warned and not self.is_explained:
             self._check_at_end(error)
 
@@ -589,7 +592,7 @@ class ParallelRun:
         on_threads = self._prepared.context.on_threads
         reason = self._prepared.changed_here(has_run_work=on_threads)
         if reason is not None and (on_threads or self._unchecked > 1) and not isinstance(error, KeyboardInterrupt):
-            self._goes_on(Conflict(reason, self._irreversible or "it was noticed too late"))
+            self._goes_on(Conflict(reason, self._irreversible or "the dependency was noticed too late"))
 
     @property
     def missing(self) -> list[str]:

@@ -167,7 +167,9 @@ class Planner:
         if self.reason is not None or work_s < policy.ITERATION_OVERHEAD_S or not self.meter.has_evidence:
             return False
         if self._options.seed is not None:  # Its numbers would depend on the moment at which the nodes take over.
-            self.reason = Reason(0, "has begun with the random numbers of the notebook", Cause.SEED)
+            self.reason = Reason(
+                0, "began in the notebook, and moving to nodes would change the random numbers", Cause.SEED
+            )
             return False
         was_prepared = self.prepared is not None
         decision = self._decide([item])
@@ -237,10 +239,13 @@ class Planner:
             case Bottleneck.ITERATIONS:
                 return TOO_BRIEF
             case Bottleneck.VARIABLES if self.heaviest.isidentifier():
-                text = f"reads {self.heaviest!r}, which takes too long to send and to check for this much work"
+                text = (
+                    f"reads {self.heaviest!r}, which takes longer to send and to check for changes than the nodes "
+                    "would save"
+                )
                 return Reason(0, text, Cause.COSTLY, self.heaviest)
             case Bottleneck.PROCESSORS if self._nodes.slots < self._nodes.all_slots:
-                text = f"reads {self.heaviest!r}, and the free memory is too small for copies of it"
+                text = f"reads {self.heaviest!r}, and there is not enough free memory for a copy on each node"
                 return Reason(0, text, Cause.MEMORY, self.heaviest)
             case Bottleneck.PROCESSORS:
                 return Reason(0, "has only one processor or one node to run on", Cause.CLUSTER)

@@ -298,7 +298,7 @@ class Prefetcher:
         if id(value) in self._identities:
             return InVariables(self._places.path_of(value) or ())
         if prepared.identities and not prepared.identities.isdisjoint(map(id, Places({name: value}).objects())):
-            self.reason = Reason(0, f"has objects in {name!r} that its work also reads under another name", Cause.ITEM)
+            self.reason = Reason(0, f"has objects in {name!r} that the loop also reads under another name", Cause.ITEM)
         return copied(value, SubmittedMemo()) if self._is_lazy and name in iteration.variables else value
 
     def _why_not_further(self, name: str, item: Any) -> Reason | None:
@@ -307,7 +307,7 @@ class Prefetcher:
             return Reason(0, f"has an iterator in {name!r}, which the next item may advance", Cause.DEPENDENT)
         source = self.source
         if source is not None and (source.keeps_items or source.keeps(item)) and name in self._variables.changed:
-            return Reason(0, f"changes {name!r}, which the code that makes its items still has", Cause.DEPENDENT)
+            return Reason(0, f"changes {name!r}, which the iterator of the loop still uses", Cause.DEPENDENT)
         return None
 
     def _check_code(self, name: str, code: Any) -> None:
@@ -387,7 +387,9 @@ class Prefetcher:
         finally:
             if wrong:
                 self.has_wrong_draws = True
-                self.reason = Reason(0, f"draws from {wrong[0].strip('<>')!r} in its work", variable=wrong[0])
+                self.reason = Reason(
+                    0, f"draws from {wrong[0].strip('<>')!r} in a line that would run in parallel", variable=wrong[0]
+                )
                 for iteration in later:
                     iteration.ahead.clear()
             else:

@@ -50,7 +50,7 @@ def reason_of(division: Division) -> Reason:
     ordered = [line for line in lines_in(division.lines) if line.stage is not Stage.WORK]
     line = division.slowest_in_order or next(iter(ordered), None)
     if line is None or line.reason is None:
-        return Reason(0, "has no work that could run elsewhere")
+        return Reason(0, "has no line that could run in parallel")
     return line.reason
 
 
@@ -351,7 +351,7 @@ class Prepared:
             for name in sorted(names):
                 return Reason(0, f"shares {name.strip('<>')!r} with the generator of its items", Cause.ITEMS), reach
         if not variables.changed.isdisjoint(self.targets) and not reach.addresses.isdisjoint(self.shared):
-            return Reason(0, "changes its items, which its work also reads under another name", Cause.ITEM), reach
+            return Reason(0, "changes its items, which the loop also reads under another name", Cause.ITEM), reach
         return None, reach
 
     def leaves_alone(self, values: Iterable[Any]) -> bool:

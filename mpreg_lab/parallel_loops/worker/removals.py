@@ -263,7 +263,7 @@ def _refusing_signal(original: Callable[..., Any]) -> Callable[..., Any]:
                     and origin is not None
                     and (origin.own or getattr(args[0], "name", "") == "SIGALRM")
                 ):
-                    ledger.refuse("handles a signal, which only the main thread can")
+                    ledger.refuse("handles a signal, which only the main thread can do")
             raise
 
     return signal

@@ -740,7 +740,7 @@ def test_only_a_part_of_a_large_module_is_read(notebook, tmp_path, helpers, is_t
 
     doubts = parse("parts = whole()\nx = sum(parts)", notebook | {"whole": module["whole"]}).doubts
 
-    assert ("line 1 reaches more functions" in str(doubts)) == is_told
+    assert ("line 1 calls more functions" in str(doubts)) == is_told
 
 
 SHELF = """

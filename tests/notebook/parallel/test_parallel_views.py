@@ -182,7 +182,7 @@ def test_a_dry_run_and_then_the_run_say_which_iterations_the_cache_lacks(noteboo
     assert "0 of 3 iterations would run" in run([1, 2, 3], "--dry-run").printed
     assert "n=3: `FACTOR` changed" in run([1, 2, 3], "--dry-run", "FACTOR = 5").printed
     assert "n=3: the loop changed\n" in run([1, 2, 3], "--dry-run", call="double(n) + 1").printed
-    assert "leave 'FACTOR' as it is" in run([1, 2, 3], "--dry-run", "FACTOR = slow(2)").printed
+    assert "do not change 'FACTOR'" in run([1, 2, 3], "--dry-run", "FACTOR = slow(2)").printed
     added = run([1, 2, 3, 4], "--dry-run")
     assert "the cache has 3.\n  n=4: new" in added.printed
     assert (added.variables, added.here) == (before, 0)
