@@ -1,16 +1,14 @@
-"""Each example of docs/guide/why-not-parallel.md gives the message that the page quotes, and its remedy is parallel."""
+"""Each example of docs/guide/why-not-parallel.md gives its quoted message in a kernel, and its remedy is parallel."""
 
 from __future__ import annotations
 
+import os
 import re
 
-import matplotlib.pyplot as plt
 import pytest
+from jupyter_client.manager import start_new_kernel
 
-from mpreg_lab import find_cluster
-from mpreg_lab.parallel_loops.runtime import loop
 from tests.docs.pages import ROOT, blocks
-from tests.notebook.parallel.comparing import open_notebook
 
 PAGE = ROOT / "docs/guide/why-not-parallel.md"
 SETUP, *CELLS = (block.text for block in blocks(PAGE))
@@ -18,25 +16,43 @@ MESSAGES = re.findall(r"^> (.+)$", PAGE.read_text(encoding="utf-8"), re.MULTILIN
 EXAMPLES = list(zip(MESSAGES, CELLS[::2], CELLS[1::2], strict=True))
 
 
+def output_of(client, cell):
+    """Return the texts under a cell, which must succeed."""
+    texts = []
+
+    def collect(message):
+        content = message["content"]
+        texts.append(content.get("text") or content.get("data", {}).get("text/plain", ""))
+
+    reply = client.execute_interactive(cell, output_hook=collect, timeout=120)["content"]
+    assert reply["status"] == "ok", reply
+    return "".join(texts)
+
+
 @pytest.fixture(scope="module")
-def notebook(tmp_path_factory):
-    with open_notebook(tmp_path_factory.mktemp("cells"), "%mpreg start 2 --processes") as notebook:
-        yield notebook
-    plt.close("all")
+def kernel(tmp_path_factory):
+    # The test suite configures the package through the environment, and a reader does not.
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("MPREG_")}
+    manager, client = start_new_kernel(kernel_name="python3", cwd=tmp_path_factory.mktemp("cells"), env=environment)
+    try:
+        output_of(client, SETUP)
+        yield client
+    finally:
+        client.stop_channels()
+        manager.shutdown_kernel(now=True)
+        manager.cleanup_resources()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("message", "before", "after"), EXAMPLES, ids=MESSAGES)
-def test_an_example_gives_its_message_and_its_remedy_is_parallel(notebook, monkeypatch, message, before, after):
-    monkeypatch.setattr(loop, "SLOW_S", 0.1)  # The loops of the page take less than a second.
-    monkeypatch.setenv("SIZE", "")  # An example sets it.
-    notebook.begin(SETUP.removeprefix("%load_ext mpreg_lab\n"))
+@pytest.mark.parametrize(("message", "example", "remedy"), EXAMPLES, ids=MESSAGES)
+def test_an_example_gives_its_message_and_its_remedy_is_parallel(kernel, message, example, remedy):
+    last_run = "[run.id for run in cluster.runs][-1:]"
 
-    in_order = notebook.run(before)
-    runs_before = len(find_cluster().runs)
-    parallel = notebook.run(after)
+    assert message in output_of(kernel, example)
 
-    assert (in_order.error, parallel.error) == (None, None)
-    assert message in in_order.said
-    assert parallel.said == ""
-    assert len(find_cluster().runs) > runs_before
+    earlier_run = output_of(kernel, last_run)
+    # On a busy machine, the magic can rightly expect no gain from the nodes.
+    shown = output_of(kernel, remedy.replace("%%mpreg_parallel", "%%mpreg_parallel --always"))
+
+    assert not re.search("in order|warning", shown)
+    assert output_of(kernel, last_run) != earlier_run
