@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import ast
 import inspect
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import FunctionType
 from typing import Any
@@ -19,6 +19,7 @@ from mpreg_lab.values.inspection.libraries import is_library, module_of
 
 from .accesses import is_own_function
 from .functions import frame_reader_in
+from .liveness import bound_by
 from .sources import source_of
 from .variables import is_used_at_once
 
@@ -71,7 +72,7 @@ def with_attributes(loop: ast.For, objects: Mapping[str, Any]) -> tuple[ast.For,
         if is_library(module_of(kind)) or not kind.__dictoffset__ or _overrides(kind, _HOOKS):
             continue
         try:
-            nodes = _attributes_in([loop.target, *loop.body], name)
+            nodes = _attributes_in([loop.target, *loop.body], name, owner)
             attributes = _separable(owner, nodes)
         except _PassedOnError:
             continue
@@ -130,19 +131,19 @@ def _follow_method(owner: Any, value: Any, uses: _Uses) -> None:
     source = source_of(code)
     if source is None or not code.co_argcount or frame_reader_in(source.definition):
         raise _PassedOnError
-    for node in _attributes_in(source.definition.body, code.co_varnames[0]):
+    for node in _attributes_in(source.definition.body, code.co_varnames[0], owner, source.mangled):
         _follow(owner, source.mangled(node.attr), node.ctx, uses)
     for name in _taken_from_super(source.definition):
         _follow_method(owner, _inherited(type(owner), method, source.mangled(name)), uses)
 
 
 def _taken_from_super(definition: ast.FunctionDef) -> list[str]:
-    """Return each name in a `super().name`. Raises _PassedOnError if `super` has other uses."""
+    """Return each name in a `super().name(...)`. Raises _PassedOnError if `super` has other uses."""
     names = []
     mentions = 0
     for node in ast.walk(definition):
         match node:
-            case ast.Attribute(ast.Call(ast.Name("super"), []), name):
+            case ast.Call(ast.Attribute(ast.Call(ast.Name("super"), []), name)):
                 names.append(name)
             case ast.Name("super"):
                 mentions += 1
@@ -160,10 +161,15 @@ def _inherited(kind: type, method: FunctionType, name: str) -> Any:
     return next((vars(base)[name] for base in bases if name in vars(base)), None)
 
 
-def _attributes_in(code: Sequence[ast.AST], variable: str) -> list[ast.Attribute]:
+def _attributes_in(
+    code: Sequence[ast.AST], variable: str, owner: Any, mangled: Callable[[str], str] = str
+) -> list[ast.Attribute]:
     """Return each `variable.name` in some code. Raises _PassedOnError if the variable has other uses."""
     nodes = [node for part in code for node in ast.walk(part)]
     found = [node for node in nodes if isinstance(node, ast.Attribute) and getattr(node.value, "id", "") == variable]
+    methods = [node for node in found if _is_method(owner, mangled(node.attr))]
+    if any(variable in bound_by(part) for part in code) or not _are_only_called(methods, code):
+        raise _PassedOnError
     direct = {node.value for node in found}
     for node in nodes:
         match node:
@@ -177,6 +183,18 @@ def _attributes_in(code: Sequence[ast.AST], variable: str) -> list[ast.Attribute
             case ast.Yield() | ast.YieldFrom():
                 raise _PassedOnError
     return found
+
+
+def _are_only_called(methods: Sequence[ast.Attribute], code: Sequence[ast.AST]) -> bool:
+    """A bound method that is kept would keep the stand-in, and miss later changes of the object."""
+    if not methods:
+        return True
+    called = {node.func for part in code for node in ast.walk(part) if isinstance(node, ast.Call)}
+    return all(method in called or any(is_used_at_once(method, part) for part in code) for method in methods)
+
+
+def _is_method(owner: Any, name: str) -> bool:
+    return type(_stored(owner, name)) is FunctionType and _is_descriptor(owner, name)
 
 
 def _stored(owner: Any, name: str) -> Any:

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import ast
 import builtins
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from mpreg_lab.cells.reading.scopes import Definition, outer_names
 
-from .liveness import blocks_of, statements_in
+from .liveness import blocks_of, bound_by, header_of, statements_in
 from .sources import Source
 from .variables import is_used_at_once
 
@@ -46,6 +46,16 @@ def captured_around(loop: ast.For, definition: ast.FunctionDef) -> set[str]:
     return captured
 
 
+def function_names(body: Sequence[ast.stmt]) -> set[str]:
+    """Return the variables to which the body of a loop only assigns functions that it defines."""
+    statements = list(statements_in(body))
+    names = set(filter(None, map(_defined_by, statements)))
+    for statement in statements if names else ():
+        if not _defined_by(statement):
+            names.difference_update(*map(bound_by, header_of(statement)))
+    return names
+
+
 def is_within(node: Any, outer: Any) -> bool:
     """Whether a node begins in the text of another."""
     begin, end = (outer.lineno, outer.col_offset), (outer.end_lineno, outer.end_col_offset)
@@ -54,19 +64,21 @@ def is_within(node: Any, outer: Any) -> bool:
 
 def _temporary_functions(loop: ast.For, definition: ast.FunctionDef) -> Iterator[ast.AST]:
     """Yield the named functions that only the rest of their block uses, without keeping them."""
+    names = function_names(loop.body)
     for block in (block for statement in statements_in([loop]) for block in blocks_of(statement)):
         for position, statement in enumerate(block):
-            function: ast.AST
-            match statement:
-                case ast.FunctionDef(name, decorator_list=[]):
-                    function = statement
-                case ast.Assign([ast.Name(name)], ast.Lambda()):
-                    function = statement.value
-                case _:
-                    continue
-            is_generator = any(isinstance(node, ast.Yield | ast.YieldFrom) for node in ast.walk(function))
-            if not is_generator and _is_only_called_in(block[position + 1 :], name, definition):
-                yield function
+            name = _defined_by(statement)
+            if name not in names or any(isinstance(node, ast.Yield | ast.YieldFrom) for node in ast.walk(statement)):
+                continue
+            if _is_only_called_in(block[position + 1 :], name, definition):
+                yield statement.value if isinstance(statement, ast.Assign) else statement
+
+
+def _defined_by(statement: ast.stmt) -> str:
+    match statement:
+        case ast.FunctionDef(name, decorator_list=[]) | ast.Assign([ast.Name(name)], ast.Lambda()):
+            return name
+    return ""
 
 
 def _is_only_called_in(block: list[ast.stmt], name: str, definition: ast.FunctionDef) -> bool:

@@ -12,10 +12,11 @@ from mpreg_lab.engine.tracking.unseen import NATIVE_CLIENTS
 from mpreg_lab.errors import NodeLostError, StepTimeoutError
 from mpreg_lab.parallel_loops.analysis.accesses import FOLDERS
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.parallel_loops.scope import ScopeKind
 from mpreg_lab.parallel_loops.worker.results import BatchResult, unpack
 from mpreg_lab.parallel_loops.worker.trace import Event, Trace
 from mpreg_lab.values.packing.error_pickling import message_of
-from mpreg_lab.workflow.steps.blocks import Missing
+from mpreg_lab.workflow.steps.blocks import Missing, with_globals
 
 from .preparation import Prepared
 from .shared_files import outdated_reads
@@ -126,6 +127,8 @@ def iterations_of(
             traces = unpack(result.traces, inputs, prepared.outer, prepared.context.scope.globals, _closed_file, error)
         except Exception as problem:  # noqa: BLE001  # It runs code of the values' classes.
             unsendable = Reason(0, f"has a result that cannot be loaded: {problem!r:.200}", Cause.RESULT)
+    if prepared.context.scope.kind is ScopeKind.FUNCTION:
+        _bind_inner_functions(traces, prepared)
     found = [Returned(*each, unsendable=unsendable) for each in zip(traces, result.outside, strict=True)]
     found[0].batch = result
     last = found[-1]
@@ -136,6 +139,19 @@ def iterations_of(
             last.refusal = Reason(0, text, Cause.CLUSTER)
             last.trace = last.unsendable = None
     return found + [Returned() for _ in inputs[len(found) :]]
+
+
+def _bind_inner_functions(traces: Iterable[Trace | None], prepared: Prepared) -> None:
+    """Let the functions that a loop defines see the local variables. They arrive with only the global ones."""
+    from mpreg_lab.parallel_loops.analysis.closures import function_names  # Only loops in functions need it.
+
+    names = function_names(prepared.division.variables.body)
+    for trace in traces if names else ():
+        for event, value in trace or ():
+            if event in (Event.NEEDED, Event.OTHERS, Event.MISSING):
+                values = value[0] if event == Event.MISSING else value
+                for name in names & values.keys():
+                    values[name] = with_globals(values[name], prepared.context.scope.variables)
 
 
 def reason_for_error(error: Exception, prepared: Prepared) -> Reason:

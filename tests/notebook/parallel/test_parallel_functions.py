@@ -117,6 +117,17 @@ PARALLEL = {
             return out
         f([])
     """,
+    "functions of an iteration in a line that runs in order": """
+        def f(total, scale):
+            for i in range(3):
+                def shifted(t):
+                    return t + i * scale
+                halved = lambda t: shifted(t) / 2
+                y = slow(shifted(1))
+                total = halved(total) + y
+            return total
+        f(0, 5)
+    """,
     "a lambda without variables": "def f():\n  return [slow(*map(lambda v: abs(v), [k])) for k in range(3)]\nf()",
     "a closure below the loop": """
         def f(total):
@@ -153,6 +164,28 @@ ONLY_EQUAL = {
             k = 7
             return last()
         f([]), g([]), h()
+    """,
+    "methods that are kept": """
+        class Child(Study):
+            def later(self, k):
+                return functools.partial(super().score, slow(k))
+            def run(self, out):
+                for k in range(2):
+                    out.append(functools.partial(self.score, slow(k)))
+                for k in range(2):
+                    out.append(self.later(k))
+                self.k = 5
+                return list(map(functools.partial.__call__, out))
+        Child().run([])
+    """,
+    "an object that a pattern replaces": """
+        def f(study, other):
+            other.k = 5
+            for _ in range(3):
+                print(slow(study.k))
+                match other:
+                    case study: pass
+        f(Study(), Study())
     """,
     "a closure from the round before": """
         def f(read):
