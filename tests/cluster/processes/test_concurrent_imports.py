@@ -1,0 +1,60 @@
+"""The threads of a node import different modules of one library at the same time."""
+
+import importlib
+import sys
+import time
+
+import pytest
+
+from mpreg_lab import LocalCluster
+
+# Each of its two modules needs the other, so it only works if the package imports them in its own order.
+TANGLED = {
+    "__init__": "from . import first",
+    "first": "import time; time.sleep(0.5); value = 1; from .second import doubled",
+    "second": "from .first import value; doubled = 2 * value",
+}
+THREADED = {
+    "__init__": "",
+    "second": "",
+    "first": """
+import importlib, threading
+thread = threading.Thread(target=importlib.import_module, args=["threaded.second"])
+thread.start()
+thread.join()
+value = 3
+""",
+}
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with LocalCluster(1, slots=2, processes=True) as cluster:
+        yield cluster
+
+
+def install(name, modules, folder, monkeypatch):
+    (folder / name).mkdir()
+    for module, source in modules.items():
+        (folder / name / f"{module}.py").write_text(source)
+    monkeypatch.syspath_prepend(folder)
+
+
+def test_a_step_waits_for_the_library_that_another_one_is_importing(cluster, tmp_path, monkeypatch):
+    install("tangled", TANGLED, tmp_path, monkeypatch)
+
+    def doubled(module, after):
+        while after not in sys.modules:
+            time.sleep(0.001)
+        return importlib.import_module(module).doubled
+
+    later = cluster.submit(doubled, "tangled.second", "tangled.first")
+    earlier = cluster.submit(doubled, "tangled.first", "sys")
+
+    assert (earlier.result(), later.result()) == (2, 2)
+
+
+def test_a_library_can_wait_for_a_thread_that_imports(cluster, tmp_path, monkeypatch):
+    install("threaded", THREADED, tmp_path, monkeypatch)
+
+    assert cluster.submit(lambda name: importlib.import_module(name).value, "threaded.first").result() == 3
