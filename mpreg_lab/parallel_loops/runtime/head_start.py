@@ -65,11 +65,16 @@ class HeadStart:
         return self._ledger.take()
 
     def _watch(self) -> None:
-        # The notebook tries again after the iteration, and reports what goes wrong.
-        with suppress(Exception), ExitStack() as stack:
-            if not self._wait_for_gain():
-                return
-            stack.enter_context(sharing_the_interpreter())
+        with ExitStack() as stack:
+            # The dispatcher keeps its own errors. Without one, the notebook tries again, and reports what goes wrong.
+            with suppress(Exception):
+                self._send_during_iteration(stack)
+            self._ended.wait()  # The files of the iteration are watched until its end.
+
+    def _send_during_iteration(self, stack: ExitStack) -> None:
+        if not self._wait_for_gain():
+            return
+        with sharing_the_interpreter():
             self._context.enter_thread()
             with self._sending:
                 # Classes, modules and settings are sent as they are now, in the middle of the iteration.
