@@ -36,11 +36,13 @@ class Mean:
 
     Attributes:
         all_s: The sum of all measurements, and `total_s` the part of it that still counts.
+        longest_s: The longest of them.
     """
 
     def __init__(self) -> None:
         self.all_s = 0.0
         self.total_s = 0.0
+        self.longest_s = 0.0
         self._count = 0.0
 
     def add(self, duration_s: float, count: int) -> None:
@@ -50,6 +52,7 @@ class Mean:
             self.total_s = _WINDOW_S
         self.total_s += duration_s
         self.all_s += duration_s
+        self.longest_s = max(self.longest_s, duration_s)
         self._count += count
 
     def get(self, default_s: float = 0.0) -> float:
@@ -134,7 +137,9 @@ class Meter:
     @property
     def has_evidence(self) -> bool:
         """Whether `work_s` rests on enough time to invest in it."""
-        return self._work.total_s >= EVIDENCE_S or (self.work_s or 0.0) >= policy.LONG_ITERATION_S
+        # One pause among the first of a million tiny iterations would otherwise start a cluster.
+        confirmed_s = self._work.all_s - self._work.longest_s
+        return confirmed_s >= EVIDENCE_S or (self.work_s or 0.0) >= policy.LONG_ITERATION_S
 
     def costs(self, left: int | None, slots: int, processors: int) -> Costs:
         """Return the costs of the rest. Without a known end, a loop is expected to last as long again."""
