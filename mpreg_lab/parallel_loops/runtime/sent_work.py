@@ -46,18 +46,24 @@ class SentBatch(StandIn):
 
     Args:
         code: The functions and classes in the inputs.
+        is_large: Whether it goes to shared memory, from which the node reads it without a further copy.
     """
 
-    def __init__(self, batch: Batch, code: Iterable[Any]) -> None:
-        self._head = bytes(pack_value(batch, inline_bytes=sys.maxsize)[0])
+    def __init__(self, batch: Batch, code: Iterable[Any], *, is_large: bool) -> None:
+        self._shared = PackedOnce(batch) if is_large else None
+        self._head = b"" if is_large else bytes(pack_value(batch, inline_bytes=sys.maxsize)[0])
         self._text = repr(batch)
         self.code = tuple(code)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return load_batch, (PYTHON, self._head)
+        if self._shared is None:
+            return load_batch, (PYTHON, self._head)
+        return load_batch, (PYTHON, *as_buffers(self._shared.packed()))
 
     def __repr__(self) -> str:
         return self._text
 
     def load(self) -> Any:
-        return load_batch(PYTHON, self._head)
+        if self._shared is None:
+            return load_batch(PYTHON, self._head)
+        return Payload.packed(*self._shared.packed()).value()

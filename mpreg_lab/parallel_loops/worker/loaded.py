@@ -67,10 +67,10 @@ def take(token: bytes, python: str, head: Any, *buffers: Any) -> Any:
     return function
 
 
-def load_batch(python: str, head: bytes) -> Any:
+def load_batch(python: str, head: Any, *buffers: Any) -> Any:
     """Return a batch that the notebook has packed."""
     _check_version(python)
-    return loads((head, ()))
+    return loads((head, buffers), list)
 
 
 def _check_version(python: str) -> None:
