@@ -19,6 +19,7 @@ _MOST_NUMBERS = 10
 _MOST_AVERAGED = 1000
 _LARGEST = 1 << 63
 _WITH_SHORT_TEXT = ("datetime", "decimal", "fractions", "pathlib", "uuid")
+_last_labels: tuple[Any, list[Any]] = None, []
 
 
 def cells_of(name: str, value: Any) -> dict[str, Cell]:
@@ -44,12 +45,23 @@ def _parts_of(name: str, value: Any) -> list[tuple[str, Any]]:
         headings = getattr(kind, "_fields", None) or [f"{name}[{at}]" for at in range(MOST_COLUMNS)]
         return list(zip(headings, tuple.__iter__(value), strict=False))
     if kind.__name__ == "Series" and kind.__module__.startswith("pandas") and len(value) <= MOST_COLUMNS:
-        value = dict(zip(value.index.tolist(), value.tolist(), strict=True))
+        value = dict(zip(_labels_of(value.index), value.tolist(), strict=True))
     if "__dataclass_fields__" in vars(kind) and kind.__dictoffset__:
         value = object.__getattribute__(value, "__dict__")
     if type(value) is dict and len(value) <= MOST_COLUMNS and all(type(key) is str for key in value):
         return [(_cut(key), part) for key, part in value.items()]
     return []
+
+
+def _labels_of(index: Any) -> list[Any]:
+    """The rows of a table share their index, and reading it takes longer than all else."""
+    global _last_labels
+    last, labels = _last_labels
+    if last is not index:
+        labels = index.tolist()
+        if all(type(label) is str for label in labels):  # Other objects must not be kept alive.
+            _last_labels = index, labels
+    return labels
 
 
 def cell_of(value: Any, *, is_part: bool = False) -> Cell:
