@@ -9,9 +9,9 @@ import math
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 
-ITERATION_OVERHEAD_S = 25e-6
+ITERATION_OVERHEAD_S = 40e-6
 """What an iteration with small inputs and results costs the notebook, and also a node, until that is measured."""
-ENTRY_OVERHEAD_S = 1.5e-6
+ENTRY_OVERHEAD_S = 3e-6
 """The same for each value that the work hands to a line in the notebook, as an inner loop does many times."""
 _BATCH_OVERHEAD_S = 0.003
 """What sending a batch and receiving its result costs the notebook."""

@@ -57,6 +57,7 @@ _USE_ALL_ITEMS = ("sum", "list", "tuple", "set", "dict", "sorted", "min", "max",
 _METHODS_THAT_USE_ALL = ("join", "concat", "DataFrame", "Series")
 _RUN_TEXTS = ("query", "eval", "sql", "execute")
 _PASS_ITEMS_ON = ("enumerate", "zip")
+_BRANCHES = ast.If | ast.Match | ast.Try | ast.With
 _Comprehension = ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp
 
 
@@ -224,12 +225,21 @@ class _Rewriter(ast.NodeTransformer):
         def stretch(body: list[ast.stmt]) -> ast.stmt:
             return ast.copy_location(ast.For(node.target, _field(number, "stretch"), body, [ast.Continue()]), node)
 
-        brief = original if self._is_function else node
-        choice = ast.If(_field(number, "is_slow"), [stretch(self.with_callees(node.body))], [stretch(brief.body)])
+        brief = self._brief_body(original, node)
+        choice = ast.If(_field(number, "is_slow"), [stretch(self.with_callees(node.body))], [stretch(brief)])
         first = _taking_over(number, original) if self._is_function else []
         end = ast.If(_field(number, "has_ended"), [ast.Break()], [])
         loop = ast.While(_call(number, "advance"), [*first, end, choice, ast.Break()], self.with_callees(node.orelse))
         return _with_site(number, original, [ast.Expr(_call(number, "begin", items)), loop])
+
+    def _brief_body(self, original: ast.For, rewritten: ast.For) -> list[ast.stmt]:
+        """Return the body for brief iterations. An inner loop that each of them runs must be brief too."""
+        if self._is_function:
+            return original.body
+        if any(isinstance(jump, ast.Continue) for jump in jumps_in(original.body)):
+            return rewritten.body
+        pairs = zip(original.body, rewritten.body, strict=True)
+        return [watched if isinstance(plain, _BRANCHES) else plain for plain, watched in pairs]
 
     def visit_While(self, node: ast.While) -> ast.AST:
         original = copied_tree(node)
@@ -249,7 +259,9 @@ class _Rewriter(ast.NodeTransformer):
             # A generator that reads the list sees it grow.
             uses_all = sum(getattr(part, "id", "") == owner.id for part in ast.walk(node)) == 1
         if uses_all and node.args and isinstance(items := node.args[0], ast.GeneratorExp):
-            node.args[0] = self._comprehension(items)
+            node.args[0] = choice = self._comprehension(items)
+            if isinstance(choice, ast.IfExp) and isinstance(node.func, ast.Name):
+                return _with_consumer(node, choice)
         if name in METHODS and isinstance(node.func, ast.Attribute) and function_in(node) is not None:
             number = self._register(WrittenLoop("method", original))
             _redirect(node, number, "method")
@@ -304,6 +316,18 @@ class _Rewriter(ast.NodeTransformer):
                 return items
         source: ast.expr = _at(items, _call(number, "source", items))
         return source
+
+
+def _with_consumer(call: ast.Call, items: ast.IfExp) -> ast.expr:
+    """Turn `sum(a if brief else site.generate(b))` into `sum(a) if brief else site.consume(sum, (b))`."""
+    others = call.args[1:]
+    generating: Any = items.orelse
+    generating.func.attr = "consume"
+    generating.args = [call.func, ast.Tuple(generating.args, ast.Load()), *others]
+    generating.keywords = call.keywords
+    call.args = [items.body, *others]
+    choice: ast.expr = _at(call, ast.IfExp(items.test, call, _at(call, generating)))
+    return choice
 
 
 def _as_loop(node: _Comprehension) -> ast.For | None:

@@ -37,6 +37,8 @@ SLOW_S = 1.0
 _STRETCH_S = 0.01
 _MOST_IN_STRETCH = 4096
 """The notebook looks at the clock after about this time, and after at most so many iterations."""
+_SHARE_IN_STRETCH = 0.1
+"""A stretch can also have this share of the items so far. Millions of tiny iterations would notice the clock."""
 _END: Any = object()
 
 
@@ -131,7 +133,8 @@ class Loop:
         planner.done += count
         self.logbook.end_stretch(count, duration_s, processor_s)
         planner.meter.add_in_notebook(count, duration_s, processor_s)
-        self.size = max(1, min(4 * count, _MOST_IN_STRETCH, int(_STRETCH_S * count / max(duration_s, 1e-9))))
+        most = max(_MOST_IN_STRETCH, int(_SHARE_IN_STRETCH * planner.done))
+        self.size = max(1, min(4 * count, most, int(_STRETCH_S * count / max(duration_s, 1e-9))))
         if self._follow(self.reason is None and planner.goes_parallel(item)):
             return True
         if self.reason is None and (now_s := runtime.monotonic()) >= self._next_explanation_s:

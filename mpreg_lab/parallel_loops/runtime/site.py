@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -32,17 +33,17 @@ if TYPE_CHECKING:
 
 _Comprehension = Callable[[Iterable[Any]], Any]
 
-_BRIEF_IN_FUNCTION_S = 0.05
 _TRIALS_IN_FUNCTION = 6
-"""A loop in a function takes longer to begin. Its first calls are often small ones, so these are all watched."""
+"""The first calls of a function are often small ones, so its loops are watched in all of these."""
 _SLOW_ITERATION_S = 300e-6
 _SLOW_STRETCH = 32
 _MOST_FOLLOWED = 1000
 """Asking for a callee takes a microsecond. So only slower iterations do, which come in shorter stretches, and only
 comprehensions with at most so many items."""
-_BRIEF_S = 0.01
+_BRIEF_S = 0.05
 _REST_S = 0.1
-"""A loop that has taken less than `_BRIEF_S` is not watched if it begins again within this time."""
+"""Watching costs a millisecond or two. So a loop that has taken less than `_BRIEF_S` is not watched for this time."""
+_CONSUMERS = frozenset(map(id, (sum, list, tuple, set, dict, sorted, min, max, Counter)))
 _OUR_MODULES = ("mpreg_lab.parallel_loops.", "mpreg_lab.client.")
 _ANNOTATIONS = 0x1000000
 """The flag of `from __future__ import annotations` in code."""
@@ -239,21 +240,34 @@ class Site:
                 loop.logbook.add_results(found)
         return found
 
-    def generate(self, source: Iterable[Any], *versions: _Comprehension) -> Iterator[Any]:
+    def generate(
+        self, source: Iterable[Any], *versions: _Comprehension, frame: FrameType | None = None
+    ) -> Iterator[Any]:
         """The same for a generator expression whose items are all used at once."""
         generator = self._version(versions)
         named: dict[str, Any] = {}
-        context = self._expression(sys._getframe(1), self._written.node, {NAMED: named})
+        context = self._expression(frame or sys._getframe(1), self._written.node, {NAMED: named})
 
         def values() -> Iterator[Any]:
             __tracebackhide__ = True
             with context as loop:
-                for stretches in loop.stretches(source):
-                    yield from (
-                        _take_values(loop, named) if stretches is None else generator(chain.from_iterable(stretches))
-                    )
+                for part in _parts_of_values(loop, source, generator, named):
+                    yield from part
 
         return values()
+
+    def consume(self, function: Any, expression: tuple[Any, ...], /, *args: Any, **kwargs: Any) -> Any:
+        """Call a function such as `sum` with a generator expression, which is given as for `generate`."""
+        __tracebackhide__ = True
+        frame = sys._getframe(1)
+        if id(function) not in _CONSUMERS:  # It may need a real generator, or keep it for later.
+            return self._cell.callees.callee(function)(self.generate(*expression, frame=frame), *args, **kwargs)
+        generator = self._version(expression[1:])
+        named: dict[str, Any] = {}
+        with self._expression(frame, self._written.node, {NAMED: named}) as loop:
+            # A further generator would make brief items a third slower.
+            values = chain.from_iterable(_parts_of_values(loop, expression[0], generator, named))
+            return function(values, *args, **kwargs)
 
     def _version(self, versions: tuple[_Comprehension, ...]) -> _Comprehension:
         total = self._sources.total
@@ -356,15 +370,20 @@ class Site:
             raise stop.with_traceback(_as_in_python(stop.__traceback__, self._written)) from None
 
     def _rest_if_brief(self, now_s: float) -> None:
-        if self._written.function is None:
-            if now_s - self._began_s < _BRIEF_S:
-                self.brief_until_s = now_s + _REST_S
-        elif now_s - self._began_s < _BRIEF_IN_FUNCTION_S:
-            # A cell can reach many such loops, so their rests grow.
-            self._brief_executions += 1
-            self.brief_until_s = now_s + _REST_S * (self._brief_executions - _TRIALS_IN_FUNCTION)
-        else:
+        if now_s - self._began_s >= _BRIEF_S:
             self._brief_executions = 0
+            return
+        # A cell can reach many such loops, so their rests grow.
+        self._brief_executions += 1
+        trials = 0 if self._written.function is None else _TRIALS_IN_FUNCTION
+        self.brief_until_s = now_s + _REST_S * (self._brief_executions - trials)
+
+
+def _parts_of_values(
+    loop: Loop, source: Iterable[Any], generator: _Comprehension, named: dict[str, Any]
+) -> Iterator[Iterable[Any]]:
+    for stretches in loop.stretches(source):
+        yield _take_values(loop, named) if stretches is None else generator(chain.from_iterable(stretches))
 
 
 def _take_values(loop: Loop, named: dict[str, Any]) -> list[Any]:

@@ -122,6 +122,14 @@ def in_loop(function: Callable[..., Any], call: Applied, loop: Loop, private: di
             return called(item, *args, **kwargs)
         return after_stretch(item, args, kwargs)
 
+    def each_alone(item: Any) -> Any:
+        # Passing on arguments takes longer than a brief function does, even if there are none.
+        nonlocal here
+        if here:
+            here -= 1
+            return called(item)
+        return after_stretch(item, (), {})
+
     def after_stretch(item: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         nonlocal here, is_first, called
         if loop.parallel_run is None:
@@ -142,4 +150,4 @@ def in_loop(function: Callable[..., Any], call: Applied, loop: Loop, private: di
         called = logged if loop.logbook.is_detailed else function
         return called(item, *args, **kwargs)
 
-    return each
+    return each if call.args or call.kwargs else each_alone

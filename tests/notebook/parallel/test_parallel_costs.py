@@ -3,7 +3,8 @@
 import pytest
 
 from mpreg_lab.parallel_loops import policy
-from mpreg_lab.parallel_loops.runtime import dispatch, loop, planner
+from mpreg_lab.parallel_loops.analysis.rewriting import CLOCK
+from mpreg_lab.parallel_loops.runtime import dispatch, loop, planner, site
 
 COUNTED = """
 import sys
@@ -140,3 +141,57 @@ def test_an_outer_loop_in_order_says_nothing_while_its_inner_loop_is_on_nodes(no
     seen = notebook.run("%%mpreg_parallel --always\nwhile not out:\n  out = [time.sleep(2.2) for _ in range(2)]")
 
     assert (seen.error, "in order" in seen.said) == (None, False)
+
+
+def test_large_items_of_a_generator_reach_the_nodes_as_they_were_yielded(notebook):
+    setup = "def scans():\n  for n in range(6):\n    yield np.full(300_000, float(n))"
+
+    seen = notebook.compare(setup, "found = [slow(scan.sum()) for scan in scans()]")
+
+    assert seen.here == 0
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "sum((slow(i) for i in range(6)), 10)",
+        "max((slow(i) for i in range(6)), key=lambda x: -x)",
+        "sum(1 / slow(i) for i in range(6, 14))",
+        "sum(str(slow(i)) for i in range(6))",
+        "list(min(slow(i) for i in range(6)))",
+    ],
+)
+@pytest.mark.parametrize("flags", ["", "--always"])
+def test_a_generator_expression_is_consumed_as_in_python(notebook, call, flags):
+    notebook.compare("def min(items):\n  yield items.send(None)\n  yield from items", f"found = {call}", flags)
+
+
+@pytest.mark.parametrize(("guard", "is_watched"), [("", False), ("if i < 999: continue", True)])
+def test_brief_iterations_watch_only_the_inner_loops_that_some_of_them_skip(
+    notebook, clock, monkeypatch, guard, is_watched
+):
+    monkeypatch.setattr(site, "_BRIEF_S", 0)
+    seen_at = []
+    begin = site.Site.begin
+    monkeypatch.setattr(
+        site.Site, "begin", lambda *args: seen_at.append(notebook.shell.user_ns.get("i")) or begin(*args)
+    )
+
+    notebook.compare("t = 0", f"for i in range(1000):\n  {guard}\n  for k in range(2):\n    t += k", "")
+
+    assert (999 in seen_at) is is_watched
+
+
+@pytest.mark.parametrize(("duration_s", "expected"), [(0.049, 2), (0.051, 10)])
+def test_a_brief_inner_loop_is_watched_less_and_less_often(notebook, clock, monkeypatch, duration_s, expected):
+    clock.step_s = duration_s
+    monkeypatch.setattr(site, "runtime", clock)
+    begun = []
+    begin = site.Site.begin
+    monkeypatch.setattr(site.Site, "begin", lambda *args: begun.append(args[1]) or begin(*args))
+    notebook.begin("t = 0")
+    monkeypatch.setitem(notebook.shell.user_ns, CLOCK, clock.monotonic)
+
+    notebook.run("%%mpreg_parallel\nfor i in range(10):\n  t += 1\n  for k in [0]:\n    t = slow(t)")
+
+    assert begun.count([0]) == expected
