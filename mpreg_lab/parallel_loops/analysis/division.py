@@ -506,7 +506,11 @@ class _Divider:
                 # The calls in its arguments are judged on their own.
                 own = copied_tree(node, {part: ast.Constant(None) for part in _calls_in(node)})
                 accesses = variables.accesses(own)
-                during.late |= dict.fromkeys(variables.relatives_of(accesses.changes | accesses.assigns), reason)
+                # Naming the result of a call leaves its arguments as they are.
+                named = [part for part in ast.walk(node) if isinstance(part, ast.NamedExpr)]
+                aliases = {part.target.id for part in named if not isinstance(part.value, ast.Call)}
+                changed = accesses.changes | (accesses.assigns & aliases)
+                during.late |= dict.fromkeys(variables.relatives_of(changed) | accesses.assigns, reason)
         return during
 
     def _hoist(self, node: ast.AST, flow: _Flow, hoisted: list[ast.expr]) -> None:

@@ -270,6 +270,7 @@ class _Rewriter(ast.NodeTransformer):
     def _comprehension(self, node: _Comprehension) -> ast.expr:
         loop = _as_loop(node)
         if loop is None:
+            node.generators[0].iter = self.visit(node.generators[0].iter)
             return node
         original = copied_tree(node)
         # Since Python 3.12, a comprehension runs in the frame of its function, where a query finds any variable.

@@ -62,6 +62,8 @@ INDEPENDENT = {
     "an assignment in a test": "for i in range(4):\n  if (s := slow(i)) > 0 and s < 9:\n    out.append(slow(s))",
     "an assignment in a filter": "out = [s for i in range(4) if (s := slow(i)) > 0.3]",
     "an assignment in a value": "out = sum((s := slow(i)) * s for i in range(4))",
+    "an assignment in an append": "for i in range(4):\n  size = i + 1\n  out.append(s := slow(size))",
+    "a comprehension inside one without calls": "out = [s + 1 for s in [slow(i) for i in range(4)] if s]",
     "axes as items": """
         figure, axes = plt.subplots(1, 3)
         for ax, k in zip(axes.flat, [1, 2, 3]):
