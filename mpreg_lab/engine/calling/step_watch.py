@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
@@ -114,10 +115,18 @@ def _call_watched(function: Callable[..., Any], watch: StepWatch, /, *args: Any,
 
 def _code_in(value: Any) -> tuple[Any, ...]:
     """Return the functions and classes in a value, including the hooks and callbacks of its objects."""
-    try:
-        return only_references(value).references
-    except Exception:  # noqa: BLE001  # It runs code of the value's classes.
-        return only_code(value).references
+    found: list[Any] = []
+    todo = [value]
+    seen = {id(value)}
+    for each in todo:
+        try:
+            found += only_references(each).references
+        except Exception:  # noqa: BLE001  # It runs code of the value's classes.
+            # The garbage collector lists the parts without that code, so one such part does not hide the others.
+            parts = [part for part in gc.get_referents(each) if id(part) not in seen]
+            seen.update(map(id, parts))
+            todo += parts
+    return tuple(found)
 
 
 def _items(value: Any) -> list[Any] | None:
