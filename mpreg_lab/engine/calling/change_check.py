@@ -60,7 +60,8 @@ class ChangeCheck:
         libraries: The packages that they use.
         parts: All that they reach.
         has_sets: Whether there is a set among that.
-        attached: See `LastingFingerprints`.
+        own_functions: The user's functions among that.
+        attached: See `LastingFingerprints`, as for `memoized` and `cached_properties`.
     """
 
     def __init__(self, values: Mapping[str, object], *, process: bool = True, is_strict: bool = False) -> None:
@@ -93,6 +94,9 @@ class ChangeCheck:
         self.names = frozenset(name for function in own_functions for name in mentions(function.__code__).names)
         self.libraries = frozenset(parts.libraries)
         self.parts = parts
+        self.own_functions = own_functions
+        self.memoized = self._fingerprints.memoized
+        self.cached_properties = self._fingerprints.cached_properties
         self.attached = self._fingerprints.attached
         self.has_sets = self._fingerprints.has_sets
         self._process = ProcessMarks() if process else None

@@ -47,12 +47,18 @@ _CALLERS = (
     "mpreg_lab.engine.",
     "mpreg_lab.parallel_loops.worker.",
     "mpreg_lab.parallel_loops.runtime.head_start",
+    "mpreg_lab.parallel_loops.runtime.loop",
     "mpreg_lab.node.execution.caller",
     "mpreg_lab.node.execution.awaiting",
     "mpreg_lab.examples",
 )
 """The modules of this package that call functions of the user. The files and sockets of the others do not count."""
-_REPLACING = (__name__, f"{__package__}.network_errors", "mpreg_lab.parallel_loops.worker.removals")
+_REPLACING = (
+    __name__,
+    f"{__package__}.network_errors",
+    "mpreg_lab.parallel_loops.worker.removals",
+    "mpreg_lab.parallel_loops.worker.native_calls",
+)
 """The modules whose functions stand between a caller and what it calls."""
 _TESTS = frozenset(("exists", "lexists", "isfile", "isdir", "islink", "is_file", "is_dir", "is_symlink", "realpath"))
 _READS_STATUS = frozenset(

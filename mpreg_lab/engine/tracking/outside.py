@@ -142,6 +142,8 @@ class OutsideLedger(Ledger):
         self._written.add(name)
 
     def move(self, source: str, target: str) -> None:
+        # Another iteration with the same temporary file may have written what is moved.
+        self._rereads |= self._path(source, own=True) in self._written
         self.remove(source)
         self.write(target, own=True)
 

@@ -47,6 +47,8 @@ class Conflicts:
                 return Conflict(
                     Reason(0, f"changes {name!r} after a line that runs in order has used that variable", variable=name)
                 )
+            elif kind == "kept generator":
+                return Conflict(Reason(0, f"draws from the generator that {name!r} has cached", variable=name))
             elif kind == "setting":
                 return Conflict(Reason(0, f"changes {name}", Cause.SETTING))
             elif kind == "value":

@@ -3,26 +3,35 @@
 from __future__ import annotations
 
 import gc
-from collections.abc import Iterator, Mapping
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from types import CodeType, FunctionType, GeneratorType
 from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.engine.calling.change_check import ChangeCheck
+from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.parallel_loops.analysis.accesses import is_own_function
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 
 from .preparation import Prepared
 from .reach import Reach
+from .source_effects import SourceLedger
 
 _REMOVE_FILES = frozenset(("unlink", "rmtree", "rmdir", "TemporaryDirectory", "NamedTemporaryFile", "chdir"))
 _REMOVE_WITH_MODULE = {"os": ("remove", "rename"), "shutil": ("move",)}
 """Lists and tables have methods with these names too."""
+_MAY_WRITE = re.compile(r"write|^save|^dump$|^to_(csv|parquet)|^(system|subprocess|shutil|urlretrieve|extractall)$")
+"""Names only serve to find an effect before an iteration is waiting. Any other is observed, and gets a warning."""
+_ONLY_READING = ("sklearn.model_selection.", "tqdm.", "pandas.", "pathlib.", "glob.", "csv.")
 _OF_DATA = ("builtins", "numpy", "pandas", "pathlib", "scipy")
-"""The iterators of libraries only read such objects, as that of `KFold.split` does."""
+"""The iterators of these modules are known to leave the objects of these packages alone, as `KFold.split` does."""
 _CHECK_REST = 50
 """The variables are compared again after this multiple of the time that it takes."""
 _ALWAYS_CHECKED = 3
@@ -35,6 +44,7 @@ class LazySource:
     Attributes:
         obstacle: Why it must not be read ahead at all.
         shared: The variables of the loop that its code can reach, and so may change.
+        needs_trial: Whether to read its second item only after the first iteration.
         keeps_items: Whether it was seen to keep an object that it has yielded.
     """
 
@@ -52,32 +62,49 @@ class LazySource:
         if not of_globals.isdisjoint(prepared.changing):  # The loop may have the object under another name.
             self.obstacle = _reason("reads what the loop changes")
         addresses = reach.addresses | of_globals
+        only_reads = _only_reads(reach)
         self.shared = {
             name: value
             for name, value in prepared.read_by_body().items()
-            if (own_code or kinds.package_of(value) not in _OF_DATA)
+            if (not only_reads or kinds.package_of(value) not in _OF_DATA)
             and not addresses.isdisjoint(prepared.addresses_of(name))
         }
+        self._names = _names_in(own_code, of_code)
+        may_write = _removes_files(self._names) or any(map(_MAY_WRITE.search, self._names))
+        self.needs_trial = bool(self.shared) or may_write
+        self._files = SourceLedger() if own_code and not prepared.options.independent else None
+        self._settings: ProcessMarks | None = None
         self._check: ChangeCheck | None = None
         self._count = 0
         self._next_check_s = 0.0
 
     def begin(self) -> None:
-        """Note the state of the shared variables."""
+        """Note the state of the shared variables and of the settings."""
+        if self._files is not None:
+            self._settings = ProcessMarks(generators=())
         if self.shared:
             self._check = ChangeCheck(self.shared, process=False, is_strict=True)
 
+    def watching(self) -> AbstractContextManager[None]:
+        """Return the context in which to read an item."""
+        return nullcontext() if self._files is None else self._files.making_item()
+
     def change_so_far(self, *, has_ended: bool) -> Reason | None:
         """Return what has changed since `begin`. Call it after each item."""
-        if self._check is None:
+        if self._files is not None and self._files.effect:
+            return _reason(self._files.effect)
+        if self._check is None and self._settings is None:
             return None
         self._count += 1
         began_s = runtime.monotonic()
         if began_s < self._next_check_s and self._count > _ALWAYS_CHECKED and not has_ended:
             return None
-        changes = self._check.changes()
+        changed = [] if self._check is None else [repr(change.name) for change in self._check.changes()]
+        for name, kind in () if self._settings is None else self._settings.changes(self._names):
+            if kind == "setting" and (name != "rcParams" or name in self._names):  # The first figure changes these.
+                changed.append(name)
         self._next_check_s = began_s + _CHECK_REST * (runtime.monotonic() - began_s)
-        return _reason(f"changes {changes[0].name!r}") if changes else None
+        return _reason(f"changes {changed[0]}") if changed else None
 
     def keeps(self, item: Any) -> bool:
         """Whether it would see a change of its last item, as `os.walk` sees that of its list of folders."""
@@ -112,6 +139,19 @@ def _reason(text: str) -> Reason:
 def _removes_files(names: frozenset[str]) -> bool:
     pairs = _REMOVE_WITH_MODULE.items()
     return bool(names & _REMOVE_FILES) or any(module in names and not names.isdisjoint(each) for module, each in pairs)
+
+
+def _only_reads(reach: Reach) -> bool:
+    namespaces = [generator.gi_frame.f_globals for generator in reach.generators if generator.gi_frame is not None]
+    namespaces += [function.__globals__ for function in reach.functions]
+    return bool(namespaces) and all(f"{known.get('__name__')}.".startswith(_ONLY_READING) for known in namespaces)
+
+
+def _names_in(own_code: Iterable[CodeType], values: list[Any]) -> frozenset[str]:
+    """Return the names in some code, and in the user's functions and classes that some values lead to."""
+    parts = Parts(only_code).follow(*(each for value in values for each in only_code(value).references))
+    codes = [*own_code, *(function.__code__ for function in filter(is_own_function, parts.references))]
+    return frozenset(name for code in codes for name in mentions(code).names)
 
 
 def _own_code(reach: Reach) -> dict[CodeType, Mapping[str, Any]]:

@@ -218,8 +218,8 @@ class Loop:
         if source is not None:
             reason = source.obstacle
             is_untried = not self.planner.done and prediction is None and not self._options.for_each_item
-            if reason is None and source.shared and is_untried:
-                # The second item shows whether reading changes these variables. No iteration may be waiting then.
+            if reason is None and source.needs_trial and is_untried:
+                # The second item shows whether reading changes what the loop uses. No iteration may be waiting then.
                 yield iter([self.sources.counted(islice(items, 1))])
                 self.planner.done += 1
                 reason = prepared.changed_here(has_run_work=True)

@@ -30,6 +30,7 @@ from mpreg_lab.parallel_loops.analysis.accesses import Cost
 from mpreg_lab.parallel_loops.analysis.stages import PLAN, compile_replay
 from mpreg_lab.parallel_loops.policy import Costs, Decision, NodeState
 from mpreg_lab.parallel_loops.reasons import Cause, Conflict, Reason
+from mpreg_lab.parallel_loops.worker.handlers import handled_errors
 from mpreg_lab.parallel_loops.worker.results import BatchNote
 from mpreg_lab.parallel_loops.worker.trace import Event
 from mpreg_lab.parallel_loops.worker.work import Batch
@@ -294,6 +295,9 @@ class ParallelRun:
         if not self._returned:
             return False
         returned = self._playing = self._returned[0]
+        if not self._replayed and returned.may_hide_error(self._prepared):
+            self._compare_handled(returned, iteration.variables if actual is None else actual)
+            return True
         if returned.trace is None or (returned.error is not None and returned.deserves_second_try(self._prepared)):
             self._run_again(returned, iteration.variables if actual is None else actual)
             return True
@@ -400,6 +404,16 @@ class ParallelRun:
                 return
         text = f"has caught {caught} in each of its first iterations, and that error may occur only on nodes"
         self._go_back(Reason(0, text, Cause.CHECK), has_begun=True)
+
+    def _compare_handled(self, returned: Returned, variables: Mapping[str, Any]) -> None:
+        """Run an iteration again, and return to the notebook if the error that it has handled does not occur here."""
+        __tracebackhide__ = True
+        iteration = self.waiting[0]
+        with handled_errors(until=returned.handled) as names:
+            self._run_again(returned, variables)
+        if returned.handled not in names:
+            text = f"raised {returned.handled} on a node (a function has caught it), but not in the notebook"
+            self._go_back(Reason(0, text, Cause.CLUSTER), has_begun=True, first=iteration)
 
     def _run_again(self, returned: Returned, variables: Mapping[str, Any]) -> None:
         """Run an iteration that was sent as plain Python, while later ones wait with their results."""
@@ -570,6 +584,7 @@ class ParallelRun:
             BaseException.__setattr__(error, "__notes__", [*others, place, offer])
         if len(self.waiting) > 1:
             add_note(error, "The variables hold the results of the earlier iterations. Later iterations may have begun")
+            add_note(error, "The files that they or their programs have written, replaced or removed are not restored")
 
     def close(self, error: BaseException | None) -> None:
         """Cancel the remaining iterations, and undo what was done ahead for them."""

@@ -200,7 +200,8 @@ class Prefetcher:
 
     def _next_lazily(self) -> Iteration | None:
         states = fingerprint(generator_states(self._drawn)).digest if self._drawn else b""
-        with _printing() as printed:
+        assert self.source is not None
+        with _printing() as printed, self.source.watching():
             began_s = runtime.thread_time()
             try:
                 iteration = self._next()
@@ -215,7 +216,6 @@ class Prefetcher:
             )
         if self._last is not None and self.keep_as_read(self._last):
             self.reason = _ITEM_REUSED
-        assert self.source is not None
         if (change := self.source.change_so_far(has_ended=iteration is None)) is not None:
             self.reason = change
             self.overtaken = change if self._count else None

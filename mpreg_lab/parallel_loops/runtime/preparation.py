@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import warnings
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import cached_property
@@ -112,6 +113,7 @@ class Prepared:
                 raise StaysError(Reason(0, next(iter(found.values())), Cause.CHECK))
             context = replace(context, learned={**context.learned, **found})
         self._check_modules_and_classes()
+        self._check_recorded_warnings()
         self.function = self._function()
         self.earlier_names = earlier_input_names(self.division) if options.cache else ()
         globals_ = context.scope.notebook
@@ -178,6 +180,16 @@ class Prepared:
                 if not addresses.isdisjoint(changing):
                     through = "" if name.rpartition(".")[2] == other else f" through {other!r}"
                     raise StaysError(Reason(0, f"uses {name!r}, which the loop changes{through}", Cause.SETTING))
+
+    def _check_recorded_warnings(self) -> None:
+        """Raise StaysError inside `catch_warnings(record=True) as log`. Nodes print their warnings."""
+        log = getattr(getattr(warnings, "_showwarnmsg_impl", None), "__self__", None)
+        if type(log) is not list or self.options.independent:
+            return
+        # Test runners record too, but into no variable of the user.
+        for name, value in {**self.context.scope.notebook, **self.context.scope.variables}.items():
+            if value is log:
+                raise StaysError(Reason(0, f"changes {name!r} with each warning", Cause.CHECK))
 
     def _ordered_sets(self) -> dict[str, str]:
         """Return the variable of the work with a set whose order it would get wrong."""

@@ -23,6 +23,8 @@ from .shared_files import outdated_reads
 
 _BRIEF_FAILURE_S = 5.0
 """The user would wait too long for a second try of a longer iteration, unless its error is typical of a node."""
+_BRIEF_HANDLED_S = 0.5
+"""A longer iteration has probably done its work in spite of the error that it has handled."""
 _NODE_LACKS = (NameError, ImportError, EOFError, RecursionError, FileExistsError)
 """A node can lack a variable, a module, a keyboard or a setting, and another one can have made a folder first."""
 _IN_USE = re.compile(r"\block|in use|\bbusy|already open|another process", re.I)
@@ -38,6 +40,7 @@ class Returned:
         error: The exception that has ended its work.
         failure: The exception of a batch that has no result, if it is the first in that.
         refusal: Why a node has left it to the notebook.
+        handled: The name of an exception that a function of the user has handled in it. Empty: none is known.
         unsendable: Why it has no trace, although it has run.
     """
 
@@ -49,6 +52,7 @@ class Returned:
     refusal: Reason | None = None
     unsendable: Reason | None = None
     work_s: float = 0.0
+    handled: str = ""
 
     @property
     def irreversible(self) -> str:
@@ -89,12 +93,20 @@ class Returned:
             return True
         if isinstance(error, FileNotFoundError):
             return True
+        return self._can_run_twice(prepared) and self.work_s < _BRIEF_FAILURE_S
+
+    def may_hide_error(self, prepared: Prepared) -> bool:
+        """Whether the notebook runs it, to find out if plain Python has the error that it has handled."""
+        if not self.handled or self.trace is None or self.error is not None or self.irreversible:
+            return False
+        return self._can_run_twice(prepared) and self.work_s < _BRIEF_HANDLED_S
+
+    def _can_run_twice(self, prepared: Prepared) -> bool:
         # What the first try has left on the disk could hide the error behind another one.
         if FOLDERS in prepared.division.work.reads or (self.outside is not None and self.outside.written):
             return False
         options = prepared.options
-        is_specified = any(flag is not None for flag in (options.retries, options.timeout, options.seed))
-        return self.work_s < _BRIEF_FAILURE_S and not is_specified
+        return all(flag is None for flag in (options.retries, options.timeout, options.seed))
 
     @property
     def caught(self) -> str | None:
@@ -135,7 +147,10 @@ def iterations_of(
     last.error = error
     last.work_s = result.work_s / len(found)
     for text, kind in result.changed:
-        if kind == "refused":
+        if kind == "handled":
+            found[0].handled = text
+            found[0].work_s = result.times_s[0]
+        elif kind == "refused":
             last.refusal = Reason(0, text, Cause.CLUSTER)
             last.trace = last.unsendable = None
     return found + [Returned() for _ in inputs[len(found) :]]

@@ -19,6 +19,7 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.support.frames import without_collections
 from mpreg_lab.values.unpickling import loads
 
+from .late_state import LateState
 from .places import Places
 
 
@@ -33,6 +34,8 @@ class LoadedWork:
     def __init__(self, function: FunctionType) -> None:
         self.function = function
         self.check: ChangeCheck | None = None
+        self.late_state: LateState | None = None
+        self.has_begun = False
         self.is_spoiled = False
         self.is_running = False
         self.used_s = runtime.monotonic()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
 from dataclasses import dataclass
@@ -14,6 +15,7 @@ from mpreg_lab.engine.calling.loop_batches import LoopBatch
 from mpreg_lab.engine.output import current_output
 from mpreg_lab.engine.settings.loop_settings import Assigned
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
+from mpreg_lab.engine.tracking.hooks import current_ledgers
 from mpreg_lab.engine.tracking.network_errors import noticing_network_errors
 from mpreg_lab.engine.tracking.outside import Outside
 from mpreg_lab.values.comparing.sharing import cells_of
@@ -22,8 +24,11 @@ from mpreg_lab.values.packing.error_pickling import message_of, notes_of
 from mpreg_lab.view.formats.values import item_text
 from mpreg_lab.workflow.steps.blocks import with_globals
 
+from .handlers import MOST_EVENTS, handled_errors, has_handler
+from .late_state import LateState
 from .library_variables import in_earlier_plan, with_assigned
 from .loaded import LoadedWork, running
+from .native_calls import reporting_paths
 from .own_items import OwnItems
 from .places import Path, Places, follow, is_constant, is_same_state, shallow_state
 from .removals import GuardingLedger, NeedsNotebook, under_imported_names
@@ -146,6 +151,8 @@ class _Running:
     def __init__(self, work: FunctionType, plan: Plan, loaded: LoadedWork) -> None:
         if plan.is_checked and loaded.check is None:
             loaded.check = ChangeCheck({"the loop": work}, process=False, is_strict=True)
+        if loaded.check is not None and loaded.late_state is None:
+            loaded.late_state = LateState(loaded.check)
         self._loaded = loaded
         self._plan = plan
         self._original = work.__globals__
@@ -165,6 +172,7 @@ class _Running:
         self._outside: list[Outside | None] = []
         self._optional: list[int] = []
         self._changed: list[tuple[str, str]] = []
+        self._handled: list[str] = []
         self._work_s = 0.0
         self._cpu_s = 0.0
         self._times_s: list[float] = []
@@ -180,7 +188,7 @@ class _Running:
         recorder = self._recorder
         error = None
         with (
-            self._recording(),
+            self._recording(ledger),
             ledger.watching(),
             under_imported_names(self._own_namespaces()),
             noticing_network_errors(),
@@ -188,7 +196,8 @@ class _Running:
             began_s = runtime.monotonic()
             cpu_before_s = runtime.thread_time()
             for position, inputs in enumerate(all_inputs):
-                error = self._iteration(inputs, self._places.get(position))
+                iterate = self._iteration if self._loaded.has_begun else self._first_iteration
+                error = iterate(inputs, self._places.get(position))
                 trace, optional = recorder.end()
                 self._outside.append(ledger.take())
                 if self._traces and error is None:
@@ -210,11 +219,14 @@ class _Running:
         if check is not None and self._process is not None:
             began_s = runtime.monotonic()
             self._changed += [(change.name, change.kind) for change in check.changes()]
+            if self._loaded.late_state is not None:
+                self._changed += self._loaded.late_state.changes()
             self._loaded.is_spoiled = bool(self._changed)
             self._changed += self._process.changes(check.names)
             self._check_s = runtime.monotonic() - began_s
             self._changed += self._seeds.changes()
             self._changed += [(name, "sent") for name in recorder.changed]
+        self._changed += [(name, "handled") for name in self._handled[-1:]]
         self._changed += [(name, "input") for name in changes_of_inputs()]
         for name in sorted(self._own_items.changed()):
             self._changed.append((name, "own item"))
@@ -238,6 +250,18 @@ class _Running:
                 resolved = resolved | {name: value.series()}
         return resolved
 
+    def _first_iteration(self, inputs: dict[str, Any], places: Places | None) -> BaseException | None:
+        __tracebackhide__ = True
+        self._loaded.has_begun = True
+        check = self._loaded.check
+        codes = [] if check is None else [function.__code__ for function in check.own_functions]
+        # A cached iteration cannot be tried again in the notebook, and the loop's own handlers are in the trace.
+        codes = [code for code in codes if code is not self._work.__code__]
+        if current_ledgers() or sys.gettrace() is not None or not any(map(has_handler, codes)):
+            return self._iteration(inputs, places)
+        with handled_errors(MOST_EVENTS) as self._handled:
+            return self._iteration(inputs, places)
+
     def _iteration(self, inputs: dict[str, Any], places: Places | None) -> BaseException | None:
         __tracebackhide__ = True
         recorder = self._recorder
@@ -256,10 +280,13 @@ class _Running:
         return None
 
     @contextmanager
-    def _recording(self) -> Iterator[None]:
+    def _recording(self, ledger: GuardingLedger) -> Iterator[None]:
         printed = current_output()
         with ExitStack() as stack:
             stack.enter_context(self._seeds.watching())
+            if self._loaded.check is not None and self._loaded.late_state is not None:
+                stack.enter_context(self._loaded.late_state.watching())
+                stack.enter_context(reporting_paths(self._loaded.check, ledger))
             if printed is not None:  # Otherwise, a debugger has called the function.
                 stack.enter_context(redirect_stdout(self._recorder.stdout))
                 stack.enter_context(redirect_stderr(self._recorder.stderr))

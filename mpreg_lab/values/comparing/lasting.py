@@ -37,12 +37,16 @@ class LastingFingerprints:
     Attributes:
         has_sets: Whether a value so far had a set. A fingerprint does not have its order.
         attached: The attributes of the tables so far that neither a fingerprint nor a copy has.
+        memoized: The user's functions with `functools.cache` so far, by address. Their caches are left out.
+        cached_properties: The values that were left out of the user's objects, by name and the address of the object.
     """
 
     def __init__(self, *, is_strict: bool = False) -> None:
         self._is_strict = is_strict
         self.has_sets = False
         self.attached: set[str] = set()
+        self.memoized: dict[int, Any] = {}
+        self.cached_properties: dict[str, dict[int, Any]] = {}
         self._private: dict[int, frozenset[str]] = {}
         """The private attributes that each object had at its first reading."""
         self._objects: list[Any] = []  # They are kept, so that their addresses are not used again.
@@ -75,6 +79,9 @@ class LastingFingerprints:
             self._objects.append(value)
         overlooked = (private - first) | _lazy_names_of(kind)
         if not overlooked.isdisjoint(state):
+            if self._is_strict and not is_library(module_of(kind)):
+                for name in overlooked & state.keys():
+                    self.cached_properties.setdefault(f"{kind.__name__}.{name}", {})[id(value)] = state[name]
             state = {name: item for name, item in state.items() if name not in overlooked}
         return without_traffic(kind, state)
 
@@ -117,6 +124,8 @@ class _LastingReader(_Reader):
 
     def _of_object(self, value: Any, kind: type) -> bytes:
         self._fingerprints.has_sets |= issubclass(kind, (set, frozenset))
+        if kind is functools._lru_cache_wrapper and not is_library(module_of(value)):
+            self._fingerprints.memoized[id(value)] = value
         if kind.__name__ == "DataFrame":
             self._fingerprints.attached.update(attached_to(value))
         if kind is getattr(sys.modules.get("numpy"), "memmap", None) and value.mode in ("r", "r+", "w+"):

@@ -1,0 +1,55 @@
+"""Observes what the code that makes the items does to files, which earlier iterations may still need."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from mpreg_lab.engine.tracking import hooks
+from mpreg_lab.engine.tracking.ledger import Writing
+from mpreg_lab.engine.tracking.outside import OutsideLedger, stamp_of
+
+from .shared_files import short
+
+
+class SourceLedger(OutsideLedger):
+    """Receives the operations during `next`. New files disturb no earlier iteration, and neither does a log.
+
+    Attributes:
+        effect: What has happened to a file that was there before the item, such as "removes 'a.txt'". Empty: nothing.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.effect = ""
+        self._new: set[str] = set()
+
+    @contextmanager
+    def making_item(self) -> Iterator[None]:
+        """Watch in this context. It needs only audit events, so no function is replaced."""
+        with hooks.also_reporting_to(self):
+            yield
+        for name, stamp in self._given.items():  # These are the words of commands.
+            if stamp is not None and stamp_of(name) != stamp:
+                self._note("changes", name)
+        self.take()
+        self._new.clear()
+
+    def write(self, path: str, what: Writing = "content", *, own: bool = False) -> None:
+        name = self._path(path, own=own)
+        if name and not os.path.lexists(name):
+            self._new.add(name)
+        elif name and what == "content":
+            self._note("overwrites", name)
+
+    def remove(self, path: str, *, own: bool = False) -> None:
+        name = self._path(path, own=own)
+        if name and os.path.lexists(name):
+            self._note("removes", name)
+
+    def _note(self, verb: str, name: str) -> None:
+        is_new = name in self._new or any(name.startswith(folder + os.sep) for folder in self._new)
+        was_missing = name in self._given and self._given[name] is None
+        if not (self.effect or is_new or was_missing):
+            self.effect = f"{verb} {short(name)}"

@@ -1,0 +1,58 @@
+"""Sees the errors that the user's functions handle. `except Exception: return None` hides one that only a node has."""
+
+from __future__ import annotations
+
+import functools
+import math
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import pairwise
+from types import CodeType, FrameType
+from typing import Any
+
+from mpreg_lab.values.inspection.bytecode import instructions
+from mpreg_lab.values.inspection.libraries import is_library
+
+MOST_EVENTS = 20_000
+"""Tracing is slow, so a node ends it after so many calls and lines, which take some milliseconds."""
+
+
+@functools.lru_cache(4096)
+def has_handler(code: CodeType) -> bool:
+    """Whether some code has an `except` clause."""
+    if not code.co_exceptiontable:
+        return False
+    operations = [each.opname for each in instructions(code)]
+    return "CHECK_EXC_MATCH" in operations or ("PUSH_EXC_INFO", "POP_TOP") in pairwise(operations)
+
+
+@contextmanager
+def handled_errors(most_events: float = math.inf, until: str = "") -> Iterator[list[str]]:
+    """Collect the names of the exceptions that reach a function of the user with a handler, in this thread.
+
+    Args:
+        until: The name after which no further one is needed.
+    """
+    names: list[str] = []
+    events = 0
+    previous = sys.gettrace()  # That of a debugger, or of a measurement of coverage.
+
+    def trace(frame: FrameType, event: str, argument: Any) -> Any:
+        nonlocal events
+        events += 1
+        is_error = event == "exception" and not issubclass(argument[0], StopIteration | GeneratorExit)
+        if is_error and not is_library(frame.f_globals.get("__name__", "builtins")) and has_handler(frame.f_code):
+            names.append(argument[0].__name__)
+        if events > most_events or (is_error and until in names[-1:]):
+            sys.settrace(previous)
+            frame.f_trace = None
+            return None
+        return trace
+
+    sys.settrace(trace)
+    try:
+        yield names
+    finally:
+        if sys.gettrace() is trace:
+            sys.settrace(previous)

@@ -1,0 +1,113 @@
+"""Checks the state that the work creates on its first use, and that the check of the variables therefore lacks.
+
+Each node would create its own. With a seeded generator, all of them would then draw the same numbers.
+"""
+
+from __future__ import annotations
+
+import gc
+import importlib.util
+import sys
+from collections import deque
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from types import BuiltinMethodType, MethodType, ModuleType, SimpleNamespace
+from typing import Any
+
+from mpreg_lab.engine.calling.change_check import ChangeCheck
+from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.values.copies.reducers import is_generator_class, library_generators
+from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.libraries import is_library, module_of
+
+_HOLDERS = (list, tuple, dict, deque, SimpleNamespace, partial, MethodType, BuiltinMethodType)
+
+
+class LateState:
+    """The modules that the work imports itself, and the values of its memoized functions and cached properties."""
+
+    def __init__(self, check: ChangeCheck) -> None:
+        self._check = check
+        self._of_modules: list[ChangeCheck] = []
+        self._imports = _missing_imports(check)
+        self._misses: dict[int, int] = {}
+        self._held = ExitStack()
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """In this context, note the state of each of these modules directly after its import."""
+        with self._held:
+            self._wait_for(list(self._imports))
+            yield
+
+    def _wait_for(self, modules: Iterable[str]) -> None:
+        for name in modules:
+            on_import = Patches({name: partial(self._note_module, name)})
+            self._held.callback(on_import.release, self)
+            on_import.hold(self)
+
+    def _note_module(self, name: str, module: ModuleType) -> Iterable[Patch]:
+        taken = self._imports.pop(name, None)
+        if taken is None or is_library(name):
+            return ()
+        values = {f"{name}.{each}": vars(module).get(each, module) for each in sorted(taken)}
+        check = ChangeCheck(values, process=False, is_strict=True)
+        self._of_modules.append(check)
+        further = _missing_imports(check)
+        for other, names in further.items():
+            self._imports.setdefault(other, set()).update(names)
+        self._wait_for(further)
+        return ()
+
+    def changes(self) -> list[tuple[str, str]]:
+        """Return the names and kinds, as in `BatchResult.changed`."""
+        found: list[tuple[str, str]] = [
+            (each.name, each.kind) for check in self._of_modules for each in check.changes()
+        ]
+        for check in (self._check, *self._of_modules):
+            found += [(name, "kept generator") for name, values in self._cached(check) if _has_generator(values)]
+        return found
+
+    def _cached(self, check: ChangeCheck) -> Iterator[tuple[str, list[Any]]]:
+        for address, function in check.memoized.items():
+            misses = function.cache_info().misses
+            if misses != self._misses.get(address, 0):
+                self._misses[address] = misses
+                # Only the garbage collector can list the contents of such a cache.
+                parts = gc.get_referents(function)
+                values = [part for part in parts if part is not vars(function) and part is not function.__wrapped__]
+                yield getattr(function, "__qualname__", "a memoized function"), values
+        for name, by_owner in check.cached_properties.items():
+            yield name, list(by_owner.values())
+
+
+def _missing_imports(check: ChangeCheck) -> dict[str, set[str]]:
+    """Return the modules that the user's code has yet to import, with the names that it takes. "*" stands for all."""
+    found: dict[str, set[str]] = {}
+    for function in check.own_functions:
+        for level, relative, taken in mentions(function.__code__).imports:
+            with suppress(ImportError):  # The work gets this error too.
+                name = importlib.util.resolve_name("." * level + relative, function.__globals__.get("__package__"))
+                found.setdefault(name, set()).update(taken or "*")
+                found |= {f"{name}.{each}": {"*"} for each in taken}  # It can be a submodule.
+    return {name: taken for name, taken in found.items() if name not in sys.modules and not is_library(name)}
+
+
+def _has_generator(level: list[Any]) -> bool:
+    """Search containers and the user's objects. The model of a library often keeps a generator that it does not use."""
+    seen = set(map(id, library_generators().values()))
+    while level:
+        kinds = set(map(type, level))
+        generators = {kind for kind in kinds if hasattr(kind, "bit_generator") or is_generator_class(kind)}
+        wanted = generators | set(filter(_is_searched, kinds))
+        new = {id(each): each for each in level if type(each) in wanted and id(each) not in seen}
+        if not generators.isdisjoint(map(type, new.values())):
+            return True
+        seen.update(new)
+        level = gc.get_referents(*new.values())
+    return False
+
+
+def _is_searched(kind: type) -> bool:
+    return issubclass(kind, _HOLDERS) or not (is_library(module_of(kind)) or issubclass(kind, type | ModuleType))
