@@ -14,10 +14,13 @@ from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.comparing.parts import Part, Parts, members_of
+from mpreg_lab.values.comparing.snapshots import CONTAINERS, Snapshots
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 
 _ABSENT: Any = object()
+_LONG = 1000
+"""Reading a container with fewer items usually takes less than a millisecond."""
 
 
 class Change(NamedTuple):
@@ -39,6 +42,9 @@ class _Watched(NamedTuple):
     name: str
     current: Callable[[], Any]
     noted: Fingerprint
+
+    def as_noted(self, _value: Any) -> Fingerprint:
+        return self.noted
 
 
 class ChangeCheck:
@@ -67,6 +73,7 @@ class ChangeCheck:
     def __init__(self, values: Mapping[str, object], *, process: bool = True, is_strict: bool = False) -> None:
         self._fingerprints = LastingFingerprints(is_strict=is_strict)
         self._watched: list[_Watched] = []
+        self._snapshots: Snapshots[Fingerprint] | None = None
         self._namespaces: list[tuple[Callable[[], dict[str, Any]], dict[str, Any]]] = []
         """Functions that return variables which count by identity, each with its first result."""
         read = _Reading(self._fingerprints)
@@ -101,9 +108,16 @@ class ChangeCheck:
         self.has_sets = self._fingerprints.has_sets
         self._process = ProcessMarks() if process else None
 
+    def expect_many_checks(self) -> None:
+        """Let `changes` compare long containers of plain data without reading them. Call it before any can change."""
+        self._snapshots = Snapshots()
+        for each in self._watched:
+            if _is_long(value := each.current()):
+                self._snapshots.read(value, each.as_noted)
+
     def changes(self) -> list[Change]:
         """Return what differs from the noted state, each name once."""
-        read = _Reading(self._fingerprints)
+        read = _Reading(self._fingerprints, self._snapshots)
         names = [each.name for each in self._watched if not _are_equal(each.noted, read(each.current()))]
         watched = {each.name for each in self._watched}
         for variables_of, noted in self._namespaces:
@@ -135,8 +149,9 @@ class ChangeCheck:
 class _Reading:
     """Reads each object once, at one moment."""
 
-    def __init__(self, fingerprints: LastingFingerprints) -> None:
+    def __init__(self, fingerprints: LastingFingerprints, snapshots: Snapshots[Fingerprint] | None = None) -> None:
         self._fingerprints = fingerprints
+        self._snapshots = snapshots
         self._known: dict[int, tuple[Any, Fingerprint]] = {}
 
     def __call__(self, value: Any) -> Fingerprint:
@@ -144,11 +159,21 @@ class _Reading:
             return fingerprint(value)
         if id(value) not in self._known:
             try:
-                found = self._fingerprints(value)
+                found = self._read(value)
             except Exception:  # noqa: BLE001  # It runs code of the value's class.
                 found = Fingerprint(b"", unknown=type(value).__name__)
             self._known[id(value)] = value, found
         return self._known[id(value)][1]
+
+    def _read(self, value: Any) -> Fingerprint:
+        if self._snapshots is not None and _is_long(value):
+            # A copy, so that the snapshots of a container whose items are replaced by equal ones do not pile up.
+            return Snapshots(self._snapshots).read(value, self._fingerprints) or self._fingerprints(value)
+        return self._fingerprints(value)
+
+
+def _is_long(value: Any) -> bool:
+    return type(value) in CONTAINERS and len(value) >= _LONG
 
 
 def _is_watched(part: Part) -> bool:

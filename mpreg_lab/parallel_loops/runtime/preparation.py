@@ -255,6 +255,7 @@ class Prepared:
         began_s = runtime.thread_time()
         self._check = ChangeCheck({} if self.options.independent else watched, is_strict=True)
         self.check_s = runtime.thread_time() - began_s
+        self._check.expect_many_checks()
         if self.context.on_threads:
             return {}
         return {name: f"uses {name!r}, which cannot be checked for changes" for name in self._check.incomparable}

@@ -43,6 +43,8 @@ comprehensions with at most so many items."""
 _BRIEF_S = 0.05
 _REST_S = 0.1
 """Watching costs a millisecond or two. So a loop that has taken less than `_BRIEF_S` is not watched for this time."""
+_TINY_ITERATION_S = 2e-6
+"""Even counting such iterations slows them down."""
 _CONSUMERS = frozenset(map(id, (sum, list, tuple, set, dict, sorted, min, max, Counter)))
 _OUR_MODULES = ("mpreg_lab.parallel_loops.", "mpreg_lab.client.")
 _ANNOTATIONS = 0x1000000
@@ -354,7 +356,7 @@ class Site:
         self._cell.is_explained |= nest.is_explained
         self._cell.has_slow_loop |= loop.has_used_nodes or nest.is_explained
         if not loop.has_used_nodes and not self._options.always:
-            self._rest_if_brief(now_s)
+            self._rest_if_brief(now_s, loop.planner.done)
         if error is not None:
             error.with_traceback(_as_in_python(error.__traceback__, self._written))
         if not loop.has_used_nodes and loop.reason is None:
@@ -369,14 +371,17 @@ class Site:
             error.__cause__ = None  # It becomes the context of its cause.
             raise stop.with_traceback(_as_in_python(stop.__traceback__, self._written)) from None
 
-    def _rest_if_brief(self, now_s: float) -> None:
-        if now_s - self._began_s >= _BRIEF_S:
-            self._brief_executions = 0
-            return
-        # A cell can reach many such loops, so their rests grow.
+    def _rest_if_brief(self, now_s: float, items: int) -> None:
+        """Stop watching for a while if the loop had nothing to gain. A cell can have many such, so the rests grow."""
+        took_s = now_s - self._began_s
         self._brief_executions += 1
-        trials = 0 if self._written.function is None else _TRIALS_IN_FUNCTION
-        self.brief_until_s = now_s + _REST_S * (self._brief_executions - trials)
+        if took_s < _BRIEF_S:
+            trials = 0 if self._written.function is None else _TRIALS_IN_FUNCTION
+            self.brief_until_s = now_s + _REST_S * (self._brief_executions - trials)
+        elif took_s < items * _TINY_ITERATION_S:
+            self.brief_until_s = now_s + 2 * took_s * (self._brief_executions - 1)
+        else:
+            self._brief_executions = 0
 
 
 def _parts_of_values(

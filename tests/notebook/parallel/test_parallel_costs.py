@@ -2,6 +2,7 @@
 
 import pytest
 
+from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.analysis.rewriting import CLOCK
 from mpreg_lab.parallel_loops.runtime import dispatch, loop, planner, site
@@ -195,3 +196,42 @@ def test_a_brief_inner_loop_is_watched_less_and_less_often(notebook, clock, monk
     notebook.run("%%mpreg_parallel\nfor i in range(10):\n  t += 1\n  for k in [0]:\n    t = slow(t)")
 
     assert begun.count([0]) == expected
+
+
+@pytest.mark.parametrize("length", [999, 1000])
+@pytest.mark.parametrize(
+    ("statement", "is_change"),
+    [
+        ("pass", False),
+        ("rows[5] = {'n': [5]}", False),
+        ("rows[5]['n'][0] = -1", True),
+        ("rows[5]['n'].append(rows[6]['n'].pop())", True),
+        ("rows[5]['m'] = rows[5].pop('n')", True),
+        ("rows[5]['n'] = range(3)", True),
+        ("rows.reverse()", True),
+    ],
+)
+def test_repeated_checks_find_the_same_changes_in_records(length, statement, is_change):
+    rows = [{"n": [n]} for n in range(length)]
+    check = ChangeCheck({"rows": rows}, process=False, is_strict=True)
+    check.expect_many_checks()
+
+    exec(statement, {"rows": rows})
+
+    assert [bool(check.changes()) for _ in range(2)] == [is_change] * 2
+
+
+@pytest.mark.parametrize(("items", "expected"), [(49_000, 6), (51_000, 3)])
+def test_a_long_inner_loop_of_tiny_iterations_rests_too(notebook, clock, monkeypatch, items, expected):
+    clock.step_s = 0.1
+    monkeypatch.setattr(site, "runtime", clock)
+    begun = []
+    begin = site.Site.begin
+    monkeypatch.setattr(site.Site, "begin", lambda *args: begun.append(args[1]) or begin(*args))
+    notebook.begin("t = 0")
+    monkeypatch.setitem(notebook.shell.user_ns, CLOCK, clock.monotonic)
+    inner = f"for k in range({items}):\n    if not k: t = slow(t)"
+
+    notebook.run(f"%%mpreg_parallel\nfor i in range(6):\n  t += 1\n  {inner}")
+
+    assert begun.count(range(items)) == expected
