@@ -59,6 +59,7 @@ MAY_NAME = {
     *(
         "parallel_loops.analysis.accesses",
         "parallel_loops.analysis.ahead",
+        "parallel_loops.analysis.attributes",
         "parallel_loops.analysis.division",
         "cells.reading.kinds",
     ),
