@@ -75,6 +75,7 @@ class LoopLog:
         here, on_nodes: The iterations in the notebook, and those that nodes have computed.
         first_here: The first of `here`. It may have paid for imports or for compiling.
         first_on_nodes_s: For the same reason, the duration of the first iteration of each node.
+        other_threads_s: The part of the processor time of `here` that other threads than the loop's have used.
         squares: The sum of the squares of the durations in `on_nodes`.
         in_order_s: The time of the lines that the notebook has run for the iterations on nodes.
         start_s: The time until the nodes were ready.
@@ -96,6 +97,7 @@ class LoopLog:
     on_nodes: Timings = field(default_factory=Timings)
     first_here: Timings = field(default_factory=Timings)
     first_on_nodes_s: dict[str, float] = field(default_factory=dict)
+    other_threads_s: float = 0.0
     squares: float = 0.0
     in_order_s: float = 0.0
     start_s: float = 0.0

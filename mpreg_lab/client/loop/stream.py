@@ -137,5 +137,5 @@ class Stream(Mapping):
                 self._while_waiting()
 
     def _advise(self, record: RunRecord) -> None:
-        # The other remedies rewrite a function that the user has not written.
-        advise(record, may_use_threads=self._may_use_threads(record.now_s), kinds=("threads", "waiting"), in_magic=True)
+        # The other remedies rewrite a function that the user has not written. The cell itself explains slow threads.
+        advise(record, may_use_threads=self._may_use_threads(record.now_s), kinds=("waiting",), in_magic=True)

@@ -52,6 +52,7 @@ class Logbook:
         self.has_tasks = False
         self._next_to_send = 0
         self._stretch_from = 0
+        self._thread_began_s: float | None = None
         self._inner = 1
         """How many iterations an item of the loop stands for."""
 
@@ -74,6 +75,7 @@ class Logbook:
     def begin_stretch(self) -> None:
         """Note that the cell runs the next items itself."""
         self._stretch_from = self.log.done
+        self._thread_began_s = runtime.thread_time()
 
     def watched(self, items: Iterable[Any]) -> Iterable[Any]:
         """Return items of a stretch, whose iterations are logged as the cell asks for the next one."""
@@ -102,10 +104,15 @@ class Logbook:
         here.count += count
         here.wall_s += wall_s
         here.processor_s += processor_s
+        if self._thread_began_s is not None:
+            self.log.other_threads_s += max(0.0, processor_s - (runtime.thread_time() - self._thread_began_s))
+            self._thread_began_s = None
 
     def begin(self, variables: Mapping[str, Any]) -> None:
         """Note that the current iteration begins as plain Python."""
         log = self.log
+        if self._thread_began_s is None:
+            self._thread_began_s = runtime.thread_time()
         self._next_to_send = max(self._next_to_send, log.done + 1)
         if len(log.iterations) < MOST_ENTRIES or log.done in log.iterations:
             self._watch_outcomes()

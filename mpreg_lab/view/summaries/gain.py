@@ -19,6 +19,8 @@ _CLEAR = 1.15
 """Two runs of the same cell differ by about this factor."""
 _COMPUTING = 0.25
 """Work that has kept less of one processor busy has waited for something else than a processor."""
+_BUSY = 0.75
+"""Work that has computed for a smaller share of its time has also waited, and the cause is not known."""
 _ALIKE = 0.35
 """Up to this coefficient of variation, the iterations in the notebook stand for those on nodes."""
 
@@ -48,13 +50,25 @@ def plain_time(log: LoopLog) -> PlainTime:
     parallel_s = nodes.wall_s / min(nodes.count, log.threads or len(log.first_on_nodes_s))
     computes = nodes.processor_s >= _COMPUTING * parallel_s
     if computes:
-        # Above 1, a library has used several threads in the notebook.
-        threads = max(1.0, here.processor_s / here_s) if here_s else 1.0
+        threads = _threads_here(log)
         work_s *= min(1.0, nodes.processor_s / nodes.wall_s / threads)
-        here_s = min(here_s, here.processor_s)
+        here_s = min(here_s, here.processor_s / threads)
     if here.count and is_alike:
         work_s = min(work_s, nodes.count * _iteration_here_s(log, computes=computes))
     return PlainTime(here_s + used * work_s + log.in_order_s, most_s, bool(here.count) or not computes)
+
+
+def _threads_here(log: LoopLog) -> float:
+    """Return how many processors the work would use without the magic. Above 1, a library has threads of its own."""
+    here = log.here
+    if not here.wall_s:
+        return 1.0
+    busy = here.processor_s / here.wall_s
+    # Beside working nodes, a library gets only about half of the processors, but its threads still share the work.
+    # Our own threads compute while the nodes start.
+    library_s = max(0.0, log.other_threads_s - log.start_s)
+    sharing = 1 + library_s / max(here.processor_s - log.other_threads_s, 1e-9)
+    return max(1.0, busy, min(sharing, 2 * busy))
 
 
 def _without_warming_up(log: LoopLog) -> tuple[float, bool]:
@@ -99,12 +113,15 @@ class Gain:
     loops: int = 0
     iterations: int = 0
     cached: int = 0
+    here: int = 0
     nodes: set[str] = field(default_factory=set)
     threads: int = 0
     took_s: float = 0.0
     start_s: float = 0.0
     in_order_s: float = 0.0
     longest_s: float = 0.0
+    on_nodes_s: float = 0.0
+    processor_s: float = 0.0
     plain: PlainTime = field(default_factory=lambda: PlainTime(0.0, 0.0, True))
 
     def add(self, log: LoopLog) -> None:
@@ -112,11 +129,14 @@ class Gain:
         self.loops += 1
         self.iterations += log.done
         self.cached += log.cached
+        self.here += log.here.count
         self.nodes.update(log.first_on_nodes_s)
         self.threads = max(self.threads, min(log.threads, log.on_nodes.count))
         self.took_s += log.took_s or 0.0
         self.start_s += log.start_s
         self.in_order_s += log.in_order_s
+        self.on_nodes_s += log.on_nodes.wall_s
+        self.processor_s += log.on_nodes.processor_s
         # This is close to the longest iteration if one dominates, and far below the loop's time otherwise.
         self.longest_s += max(log.first_here.wall_s, log.squares / (log.on_nodes.wall_s or 1.0))
         least_s, most_s, is_compared = plain_time(log)
@@ -137,6 +157,8 @@ class Gain:
             text += f" ({self.cached:,} cached)"
         if self.threads:
             return f"{text} on {counted(self.threads, 'thread')}"
+        if len(self.nodes) == 1 and self.here:
+            return f"{text} on 1 process and the notebook"
         if self.nodes:
             return f"{text} on {len(self.nodes)} {'process' if len(self.nodes) == 1 else 'processes'}"
         return text
@@ -148,7 +170,9 @@ class Gain:
         least_s = others_s + self.plain.least_s
         most_s = others_s + self.plain.most_s
         if least_s >= _CLEAR * cell_s:
-            return f", {'about' if self.plain.is_compared else 'at most'} {least_s / cell_s:.1f} times as fast", True
+            # A node gives a library one thread. In the notebook, the same work may already use all processors.
+            baseline = "" if self.plain.is_compared else " as on one processor"
+            return f", about {least_s / cell_s:.1f} times as fast{baseline}", True
         if _CLEAR * most_s <= cell_s:
             return f", slower than the estimated {seconds(most_s)} without the magic", False
         return ", with no clear gain", False
@@ -165,7 +189,7 @@ class Gain:
             )
         if self.longest_s >= self.took_s * 2 / 3:
             return f"One iteration took about {seconds(self.longest_s)} {of_all}. Split the work into more items."
-        if (self.threads or len(self.nodes)) == 1:
+        if (self.threads or len(self.nodes) + bool(self.here)) == 1:
             return "The iterations ran one at a time. Use a cluster with more nodes, or a higher --jobs."
         if self.plain.most_s < _CLEAR * self.took_s:
             return (
@@ -176,6 +200,12 @@ class Gain:
             return (
                 "The threads slowed each other down, as they do if they compute in Python. Use processes: leave out "
                 "--threads, and give %mpreg start the flag --processes."
+            )
+        if self.processor_s < _BUSY * self.on_nodes_s:
+            return (
+                f"The iterations computed for {self.processor_s / self.on_nodes_s:.0%} of their time. If they waited "
+                "for a file or a service, the cell has gained. If other programs used the processors, it may not have. "
+                "Compare with %%time and without the magic."
             )
         return (
             "The iterations seem to have slowed each other down. That happens if other programs use the processors, "

@@ -31,9 +31,9 @@ def test_the_other_lines_of_the_cell_count():
     assert "1.2 times" in str(gain_of(5.0, [1.0] * 10).verdict(25.0))
 
 
-def test_work_that_computes_and_never_ran_in_the_notebook_only_has_an_upper_limit():
-    assert "at most 2.0 times" in str(gain_of(5.0, [1.0] * 10).verdict(5.0))
-    assert "about 2.0 times" in str(gain_of(5.0, [1.0] * 10, busy=0.01).verdict(5.0))
+def test_work_that_computes_and_never_ran_in_the_notebook_is_only_compared_with_one_processor():
+    assert str(gain_of(5.0, [1.0] * 10).verdict(5.0)).endswith("2.0 times as fast as on one processor")
+    assert str(gain_of(5.0, [1.0] * 10, busy=0.01).verdict(5.0)).endswith("2.0 times as fast")
 
 
 def test_work_that_is_slower_on_nodes_is_no_gain():
@@ -46,6 +46,14 @@ def test_work_that_is_slower_on_nodes_is_no_gain():
         "compiling on each node": gain_of(5.0, [4.6, 4.6] + [0.1] * 8),
     }.items():
         assert not gain.verdict(gain.took_s).is_gain, cause
+
+
+@pytest.mark.parametrize(("other_threads_s", "is_gain"), [(4.1, False), (1.5, True)])
+def test_the_threads_of_a_library_are_noticed_while_they_share_the_processors_with_a_node(other_threads_s, is_gain):
+    gain = gain_of(10.8, [8.3], busy=0.86, here=Timings(1, 7.8, 8.3), start_s=1.6, other_threads_s=other_threads_s)
+
+    assert gain.verdict(10.8).is_gain == is_gain
+    assert "on 1 process and the notebook" in str(gain.verdict(10.8))
 
 
 def test_a_small_first_item_does_not_hide_a_gain():
@@ -65,6 +73,8 @@ def test_a_loop_without_gain_names_its_main_cost():
         "in order": gain_of(5.0, [0.1] * 4, in_order_s=4.5),
         "One iteration": gain_of(5.0, [0.1, 4.8, 0.1]),
         "sending": gain_of(5.0, [0.1] * 10),
+        "computed for 74%": gain_of(7.0, [1.0] * 10, busy=0.74),
+        "slowed each other": gain_of(7.0, [1.0] * 10, busy=0.76),
         "--processes": gain_of(5.0, [1.0] * 20, busy=0.25, threads=4),
     }.items():
         assert words in gain.why_none()
