@@ -6,7 +6,12 @@ import gc
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from types import FrameType
+from types import CodeType, FrameType
+
+
+def is_top_level(code: CodeType) -> bool:
+    """Whether some code is that of a module or a cell. IPython 7, as on Colab, has another name for a cell."""
+    return code.co_name == "<module>" or code.co_name.startswith("<cell line")
 
 
 def current_frames() -> dict[int, FrameType]:

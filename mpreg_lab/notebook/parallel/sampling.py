@@ -12,7 +12,7 @@ from types import CodeType, FrameType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
-from mpreg_lab.support.frames import current_frames
+from mpreg_lab.support.frames import current_frames, is_top_level
 from mpreg_lab.system import IN_BROWSER
 
 _EVERY_S = 0.05
@@ -70,7 +70,7 @@ class Sampler:
         return tuple([Call(each.f_code, each.f_lineno or 0, str(each.f_globals.get("__name__"))) for each in own])
 
     def _is_cell(self, frame: FrameType) -> bool:
-        return frame.f_globals is self._variables and frame.f_code.co_name == "<module>"
+        return frame.f_globals is self._variables and is_top_level(frame.f_code)
 
 
 def _frames_from(frame: FrameType | None) -> Iterator[FrameType]:

@@ -16,6 +16,7 @@ from mpreg_lab.parallel_loops.analysis.rewriting import NAMED, WrittenLoop, assi
 from mpreg_lab.parallel_loops.analysis.stages import ENTRANCE, HAS_ENDED, Origin
 from mpreg_lab.parallel_loops.reasons import Reason
 from mpreg_lab.parallel_loops.scope import Scope, ScopeKind
+from mpreg_lab.support.frames import is_top_level
 from mpreg_lab.values.inspection.libraries import imported
 from mpreg_lab.workflow.loop_log import LoopLog
 
@@ -455,7 +456,7 @@ def _as_in_python(frames: TracebackType | None, loop: WrittenLoop) -> TracebackT
         is_further_down = loop.kind == "comprehension" and frames.tb_lineno > loop.line
         is_ours |= code.co_name == ENTRANCE or (is_comprehension and frames.tb_lineno <= code.co_firstlineno)
         is_ours |= code.co_filename == contextmanager.__code__.co_filename and len(kept) <= 1
-        is_cell = code.co_name == "<module>" and all(each.tb_frame.f_code.co_name == "<module>" for each in kept)
+        is_cell = is_top_level(code) and all(is_top_level(each.tb_frame.f_code) for each in kept)
         if is_cell and (is_statement or is_further_down):
             kept = [frames]
         elif is_statement and len(kept) == 1 and _is_stage_of(kept[0].tb_frame.f_code, code):

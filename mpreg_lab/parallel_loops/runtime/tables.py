@@ -141,10 +141,17 @@ def in_loop(function: Callable[..., Any], call: Applied, loop: Loop, private: di
                 loop.begin_run(predicted, source=None, is_predicted=True)
             is_first = False
         if (parallel_run := loop.parallel_run) is not None:
-            if parallel_run.peek() is not None and parallel_run.replay(call.variables_for(item)):
-                loop.planner.done += 1
+            # The run must end inside the method: pandas 2 sets an option there, and its reset would count as a change.
+            try:
+                is_replayed = parallel_run.peek() is not None and parallel_run.replay(call.variables_for(item))
+            except BaseException as error:
+                loop.end_run(error)
+                raise
+            loop.planner.done += is_replayed
+            if not is_replayed or loop.planner.done == call.total:
+                loop.end_run(None)
+            if is_replayed:
                 return loop.values.pop()
-            loop.end_run(None)
         here = loop.size - 1
         loop.begin_stretch()
         called = logged if loop.logbook.is_detailed else function
