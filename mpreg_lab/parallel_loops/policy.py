@@ -134,6 +134,12 @@ def should_return(costs: Costs) -> bool:
     return endless.parallel_s > endless.in_order_s
 
 
+def should_read_ahead(costs: Costs, nodes: NodeState) -> bool:
+    """Whether to keep iterations ready for the nodes while the notebook runs one, which may prove long."""
+    is_cheap = costs.notebook_s <= _INVESTMENT * costs.work_s
+    return not should_return(costs) and (is_cheap or decide(costs, nodes) is not Decision.STAY)
+
+
 def bottleneck(costs: Costs) -> Bottleneck | None:
     """Return why a loop stays in the notebook. None: it has too little work left, or it need not stay."""
     ideal = Costs(costs.left, costs.slots, costs.processors, costs.work_s, costs.busy)

@@ -22,3 +22,13 @@ def test_a_single_slow_stretch_is_evidence_only_if_its_iterations_are_long(stret
         meter.add_in_notebook(count, duration_s, duration_s)
 
     assert meter.has_evidence is expected
+
+
+@pytest.mark.parametrize(("slow_stretches", "expected_s"), [(1, 0.1 / 1001), (2, 0.1)])
+def test_the_mean_follows_a_jump_that_lasts(slow_stretches, expected_s):
+    meter = Meter()
+
+    for count, duration_s in [(1, 0), (1000, 0)] + [(1, 0.1)] * slow_stretches:
+        meter.add_in_notebook(count, duration_s, duration_s)
+
+    assert meter.work_s == pytest.approx(expected_s)

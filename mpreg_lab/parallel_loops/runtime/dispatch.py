@@ -153,7 +153,7 @@ class Dispatcher:
         return self._reader.item_bytes + (self._result_bytes or 0)
 
     def _size(self) -> int:
-        if self._is_one_by_one or self._meter.work_s is None:
+        if self._is_one_by_one or self._meter.work_s is None or self._result_bytes is None:
             return 1
         unread = self._reader.unread
         unsent = None if unread is None else unread + len(self._reader.unsent)
@@ -196,13 +196,13 @@ class Dispatcher:
 
     def receive(self) -> BatchResult:
         """Wait for the first of the batches. If it has failed, raise its exception, which may have a `BatchNote`."""
-        self._receiving_began_s = runtime.thread_time() - self._sending.all_s - self._reader.source_s
         self.current = logged = self.sent[0].logged
         try:
             result: BatchResult | BaseException = next(self._results)
         except BaseException:
             self.is_stopped = True
             raise
+        self._receiving_began_s = runtime.thread_time()  # Not earlier: the wait can import the widgets.
         batch = self.sent.popleft().batch
         if isinstance(result, RunCancelledError):  # As by the button Cancel. The notebook must not run the rest.
             result = CancelledError("the loop was cancelled")
@@ -243,16 +243,19 @@ class Dispatcher:
         # Recording and replaying are mixed with the user's code, and a clock would take longer than they do.
         tracing_s = entries * policy.ENTRY_OVERHEAD_S
         meter.add_on_nodes(count, max(0.0, result.work_s - tracing_s))
-        if self.progress.steps <= self._slots:  # The first batch of a node has also paid for imports.
+        is_clear = size_bytes > policy.BATCH_BYTES and result.other_s > max(result.work_s, _JUDGED_AFTER_S)
+        if count == 1 and result.work_s < policy.FIRST_BATCH_S / 2 and self._size() > 1:
+            return  # It has only shown the size of the results, and has the overhead of a whole batch.
+        if self.progress.steps <= self._slots and not is_clear:  # The first batch of a node has also paid for imports.
             return
-        receiving_s = runtime.thread_time() - self._sending.all_s - self._reader.source_s - self._receiving_began_s
+        receiving_s = runtime.thread_time() - self._receiving_began_s
         self._receiving.add(max(0.0, receiving_s) + tracing_s, count)
         self._on_node.add(result.other_s + tracing_s, count)
         self._checking.add(result.check_s, 1)
         if self._is_one_by_one or self._prepared.options.always:
             return
         meter.variables_pass_s = self._checking.get()
-        if runtime.monotonic() - self._first_result_s < _JUDGED_AFTER_S:
+        if runtime.monotonic() - self._first_result_s < _JUDGED_AFTER_S and not is_clear:
             return
         meter.notebook_s = self._sending.get() + self._receiving.get() + meter.item_pass_s
         meter.node_s = self._on_node.get()

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache, partial
-from itertools import islice
+from itertools import chain, islice
 from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
@@ -39,6 +39,8 @@ _MOST_IN_STRETCH = 4096
 """The notebook looks at the clock after about this time, and after at most so many iterations."""
 _SHARE_IN_STRETCH = 0.1
 """A stretch can also have this share of the items so far. Millions of tiny iterations would notice the clock."""
+_FEWEST_STRETCHES = 32
+"""Slow iterations can follow brief ones, as in a loop that skips what an earlier execution has finished."""
 _END: Any = object()
 
 
@@ -92,6 +94,8 @@ class Loop:
         self.progress: LoopProgress | None = None
         self.size = 1
         """The number of items in the next stretch in the notebook."""
+        self.iteration_s = 0.0
+        """The mean time of an iteration in the last stretch."""
         self.reason: Reason | None = None
         self.nodes = Nodes(options, globals_)
         self.planner = Planner(node, options, origin, sources, self._scope, self.nodes)
@@ -134,7 +138,9 @@ class Loop:
         self.logbook.end_stretch(count, duration_s, processor_s)
         planner.meter.add_in_notebook(count, duration_s, processor_s)
         most = max(_MOST_IN_STRETCH, int(_SHARE_IN_STRETCH * planner.done))
-        self.size = max(1, min(4 * count, most, int(_STRETCH_S * count / max(duration_s, 1e-9))))
+        most = min(most, (self.sources.total or sys.maxsize) // _FEWEST_STRETCHES)
+        self.iteration_s = duration_s / count
+        self.size = max(1, min(4 * count, most, int(_STRETCH_S / max(self.iteration_s, 1e-12))))
         if self._follow(self.reason is None and planner.goes_parallel(item)):
             return True
         if self.reason is None and (now_s := runtime.monotonic()) >= self._next_explanation_s:
@@ -223,6 +229,14 @@ class Loop:
                 yield iter([self.sources.counted(islice(items, 1))])
                 self.planner.done += 1
                 reason = prepared.changed_here(has_run_work=True)
+            elif reason is None and is_untried and not self._options.always:
+                first = list(islice(items, 1))
+                is_costly = not self.planner.can_afford(first)
+                items = chain(iter(first), items)
+                del first
+                if is_costly:
+                    yield self._in_notebook(items)
+                    return
         if reason is not None:
             self.stay(reason)
             return

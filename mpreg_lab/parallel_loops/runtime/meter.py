@@ -12,6 +12,8 @@ _WINDOW_S = 0.5
 """Earlier measurements count as if they had taken at most this long, because iterations can grow and shrink."""
 EVIDENCE_S = 0.02
 """A shorter measurement may be a garbage collection, or a turn of another process."""
+_JUMP = 10
+"""Iterations that take so many times as long as the mean, twice in a row, are of another kind."""
 _ANALYSIS_S = 0.02
 PASSES_TO_PREPARE = 3
 _PASSES_TO_LOAD = 8
@@ -55,6 +57,10 @@ class Mean:
         self.longest_s = max(self.longest_s, duration_s)
         self._count += count
 
+    def forget(self) -> None:
+        """Let the mean begin again."""
+        self.total_s = self._count = 0.0
+
     def get(self, default_s: float = 0.0) -> float:
         """Return the mean, or the default if nothing was measured."""
         return self.total_s / self._count if self._count else default_s
@@ -91,6 +97,7 @@ class Meter:
 
     def __post_init__(self) -> None:
         self._work = Mean()
+        self._was_slower = False
         self._processor_s = 0.0
 
     def recall(self, last: Meter) -> None:
@@ -124,6 +131,10 @@ class Meter:
         if is_first:  # It may have imported or compiled something, so it only counts until there is another.
             self.work_s = duration_s / count
         else:
+            is_slower = duration_s > max(EVIDENCE_S, _JUMP * count * self._work.get())
+            if is_slower and self._was_slower:  # The many brief iterations before them would hide these for long.
+                self._work.forget()
+            self._was_slower = is_slower
             self._work.add(duration_s, count)
             self.work_s = self._work.get()
 

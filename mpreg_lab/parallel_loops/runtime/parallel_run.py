@@ -183,7 +183,7 @@ class ParallelRun:
             return costs.notebook_s < max(policy.FIRST_BATCH_S, costs.work_s)
         # The loop can only ask the policy again after a whole item of the outermost level.
         least_s = policy.LONG_ITERATION_S if len(self._prepared.levels) == 1 else _BRIEFEST_INNER_S
-        return costs.work_s >= least_s and not policy.should_return(costs)
+        return costs.work_s >= least_s and policy.should_read_ahead(costs, self._nodes.state)
 
     def _send(self, *, may_read: bool) -> None:
         if self.dispatcher is None:
@@ -377,6 +377,8 @@ class ParallelRun:
             self._irreversible = self._irreversible or next((f"it has {effect}" for effect in effects), "")
             if (conflict := self._conflicts.in_batch(returned.batch)) is not None:
                 self._goes_on(conflict)
+        if returned.is_left_out and not self._has_failed:
+            self._collect()  # The later batches are too long as well. A further run can send shorter ones.
         if returned.unsendable is not None:
             self._cannot_return(returned, returned.unsendable)
         elif returned.refusal is not None:

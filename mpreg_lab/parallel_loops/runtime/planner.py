@@ -159,6 +159,12 @@ class Planner:
             not prepared.needs_first_iteration and entries <= _MOST_UNMEASURED and (self.sends_at_once or not runs_here)
         )
 
+    def can_afford(self, items: Sequence[Any]) -> bool:
+        """Whether the first item of a generator may be copied and compared before any work is measured."""
+        limit_s = policy.BLIND_BUDGET_S / PASSES_TO_PREPARE
+        self.meter.item_pass_s = item_pass_s(items)
+        return self.meter.item_pass_s <= limit_s
+
     # --- later ---
 
     def goes_parallel(self, item: Any) -> bool:

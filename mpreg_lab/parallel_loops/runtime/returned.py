@@ -42,6 +42,7 @@ class Returned:
         refusal: Why a node has left it to the notebook.
         handled: The name of an exception that a function of the user has handled in it. Empty: none is known.
         unsendable: Why it has no trace, although it has run.
+        is_left_out: Whether its batch has ended before it.
     """
 
     trace: Trace | None = None
@@ -52,6 +53,7 @@ class Returned:
     refusal: Reason | None = None
     unsendable: Reason | None = None
     work_s: float = 0.0
+    is_left_out: bool = False
     handled: str = ""
 
     @property
@@ -153,7 +155,7 @@ def iterations_of(
         elif kind == "refused":
             last.refusal = Reason(0, text, Cause.CLUSTER)
             last.trace = last.unsendable = None
-    return found + [Returned() for _ in inputs[len(found) :]]
+    return found + [Returned(is_left_out=True) for _ in inputs[len(found) :]]
 
 
 def _bind_inner_functions(traces: Iterable[Trace | None], prepared: Prepared) -> None:

@@ -39,7 +39,7 @@ _TRIALS_IN_FUNCTION = 6
 _SLOW_ITERATION_S = 300e-6
 _SLOW_STRETCH = 32
 _MOST_FOLLOWED = 1000
-"""Asking for a callee takes a microsecond. So only slower iterations do, which come in shorter stretches, and only
+"""Asking for a callee takes a microsecond. So only slower iterations and the first few do, and only
 comprehensions with at most so many items."""
 _BRIEF_S = 0.05
 _REST_S = 0.1
@@ -190,7 +190,7 @@ class Site:
         self.values = None if frame is None else frame.take(self._assigned)
         self._is_exhausted = stretch is None
         self.stretch = () if stretch is None else stretch
-        self.is_slow = loop.size < _SLOW_STRETCH
+        self.is_slow = loop.iteration_s > _SLOW_ITERATION_S or loop.planner.done + loop.size <= _SLOW_STRETCH
         return stretch is not None or self.values is not None
 
     def stays_slow(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
@@ -37,6 +38,10 @@ from .rows import Row
 from .seeding import SeedWatch
 from .trace import Event, Recorder, Trace
 
+_MOST_RESULT_BYTES = 32 << 20
+"""A batch ends when its results are this large. The notebook then runs the iterations that are missing."""
+_WEIGHING_REST = 100
+"""Results are weighed again after this multiple of the time that it takes."""
 _SMALL_BYTES = 1 << 20
 _BYTES_PER_S = 20 << 20
 """Temporaries that only a later failure would need are sent up to `_SMALL_BYTES`, and this for each second of work."""
@@ -179,6 +184,9 @@ class _Running:
         self._times_s: list[float] = []
         self._of_failed: dict[str, Any] = {}
         self._check_s = 0.0
+        self._result_bytes = 0
+        self._weighed = 0
+        self._next_weighing_s = 0.0
         self._began_s = runtime.monotonic()
 
     def run(self, batch: Batch) -> BaseException | None:
@@ -211,7 +219,7 @@ class _Running:
                     optional.clear()
                     error = None
                     break
-                if error is not None:
+                if error is not None or self._has_too_much():
                     break
             self._work_s = runtime.monotonic() - began_s
             self._cpu_s = runtime.thread_time() - cpu_before_s
@@ -234,6 +242,26 @@ class _Running:
             if batch.mpreg_hints.is_last and not self._plan.private:  # The variable keeps it after the loop.
                 self._traces[-1].append((Event.OTHERS.value, {name: self._scope[name]}))
         return error
+
+    def _has_too_much(self) -> bool:
+        """Whether the batch must end early. Its length was chosen for the size of earlier results."""
+        complete = len(self._traces) - 1  # The last trace still has its temporaries.
+        now_s = runtime.monotonic()
+        if not complete or now_s < self._next_weighing_s:
+            return False
+        self._result_bytes += (complete - self._weighed) * estimated_bytes([value for _, value in self._traces[-2]])
+        self._weighed = complete
+        self._next_weighing_s = now_s + _WEIGHING_REST * (runtime.monotonic() - now_s)
+        if self._result_bytes <= _MOST_RESULT_BYTES:
+            return False
+        # The estimate includes the variables that results refer to, and these are not sent.
+        self._next_weighing_s = math.inf
+        packed, _ = _tried(self._traces[:-1], self._packer())
+        return packed is not None and packed.size_bytes > _MOST_RESULT_BYTES // 2
+
+    def _packer(self) -> Packer:
+        has_rows = len(self._traces) > 1
+        return Packer(self._places, self._loaded.places, self._scope, self._plan.private, has_rows=has_rows)
 
     def _own_namespaces(self) -> list[dict[str, Any]]:
         """Return the copies of the notebook's variables, which no other thread uses."""
@@ -344,9 +372,8 @@ class _Running:
                 self._recorder.trim(last, self._optional)
                 is_trimmed = any(last[position][0] == Event.MISSING for position in self._optional[-1:])
         began_s = runtime.monotonic()
-        outer = self._loaded.places
-        self._began_s += runtime.monotonic() - began_s  # Only the first batch pays for them.
-        packer = Packer(self._places, outer, self._scope, self._plan.private, has_rows=len(self._traces) > 1)
+        packer = self._packer()
+        self._began_s += runtime.monotonic() - began_s  # Only the first batch pays for the places of the variables.
         packer.error = error if isinstance(error, Exception) else None
         traces, unsendable = _packed(self._traces, packer)
         # The functions in the scope refer to it, and the node uses its variables again only when they are free.

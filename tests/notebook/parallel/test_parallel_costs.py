@@ -1,5 +1,7 @@
 """What a parallel loop costs, counted in readings, copies and items, and not in seconds."""
 
+from unittest import mock
+
 import pytest
 
 from mpreg_lab.engine.calling.change_check import ChangeCheck
@@ -235,3 +237,32 @@ def test_a_long_inner_loop_of_tiny_iterations_rests_too(notebook, clock, monkeyp
     notebook.run(f"%%mpreg_parallel\nfor i in range(6):\n  t += 1\n  {inner}")
 
     assert begun.count(range(items)) == expected
+
+
+def test_slow_iterations_after_many_brief_ones_reach_the_nodes(notebook, clock):
+    clock.step_s = 0.09
+
+    seen = notebook.compare("", "found = [slow(i) if i >= 400 else 0 for i in range(450)]", "")
+
+    assert seen.here < 20
+
+
+@pytest.mark.parametrize(("result", "is_cut"), [("np.ones(2**20)", True), ("np.ones(2**15)", False), ("_large", False)])
+def test_a_batch_ends_when_its_results_have_become_too_large(notebook, monkeypatch, result, is_cut):
+    monkeypatch.setattr(dispatch.Dispatcher, "_size", lambda _: 12)
+    notebook.begin(f"import time\n_large = np.ones(2**20)\ndef f(i):\n  time.sleep(0.1)\n  return slow(i), {result}")
+
+    seen = notebook.run("%%mpreg_parallel --always\n_found = [f(i) for i in range(24)]")
+
+    assert [number for number, _ in notebook.shell.user_ns.pop("_found")] == [i * 37 % 11 / 7 for i in range(24)]
+    assert (seen.here > 0) is is_cut
+
+
+@pytest.mark.parametrize(("records", "is_read_ahead"), [(1000, True), (100_000, False)])
+def test_a_costly_first_item_of_a_generator_is_not_read_ahead(notebook, clock, records, is_read_ahead):
+    setup = f"def pages():\n  for _ in range(2):\n    yield [[[n]] for n in range({records})]"
+
+    with mock.patch.object(loop.Loop, "begin_run", autospec=True, side_effect=loop.Loop.begin_run) as begin_run:
+        notebook.compare(setup, "found = [slow(len(page)) for page in pages()]", "")
+
+    assert begin_run.called is is_read_ahead
