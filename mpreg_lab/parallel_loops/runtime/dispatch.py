@@ -187,10 +187,9 @@ class Dispatcher:
             self.sent.append(_Sent(batch, call, node, logged))
 
     def _as_item(self, batch: Batch) -> Any:
-        is_large = self._reader.item_bytes > policy.BATCH_BYTES and not self._is_one_by_one
-        if (len(batch.inputs) == 1 and not is_large) or self._prepared.sent_work is None:
+        if self._is_one_by_one or self._prepared.sent_work is None:
             return batch
-        return SentBatch(batch, self._reader.code, is_large=is_large)
+        return SentBatch(batch, self._reader.code, is_large=self._reader.item_bytes > policy.BATCH_BYTES)
 
     # --- receiving ---
 

@@ -22,6 +22,7 @@ from mpreg_lab.engine.tracking.outside import Outside
 from mpreg_lab.values.comparing.sharing import cells_of
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.packing.error_pickling import message_of, notes_of
+from mpreg_lab.values.stand_in import StandIn
 from mpreg_lab.view.formats.values import item_text
 from mpreg_lab.workflow.steps.blocks import with_globals
 
@@ -133,6 +134,8 @@ def _renamed(code: CodeType, names: Mapping[str, str]) -> CodeType:
 def run(work: FunctionType, plan: Plan, batch: Batch) -> BatchResult:
     """Run a batch. If an iteration fails, raise its exception, with the result in a note."""
     __tracebackhide__ = True
+    if isinstance(batch, StandIn):  # The debugger calls the work with the notebook's own argument.
+        batch = batch.load()
     with with_assigned(), running(work) as loaded:
         started = _Running(work, plan, loaded)
         error = started.run(batch)
