@@ -66,7 +66,7 @@ def test_a_job_and_an_open_notebook_reuse_the_results_of_each_other(shops: Path)
     assert "rows: 1 done, 2 cached" in printed(cells)
     assert "(data/north.csv changed)" in printed(cells)
     assert "exit code 0" in printed(cells)
-    assert "(7 steps: 7 cached) 350.0" in printed(cells)
+    assert "(6 steps: 6 cached) 350.0" in printed(cells)
     assert "north,550" in (shops / "revenue.csv").read_text()
     assert "shops = save(rows)" in (shops / "nightly.html").read_text(encoding="utf-8")
 
