@@ -186,8 +186,8 @@ def _offered(error: BaseException | None, kind: type[N], function: str, source: 
     for each in errors:
         if (offer := note_of(each, kind)) is not None:
             return offer
-    found = f"this {type(errors[0]).__name__} is another one" if errors else "there is none"
-    advice = f". Pass it: {function}(error)" if error is None else ""
+    found = f"this {type(errors[0]).__name__} was raised by other code" if errors else "there is none"
+    advice = f". If you have caught such an exception, pass it: {function}(error)" if error is None else ""
     raise DebugError(f"{function}() needs the exception of {source}, but {found}{advice}")
 
 

@@ -68,7 +68,7 @@ def explain(cell: SlowCell) -> str:
         if loop_s >= _DOMINANT_SHARE * cell.took_s and cell.busy < _PARALLEL:
             return (
                 f"line {line}: the loop took {seconds(loop_s)} of {seconds(cell.took_s)} in the notebook. Nodes were "
-                "not ready in time, or too few iterations were left by then. Split the work into more items, or add "
+                "not ready in time, or too few iterations were left by then. Add "
                 "--always to run every iteration on the nodes."
             )
     times_s = {statement: sum(_samples_of(cell, statement).values()) for statement in cell.statements}

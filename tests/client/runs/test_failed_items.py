@@ -102,7 +102,7 @@ def test_the_exception_can_be_pickled_with_the_text_of_its_notes(cluster):
 
 @pytest.mark.parametrize("function", [mpreg_lab.debug, mpreg_lab.results_so_far])
 def test_another_exception_is_refused(function):
-    with pytest.raises(DebugError, match="this ValueError is another one"):
+    with pytest.raises(DebugError, match="this ValueError was raised by other code"):
         function(ValueError())
 
 
