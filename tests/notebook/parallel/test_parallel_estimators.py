@@ -32,7 +32,7 @@ def compare(notebook, call, flags="--always"):
     [
         "cross_val_score(Slow(), X, y, cv=3)",
         "GridSearchCV(Slow(), {'alpha': [1, 2]}, cv=2, refit=False).fit(X, y).cv_results_['mean_test_score']",
-        "GridSearchCV(LogisticRegression(), {'C': [1, 2]}, cv=2).fit(X, y > 0.3).best_score_",
+        "GridSearchCV(LogisticRegression(), {'tol': [1e-3, 1e-4]}, cv=2).fit(X, y > 0.3).best_score_",
         "BaggingRegressor(Slow(), 3).fit(X, y).predict(X)",
         "RandomForestRegressor(3).fit(X, y).predict(X)",
     ],

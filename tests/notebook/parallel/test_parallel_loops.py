@@ -291,7 +291,7 @@ def test_the_first_iteration_makes_the_folder_for_the_others(notebook):
 
 def test_work_that_a_repeat_would_change_gets_a_warning(notebook):
     hidden = "getattr(seen, 'append')(i)\n  os.path.exists(f'{i}') or open(f'{i}', 'w').close()"
-    database = "with closing(sqlite3.connect('db', 30)) as db, db:\n    db.execute(f'create table t{i} (x)')"
+    database = "with closing(sqlite3.connect('db', timeout=30)) as db, db:\n    db.execute(f'create table t{i} (x)')"
     for body, cause in ((hidden, "'seen'"), (database, "'db'")):
         notebook.begin(
             f"import sqlite3\nfrom contextlib import closing\nseen = []\ndef f(i):\n  {body}\n  return slow(i)"
