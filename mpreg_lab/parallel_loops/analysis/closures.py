@@ -35,7 +35,7 @@ def captured_around(loop: ast.For, definition: ast.FunctionDef) -> set[str]:
     """Return the variables of the closures outside of a loop's body that can exist while it runs."""
     nodes = [node for statement in definition.body for node in ast.walk(statement)]
     # An outer loop runs it again after the lines below it.
-    around = [node for node in nodes if isinstance(node, ast.For | ast.While) and is_within(loop, node)]
+    around: list[ast.stmt] = [node for node in nodes if isinstance(node, ast.For | ast.While) and is_within(loop, node)]
     last_line = max(node.end_lineno or 0 for node in around or [definition])
     captured: set[str] = set()
     for node in nodes:

@@ -42,7 +42,8 @@ from .trace import Event, Recorder, Trace
 _MOST_RESULT_BYTES = 32 << 20
 """A batch ends when its results are this large. The notebook then runs the iterations that are missing."""
 _WEIGHING_REST = 100
-"""Results are weighed again after this multiple of the time that it takes."""
+_LONGEST_REST_S = 0.02
+"""Results are weighed again after this multiple of the time that it takes. The first time can include an import."""
 _SMALL_BYTES = 1 << 20
 _BYTES_PER_S = 20 << 20
 """Temporaries that only a later failure would need are sent up to `_SMALL_BYTES`, and this for each second of work."""
@@ -254,7 +255,7 @@ class _Running:
             return False
         self._result_bytes += (complete - self._weighed) * estimated_bytes([value for _, value in self._traces[-2]])
         self._weighed = complete
-        self._next_weighing_s = now_s + _WEIGHING_REST * (runtime.monotonic() - now_s)
+        self._next_weighing_s = now_s + min(_LONGEST_REST_S, _WEIGHING_REST * (runtime.monotonic() - now_s))
         if self._result_bytes <= _MOST_RESULT_BYTES:
             return False
         # The estimate includes the variables that results refer to, and these are not sent.
