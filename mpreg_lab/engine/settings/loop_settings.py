@@ -24,7 +24,7 @@ class Assigned(NamedTuple):
 
     Attributes:
         path: The attributes that lead from the module to the value, with dots.
-        pickled: The value, in Base64. Loading it can import the library.
+        pickled: The value, in Base64. Loading it can import the library. Empty: it only counts for cache keys.
     """
 
     module: str
@@ -36,7 +36,8 @@ class Assigned(NamedTuple):
 def current_assignments() -> list[Assigned]:
     """Return those of the loop whose work runs in this context."""
     found = loop_settings.get()
-    return [] if found is None else [Assigned(*each) for each in found["assigned"]]
+    assigned = [] if found is None else [Assigned(*each) for each in found["assigned"]]
+    return [each for each in assigned if each.pickled]
 
 
 def settings_in_key(settings: str, libraries: Collection[str]) -> str:

@@ -44,15 +44,23 @@ class LibrarySettings:
     ) -> None:
         self._assigned: list[Assigned] = []
         self._unsent: list[str] = []
-        values = {} if on_threads else assigned_to_libraries(earlier_cells.texts_of(scope.notebook), scope.notebook)
-        if not on_threads and (scope.local_names or scope.globals is not scope.notebook):
-            values |= assigned_to_libraries(["".join(linecache.getlines(file))], scope.variables)
-        for (module, path), value in values.items():
+        self._scope = scope
+        self._file = file
+        self._libraries = libraries
+        self._on_threads = on_threads
+        for (module, path), value in () if on_threads else self._values().items():
             may_send = not is_remote or not libraries.isdisjoint(users_of(library_of(module)))
             if may_send and (assigned := _packed(module, path, value)) is not None:
                 self._assigned.append(assigned)
             else:
                 self._unsent.append(f"{module}.{path}")
+
+    def _values(self) -> dict[tuple[str, str], Any]:
+        scope = self._scope
+        values = assigned_to_libraries(earlier_cells.texts_of(scope.notebook), scope.notebook)
+        if scope.local_names or scope.globals is not scope.notebook:
+            values |= assigned_to_libraries(["".join(linecache.getlines(self._file))], scope.variables)
+        return values
 
     def missing_for(self, libraries: frozenset[str]) -> Reason | None:
         """Return why the work cannot use these packages on the nodes."""
@@ -65,6 +73,12 @@ class LibrarySettings:
     def sending(self, *, is_cached: bool) -> Iterator[None]:
         """Add them to the settings of the runs that are made in this context."""
         users = {}
+        if is_cached and self._on_threads:  # Threads see the values themselves, but the keys need their digests.
+            self._assigned = [
+                Assigned(module, path, _digest(path, value), "")
+                for (module, path), value in self._values().items()
+                if not self._libraries.isdisjoint(users_of(library_of(module)))
+            ]
         if is_cached:
             names = [*json.loads(CallerContext().settings or "{}"), *(each.module for each in self._assigned)]
             users = {library: sorted(users_of(library)) for library in map(library_of, names)}
@@ -80,8 +94,12 @@ def _packed(module: str, path: str, value: Any) -> Assigned | None:
         pickled, _ = pack_value(value, sys.maxsize)
     except CannotTravelError:
         return None
+    return Assigned(module, path, _digest(path, value), b64encode(pickled).decode())
+
+
+def _digest(path: str, value: Any) -> str:
     parts = Parts().add(path, value)
-    return Assigned(module, path, combined(*map(parts.digest, parts.found)).hex(), b64encode(pickled).decode())
+    return combined(*map(parts.digest, parts.found)).hex()
 
 
 def users_of(library: str) -> frozenset[str]:

@@ -140,3 +140,14 @@ def test_a_failure_says_that_later_iterations_may_have_changed_files(notebook):
     seen = notebook.run("%%mpreg_parallel --always\nv = [slow(i) / i for i in range(4)]")
 
     assert "files" in " ".join(seen.error.__notes__)
+
+
+def test_an_assignment_to_a_library_outdates_the_cache_on_threads(notebook, monkeypatch):
+    monkeypatch.setattr("calendar.offset", 0, raising=False)
+    notebook.begin("import calendar\ndef f(i):\n  return slow(0) + i + calendar.offset")
+    for line, expected, calls in (("", [0, 1], 2), ("calendar.offset = 5", [5, 6], 2), ("", [5, 6], 0)):
+        notebook.run(line)
+
+        seen = notebook.run("%%mpreg_parallel --cache --threads\nv = [f(i) for i in range(2)]")
+
+        assert (notebook.shell.user_ns["v"], seen.here) == (expected, calls)
