@@ -141,9 +141,15 @@ class OutsideLedger(Ledger):
             self._irreversible = self._irreversible or f"changed the file {path}"
         self._written.add(name)
 
+    def write_unseen(self, path: str) -> None:
+        """Note that native code has changed a file. It may have added to it, which counts as reading it too."""
+        self._rereads |= self._path(path, own=True) not in self._written
+        self.write(path, own=True)
+
     def move(self, source: str, target: str) -> None:
         # Another iteration with the same temporary file may have written what is moved.
-        self._rereads |= self._path(source, own=True) in self._written
+        if (name := self._path(source, own=True)) in self._written:
+            self._read.setdefault(name, None)
         self.remove(source)
         self.write(target, own=True)
 

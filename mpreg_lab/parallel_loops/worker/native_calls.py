@@ -82,6 +82,6 @@ class _Stamping(hooks.Replacement):
             with hooks.unreported(sys._getframe(1)):
                 for path, stamp in stamps.items():
                     if stamp_of(path) != stamp:
-                        ledger.write(path, own=True)
+                        ledger.write_unseen(path)
                     elif stamp is not None:
                         ledger.read(path, own=True)

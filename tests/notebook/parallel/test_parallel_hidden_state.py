@@ -134,6 +134,12 @@ def test_iterations_that_move_one_temporary_file_get_a_warning(notebook):
     assert ("may differ" in seen.said, "'t'" in seen.said) == (True, True)
 
 
+def test_iterations_that_replace_one_file_with_their_own_run_in_order(notebook):
+    setup = "def f(i):\n  np.savetxt(str(i), [slow(i)])\n  os.replace(str(i), 'latest')"
+
+    assert "may differ" not in notebook.compare(setup, "v = [f(i) for i in range(4)]").said
+
+
 def test_a_failure_says_that_later_iterations_may_have_changed_files(notebook):
     notebook.begin()
 
