@@ -14,7 +14,7 @@ PYTHON ?= python3
 VENV ?= .venv
 RUN := $(VENV)/bin/python -m
 READY := $(VENV)/installed
-# PyTorch, JAX, Numba and pint are only for the long checks.
+# PyTorch, JAX, Numba, pint, mpmath, RDKit and OpenCV are only for the long checks.
 LARGE_LIBRARIES := build/long/site-packages
 NODE_READY := node_modules/installed
 BIOME := $(VENV)/bin/node node_modules/@biomejs/biome/bin/biome
@@ -47,7 +47,7 @@ SLOW := $(ORDERED) -n 2 --durations=40 -m "slow or hypothesis" --hypothesis-prof
 LONG_TESTS := $(addprefix tests/,test_environments.py::test_clusters_work_with_each_python oracle/test_programs.py \
 	browser/test_site.py browser/test_marimo.py docs/test_exercises.py docs/test_comparison.py conformance examples \
 	cluster/faults/test_load.py cluster/copies/test_torch_and_pint.py cluster/copies/test_jax.py benchmarks \
-	cluster/copies/test_numba.py \
+	cluster/copies/test_numba.py cluster/copies/test_native_libraries.py \
 	cluster/loops/test_cost.py browser/test_large_loops.py stored/test_several_programs.py testing/test_typing.py)
 
 check-slow: $(READY) $(NODE_READY) notebooks other-ways
@@ -69,7 +69,8 @@ first-seeds: $(READY)
 	$(RUN) pytest -n 2 -m other_way tests/oracle/test_programs.py
 
 $(LARGE_LIBRARIES)/installed: $(READY)
-	$(VENV)/bin/pip install --quiet --upgrade --target $(@D) --constraint constraints.txt torch==2.13.0 jax pint numba
+	$(VENV)/bin/pip install --quiet --upgrade --target $(@D) --constraint constraints.txt torch==2.13.0 jax pint numba \
+		mpmath rdkit opencv-python-headless
 	touch $@
 
 format: $(READY)

@@ -40,7 +40,9 @@ class Target(NamedTuple):
     touched_by: tuple[str, ...]
 
 
-WITH_LARGE_LIBRARIES = tuple(f"tests/cluster/copies/test_{name}.py" for name in ("torch_and_pint", "jax", "numba"))
+WITH_LARGE_LIBRARIES = tuple(
+    f"tests/cluster/copies/test_{name}.py" for name in ("torch_and_pint", "jax", "numba", "native_libraries")
+)
 ORACLE = "tests/oracle/test_programs.py"
 TARGETS = (
     Target(("conda",), 1, 8, ("constraints.txt", "mpreg_lab/values/inspection/bytecode.py")),
