@@ -175,7 +175,7 @@ newest: $(READY)
 # import path, and hide those of the environment. `make oldest PARTS=quick` only tests what depends most on pandas and NumPy.
 OLDEST := build/oldest
 OLDEST_QUICK := $(addprefix tests/,values oracle/test_apply.py client/loop/test_apply.py \
-	view/formats/test_preview.py view/summaries/test_frames.py \
+	view/formats/test_preview.py view/summaries/test_frames.py notebook/parallel/test_older_libraries.py \
 	cluster/loops/test_one_line.py cluster/copies/test_values.py cluster/copies/test_copies.py cluster/copies/test_caller_context.py)
 OLDEST_ALL := $(filter-out tests/view/%,$(OLDEST_QUICK)) $(addprefix tests/,view notebook/widgets protocol transport \
 	engine/tracking/test_tracking.py cluster/cache/test_file_inputs.py cluster/memory/test_large_values.py cluster/loops/test_joblib.py cluster/dask_pool)

@@ -60,7 +60,9 @@ class Conflict(NamedTuple):
 
     Attributes:
         is_too_late: Why running it again would not give Python's result either. Empty: it would.
+        affects_earlier: Whether an iteration that has had its turn may be wrong, even if this one runs again.
     """
 
     reason: Reason
     is_too_late: str = ""
+    affects_earlier: bool = False

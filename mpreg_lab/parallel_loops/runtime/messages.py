@@ -105,6 +105,15 @@ def say_may_differ(line: int, reason: Reason, why_not_repeated: str) -> None:
     )
 
 
+def say_earlier_may_differ(line: int, reason: Reason) -> None:
+    """Warn that the iterations before a return to the notebook may have been disturbed."""
+    _say(
+        f"line {line}: warning: the results of the earlier iterations may differ from Python's, "
+        f"because the loop {reason.text}",
+        "For Python's results, run the cell without the magic",
+    )
+
+
 def say_kept(line: int, reason: Reason, effect: str) -> None:
     """Warn that some later iterations keep their results, although the loop has returned to the notebook."""
     _say(

@@ -515,6 +515,9 @@ class ParallelRun:
         self.learned = conflict.reason
         if not why_not_repeated:
             self._go_back(conflict.reason, has_begun=self.dispatcher is not None)
+            if conflict.affects_earlier and not self._has_warned:
+                self._has_warned = True
+                messages.say_earlier_may_differ(self._line, conflict.reason)
             return False
         if not self._has_warned:
             self._has_warned = True
@@ -555,7 +558,7 @@ class ParallelRun:
         if (spoiled := spoiled_input(returned.outside for returned in self._returned)) is not None:
             if not self._has_warned:
                 self._has_warned = self.is_explained = True
-                messages.say_may_differ(self._line, *spoiled)
+                messages.say_may_differ(self._line, spoiled.reason, spoiled.is_too_late)
             are_later_valid = True  # Their results are at least as close to Python's as those of a second run.
         first = first or next(iter(self.waiting), None)
         if first is not None and (has_begun or self._replayed) and not self.is_explained:

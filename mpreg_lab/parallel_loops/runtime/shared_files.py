@@ -56,6 +56,9 @@ class SharedFiles:
         self._listed |= outside.listed
         self._recent |= recent
         self.note_written(outside.written)
+        if twice and not overtaken and self._is_observed and not outside.irreversible:
+            # The writes may have come in any order. To repeat the later ones leaves the files as Python does.
+            return Conflict(_shared(twice[0]), affects_earlier=outside.rereads)
         if overtaken or twice:
             return Conflict(_shared((overtaken or twice)[0]), _OVERTAKEN if overtaken or outside.rereads else "")
         if rewritten:

@@ -157,3 +157,20 @@ def test_an_assignment_to_a_library_outdates_the_cache_on_threads(notebook, monk
         seen = notebook.run("%%mpreg_parallel --cache --threads\nv = [f(i) for i in range(2)]")
 
         assert (notebook.shell.user_ns["v"], seen.here) == (expected, calls)
+
+
+def test_a_shared_file_ends_with_the_text_of_the_last_iteration(notebook):
+    notebook.begin("""
+        import time
+        def f(i, name):
+            while i == 0 and not os.path.isdir("done"):
+                time.sleep(0.01)
+            with open(name, "w") as file:
+                file.write(str(i))
+            open(name).close()
+            os.makedirs("done", exist_ok=True)
+    """)
+
+    seen = notebook.run("%%mpreg_parallel --always\nv = [f(i, name) for i, name in enumerate('tt')]")
+
+    assert (seen.files, "may differ" in seen.said) == ({"t": b"1"}, True)
