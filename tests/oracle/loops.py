@@ -362,7 +362,10 @@ def outcomes(notebook: Notebook, seeds: Iterable[int]) -> Iterator[tuple[DrawnCe
         finally:
             override.stop()
         how = "travelled" if seen.here < plain.here else "came back" if "run twice" in seen.said else "stayed"
-        differences = seen.differences(plain)
+        # Python pickles a group of `groupby` that has no items left as `iter(())`.
+        differences = [text for text in seen.differences(plain) if text != "members: _grouper -> tuple_iterator"]
+        if "advancing()" in cell.text and "has run ahead" in " ".join(getattr(seen.error, "__notes__", ())):
+            differences = [text for text in differences if not text.startswith("box:")]
         # Files that iterations share, and items that have been read, are the only things that cannot be taken back.
         if "may differ" in seen.said and any(
             text in seen.said for text in (".npy", "noticed too late", "from code that")

@@ -575,6 +575,8 @@ class ParallelRun:
             self._returned.pop()
 
     def _add_notes(self, error: BaseException) -> None:
+        if self.reader.source is not None and (len(self.waiting) > 1 or self.reader.has_ended):
+            add_note(error, "The code that makes the items has run ahead, and what it has changed is not undone")
         if self.dispatcher is None:
             return
         self.dispatcher.remove_notes(error)

@@ -174,3 +174,12 @@ def test_a_shared_file_ends_with_the_text_of_the_last_iteration(notebook):
     seen = notebook.run("%%mpreg_parallel --always\nv = [f(i, name) for i, name in enumerate('tt')]")
 
     assert (seen.files, "may differ" in seen.said) == ({"t": b"1"}, True)
+
+
+def test_a_failure_says_that_a_generator_has_run_ahead(notebook):
+    notebook.begin("def numbers():\n  yield from range(4)")
+
+    for items, is_said in (("numbers()", True), ("range(4)", False)):
+        seen = notebook.run(f"%%mpreg_parallel --always\nv = [slow(i) / i for i in {items}]")
+
+        assert ("has run ahead" in " ".join(seen.error.__notes__)) is is_said
