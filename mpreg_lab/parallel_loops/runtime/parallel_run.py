@@ -591,7 +591,7 @@ class ParallelRun:
             BaseException.__setattr__(error, "__notes__", [*others, place, offer])
         if len(self.waiting) > 1:
             add_note(error, "The variables hold the results of the earlier iterations. Later iterations may have begun")
-            add_note(error, "The files that they or their programs have written, replaced or removed are not restored")
+            add_note(error, "If later iterations have written, replaced or removed files, these are not restored")
 
     def close(self, error: BaseException | None) -> None:
         """Cancel the remaining iterations, and undo what was done ahead for them."""
