@@ -49,6 +49,9 @@ MAY_WARN, MAY_RAISE = "stderr", "raises-exception"
 NOT_COMPARED = "nbval-ignore-output"
 """The tag of cells whose output differs between runs. It requires a comment with the reason."""
 
+SHOWS_PROGRESS = "shows-progress"
+"""The tag of cells that are saved with their progress line. They also need NOT_COMPARED."""
+
 REASON = re.compile(r"^# .*\bdiffers?\b", re.MULTILINE)
 
 LONGEST_LINE = 100
@@ -111,6 +114,14 @@ def execute(notebook: NotebookNode, folder: Path) -> NotebookNode:
         resources={"metadata": {"path": str(folder)}},
         store_widget_state=False,
     )
+
+    def set_progress(cell: NotebookNode, **_: object) -> None:
+        setting = "on" if SHOWS_PROGRESS in cell.metadata.get("tags", []) else "off"
+        assert client.kc is not None
+        client.kc.execute(f"__import__('os').environ['MPREG_PROGRESS'] = {setting!r}", silent=True)
+
+    if any(SHOWS_PROGRESS in cell.metadata.get("tags", []) for cell in fresh.cells):
+        client.on_cell_execute = set_progress
     client.execute(env=os.environ | {"MPREG_PROGRESS": "off"})  # These outputs depend on the clock.
     return fresh
 

@@ -21,7 +21,7 @@ def test_the_first_cell_of_the_readme_runs_its_loop_as_parallel_steps(lab: Lab):
     lab.start_all()
     view = lab.output(1).locator(".mpreg-run")
 
-    expect(view).to_be_visible(timeout=lab.wait_ms)
+    expect(view.locator(".mpreg-node.mpreg-done").first).to_be_visible(timeout=lab.wait_ms)
     all_done = view.locator(".mpreg-headline", has_text=re.compile(r"(\d+) steps: \1 done"))
     lab.record("readme_graph", view, until=all_done)
     assert lab.finished()
@@ -38,12 +38,27 @@ def test_the_first_cell_of_the_readme_runs_its_loop_as_parallel_steps(lab: Lab):
     lab.screenshot("readme_latency", view)
 
 
+def test_the_slow_cell_of_the_readme_ends_with_its_line(lab: Lab):
+    start, *others = (block.text for block in blocks(ROOT / "README.md"))
+    cell = next(text for text in others if text.startswith("%%mpreg_parallel"))
+    lab.open("readme_slow.ipynb", notebook_of([f"%env MPREG_PROGRESS=on\n{start}", others[0], cell]))
+
+    for index in range(3):
+        assert lab.run_cell(index)
+
+    expect(lab.output(2)).to_contain_text(re.compile(r"\d+ iterations on \d+ process"))
+    lab.screenshot("readme_slow_cell", lab.output(2))
+
+
 def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(lab: Lab):
     lab.open("first.ipynb", NOTEBOOK)
-    lab.run_all()
+    lab.start_all()
+    expect(lab.output(PARALLEL)).not_to_contain_text("depth 10:")  # The saved output is removed first.
+    expect(lab.output(PARALLEL)).to_contain_text("depth 10:", timeout=2 * lab.wait_ms)
+    lab.finished()
     view = lab.output(WORKFLOW).locator(".mpreg-run")
 
-    expect(lab.output(PARALLEL)).to_contain_text(re.compile(r"forest.*trees.*linear.*neighbours", re.DOTALL))
+    expect(lab.output(PARALLEL)).to_contain_text(re.compile(r"depth +1:.*depth +2:.*depth 10:", re.DOTALL))
     expect(view).to_be_visible()
     expect(lab.output(WORKFLOW).locator(".mpreg-run-static")).to_be_hidden()
     expect(view.locator(".mpreg-headline")).to_contain_text("8 steps: 8 done")
