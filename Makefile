@@ -211,11 +211,14 @@ execute: $(READY)
 	$(VENV)/bin/python scripts/notebooks.py --execute
 
 # Records the animation of the README, and takes the screenshots of the README and the manual.
+# Nothing else should run on the machine, because the pictures show times. An entry is SCREENSHOT:IMAGE, or one name for both.
+IMAGES := readme_results readme_latency readme_slow_cell:slow_cell first_loop first_workflow first_results first_timeline \
+	first_latency first_step loop_light_done_results:loop_results pipeline_light_edited_graph:pipeline faults_timeline \
+	cluster_partition:cluster_view
 images: $(READY)
-	$(RUN) pytest -q tests/browser/test_first_workflow.py tests/browser/test_loops.py tests/browser/test_items.py
-	cp build/screenshots/loop_light_done_results.png docs/images/loop_results.png
-	cp build/screenshots/readme_graph.gif build/screenshots/readme_results.png build/screenshots/readme_latency.png docs/images/
-	for name in loop workflow results timeline latency step; do cp build/screenshots/first_$$name.png docs/images/; done
+	$(RUN) pytest -q $(patsubst %,tests/browser/test_%.py,first_workflow loops items pipeline faults cluster_view)
+	cp build/screenshots/readme_graph.gif docs/images/
+	for names in $(IMAGES); do cp build/screenshots/$${names%:*}.png docs/images/$${names#*:}.png || exit; done
 
 # The guide, in build/docs: notebooks, pages and API, and the tutorials in JupyterLite.
 docs: $(READY) $(NODE_READY)

@@ -31,7 +31,7 @@ __all__ = ["ROOT", "Lab", "LabServer", "Notebook7", "chromium", "notebook_of"]
 ROOT = Path(__file__).parents[2]
 _SCREENSHOTS = ROOT / "build" / "screenshots"
 _FRAME_MS = 100
-_LAST_FRAME_MS = 3000
+_LAST_FRAME_MS = 2000
 
 
 @dataclass(frozen=True)
@@ -190,11 +190,12 @@ class Lab:
         for number, page in enumerate(pages):
             samples.paste(page, (0, size[1] * number))
         palette = samples.quantize(128, Image.Quantize.FASTOCTREE)
-        first, *rest = (page.quantize(palette=palette, dither=Image.Dither.NONE) for page in pages)
+        # It begins with its end, because a viewer that plays no animations shows only the first frame.
+        *rest, first = (page.quantize(palette=palette, dither=Image.Dither.NONE) for page in pages)
         durations_ms = [round(1000 * (end_s - begin_s)) for begin_s, end_s in pairwise(moments_s)]
         _SCREENSHOTS.mkdir(parents=True, exist_ok=True)
         path = _SCREENSHOTS / f"{name}.gif"
-        first.save(path, save_all=True, append_images=rest, duration=[*durations_ms, _LAST_FRAME_MS], loop=0)
+        first.save(path, save_all=True, append_images=rest, duration=[_LAST_FRAME_MS, *durations_ms], loop=0)
         return path
 
     def use_theme(self, name: str) -> None:

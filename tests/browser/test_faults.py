@@ -19,6 +19,7 @@ def work(seconds):
         runs_on_b.set()
         is_retried.wait(30)
     time.sleep(seconds)
+    return current_step().node
 
 @cluster.function(resources="teacher")
 def trouble():

@@ -142,6 +142,42 @@ def test_a_parallel_cell_says_what_it_has_gained_and_shows_its_iterations(lab: L
     press_tools(lab.output(8))
 
 
+def test_details_has_each_loop_of_a_cell_also_in_a_function_and_in_a_search(lab: Lab, tmp_path: Path):
+    definitions = """from sklearn import dummy, model_selection
+search = model_selection.GridSearchCV(dummy.DummyClassifier(strategy="constant"), {"constant": [0, 1]}, cv=2)
+def sweep():
+    for depth in range(4):
+        found = score(depth)"""
+    cell = "%%mpreg_parallel --always\nsweep()\nsearch.fit([[0]] * 8, [0, 0, 0, 1] * 2);"
+    lab.open("two_loops.ipynb", notebook_of([SETUP.format(folder=str(tmp_path), flags=""), definitions, cell]))
+    assert lab.run_all()
+    output = lab.output(2)
+
+    expect(output).to_contain_text("8 iterations of 2 loops")
+    visit_tabs(lab, output, "search")
+    output.locator(".mpreg-loops button").first.click()
+    expect(output.locator(".mpreg-stage-lines")).to_contain_text("found = score(depth)")
+    expect(output.get_by_role("tab", name="Graph")).to_have_attribute("aria-selected", "true")
+    expect(open_tab(output, "Results")).to_contain_text("13332")
+    lab.screenshot("loop_in_function", output)
+
+
+def test_after_a_restart_a_cached_loop_has_details_and_a_stored_one_has_iterations(lab: Lab, tmp_path: Path):
+    setup = SETUP.format(folder=str(tmp_path), flags="--store runs")
+    cells = [setup, CACHED.format((1, 2, 3)), "cluster.stop()", "cluster.runs[0]"]
+    lab.open("restarted_loop.ipynb", notebook_of(cells))
+    assert all(map(lab.run_cell, (0, 1, 2)))
+
+    lab.restart()
+    assert all(map(lab.run_cell, (0, 1, 3)))
+
+    expect(lab.output(1)).to_contain_text("3 iterations (3 cached)")
+    lab.output(1).get_by_role("button", name="Details").click()
+    expect(open_tab(lab.output(1), "Results")).to_contain_text("13332")
+    expect(lab.output(3)).to_contain_text("3 iterations: 3 done")
+    lab.screenshot("loop_stored")
+
+
 def test_cancel_ends_a_parallel_loop(lab: Lab, tmp_path: Path, gate):
     lab.open("cancelled_loop.ipynb", notebook_of([SETUP.format(folder=str(tmp_path), flags=""), LOOP]))
     lab.start_all()
