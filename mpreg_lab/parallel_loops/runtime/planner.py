@@ -244,7 +244,7 @@ class Planner:
         match policy.bottleneck(replace(costs, left=costs.left + self.done)):
             case Bottleneck.ITERATIONS:
                 return TOO_BRIEF
-            case Bottleneck.VARIABLES if self.heaviest.isidentifier():
+            case Bottleneck.VARIABLES if self.heaviest.replace(".", "").isidentifier():
                 text = (
                     f"reads {self.heaviest!r}, which takes longer to send and to check for changes than the nodes "
                     "would save"

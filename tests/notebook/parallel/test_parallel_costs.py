@@ -266,3 +266,23 @@ def test_a_costly_first_item_of_a_generator_is_not_read_ahead(notebook, clock, r
         notebook.compare(setup, "found = [slow(len(page)) for page in pages()]", "")
 
     assert begin_run.called is is_read_ahead
+
+
+def test_a_costly_attribute_is_named_like_a_variable(notebook, clock, monkeypatch):
+    clock.step_s = 0.03
+    monkeypatch.setattr(loop, "SLOW_S", 0)
+    notebook.begin("""
+class Shop:
+    def totals(self):
+        found = []
+        for i in range(40):
+            found.append(slow(len(self.records) + i))
+        return found
+_shop = Shop()
+_shop.records = [{'n': [n]} for n in range(100_000)]
+""")
+
+    seen = notebook.run("%%mpreg_parallel\n_shop.totals()")
+
+    assert "'self.records'" in seen.said
+    assert "--independent" in seen.said
