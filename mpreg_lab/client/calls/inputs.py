@@ -42,7 +42,11 @@ _PASSIVE = re.compile(
 
 
 def steady(
-    iterables: Sequence[Iterable[Any]], *, is_pickled: bool, shares_values: bool, originals: Originals
+    iterables: Sequence[Iterable[Any]],
+    *,
+    is_pickled: bool,
+    shares_values: bool = False,
+    originals: Originals | None = None,
 ) -> list[Iterable[Any]]:
     """Return iterables whose items do not change when later ones are read.
 
