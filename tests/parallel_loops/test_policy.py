@@ -127,3 +127,10 @@ def test_the_batches_behind_a_slow_one_are_limited_in_number_and_in_bytes(batch_
 
 def test_lost_preparations_are_paid_off_with_a_tenth_of_the_time():
     assert [policy.unpaid_s(0.2, since_s) for since_s in (0, 1, 3)] == [0.2, 0.1, 0]
+
+
+@pytest.mark.parametrize(("left", "notebook_s", "expected"), [(4, 0.019, True), (4, 0.021, False), (100, 0.021, True)])
+def test_costly_items_are_read_ahead_only_if_the_nodes_will_get_them(left, notebook_s, expected):
+    costs = Costs(left, slots=2, processors=2, work_s=0.2, notebook_s=notebook_s)
+
+    assert policy.should_read_ahead(costs, NodeState.ABSENT) is expected
