@@ -71,7 +71,10 @@ def messages_of(kernel, cell):
     found = []
     for content in (message["content"] for message in messages):
         if "text" in content:
-            found += [(content["name"], line) for line in content["text"].splitlines()]
+            # The kernel can flush in the middle of a line.
+            is_continued = found and type(found[-1]) is tuple and found[-1][0] == content["name"]
+            text = (found.pop()[1] if is_continued else "") + content["text"]
+            found += [(content["name"], line) for line in text.splitlines(keepends=True)]
         elif "ename" in content:
             found.append(content)
         elif "text/plain" in content.get("data", ()) and "mpreg-" not in content["data"].get("text/html", ""):

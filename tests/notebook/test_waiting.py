@@ -437,7 +437,8 @@ def test_a_detached_run_is_there_at_once_and_its_view_continues(notebook: Notebo
     ids=["a part is missing", "archived nest_asyncio"],
 )
 def test_in_an_unknown_kernel_a_cell_blocks_other_messages_and_warns_once(odd: str, reason: str):
-    said = f"mpreg_lab: While a cell waits for a run, Cancel and asyncio tasks wait too: {reason}. Stop works.\n"
+    said = f"mpreg_lab: While a cell waits for a run, Cancel and asyncio tasks wait too: {reason}. "
+    said += "The Stop button still works.\n"
     with started() as notebook:
         notebook.run(odd)
         assert notebook.run("run = cluster.submit(endless)\nrun.join(0.1)") == said

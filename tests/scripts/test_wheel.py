@@ -36,7 +36,9 @@ with LocalCluster({"a": [], "b": ["gpu"]}) as cluster:
 def said(*command: object, cwd: Path) -> str:
     """Run a command that must succeed, and return its output."""
     # Remove variables of the current environment.
-    environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "VIRTUAL_ENV"))}
+    environment = {
+        name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "PYTEST", "VIRTUAL_ENV"))
+    }
     done = subprocess.run(
         [str(part) for part in command], cwd=cwd, env=environment, capture_output=True, text=True, check=False
     )
