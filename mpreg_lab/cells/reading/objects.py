@@ -6,6 +6,7 @@ import ast
 import dis
 import functools
 import inspect
+import linecache
 import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping
@@ -363,7 +364,10 @@ def _is_own(definition: Any) -> bool:
 def definition_of(code: CodeType, _file: str) -> Definition | None:
     """Return the syntax tree of a function, or None. Equal code can come from different files."""
     try:
-        text = inspect.getsource(code)
+        linecache.checkcache(code.co_filename)
+        lines = linecache.getlines(code.co_filename)[code.co_firstlineno - 1 :]
+        # `getsource` resolves the paths of all modules, which takes 0.2 s with large libraries. Archives need it.
+        text = "".join(inspect.getblock(lines)) if lines else inspect.getsource(code)
         tree = parse_module(f"if 1:\n{text}" if text[0].isspace() else text, "<function>")
     except Exception:  # noqa: BLE001  # The file is missing or was edited, or a lambda is a part of a longer statement.
         return None
