@@ -14,13 +14,11 @@ from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.comparing.parts import Part, Parts, members_of
-from mpreg_lab.values.comparing.snapshots import CONTAINERS, Snapshots
+from mpreg_lab.values.comparing.snapshots import CONTAINERS, LONG, Snapshots
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 
 _ABSENT: Any = object()
-_LONG = 1000
-"""Reading a container with fewer items usually takes less than a millisecond."""
 
 
 class Change(NamedTuple):
@@ -173,7 +171,7 @@ class _Reading:
 
 
 def _is_long(value: Any) -> bool:
-    return type(value) in CONTAINERS and len(value) >= _LONG
+    return type(value) in CONTAINERS and len(value) >= LONG
 
 
 def _is_watched(part: Part) -> bool:

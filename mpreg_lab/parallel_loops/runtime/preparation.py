@@ -27,6 +27,7 @@ from mpreg_lab.parallel_loops.worker import work
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.shallow import only_code
+from mpreg_lab.values.comparing.snapshots import SharedWalks
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.payload import CannotTravelError
 from mpreg_lab.workflow.steps.blocks import STANDS_FOR, with_globals
@@ -89,10 +90,16 @@ class Prepared:
         identities: See `Reach`, for the variables of the work.
         earlier_names: See `Hints`.
         function: What the nodes call.
+        walks: Those of its variables. They hold for as long as `changed_here` finds nothing.
         check_s: How long it has taken to read the variables of the work.
     """
 
     def __init__(self, levels: list[ast.For], context: LoopContext, options: CellOptions, origin: Origin) -> None:
+        self.walks = SharedWalks()
+        with self.walks.in_use():
+            self._prepare(levels, context, options, origin)
+
+    def _prepare(self, levels: list[ast.For], context: LoopContext, options: CellOptions, origin: Origin) -> None:
         self.levels = levels
         self.options = options
         self.origin = origin
@@ -254,8 +261,8 @@ class Prepared:
         watched = {name: self._scope[name] for name in self.outer} | self._read_ahead()
         began_s = runtime.thread_time()
         self._check = ChangeCheck({} if self.options.independent else watched, is_strict=True)
-        self.check_s = runtime.thread_time() - began_s
         self._check.expect_many_checks()
+        self.check_s = runtime.thread_time() - began_s
         if self.context.on_threads:
             return {}
         return {name: f"uses {name!r}, which cannot be checked for changes" for name in self._check.incomparable}

@@ -14,7 +14,7 @@ from weakref import ProxyTypes
 
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.cells.reading.objects import is_array
-from mpreg_lab.values.comparing.snapshots import LEAVES, addresses_of, containers_of_large
+from mpreg_lab.values.comparing.snapshots import LEAVES, addresses_of, plain_data
 from mpreg_lab.values.inspection.frontend import is_of_frontend
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 
@@ -77,8 +77,8 @@ class Reach:
     def _visit(self, value: Any, *, is_deep: bool) -> list[Any]:
         kind = type(value)
         is_long = is_deep and kind in (list, dict) and len(value) >= _MANY
-        if is_long and (inner := containers_of_large([value])) is not None:  # Plain data is searched in bulk.
-            self.addresses.update(addresses_of(tuple([each for each in inner if type(each) in _CONTAINERS])))
+        if is_long and (data := plain_data(value)) is not None:  # Plain data is searched in bulk.
+            self.addresses.update(addresses_of((value, *data.of_types(frozenset(_CONTAINERS)))))
             return []
         if kind is FunctionType:  # Its global variables count by their names.
             is_own = not is_library(value.__globals__.get("__name__"))

@@ -17,6 +17,7 @@ from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.lent_values import KEPT_S, PYTHON
 from mpreg_lab.engine.program import program
 from mpreg_lab.support.frames import without_collections
+from mpreg_lab.values.comparing.snapshots import SharedWalks
 from mpreg_lab.values.unpickling import loads
 
 from .late_state import LateState
@@ -35,6 +36,7 @@ class LoadedWork:
         self.function = function
         self.check: ChangeCheck | None = None
         self.late_state: LateState | None = None
+        self.walks = SharedWalks()
         self.has_begun = False
         self.is_spoiled = False
         self.is_running = False
@@ -44,7 +46,9 @@ class LoadedWork:
     def places(self) -> Places:
         """The objects in the variables."""
         variables = self.function.__globals__
-        return Places({name: variables[name] for name in variables if not name.startswith(("<", "__"))}, is_lazy=True)
+        outer = {name: variables[name] for name in variables if not name.startswith(("<", "__"))}
+        with self.walks.in_use():
+            return Places(outer, is_lazy=True)
 
 
 _lock = runtime.Lock()

@@ -9,7 +9,7 @@ from itertools import islice
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
-from mpreg_lab.values.comparing.snapshots import LEAVES, addresses_of, containers_of_large
+from mpreg_lab.values.comparing.snapshots import LEAVES, plain_data
 from mpreg_lab.values.inspection.libraries import imported, is_library, module_of
 
 Step = tuple[str, Any]
@@ -26,7 +26,7 @@ def is_constant(value: Any) -> bool:
     if kind is tuple:
         return all(map(is_constant, value))
     numpy = imported("numpy")
-    return numpy is not None and isinstance(value, numpy.number | numpy.bool_ | numpy.str_ | numpy.datetime64)
+    return numpy is not None and issubclass(kind, (numpy.number, numpy.bool_, numpy.str_, numpy.datetime64))
 
 
 def is_model(value: Any) -> bool:
@@ -129,8 +129,9 @@ class Places:
             if id(value) in self._places or is_constant(value):
                 continue
             is_long = is_lazy and type(value) in (list, dict) and len(value) >= _MANY
-            if is_long and (inner := containers_of_large([value])) is not None:
-                self._deferred |= dict.fromkeys(addresses_of(tuple(inner)), place)
+            if is_long and (data := plain_data(value)) is not None:
+                self._deferred |= dict.fromkeys(data.containers, place)
+                self._deferred[id(value)] = place
                 continue
             self._places[id(value)] = place
             parts = _parts_of(value)

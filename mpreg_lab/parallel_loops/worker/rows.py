@@ -61,7 +61,7 @@ class RowReader:
     def __init__(self) -> None:
         self._forms: dict[Any, tuple[Any, Any]] = {}
         self._last: tuple[Any, Any, Any] = None, None, None
-        """An index, a dtype and their form. The rows of a table all have the same objects."""
+        """An index, a dtype and their form. The rows of a table all have the same objects, or views of that index."""
 
     def read(self, value: Any) -> Row | None:
         """Return a snapshot of a value. None: it is not a Series, or has more than a snapshot would keep."""
@@ -74,7 +74,7 @@ class RowReader:
             return None
         index, dtype, name = pandas.labels_of_row(value)
         last_index, last_dtype, form = self._last
-        if index is not last_index or dtype is not last_dtype or form is None or index.name is not form[0].name:
+        if form is None or not index.is_(last_index) or dtype is not last_dtype or index.name is not form[0].name:
             form = self._form_of(index, dtype)
             self._last = index, dtype, form
         return None if form is None else Row(form, name, cells)

@@ -159,8 +159,9 @@ def with_name(group: Any, name: Any) -> Any:
 class _Running:
     def __init__(self, work: FunctionType, plan: Plan, loaded: LoadedWork) -> None:
         if plan.is_checked and loaded.check is None:
-            loaded.check = ChangeCheck({"the loop": work}, process=False, is_strict=True)
-            loaded.check.expect_many_checks()
+            with loaded.walks.in_use():
+                loaded.check = ChangeCheck({"the loop": work}, process=False, is_strict=True)
+                loaded.check.expect_many_checks()
         if loaded.check is not None and loaded.late_state is None:
             loaded.late_state = LateState(loaded.check)
         self._loaded = loaded

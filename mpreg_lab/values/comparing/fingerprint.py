@@ -63,7 +63,7 @@ from mpreg_lab.values.stand_in import StandIn
 from .hashing import digest_of, new_hash
 from .http_clients import without_traffic
 from .snapshots import CONSTANTS as CONSTANTS
-from .snapshots import CONTAINERS, LEAVES, Snapshots, addresses_of
+from .snapshots import CONTAINERS, LEAVES, Snapshots, addresses_of, shared_walks_for
 from .tables import contents_of_table, is_container_of_library, is_table_of_data
 
 LARGE = 1 << 20
@@ -478,6 +478,12 @@ def is_plain(container: Any) -> bool:
 
 def _mutable_in(container: Any, depth: int) -> list[Any] | None:
     """Return each occurrence of a list or dict within plain data. None if it is not plain data up to this depth."""
+    if (walks := shared_walks_for(container)) is not None:
+        data = walks.of(container)
+        if data is None or len(data.levels) >= depth or not all(kinds <= _PLAIN for _, kinds in data.levels):
+            return None
+        if data.is_tree:
+            return data.of_types(_MUTABLE)
     found: list[Any] = []
     items = gc.get_referents(container) if type(container) is dict else container
     for _ in range(depth):

@@ -8,11 +8,14 @@ from __future__ import annotations
 import ctypes
 import gc
 from array import array
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import chain, compress, islice
 from typing import Any, Generic, NamedTuple, TypeVar
+
+from mpreg_lab import runtime
 
 from .hashing import digest_of
 
@@ -24,6 +27,8 @@ CONTAINERS = frozenset((list, tuple, dict, set, frozenset))
 _IN_SNAPSHOTS = LEAVES | CONTAINERS
 _MANY_ITEMS, _LONG_TEXT = 100, 100_000
 """Reading less takes no longer than a comparison with a snapshot."""
+LONG = 1000
+"""Reading a container with fewer items usually takes less than a millisecond."""
 _TEXTS = frozenset((str, bytes))
 _POINTER_BYTES = ctypes.sizeof(ctypes.c_void_p)
 
@@ -78,9 +83,9 @@ class Snapshots(Generic[T]):
         key = type(container), digest_of(addresses_of(items)) + digest_of(addresses_of(values))
         known = self._taken.get(key) or self._earlier.get(key)
         if known is None or _contents(known.dicts, known.others)[1] != known.digest:
-            if (inner := containers_of_large([*items, *values])) is None:
+            if (data := plain_data(container)) is None:
                 return None
-            dicts, others = _of_types(inner, frozenset((dict,))), _of_types(inner, CONTAINERS - {dict})
+            dicts, others = data.of_types(frozenset((dict,))), data.of_types(CONTAINERS - {dict})
             objects, digest = _contents(dicts, others)  # First, because another thread may change it meanwhile.
             known = _Snapshot(dicts, others, (items, values, objects), digest, read(container))
         self._taken[key] = known
@@ -92,15 +97,81 @@ def _contents(dicts: list[Any], others: list[Any]) -> tuple[tuple[Any, ...], byt
     """Return the items of some containers, and a digest of their addresses and of where they are."""
     if not dicts and not others:
         return (), b""
-    objects = (*chain.from_iterable(dicts), *gc.get_referents(*dicts, *others))
-    lengths = array("q", map(len, chain(dicts, others)))
-    return objects, digest_of(addresses_of(objects)) + digest_of(lengths)
+    # Each copy of a sequence touches all of its objects again, so these are not joined.
+    objects = tuple(chain.from_iterable(dicts)), tuple(gc.get_referents(*dicts, *others))
+    lengths = array("q", list(map(len, chain(dicts, others))))
+    return objects, b"".join(map(digest_of, (*map(addresses_of, objects), lengths)))
 
 
-def containers_of_large(items: list[Any]) -> list[Any] | None:
-    """Return the containers among some items, at any depth. None if they are not plain data, or not much."""
+class PlainData(NamedTuple):
+    """The containers within a container that has only numbers, strings and dates at its bottom.
+
+    Attributes:
+        containers: By their addresses.
+        levels: The same, level by level, each with their types.
+        is_tree: Whether each of them occurs only once.
+    """
+
+    containers: dict[int, Any]
+    levels: list[tuple[list[Any], set[type]]]
+    is_tree: bool
+
+    def of_types(self, wanted: frozenset[type]) -> list[Any]:
+        """Return some of the containers."""
+        found: list[Any] = []
+        for level, kinds in self.levels:
+            if not kinds.isdisjoint(wanted):
+                found += level if kinds <= wanted else _of_types(level, wanted)
+        return found
+
+
+class SharedWalks:
+    """Lets the searches for code, for shared objects and for changes walk each long container only once."""
+
+    def __init__(self) -> None:
+        self._known: dict[int, tuple[Any, PlainData | None]] = {}
+
+    @contextmanager
+    def in_use(self) -> Iterator[None]:
+        """In this context, a container counts as it was at its first walk. So never look for changes in it."""
+        outer, _in_thread.walks = _in_thread.walks, self
+        try:
+            yield
+        finally:
+            _in_thread.walks = outer
+
+    def of(self, container: Any) -> PlainData | None:
+        """See `plain_data`."""
+        if id(container) not in self._known:
+            self._known[id(container)] = container, _walk(container)
+        return self._known[id(container)][1]
+
+
+class _InThread(runtime.local):
+    """A context variable would stay set in the tasks that were started meanwhile."""
+
+    walks: SharedWalks | None = None
+
+
+_in_thread = _InThread()
+
+
+def shared_walks_for(container: Any) -> SharedWalks | None:
+    """Return those that are in use, if a container is long."""
+    return _in_thread.walks if len(container) >= LONG else None
+
+
+def plain_data(container: Any) -> PlainData | None:
+    """Return what a container consists of. None if it is not plain data, or not much."""
+    walks = shared_walks_for(container)
+    return _walk(container) if walks is None else walks.of(container)
+
+
+def _walk(container: Any) -> PlainData | None:
+    items = [*container, *container.values()] if type(container) is dict else list(container)
     found: dict[int, Any] = {}
-    count, has_long_text = 0, False
+    levels = []
+    count, has_long_text, is_tree = 0, False, True
     while items:
         kinds = set(map(type, items))
         if not kinds <= _IN_SNAPSHOTS:
@@ -110,10 +181,15 @@ def containers_of_large(items: list[Any]) -> list[Any] | None:
             has_long_text |= max(map(len, _of_types(items, _TEXTS))) > _LONG_TEXT
         if kinds <= LEAVES:
             break
-        inner, before = tuple(_of_types(items, CONTAINERS)), len(found)
-        found.update(zip(addresses_of(inner), inner, strict=True))
-        items = gc.get_referents(*islice(found.values(), before, None))  # It omits keys only if they are strings.
-    return [*found.values()] if count >= _MANY_ITEMS or has_long_text else None
+        level = items if kinds <= CONTAINERS else _of_types(items, CONTAINERS)
+        before = len(found)
+        found.update(zip(addresses_of(tuple(level)), level, strict=True))
+        if len(found) < before + len(level):
+            is_tree = False
+            level = list(islice(found.values(), before, None))
+        levels.append((level, kinds - LEAVES))
+        items = gc.get_referents(*level)  # It omits keys only if they are strings.
+    return PlainData(found, levels, is_tree) if count >= _MANY_ITEMS or has_long_text else None
 
 
 def _of_types(items: list[Any], kinds: frozenset[type]) -> list[Any]:
