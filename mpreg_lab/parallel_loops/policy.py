@@ -19,6 +19,8 @@ _RUN_OVERHEAD_S = 0.03
 """What the first and the last message of a loop cost, during which no node works."""
 _START_OVERHEAD_S = 0.45
 """What starting a cluster costs the notebook itself. It runs iterations during the rest of the start."""
+_MARGIN = 2
+"""On a slow or busy machine, our costs are so many times their estimates."""
 LEAST_GAIN = 0.15
 """The share of its time that a loop must be expected to save. Work runs slower when all processors are busy."""
 _INVESTMENT = 0.1
@@ -28,8 +30,12 @@ BLIND_BUDGET_S = 0.2
 LONG_ITERATION_S = 0.1
 """From this duration on, nodes that become ready do not wait for the end of the notebook's current iteration."""
 
-BATCH_S = 0.25
-"""The duration of a batch. Its overhead is then about one percent, and the progress still moves smoothly."""
+BATCH_S = 0.5
+"""The duration of a batch. Its overhead in both processes is then a few percent, and the progress still moves."""
+_QUEUED_S = 0.25
+"""The work that a slot has at hand, so that it outlasts the notebook's other duties."""
+_BATCHES_IN_SHARE = 25
+"""Splitting a slot's share of the loop into more batches costs more than the uneven end that it avoids."""
 FIRST_BATCH_S = 0.04
 """The first batches are shorter, because they show whether the loop gains at all."""
 _WORK_PER_CHECK = 10
@@ -122,9 +128,22 @@ def decide(costs: Costs, nodes: NodeState) -> Decision:
         return Decision.STAY
     if nodes is NodeState.READY:
         return Decision.SEND
-    if nodes is NodeState.ABSENT and costs.in_order_s - costs.parallel_s < _START_OVERHEAD_S:
+    if nodes is NodeState.ABSENT and not _is_worth_start(costs):
         return Decision.STAY
     return Decision.START
+
+
+def _is_worth_start(costs: Costs) -> bool:
+    if _INVESTMENT * costs.in_order_s < _MARGIN * _START_OVERHEAD_S:
+        # A loop this brief would notice a start in vain, and no batch has confirmed the cost of its data yet.
+        notebook_s, node_s, load_s = map(_with_margin, (costs.notebook_s, costs.node_s, costs.load_s))
+        costs = replace(costs, notebook_s=notebook_s, node_s=node_s, load_s=load_s)
+    return costs.in_order_s - costs.parallel_s >= _START_OVERHEAD_S
+
+
+def _with_margin(cost_s: float) -> float:
+    of_data_s = max(0.0, cost_s - ITERATION_OVERHEAD_S)
+    return cost_s + (_MARGIN - 1) * of_data_s
 
 
 def should_return(costs: Costs) -> bool:
@@ -191,9 +210,11 @@ def batch_size(costs: Costs, *, returned: int, unsent: int | None, iteration_byt
     """
     # The notebook must serve all slots within the time of one batch.
     shortest = _iterations_in(max(FIRST_BATCH_S, 2 * costs.check_s, costs.slots * _BATCH_OVERHEAD_S), costs)
+    share = math.ceil((costs.left + returned) / costs.slots)
+    shortest = max(shortest, share // _BATCHES_IN_SHARE)
     size = min(_full_batch(costs), max(shortest, _GROWTH * returned))
     if unsent is not None:  # Batches shrink towards the end, so that all slots end together.
-        size = min(size, max(shortest, unsent // (2 * costs.slots)), math.ceil((costs.left + returned) / costs.slots))
+        size = min(size, max(shortest, unsent // (2 * costs.slots)), share)
     return max(1, min(size, BATCH_BYTES // max(1, iteration_bytes)))
 
 
@@ -206,8 +227,7 @@ def batches_to_send(*, slots: int, running: int, waiting: int, batch_s: float | 
         batch_s: The duration of one. None: no batch has returned yet.
         batch_bytes: The size of the inputs and the results of one.
     """
-    # A slot has its next batch at hand. With brief batches, it needs several to outlast the notebook's other duties.
-    per_slot = 2 if batch_s is None else max(3, int(BATCH_S / max(batch_s, 1e-6)))
+    per_slot = 2 if batch_s is None else max(3, int(_QUEUED_S / max(batch_s, 1e-6)))
     most = min(slots * BATCHES_PER_SLOT, max(slots + 1, AHEAD_BYTES // max(1, batch_bytes)))
     wanted = min(slots * per_slot, most)
     room = min(wanted - running, most - waiting)

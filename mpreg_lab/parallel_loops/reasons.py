@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple
 
+UNREADABLE = "cannot be examined"
+
 
 class Cause(Enum):
     """The kinds of reason. `runtime/messages.py` has the remedy for each."""
@@ -66,3 +68,8 @@ class Conflict(NamedTuple):
     reason: Reason
     is_too_late: str = ""
     affects_earlier: bool = False
+
+
+def unreadable(error: Exception) -> Reason:
+    """Return the reason for an error that a variable or an item has raised when it was examined."""
+    return Reason(0, f"{UNREADABLE} ({error!r:.200})")

@@ -112,7 +112,9 @@ def test_batches_begin_small_cover_a_costly_check_and_shrink_for_large_items_and
         costs = Costs(unsent, 2, 2, 2**-10, check_s=check_s)
         return policy.batch_size(costs, returned=returned, unsent=unsent, iteration_bytes=iteration_bytes)
 
-    assert [size(returned=0), size(), size(check_s=1), size(unsent=400)] == [40, 256, 10_240, 100]
+    assert [size(returned=0, unsent=1000), size(), size(check_s=1)] == [40, 512, 10_240]
+    assert [size(returned=1000, unsent=unsent) for unsent in (400, 100)] == [100, 40]
+    assert [size(returned=0, unsent=10_000), size(returned=9_600, unsent=400)] == [200, 200]
     assert [size(iteration_bytes=MB), size(iteration_bytes=3 * MB)] == [2, 1]
 
 
@@ -134,3 +136,20 @@ def test_costly_items_are_read_ahead_only_if_the_nodes_will_get_them(left, noteb
     costs = Costs(left, slots=2, processors=2, work_s=0.2, notebook_s=notebook_s)
 
     assert policy.should_read_ahead(costs, NodeState.ABSENT) is expected
+
+
+@pytest.mark.parametrize(
+    ("left", "overhead_s", "decision"),
+    [(89, 0.025, Decision.STAY), (91, 0.025, Decision.START), (89, 0.015, Decision.START)],
+)
+def test_a_brief_loop_starts_a_cluster_only_if_it_gains_at_twice_the_cost_of_its_data(left, overhead_s, decision):
+    costs = Costs(left, 2, 2, 0.1, notebook_s=overhead_s, node_s=overhead_s)
+
+    assert policy.decide(costs, NodeState.ABSENT) is decision
+    assert policy.decide(costs, NodeState.READY) is Decision.SEND
+
+
+def test_small_items_need_no_such_margin():
+    costs = Costs(12_000, 2, 2, 200e-6, notebook_s=policy.ITERATION_OVERHEAD_S, node_s=policy.ITERATION_OVERHEAD_S)
+
+    assert policy.decide(costs, NodeState.ABSENT) is Decision.START

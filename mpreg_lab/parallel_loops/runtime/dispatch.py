@@ -17,6 +17,7 @@ from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.policy import Costs
 from mpreg_lab.parallel_loops.worker.results import BatchNote, BatchResult
 from mpreg_lab.parallel_loops.worker.work import Batch, Hints
+from mpreg_lab.values.comparing.snapshots import SharedWalks
 from mpreg_lab.values.packing.error_pickling import notes_of
 from mpreg_lab.workflow.loop_log import LoggedBatch
 
@@ -85,7 +86,8 @@ class Dispatcher:
         self._is_cached = prepared.options.cache
         self._is_one_by_one = bool(prepared.options.for_each_item)
         how = {"packed": prepared.sent_work, "progress": progress, "context": context, "while_waiting": self.send}
-        self._stream = executor._mapping(Stream, prepared.function, [], buffersize=1, name=self._name, **how)
+        with SharedWalks().in_use():
+            self._stream = executor._mapping(Stream, prepared.function, [], buffersize=1, name=self._name, **how)
         self._results = self._stream.start()
         self._returned = 0
         self._result_bytes: int | None = None
@@ -111,23 +113,28 @@ class Dispatcher:
         began_s = runtime.thread_time() - reader.source_s
         if may_read:
             reader.read_ahead(1)  # It shows the size of the items.
+        try:
+            batches = self._next_batches(may_read=may_read)
+            if not batches:
+                return
+            self._submit(batches)
+        except Exception as error:  # noqa: BLE001  # Sending runs code of the items' classes.
+            self.error = error
+            self.is_stopped = True  # Later batches would take the places of the lost ones.
+            return
+        if self._returned:  # The first batches have also paid for imports.
+            count = sum(len(batch.inputs) for batch in batches)
+            self._sending.add(max(0.0, runtime.thread_time() - reader.source_s - began_s), count)
+
+    def _next_batches(self, *, may_read: bool) -> list[Batch]:
         batches: list[Batch] = []
         for _ in range(self._room()):
-            is_full = reader.waiting_bytes > policy.AHEAD_BYTES and len(self.sent) + len(batches) > self._slots
+            is_full = self._reader.waiting_bytes > policy.AHEAD_BYTES and len(self.sent) + len(batches) > self._slots
             batch = None if is_full else self._next_batch(may_read=may_read)
             if batch is None:
                 break
             batches.append(batch)
-        if not batches:
-            return
-        try:
-            self._submit(batches)
-        except Exception as error:  # noqa: BLE001  # Sending runs code of the items' classes.
-            self.error = error
-            self.is_stopped = True
-        if self._returned:  # The first batches have also paid for imports.
-            count = sum(len(batch.inputs) for batch in batches)
-            self._sending.add(max(0.0, runtime.thread_time() - reader.source_s - began_s), count)
+        return batches
 
     def _room(self) -> int:
         ended = [each for each in self.sent if each.call.has_ended]
@@ -287,3 +294,4 @@ class Dispatcher:
         finally:
             self.sent.clear()
             self.progress.is_over = True
+            del self._costs  # It refers to the parallel run, which has this dispatcher.

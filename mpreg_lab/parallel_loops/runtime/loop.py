@@ -15,7 +15,7 @@ from mpreg_lab import runtime
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.parallel_loops.analysis.rewriting import ADD
 from mpreg_lab.parallel_loops.analysis.stages import Origin, compile_expression, compile_plain, compile_unpacking
-from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.parallel_loops.reasons import Cause, Reason, unreadable
 from mpreg_lab.parallel_loops.scope import Scope
 
 from . import messages
@@ -215,7 +215,11 @@ class Loop:
 
         prepared = self.planner.prepared
         assert prepared is not None
-        reason, reach = prepared.why_not_ahead(items)
+        try:
+            reason, reach = prepared.why_not_ahead(items)
+        except Exception as error:  # noqa: BLE001  # Looking at the items runs code of their classes.
+            self.stay(unreadable(error))
+            return
         prediction = None
         if reason is None and not reach.addresses.isdisjoint(prepared.changing):
             prediction = self._prediction(prepared)
@@ -393,6 +397,7 @@ class Loop:
             self.sources.close(is_complete=error is None)
         if error is None:
             self.planner.close()
+        self.planner.discard()  # This object is in a cycle, and would keep the variables until a garbage collection.
         if self._missing and self._private is None and (missing := sorted({*self._missing} - self._variables.keys())):
             text = f"{', '.join(map(repr, missing))} stayed on a node, and the notebook has no value for it"
             if error is None:

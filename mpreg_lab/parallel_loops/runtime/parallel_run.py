@@ -89,6 +89,7 @@ class ParallelRun:
         reason: Why the rest of the loop must run in order. None: it need not.
         is_explained: Whether the user has been told so.
         learned: What the next execution of the loop should know from the start.
+        missing: The temporaries that the notebook lacks after `close`, although Python would have them.
     """
 
     def __init__(self, prepared: Prepared, reader: Prefetcher, nodes: Nodes, meter: Meter, course: Course) -> None:
@@ -110,6 +111,7 @@ class ParallelRun:
         self.reason: Reason | None = None
         self.is_explained = False
         self.learned: Reason | None = None
+        self.missing: list[str] = []
         self._returned: deque[Returned] = deque()
         self._playing = Returned()
         self._overtaken: Reason | None = None
@@ -599,6 +601,8 @@ class ParallelRun:
         self._logbook.log.in_order_s += self._replay_s + self.reader.source_s
         self._returned.clear()
         self._playing = Returned()
+        self.missing = sorted(self._player.missing - self._namespace.keys())
+        del self._player  # It refers to this run, and the cycle would keep the variables until a garbage collection.
         try:
             if self.dispatcher is not None:
                 self.dispatcher.close()
@@ -615,11 +619,6 @@ class ParallelRun:
         reason = self._prepared.changed_here(has_run_work=on_threads)
         if reason is not None and (on_threads or self._unchecked > 1) and not isinstance(error, KeyboardInterrupt):
             self._goes_on(Conflict(reason, self._irreversible or "the dependency was noticed too late"))
-
-    @property
-    def missing(self) -> list[str]:
-        """The temporaries that the notebook lacks although Python would have them."""
-        return sorted(self._player.missing - self._namespace.keys())
 
 
 def _cannot_be_sent(error: Exception) -> Reason:

@@ -18,7 +18,7 @@ from mpreg_lab.parallel_loops.analysis.rewriting import has_plain_targets, level
 from mpreg_lab.parallel_loops.analysis.stages import Origin
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext
 from mpreg_lab.parallel_loops.policy import Bottleneck, Costs, Decision
-from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.parallel_loops.reasons import Cause, Reason, unreadable
 from mpreg_lab.parallel_loops.scope import Scope
 from mpreg_lab.support.frames import importing_much
 from mpreg_lab.system.machine import free_memory_bytes
@@ -42,7 +42,6 @@ _CHECK_OF_SETTINGS_S = 0.01
 """The first check can take so long without any variables."""
 _WORTH_SECOND_TRIAL_S = 5.0
 """A second trial costs a preparation and two iterations in the notebook. The rest of the loop must take this long."""
-UNREADABLE = "cannot be examined"
 TOO_BRIEF = Reason(0, "has iterations that take less time than sending them", Cause.BRIEF)
 
 
@@ -291,7 +290,7 @@ class Planner:
             self.reason = error.reason
             return False
         except Exception as error:  # noqa: BLE001  # Looking at the variables runs code of their classes.
-            self.reason = Reason(0, f"{UNREADABLE} ({error!r:.200})")
+            self.reason = unreadable(error)
             return False
         self.prepared = prepared
         self.meter.is_prepared = True

@@ -17,7 +17,7 @@ from mpreg_lab.engine.output import capture
 from mpreg_lab.parallel_loops.analysis.accesses import GENERATORS, Cost
 from mpreg_lab.parallel_loops.analysis.jumps import SKIP, STOP
 from mpreg_lab.parallel_loops.analysis.stages import compile_expression, compile_statement, input_name
-from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.parallel_loops.reasons import Cause, Reason, unreadable
 from mpreg_lab.parallel_loops.worker.places import Places, is_constant
 from mpreg_lab.parallel_loops.worker.rows import Row, RowReader, is_same_constant
 from mpreg_lab.parallel_loops.worker.work import InVariables
@@ -191,7 +191,11 @@ class Prefetcher:
         if iteration is None:
             self.has_ended = True
         elif self.reason is None:
-            self._complete(iteration)
+            try:
+                self._complete(iteration)
+            except Exception as error:  # noqa: BLE001  # The item has left its iterator, and must still get its turn.
+                self.undo([iteration])
+                self.reason = unreadable(error)
         return iteration
 
     def _next(self) -> Iteration | None:
@@ -293,7 +297,8 @@ class Prefetcher:
         for code in found.references:
             self._check_code(name, code)
         if self._places is None:
-            self._places = Places(prepared.outer, is_lazy=True)
+            with prepared.walks.in_use():
+                self._places = Places(prepared.outer, is_lazy=True)
             self._identities = {id(whole) for whole, _ in self._places.wholes if has_identity(whole)}
         if id(value) in self._identities:
             return InVariables(self._places.path_of(value) or ())

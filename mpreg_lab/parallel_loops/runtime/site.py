@@ -45,7 +45,8 @@ _BRIEF_S = 0.05
 _REST_S = 0.1
 """Watching costs a millisecond or two. So a loop that has taken less than `_BRIEF_S` is not watched for this time."""
 _TINY_ITERATION_S = 2e-6
-"""Even counting such iterations slows them down."""
+_TINY_REST = 8
+"""Even counting such iterations slows them down, so their loop rests for this multiple of its time."""
 _CONSUMERS = frozenset(map(id, (sum, list, tuple, set, dict, sorted, min, max, Counter)))
 _OUR_MODULES = ("mpreg_lab.parallel_loops.", "mpreg_lab.client.")
 _ANNOTATIONS = 0x1000000
@@ -380,7 +381,7 @@ class Site:
             trials = 0 if self._written.function is None else _TRIALS_IN_FUNCTION
             self.brief_until_s = now_s + _REST_S * (self._brief_executions - trials)
         elif took_s < items * _TINY_ITERATION_S:
-            self.brief_until_s = now_s + 2 * took_s * (self._brief_executions - 1)
+            self.brief_until_s = now_s + _TINY_REST * took_s * (self._brief_executions - 1)
         else:
             self._brief_executions = 0
 

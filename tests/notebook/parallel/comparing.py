@@ -21,9 +21,9 @@ from mpreg_lab import running_clusters
 from mpreg_lab.cluster.node_start import discard_template
 from mpreg_lab.notebook.settings import reset
 from mpreg_lab.parallel_loops import earlier_cells
+from mpreg_lab.parallel_loops.reasons import UNREADABLE
 from mpreg_lab.parallel_loops.runtime.history import forget_loops
 from mpreg_lab.parallel_loops.runtime.loop import Loop
-from mpreg_lab.parallel_loops.runtime.planner import UNREADABLE
 
 PRELUDE = """
 import os, random

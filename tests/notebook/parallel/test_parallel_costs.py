@@ -1,5 +1,8 @@
 """What a parallel loop costs, counted in readings, copies and items, and not in seconds."""
 
+import inspect
+import itertools
+import weakref
 from unittest import mock
 
 import pytest
@@ -7,7 +10,9 @@ import pytest
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.analysis.rewriting import CLOCK
-from mpreg_lab.parallel_loops.runtime import dispatch, loop, planner, site
+from mpreg_lab.parallel_loops.runtime import dispatch, loop, planner, prefetch, site
+from mpreg_lab.support.frames import without_collections
+from mpreg_lab.values.comparing import snapshots
 
 COUNTED = """
 import sys
@@ -223,7 +228,7 @@ def test_repeated_checks_find_the_same_changes_in_records(length, statement, is_
     assert [bool(check.changes()) for _ in range(2)] == [is_change] * 2
 
 
-@pytest.mark.parametrize(("items", "expected"), [(49_000, 6), (51_000, 3)])
+@pytest.mark.parametrize(("items", "expected"), [(49_000, 6), (51_000, 2)])
 def test_a_long_inner_loop_of_tiny_iterations_rests_too(notebook, clock, monkeypatch, items, expected):
     clock.step_s = 0.1
     monkeypatch.setattr(site, "runtime", clock)
@@ -286,3 +291,73 @@ _shop.records = [{'n': [n]} for n in range(100_000)]
 
     assert "'self.records'" in seen.said
     assert "--independent" in seen.said
+
+
+def test_the_notebook_walks_records_once_to_prepare_a_loop_and_once_to_send_it(notebook):
+    notebook.begin("records = [{'n': [n]} for n in range(1000)]\ndef f(i):\n  return slow(records[i]['n'][0])")
+    names = notebook.shell.user_ns
+
+    with mock.patch.object(snapshots, "_walk", wraps=snapshots._walk) as walk:
+        seen = notebook.run("%%mpreg_parallel --always\nfound = [f(i) for i, _ in zip(range(4), [[]] * 4)]")
+
+    assert (seen.here, seen.error) == (0, None)
+    assert sum(call.args[0] is names["records"] for call in walk.call_args_list) == 2
+
+
+def test_reading_a_function_does_not_search_all_modules(notebook):
+    notebook.begin("def unread_so_far(i):\n  return slow(i)")
+
+    with mock.patch.object(inspect, "getmodule", wraps=inspect.getmodule) as getmodule:
+        seen = notebook.run("%%mpreg_parallel --always\nfound = [unread_so_far(i) for i in range(4)]")
+
+    assert (seen.here, seen.error, getmodule.call_count) == (0, None, 0)
+
+
+@pytest.mark.parametrize("flags", ["", "--always"])
+def test_a_loop_that_has_ended_does_not_keep_its_variables(notebook, clock, flags):
+    clock.step_s = 0.004
+    notebook.begin("data = np.ones(3)\ntotal = np.ones(3)")
+    cell = "for i in range(100):\n  y = slow(i) + data[0]\n  for k in range(3000 * {}):\n    total[0] += y"
+    names = notebook.shell.user_ns
+
+    with without_collections():
+        notebook.run(f"%%mpreg_parallel {flags}\n" + cell.format(not flags))
+        kept = [name for name in ("data", "total") if weakref.ref(names.pop(name))() is not None]
+
+    assert kept == []
+
+
+@pytest.mark.parametrize("items", ["map(make, range(40))", "list(map(make, range(40)))"])
+@pytest.mark.parametrize("position", [0, 2, 30])
+@pytest.mark.parametrize("flags", ["", "--always"])
+@pytest.mark.parametrize("member", ["@property\n  def __class__(self)", "def __getattribute__(self, name)"])
+def test_an_item_that_cannot_be_examined_runs_in_the_notebook(notebook, clock, member, flags, position, items):
+    clock.step_s = 0.05
+    setup = f"class Unbound:\n  {member}:\n    raise LookupError('no context')\n"
+    setup += f"def make(i):\n  return Unbound() if i == {position} else []\n"
+    notebook.begin(setup + "def f(i, item):\n  slow(i)\n  return i")
+
+    seen = notebook.run(f"%%mpreg_parallel {flags}\nfound = [f(i, item) for i, item in enumerate({items})]")
+
+    assert seen.error is None
+    assert notebook.shell.user_ns["found"] == list(range(40))
+
+
+@pytest.mark.parametrize(("module", "name"), [(prefetch, "estimated_bytes"), (dispatch, "Batch")])
+@pytest.mark.parametrize("failing_call", [0, 2, 6])
+def test_no_item_is_lost_if_memory_runs_out_while_a_batch_is_formed(notebook, monkeypatch, module, name, failing_call):
+    monkeypatch.setattr(policy, "BATCH_BYTES", 1)
+    original, calls = getattr(module, name), itertools.count()
+
+    def fail_once(*args):
+        if next(calls) == failing_call:
+            raise MemoryError
+        return original(*args)
+
+    monkeypatch.setattr(module, name, fail_once)
+    notebook.begin("def f(i):\n  slow(i)\n  return i")
+
+    seen = notebook.run("%%mpreg_parallel --always\nfound = [f(i) for i in range(20)]")
+
+    assert (seen.error, notebook.shell.user_ns.get("found")) == (None, list(range(20)))
+    assert seen.here > 0
