@@ -201,6 +201,9 @@ class _Copies:
             return tuple(map(self.copy, value))
         if futures_in((value,)):
             return value.copy() if type(value) in (list, dict, set) else value
+        if self._originals is not None and not self._originals.needs_copies:
+            self._originals.lend(value)
+            return value
         if (known := self._last.get(id(value))) is not None:
             now = fingerprint(value)
             if not now.unknown and now.digest == fingerprint(known[1]).digest:

@@ -14,7 +14,7 @@ from concurrent.futures import CancelledError
 from copy import deepcopy
 from functools import partial
 from inspect import iscoroutinefunction
-from itertools import chain, islice
+from itertools import islice
 from operator import index
 from typing import Any, Self
 
@@ -71,6 +71,9 @@ _MOST_DESCRIBED = 1000
 """More items that are cheap to run are only known by their positions. Describing them would cost more than that."""
 _REFILLS = 16
 """A buffer is refilled in so many parts."""
+_PAUSE_S = 1.0
+_PAUSE_FACTOR = 4
+"""A paused iterator continues if a result takes `_PAUSE_S` plus this multiple of the longest wait so far."""
 _MOST_IN_BATCH = 100_000
 """The limit for `chunksize`."""
 _RESULT_BYTES = 1100 << 10
@@ -266,8 +269,7 @@ class Mapping:
         self._iterables = iterables
         self._cookies: CookieWatch | None = None
         self._originals = Originals()
-        self._has_lent_items = False
-        """Whether an iterator could change the item of a call. It then continues only when all calls have ended."""
+        self._longest_wait_s = 0.0
 
     def start(self) -> MapResults:
         """Add all calls, or as many as the buffer has room for."""
@@ -350,7 +352,7 @@ class Mapping:
                 self._passed += len(keys)
                 if is_own(run) and not self._ranges and self._settings.progress:
                     self._advise(run.record)
-            self._originals.warn_of_lost_changes()
+            self._originals.release(self._count)
             if self._error is not None:
                 raise self._error
         finally:
@@ -441,7 +443,9 @@ class Mapping:
 
     def _read(self, count: int) -> None:
         assert self._unread is not None
-        self._originals.warn_of_lost_changes()
+        assert self._buffered is not None
+        running = self._buffered - count
+        self._originals.begin_read(self._count - running)
         calls: list[tuple[Any, ...]] = []
         try:
             calls += islice(self._unread, count)
@@ -449,20 +453,21 @@ class Mapping:
             if not self._count and not calls:
                 raise
             self._error = error  # As in a loop, the items before it have their results.
+        values = self._originals.end_read(calls, self._count + len(calls))
         if calls:
-            self._has_lent_items = self._originals.are_held_elsewhere()
-            values = self._originals.restored(list(chain.from_iterable(calls)))
-            self._originals.watch_copies()
             self._add(FlatArguments(values, len(calls[0])))
         if len(calls) < count:
             self.close()
 
     def _read_next(self) -> None:
         self._room += 1
-        if self._room < self._refill or self._stopped_after:
-            return
-        if self._has_lent_items and self._room != self._buffered:
-            return
+        if self._can_refill() and (self._room == self._buffered or not self._originals.pauses_iterator):
+            self._fill_buffer()
+
+    def _can_refill(self) -> bool:
+        return self._unread is not None and self._room >= self._refill and not self._stopped_after
+
+    def _fill_buffer(self) -> None:
         room, self._room = self._room, 0
         try:
             self._client.check_accepts_calls()
@@ -615,13 +620,28 @@ class Mapping:
     def _wait(self, run: RowRun, key: int) -> None:
         step = _AwaitedStep(self.cancel)
         run.queue.listen(key, step.end)
-        left_s = None if self._until_s is None else max(0.0, self._until_s - runtime.monotonic())
-        if not self.progress.wait(step, step.ended, left_s):
+        began_s = runtime.monotonic()
+        if self._can_refill() and not self.progress.wait(step, step.ended, self._pause_s()):
+            # The iterator is paused, and the call may be waiting for a later item.
+            self._originals.overlaps = True
+            began_s = runtime.monotonic()
+            if self._can_refill():  # A call may have failed meanwhile.
+                self._fill_buffer()
+        if not self.progress.wait(step, step.ended, self._left_s()):
             error = TimeoutError(MAP_TIMEOUT)
             if note := running_note([run]):
                 error.add_note(note)
             self.cancel_and_wait()
             raise error
+        self._longest_wait_s = max(self._longest_wait_s, runtime.monotonic() - began_s)
+
+    def _left_s(self) -> float | None:
+        return None if self._until_s is None else max(0.0, self._until_s - runtime.monotonic())
+
+    def _pause_s(self) -> float:
+        pause_s = _PAUSE_S + _PAUSE_FACTOR * self._longest_wait_s
+        left_s = self._left_s()
+        return pause_s if left_s is None else min(pause_s, left_s / 2)  # The later calls need time too.
 
     def _instead(self, run: RowRun, key: int, position: int) -> list[Any]:
         """Return what is yielded for a step without a result, or raise its exception."""
