@@ -401,15 +401,15 @@ def _rerun(
     if from_failed and from_ is not None:
         raise MagicError("%mpreg rerun: --from-failed and --from STEP cannot be combined. Use one of them")
     if old.record.loop is not None:
-        if old.record.loop.status != "done":  # The run lacks the iterations that were never sent.
-            raise MagicError(
-                "%mpreg rerun cannot continue a %%mpreg_parallel loop. Run the cell again. With --cache, finished "
-                "iterations are reused unless their code or data has changed"
-            )
         notebook.say(
             "This repeats the iterations that ran on nodes, with their original functions, and assigns no variable. "
             "To use edited code, run the %%mpreg_parallel cell again."
         )
+        if old.record.loop.status != "done":
+            notebook.say(
+                "The loop did not finish, so this rerun leaves out any iterations that were never sent to a node. "
+                "To complete the loop, run the cell again. With --cache, finished iterations are reused."
+            )
     with program:
         again, reuse = start_rerun(old, from_failed, from_, from_outdated, timeout)
         cell_names(notebook.names).add_rerun(old, again)

@@ -1,17 +1,21 @@
-"""`%mpreg rerun` after a `%%mpreg_parallel` cell points to the cell."""
+"""`%mpreg rerun` after a `%%mpreg_parallel` cell repeats its iterations, and points to the cell."""
 
 
-def test_a_failed_loop_is_refused_and_a_finished_one_is_repeated_with_a_notice(notebook):
+def test_a_failed_and_a_finished_loop_are_repeated_with_a_notice(notebook, tmp_path):
     cell = "%%mpreg_parallel --cache\nfound = [price(x) for x in range(4)]"
-    notebook.begin("def price(x):\n  return slow(x) / (x - 2)")
+    missing = tmp_path / "missing"
+    notebook.begin(f"def price(x):\n  if x == 2:\n    os.mkdir({str(missing / 'made')!r})\n  return slow(x)")
     runs = notebook.shell.user_ns["cluster"].runs
-    assert isinstance(notebook.run(cell).error, ZeroDivisionError)
-    failed = runs[-1].id
+    assert isinstance(notebook.run(cell).error, FileNotFoundError)
+    missing.mkdir()
 
-    refused = notebook.run("%mpreg rerun --from-failed")
+    retried = notebook.run("%mpreg rerun --from-failed")
 
-    assert "Run the cell again" in str(refused.error)
-    assert runs[-1].id == failed
+    assert retried.error is None
+    assert runs[-1].status == "done"
+    assert (missing / "made").is_dir()
+    for fact in ("original functions", "leaves out", "cell again"):
+        assert fact in retried.printed
 
     notebook.run("price = slow")
     notebook.run(cell)
@@ -19,3 +23,4 @@ def test_a_failed_loop_is_refused_and_a_finished_one_is_repeated_with_a_notice(n
 
     assert repeated.error is None
     assert "original functions" in repeated.printed
+    assert "leaves out" not in repeated.printed
