@@ -48,7 +48,7 @@ def load(shell: InteractiveShell) -> None:
         undo.callback(shell.magics_manager.magics[kind].pop, name, None)
     add_line_transformer(shell, _give_body, undo)
     Transformers(shell).install(undo)
-    earlier_cells.watch(shell.events, undo)
+    earlier_cells.watch(shell.events, shell.user_ns, undo)
     if IPython.version_info >= (8, 6):
         from .hints import Hints
 

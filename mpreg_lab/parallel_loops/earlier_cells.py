@@ -24,11 +24,14 @@ _original_seed = _random.Random.seed
 _seeded: set[str] = set()
 _earlier_modules: list[ModuleType] = []
 """The user's modules that were imported before the watch began, and have not been read yet."""
+_earlier_texts: list[str] = []
+"""The same for cells."""
 _unlisted_cells: set[str] = set()
 
 
-def watch(events: Any, undo: ExitStack) -> None:
-    """Begin to watch a shell with these events."""
+def watch(events: Any, namespace: Mapping[str, Any], undo: ExitStack) -> None:
+    """Begin to watch a shell with these events and variables."""
+    _earlier_texts[:] = texts_of(namespace)
     _earlier_modules[:] = own_modules().values()
     _patches.hold(undo)
     undo.callback(_patches.release, undo)
@@ -41,6 +44,7 @@ def forget() -> None:
     """Forget what was seen so far."""
     _seeded.clear()
     _earlier_modules.clear()
+    _earlier_texts.clear()
     _unlisted_cells.clear()
 
 
@@ -55,11 +59,21 @@ def seeded_generators(namespace: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the modules whose global generators have a seed."""
     from mpreg_lab.cells.reading.seeds import seeded_in  # `%load_ext` does not need it.
 
+    return tuple(sorted(known_seeds(namespace).union(seeded_in(texts_of(namespace), namespace))))
+
+
+def known_seeds(namespace: Mapping[str, Any]) -> set[str]:
+    """The same, with hints only from the time before the watch began."""
+    from mpreg_lab.cells.reading.seeds import seeded_in
+
+    if _earlier_texts:
+        _seeded.update(seeded_in(_earlier_texts, namespace))
+        _earlier_texts.clear()
     while _earlier_modules:
         variables = vars(_earlier_modules.pop())
         if "seed" in (source := _source_of(variables)):
             _seeded.update(seeded_in([source], variables))
-    return tuple(sorted(observed_seeds().union(seeded_in(texts_of(namespace), namespace))))
+    return observed_seeds()
 
 
 def observed_seeds() -> set[str]:

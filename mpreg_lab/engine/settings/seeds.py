@@ -202,6 +202,11 @@ def _torch_state(torch: Any) -> list[Callable[[], object]]:
     return calls
 
 
+@cache
+def _spare_bit_generator(module: Any) -> Any:
+    return module.MT19937()
+
+
 def _call_all(calls: list[Callable[[], object]]) -> None:
     for restore in calls:
         restore()
@@ -268,6 +273,11 @@ class Turn:
         """Give the generator of a library the state of this step."""
         if name not in self._found:
             self._found[name] = saved_generator(name, module)
+            bits = module.get_bit_generator() if hasattr(module, "get_bit_generator") else None
+            if program.is_here and bits is not None and type(bits) is module.MT19937:
+                # A seed marks NumPy's bit generator for good, and would later be taken for a seed of the user.
+                self._found[name] = partial(_call_all, [partial(module.set_bit_generator, bits), self._found[name]])
+                module.set_bit_generator(_spare_bit_generator(module))
         if name in self._own:
             self._own[name]()
         else:

@@ -275,13 +275,11 @@ class Transformers(ast.NodeTransformer):
 
     def _seed_until_end_of_cell(self, seed: int, cell: ast.Module) -> None:
         from mpreg_lab.cells.reading.seeds import seeded_in
-        from mpreg_lab.parallel_loops.earlier_cells import observed_seeds, texts_of
+        from mpreg_lab.parallel_loops.earlier_cells import known_seeds
         from mpreg_lab.parallel_loops.runtime.seed_streams import SeedStreams
 
         text = ast.unparse(cell)
-        # The seeds of iterations on threads are observed too, so the text of a cell must confirm a seed.
-        written = seeded_in(texts_of(self._shell.user_ns), self._shell.user_ns)
-        streams = SeedStreams(seed, observed_seeds().intersection(written))
+        streams = SeedStreams(seed, known_seeds(self._shell.user_ns))
         self._seeded.callback(lambda: streams.close(seeded_in([text], self._shell.user_ns)))
 
     def _before_magic(self, magic: str, line: int, code: str) -> str:

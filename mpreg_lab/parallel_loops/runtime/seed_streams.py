@@ -10,6 +10,7 @@ from itertools import count
 from typing import Any
 
 from mpreg_lab.engine.settings.seeds import Seed, saved_generator, seed_generator
+from mpreg_lab.parallel_loops.earlier_cells import observed_seeds
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.support.patches import Patch, Patches
 
@@ -31,6 +32,7 @@ class SeedStreams:
 
     def __init__(self, seed: int, seeded_before: Collection[str]) -> None:
         self._seed = seed
+        self._notebook_seed = Seed(self._derived("notebook", 0), 0)
         self._loops = count()
         self._restore: dict[str, Callable[[], None]] = {}
         unseeded = [name for name in GLOBAL_GENERATORS if name not in seeded_before]
@@ -48,8 +50,9 @@ class SeedStreams:
         """Restore the generators, so that later cells do not repeat their numbers. A seed of the user stays."""
         _open.remove(self)
         self._on_import.release(self)
+        observed = {name for name in observed_seeds() if not self._has_own_seed(name)}
         for name, restore in self._restore.items():
-            if name not in seeded_by_cell:
+            if name not in seeded_by_cell and name not in observed:
                 restore()
         self._restore.clear()
 
@@ -58,15 +61,18 @@ class SeedStreams:
 
     def _seed_here(self, name: str, module: Any) -> Iterable[Patch]:
         self._restore.setdefault(name, saved_generator(name, module))
-        seed = Seed(self._derived("notebook", 0), 0)
         generator = GLOBAL_GENERATORS[name]
         if generator.place is None:
-            seed_generator(name, module, seed)
+            seed_generator(name, module, self._notebook_seed)
             return ()
         # A call of `seed` would leave the generator marked as seeded, and keep the loops of later cells in order.
         spare = copy.deepcopy(getattr(sys.modules[generator.place[0]], generator.place[1]))
         if hasattr(module, "get_bit_generator") and type(module.get_bit_generator()) is not module.MT19937:
             spare = module  # Only the module can seed another kind of generator.
-        seed_generator(name, spare, seed)
+        seed_generator(name, spare, self._notebook_seed)
         generator.restore(module, generator.state(spare))
         return ()
+
+    def _has_own_seed(self, name: str) -> bool:
+        """Whether a generator only shows the seed from `_seed_here`. That of PyTorch is part of its state."""
+        return name == "torch" and sys.modules[name].initial_seed() == self._notebook_seed.narrow("torch")

@@ -1,5 +1,10 @@
 """`--seed` leaves the notebook the numbers of a seed that the user has set."""
 
+import random
+import sys
+
+import numpy as np
+
 from tests.notebook.parallel.comparing import open_notebook
 
 
@@ -26,3 +31,30 @@ def test_the_seeds_of_iterations_on_threads_do_not_count_as_those_of_the_user(tm
         first, second = notebook.shell.user_ns["found"]
 
     assert first == second
+
+
+def test_a_seed_that_a_module_sets_counts_as_that_of_the_user(tmp_path, monkeypatch):
+    (tmp_path / "project_setup.py").write_text("import random, numpy\nrandom.seed(3)\nnumpy.random.seed(4)")
+    (tmp_path / "cells").mkdir()
+    monkeypatch.syspath_prepend(tmp_path)
+    draw = "found += [random.random(), np.random.rand()]"
+    python, numpy = random.Random(3), np.random.RandomState(4)
+    expected = [python.random(), numpy.rand(), python.random(), numpy.rand()]
+    with open_notebook(tmp_path / "cells", "%mpreg start 1") as notebook:
+        for earlier, inside in (("import project_setup", ""), ("", "import project_setup")):
+            notebook.begin(f"found = []\n{earlier}")
+            notebook.run(f"%%mpreg_parallel --seed 1\n{inside}\n{draw}\nvalues = [slow(x) for x in range(2)]")
+            notebook.run(draw)
+            del sys.modules["project_setup"]
+
+            assert notebook.shell.user_ns["found"] == expected, (earlier, inside)
+
+
+def test_a_seed_from_before_the_extension_was_loaded_counts_too(tmp_path):
+    with open_notebook(tmp_path, "%unload_ext mpreg_lab") as notebook:
+        notebook.begin()
+        notebook.shell.run_cell("random.seed(3)", store_history=True)
+        notebook.run("%load_ext mpreg_lab")
+        notebook.run("%%mpreg_parallel --seed 1\nfound = random.random()")
+
+        assert notebook.shell.user_ns["found"] == random.Random(3).random()
