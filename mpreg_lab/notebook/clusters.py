@@ -138,7 +138,8 @@ def start(notebook: Notebook, line: str, variable: str, name: str, **options: An
     cluster = LocalCluster(name=name, **options)
     notebook.names[variable] = _started[name] = cluster
     if older:
-        text = f"The cluster {name!r} was stopped and replaced. Its functions were removed."
+        text = f"The cluster {name!r} was stopped and replaced."
+        text += " If you had registered functions on it, register them again."
         if had_store and cluster.store is None:
             text += (
                 " The new cluster has no store, so its cache ends with the kernel. To keep the cache, add --store "

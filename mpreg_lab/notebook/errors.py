@@ -166,7 +166,8 @@ def _elsewhere(error: BaseException) -> list[str]:
     names = [plain(cluster.name) for cluster in running_clusters()]
     if len(names) < 2 or not isinstance(error, (RoutingError, UnknownNodeError)):
         return []
-    return [f"Several clusters are running: {', '.join(names)}. Select one with -c. The default is the newest"]
+    running = f"Several clusters are running: {', '.join(names)}"
+    return [f"{running}. Select one with -c. The default is the newest. For another, add a flag such as -c {names[0]}"]
 
 
 def _title(error: BaseException, message: str) -> str:

@@ -298,9 +298,9 @@ def test_start_again_says_if_the_store_is_left_out(shell: InteractiveShell, tmp_
 
 def test_start_again_says_that_the_previous_cluster_was_replaced(shell: InteractiveShell):
     assert "stopped" not in printed(shell, "%mpreg start 1;")
-    assert "The cluster 'notebook' was stopped and replaced. Its functions were removed." in printed(
-        shell, "%mpreg start 1;"
-    )
+    text = printed(shell, "%mpreg start 1;")
+    assert "The cluster 'notebook' was stopped and replaced." in text
+    assert "register them again" in text
     assert "stopped" not in printed(shell, "%mpreg start 1 --name other --as other;")
     assert len(running_clusters()) == 2
 

@@ -88,7 +88,7 @@ class CacheCheck:
         count, differing = len(self.same) + len(self.different), len(self.different)
         if not count:
             return "no step was checked"
-        verb = "differs" if differing == 1 else "differ"
+        verb = "differs" if 1 in (differing, count) else "differ"
         return f"{differing:,} of {counted(count, 'checked step')} {verb} from the cache"
 
     def __repr__(self) -> str:
@@ -158,9 +158,10 @@ def check_cache(cluster: Starter, workflow: Workflow, sample: float | None, time
     if steps:
         notes = {name: record.steps[name].cache or CacheNote() for name in steps}
         ran_s = sum(note.ran_s or 0.0 for note in notes.values())
+        verb = "runs" if len(steps) == 1 else "run"
         terminal.say(
-            f"Checking the cache: the functions of {counted(len(steps), 'step')} really run again, with all their "
-            f"effects. They took {duration(ran_s)} in all"
+            f"Checking the cache: {counted(len(steps), 'step')} really {verb} again, with all side effects. "
+            f"That took {duration(ran_s)} the first time"
         )
         _compute(cluster, check, cached, steps, notes, timeout)
         if any(note.written for note in notes.values()):
