@@ -189,7 +189,8 @@ class ParallelRun:
 
     def _send(self, *, may_read: bool) -> None:
         if self.dispatcher is None:
-            self._nodes.executor()  # First, so that new nodes import while this process does.
+            if self._nodes.state is NodeState.ABSENT:
+                self._nodes.executor()  # First, so that new nodes import while this process does.
             # This imports the client, which a loop without nodes does not need.
             from .dispatch import Dispatcher
 
