@@ -159,6 +159,11 @@ def should_read_ahead(costs: Costs, nodes: NodeState) -> bool:
     return not should_return(costs) and (is_cheap or decide(costs, nodes) is not Decision.STAY)
 
 
+def can_read_blindly(costs: Costs) -> bool:
+    """The same before the first iteration. Large items are only worth their copies if the work is known to be long."""
+    return costs.notebook_s < max(FIRST_BATCH_S, costs.work_s)
+
+
 def bottleneck(costs: Costs) -> Bottleneck | None:
     """Return why a loop stays in the notebook. None: it has too little work left, or it need not stay."""
     ideal = Costs(costs.left, costs.slots, costs.processors, costs.work_s, costs.busy)

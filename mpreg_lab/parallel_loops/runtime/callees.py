@@ -16,6 +16,7 @@ from mpreg_lab import runtime
 from mpreg_lab.parallel_loops.analysis.accesses import is_own_function
 from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop
 
+from .meter import Stopwatch
 from .options import CellOptions
 
 _MOST_CALLS = 20
@@ -112,6 +113,7 @@ class Callees:
         known.calls += 1
         return known.calls > _MOST_CALLS and not self._options.asks_for_nodes
 
+    @Stopwatch.all_paused()
     def _examine(self, function: FunctionType) -> _Known:
         code = function.__code__
         known = _Known(code)

@@ -119,6 +119,7 @@ class Loop:
             return self.enclosing()
         return self.enclosing().for_comprehension({**self._private, ADD: self.values})
 
+    @Stopwatch.all_paused()
     def begins_in_parallel(self) -> bool:
         """Decide before the first iteration. If the answer is yes, a parallel run can begin."""
         return self._follow(self.reason is None and self.planner.begins_in_parallel())
@@ -129,6 +130,7 @@ class Loop:
         self.logbook.is_detailed &= self.reason is None or self.has_used_nodes
         self._stopwatch = Stopwatch()
 
+    @Stopwatch.all_paused()
     def goes_parallel_after_stretch(self, item: Any) -> bool:
         """Decide after these iterations, of which this is an item. If the answer is yes, a parallel run can begin."""
         planner = self.planner

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 from mpreg_lab import runtime
@@ -24,13 +26,30 @@ _PASSES_PER_ITEM = 6
 class Stopwatch:
     """Begins when it is created."""
 
+    _all_pauses_s = 0.0
+
     def __init__(self) -> None:
         self._began_s = runtime.monotonic()
         self._processor_s = runtime.process_time()
+        self._earlier_pauses_s = Stopwatch._all_pauses_s
 
     def read(self) -> tuple[float, float]:
         """Return the time so far, and the processor time of this process in it."""
-        return runtime.monotonic() - self._began_s, runtime.process_time() - self._processor_s
+        paused_s = Stopwatch._all_pauses_s - self._earlier_pauses_s
+        duration_s = runtime.monotonic() - self._began_s
+        processor_s = runtime.process_time() - self._processor_s
+        return max(0.0, duration_s - paused_s), max(0.0, processor_s - paused_s)
+
+    @staticmethod
+    @contextmanager
+    def all_paused() -> Iterator[None]:
+        """Keep our own time out of the measurements. An outer loop would take it for work that nodes can share."""
+        earlier_s = Stopwatch._all_pauses_s
+        began_s = runtime.monotonic()
+        try:
+            yield
+        finally:
+            Stopwatch._all_pauses_s = earlier_s + (runtime.monotonic() - began_s)  # This includes nested pauses.
 
 
 class Mean:

@@ -181,8 +181,8 @@ class ParallelRun:
     def _is_worth_reading(self) -> bool:
         """Whether to stay ahead of the notebook. Otherwise, the run ends with the iterations that have been read."""
         costs = self._costs()
-        if not self._ran_here:  # Large items are only worth their copies if the work is known to be long.
-            return costs.notebook_s < max(policy.FIRST_BATCH_S, costs.work_s)
+        if not self._ran_here:
+            return policy.can_read_blindly(costs)
         # The loop can only ask the policy again after a whole item of the outermost level.
         least_s = policy.LONG_ITERATION_S if len(self._prepared.levels) == 1 else _BRIEFEST_INNER_S
         return costs.work_s >= least_s and policy.should_read_ahead(costs, self._nodes.state)

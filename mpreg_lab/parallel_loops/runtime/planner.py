@@ -17,7 +17,7 @@ from mpreg_lab.parallel_loops.analysis.liveness import bound_by
 from mpreg_lab.parallel_loops.analysis.rewriting import has_plain_targets, levels_of
 from mpreg_lab.parallel_loops.analysis.stages import Origin
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext
-from mpreg_lab.parallel_loops.policy import Bottleneck, Costs, Decision
+from mpreg_lab.parallel_loops.policy import Bottleneck, Costs, Decision, NodeState
 from mpreg_lab.parallel_loops.reasons import Cause, Reason, unreadable
 from mpreg_lab.parallel_loops.scope import Scope
 from mpreg_lab.support.frames import importing_much
@@ -123,7 +123,7 @@ class Planner:
                 return True
             if left > 1 or last.work_s < policy.LONG_ITERATION_S:
                 return False
-        elif last is not None and policy.should_return(self._costs()):
+        elif last is not None and not policy.should_read_ahead(self._costs(), self._nodes.state):
             return False
         return self._prepare_blindly(cost)
 
@@ -162,6 +162,9 @@ class Planner:
         """Whether the first item of a generator may be copied and compared before any work is measured."""
         limit_s = policy.BLIND_BUDGET_S / PASSES_TO_PREPARE
         self.meter.item_pass_s = item_pass_s(items)
+        costs = self._costs()
+        if self._nodes.state is NodeState.ABSENT and not policy.can_read_blindly(costs):
+            return False  # The notebook would run this iteration alone anyway.
         return self.meter.item_pass_s <= limit_s
 
     # --- later ---

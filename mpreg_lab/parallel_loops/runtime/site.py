@@ -24,6 +24,7 @@ from . import history, tables
 from .callees import Callees
 from .items import Sources
 from .loop import Loop, Nest
+from .meter import Stopwatch
 from .options import CellOptions
 
 if TYPE_CHECKING:
@@ -321,6 +322,7 @@ class Site:
 
     # --- for both ---
 
+    @Stopwatch.all_paused()
     def _begin(self, frame: FrameType, node: Any, sources: Sources, private: dict[str, Any] | None = None) -> Loop:
         self._began_s = runtime.monotonic()
         nests = self._cell.nests

@@ -2,6 +2,7 @@
 
 import inspect
 import itertools
+import os
 import weakref
 from unittest import mock
 
@@ -10,7 +11,7 @@ import pytest
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.analysis.rewriting import CLOCK
-from mpreg_lab.parallel_loops.runtime import dispatch, loop, planner, prefetch, site
+from mpreg_lab.parallel_loops.runtime import callees, dispatch, loop, planner, prefetch, site
 from mpreg_lab.support.frames import without_collections
 from mpreg_lab.values.comparing import snapshots
 
@@ -361,3 +362,37 @@ def test_no_item_is_lost_if_memory_runs_out_while_a_batch_is_formed(notebook, mo
 
     assert (seen.error, notebook.shell.user_ns.get("found")) == (None, list(range(20)))
     assert seen.here > 0
+
+
+@pytest.mark.parametrize(
+    ("owner", "name"),
+    [
+        (callees.Callees, "_rewritten"),
+        (planner.Planner, "__init__"),
+        (planner.Planner, "begins_in_parallel"),
+        (planner.Planner, "goes_parallel"),
+    ],
+)
+def test_the_time_for_watching_inner_loops_does_not_count_as_work(notebook, clock, monkeypatch, owner, name):
+    clock.step_s = 1
+    original = getattr(owner, name)
+    monkeypatch.setattr(owner, name, lambda *args: (os.times(), original(*args))[1])  # This moves the clock.
+    notebook.begin("def f(i):\n  return sum(abs(k) for k in range(100))")
+
+    with mock.patch.object(planner.Planner, "_prepare", return_value=False) as prepare:
+        seen = notebook.run("%%mpreg_parallel\nfound = [f(i) for i in range(100)]")
+
+    assert (seen.error, prepare.call_count) == (None, 0)
+
+
+@pytest.mark.parametrize(("megabytes", "runs"), [(15, 1), (18, 0)])
+def test_without_nodes_large_items_of_a_generator_wait_for_a_measurement(notebook, clock, monkeypatch, megabytes, runs):
+    monkeypatch.setattr(loop.Nodes, "state", policy.NodeState.ABSENT)
+    clock.step_s = 0.15
+    notebook.begin(f"def scans():\n  for _ in range(3):\n    yield np.zeros({megabytes} * 125_000)")
+    cell = "%%mpreg_parallel\nfound = [slow(len(scan)) for scan in scans()]"
+
+    with mock.patch.object(loop.Loop, "begin_run", autospec=True, side_effect=loop.Loop.begin_run) as begin_run:
+        first, second = notebook.run(cell), notebook.run(cell)
+
+    assert (first.here, second.here, begin_run.call_count) == (3, 3, runs)
