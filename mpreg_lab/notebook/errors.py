@@ -167,7 +167,7 @@ def _elsewhere(error: BaseException) -> list[str]:
     if len(names) < 2 or not isinstance(error, (RoutingError, UnknownNodeError)):
         return []
     running = f"Several clusters are running: {', '.join(names)}"
-    return [f"{running}. Select one with -c. The default is the newest. For another, add a flag such as -c {names[0]}"]
+    return [f"{running}. Select one with -c. The default is the newest. Example: -c {names[0]}"]
 
 
 def _title(error: BaseException, message: str) -> str:

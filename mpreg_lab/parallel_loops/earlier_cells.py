@@ -77,7 +77,7 @@ def known_seeds(namespace: Mapping[str, Any]) -> set[str]:
 
 
 def observed_seeds() -> set[str]:
-    """The same without the hints from texts."""
+    """The same, without reading any further text."""
     found = set(_seeded)
     for name, generator in GLOBAL_GENERATORS.items():
         module = imported(name)

@@ -20,7 +20,7 @@ _RUN_OVERHEAD_S = 0.03
 _START_OVERHEAD_S = 0.45
 """What starting a cluster costs the notebook itself. It runs iterations during the rest of the start."""
 _MARGIN = 2
-"""On a slow or busy machine, our costs are so many times their estimates."""
+"""On a slow or busy machine, our costs are this many times their estimates."""
 LEAST_GAIN = 0.15
 """The share of its time that a loop must be expected to save. Work runs slower when all processors are busy."""
 _INVESTMENT = 0.1

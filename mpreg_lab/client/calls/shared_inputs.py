@@ -4,9 +4,9 @@ Such calls should get the caller's own objects, but also each item as it was whe
 is copied when it is read. Before the calls begin, the original replaces the copy if it has not changed. With a buffer,
 the iterator then pauses until those calls have ended, because it could change an item during its call.
 
-A call may itself wait for a later item, so the pause has a time limit. After it, reads overlap the calls, and a change
-can come from either side. What the iterator has done so far then decides: if it has changed an item, all calls get
-copies. Otherwise they get the originals, and a warning appears if one of these changes during a read.
+A call may itself wait for a later item, so the pause has a time limit. After it, some reads overlap the calls, and a
+change can come from either side. What the iterator has done so far then decides: if it has changed an item, these
+calls get copies. Otherwise they get the originals, and one warning appears if a read leaves one of these changed.
 """
 
 from __future__ import annotations
@@ -20,6 +20,9 @@ from mpreg_lab.support.deprecation import warn_caller
 from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.copies.copying import owns_parts
 from mpreg_lab.values.copies.reducers import CopyWarning
+
+_BACKOFF = 8
+"""Each pause that expires lets this many times as many reads overlap as the one before."""
 
 
 class _Read(NamedTuple):
@@ -43,7 +46,6 @@ class Originals:
 
     Attributes:
         recent: The latest objects by their ids, each with the copy that is used again if it has not changed.
-        overlaps: Whether the iterator continues even while calls use objects that it may hold.
     """
 
     def __init__(self) -> None:
@@ -51,7 +53,9 @@ class Originals:
         self._originals: dict[int, Any] = {}
         self._copies: list[tuple[Any, int, bytes]] = []
         """Each copy, with the id of its original and the digest that the original had at that time."""
-        self.overlaps = False
+        self._overlapping_reads = 0
+        """How many further reads may overlap calls that use objects which the iterator may hold."""
+        self._expired_pauses = 0
         self._changes_items = False
         """Whether the iterator is known to change what it has yielded."""
         self._reads: deque[_Read] = deque()
@@ -64,12 +68,17 @@ class Originals:
     @property
     def pauses_iterator(self) -> bool:
         """Whether the next read should wait until all calls have ended."""
-        return not self.overlaps and any(read.is_held for read in self._reads)
+        return not self._overlapping_reads and any(read.is_held for read in self._reads)
 
     @property
     def needs_copies(self) -> bool:
         """Whether a yielded object is copied and passed to `note`. Otherwise, it is passed to `lend`."""
-        return not self.overlaps or self._changes_items
+        return not self._overlapping_reads or self._changes_items
+
+    def end_pause(self) -> None:
+        """Let the next reads overlap the calls. One slow call ends only one pause, and calls that wait end few."""
+        self._overlapping_reads = _BACKOFF**self._expired_pauses
+        self._expired_pauses += 1
 
     def note(self, copy: Any, original: Any) -> None:
         """Note a copy that was just made."""
@@ -96,7 +105,7 @@ class Originals:
         """Same as `restored`, for a refill that ends before the position `stop`. Returns a flat list."""
         self.recent.clear()  # Its references would count.
         is_held = not owns_parts(self._originals)
-        as_copies = {key for _, key, _ in self._copies} if self.overlaps else self._changed()
+        as_copies = {key for _, key, _ in self._copies} if self._overlapping_reads else self._changed()
         if as_copies and len(calls) > 1:
             # The iterator has had no chance to change its last item. Expect the same as for the one before.
             keys = {id(copy): key for copy, key, _ in self._copies}
@@ -108,6 +117,7 @@ class Originals:
             lent = {key: original for key, original in self._originals.items() if is_held and key not in as_copies}
             copies = [(copy, fingerprint(copy).digest) for copy, key, _ in self._copies if key in as_copies]
             self._reads.append(_Read(stop, is_held, lent, copies))
+        self._overlapping_reads = max(0, self._overlapping_reads - 1)
         self._check_exposed()
         return self._restored(list(chain.from_iterable(calls)), as_copies)
 
@@ -131,7 +141,7 @@ class Originals:
         exposed, self._exposed = self._exposed, {}
         if _has_any_changed(exposed.values()):
             self._has_warned_of_overlap = True
-            self.overlaps = False  # The call that ended the pause may only have been slow.
+            self._overlapping_reads = 0  # The call that ended the pause may only have been slow.
             warn_caller(
                 "with share_values=True and buffersize, an item changed while both the iterator and calls were "
                 "running. If the iterator changed it, the results of those calls may be wrong. Yield a new object "

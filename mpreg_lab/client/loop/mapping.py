@@ -623,7 +623,7 @@ class Mapping:
         began_s = runtime.monotonic()
         if self._can_refill() and not self.progress.wait(step, step.ended, self._pause_s()):
             # The iterator is paused, and the call may be waiting for a later item.
-            self._originals.overlaps = True
+            self._originals.end_pause()
             began_s = runtime.monotonic()
             if self._can_refill():  # A call may have failed meanwhile.
                 self._fill_buffer()

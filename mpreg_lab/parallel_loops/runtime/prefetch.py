@@ -209,6 +209,9 @@ class Prefetcher:
             began_s = runtime.thread_time()
             try:
                 iteration = self._next()
+            except Exception as error:  # noqa: BLE001  # The contexts would assign to it, which a frozen one refuses.
+                self.error = error
+                return None
             finally:
                 self.source_s += runtime.thread_time() - began_s
                 self.last_words = printed.getvalue()

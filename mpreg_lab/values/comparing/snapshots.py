@@ -8,14 +8,13 @@ from __future__ import annotations
 import ctypes
 import gc
 from array import array
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from contextvars import ContextVar
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import chain, compress, islice
 from typing import Any, Generic, NamedTuple, TypeVar
-
-from mpreg_lab import runtime
 
 from .hashing import digest_of
 
@@ -28,7 +27,7 @@ _IN_SNAPSHOTS = LEAVES | CONTAINERS
 _MANY_ITEMS, _LONG_TEXT = 100, 100_000
 """Reading less takes no longer than a comparison with a snapshot."""
 LONG = 1000
-"""Reading a container with fewer items usually takes less than a millisecond."""
+"""Reading a container with fewer items usually takes less than a millisecond. At least `_MANY_ITEMS`."""
 _TEXTS = frozenset((str, bytes))
 _POINTER_BYTES = ctypes.sizeof(ctypes.c_void_p)
 
@@ -134,11 +133,13 @@ class SharedWalks:
     @contextmanager
     def in_use(self) -> Iterator[None]:
         """In this context, a container counts as it was at its first walk. So never look for changes in it."""
-        outer, _in_thread.walks = _in_thread.walks, self
+        holder = [self]
+        token = _walks.set(holder)
         try:
             yield
         finally:
-            _in_thread.walks = outer
+            holder.clear()  # Tasks that were started meanwhile have copies of the context.
+            _walks.reset(token)
 
     def of(self, container: Any) -> PlainData | None:
         """See `plain_data`."""
@@ -147,18 +148,12 @@ class SharedWalks:
         return self._known[id(container)][1]
 
 
-class _InThread(runtime.local):
-    """A context variable would stay set in the tasks that were started meanwhile."""
-
-    walks: SharedWalks | None = None
-
-
-_in_thread = _InThread()
+_walks: ContextVar[Sequence[SharedWalks]] = ContextVar("mpreg_shared_walks", default=())
 
 
 def shared_walks_for(container: Any) -> SharedWalks | None:
     """Return those that are in use, if a container is long."""
-    return _in_thread.walks if len(container) >= LONG else None
+    return next(iter(_walks.get()), None) if len(container) >= LONG else None
 
 
 def plain_data(container: Any) -> PlainData | None:

@@ -68,3 +68,16 @@ def test_a_warning_says_that_the_generator_changed_the_item_of_a_waiting_call(sh
         list(sharing.map(lambda job: wait_for_next(job[0]), reusing(7), buffersize=2, timeout=TIMEOUT_S))
 
     assert len(warned) == 1
+
+
+def test_the_generator_pauses_again_after_one_call_has_waited(sharing):
+    def work(job):
+        if job[0] in (1, 2):
+            wait_for_each_other.wait(TIMEOUT_S)
+        return job[1]["state"][0]
+
+    wait_for_each_other = threading.Barrier(2)
+
+    found = list(sharing.map(work, reusing(50), buffersize=2, timeout=TIMEOUT_S))
+
+    assert found == [0] * 50 + list(range(50, COUNT))

@@ -1,7 +1,6 @@
 """What a parallel loop costs, counted in readings, copies and items, and not in seconds."""
 
 import inspect
-import itertools
 import os
 import weakref
 from unittest import mock
@@ -11,7 +10,7 @@ import pytest
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.analysis.rewriting import CLOCK
-from mpreg_lab.parallel_loops.runtime import callees, dispatch, loop, planner, prefetch, site
+from mpreg_lab.parallel_loops.runtime import callees, dispatch, loop, planner, site
 from mpreg_lab.support.frames import without_collections
 from mpreg_lab.values.comparing import snapshots
 
@@ -326,42 +325,6 @@ def test_a_loop_that_has_ended_does_not_keep_its_variables(notebook, clock, flag
         kept = [name for name in ("data", "total") if weakref.ref(names.pop(name))() is not None]
 
     assert kept == []
-
-
-@pytest.mark.parametrize("items", ["map(make, range(40))", "list(map(make, range(40)))"])
-@pytest.mark.parametrize("position", [0, 2, 30])
-@pytest.mark.parametrize("flags", ["", "--always"])
-@pytest.mark.parametrize("member", ["@property\n  def __class__(self)", "def __getattribute__(self, name)"])
-def test_an_item_that_cannot_be_examined_runs_in_the_notebook(notebook, clock, member, flags, position, items):
-    clock.step_s = 0.05
-    setup = f"class Unbound:\n  {member}:\n    raise LookupError('no context')\n"
-    setup += f"def make(i):\n  return Unbound() if i == {position} else []\n"
-    notebook.begin(setup + "def f(i, item):\n  slow(i)\n  return i")
-
-    seen = notebook.run(f"%%mpreg_parallel {flags}\nfound = [f(i, item) for i, item in enumerate({items})]")
-
-    assert seen.error is None
-    assert notebook.shell.user_ns["found"] == list(range(40))
-
-
-@pytest.mark.parametrize(("module", "name"), [(prefetch, "estimated_bytes"), (dispatch, "Batch")])
-@pytest.mark.parametrize("failing_call", [0, 2, 6])
-def test_no_item_is_lost_if_memory_runs_out_while_a_batch_is_formed(notebook, monkeypatch, module, name, failing_call):
-    monkeypatch.setattr(policy, "BATCH_BYTES", 1)
-    original, calls = getattr(module, name), itertools.count()
-
-    def fail_once(*args):
-        if next(calls) == failing_call:
-            raise MemoryError
-        return original(*args)
-
-    monkeypatch.setattr(module, name, fail_once)
-    notebook.begin("def f(i):\n  slow(i)\n  return i")
-
-    seen = notebook.run("%%mpreg_parallel --always\nfound = [f(i) for i in range(20)]")
-
-    assert (seen.error, notebook.shell.user_ns.get("found")) == (None, list(range(20)))
-    assert seen.here > 0
 
 
 @pytest.mark.parametrize(

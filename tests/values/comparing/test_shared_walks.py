@@ -1,5 +1,6 @@
 """A shared walk must not change any fingerprint, because later checks make theirs without it."""
 
+import contextvars
 import random
 
 import pytest
@@ -40,6 +41,8 @@ def test_only_the_walks_of_long_containers_are_shared_and_only_in_their_context(
 
     with SharedWalks().in_use():
         assert (plain_data(rows) is plain_data(rows)) is is_shared
+        of_task = contextvars.copy_context()
     rows[0].append(object())
 
     assert plain_data(rows) is None
+    assert of_task.run(plain_data, rows) is None
