@@ -80,9 +80,6 @@ class GrowingRun(OpenRun):
             raise
         runtime.Thread(target=self._grow, name="mpreg-growth", daemon=True).start()
 
-    def __repr__(self) -> str:
-        return self._text("Run")  # This class is not public.
-
     def cancel(self) -> None:
         """Cancel all steps that have not ended, and start no others."""
         with self.queue.lock:

@@ -72,7 +72,6 @@ def test_the_steps_of_a_fan_out_are_added_when_the_result_is_known(cluster):
     run = grown(cluster, f"{COUNTS}{text}\ntotal, long, doubles", n=3, but=0).wait()
 
     assert isinstance(run, GrowingRun)
-    assert repr(run).startswith("Run(")
     assert run.results == {"total": 6, "long": [2, 3], "doubles": [2, 4, 6]}
     assert (run["counts"], run["counts[1]"], run["parts"][0]) == ([1, 2, 3], 2, [0])
     assert {group.name: len(group.steps) for group in run.record.groups} == {"counts": 3, "long": 2, "doubles": 3}
