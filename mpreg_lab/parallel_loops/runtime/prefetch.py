@@ -211,7 +211,7 @@ class Prefetcher:
                 iteration = self._next()
             except Exception as error:  # noqa: BLE001  # The contexts would assign to it, which a frozen one refuses.
                 self.error = error
-                return None
+                iteration = None
             finally:
                 self.source_s += runtime.thread_time() - began_s
                 self.last_words = printed.getvalue()

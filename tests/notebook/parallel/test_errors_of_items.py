@@ -49,3 +49,13 @@ def test_a_generator_can_raise_an_exception_whose_attributes_are_frozen(notebook
     setup += "def pages():\n  yield from range(3)\n  raise Empty(3)\nout = []"
 
     notebook.compare(setup, "try:\n  for i in pages():\n    out.append(slow(i))\nexcept Empty:\n  out.append(None)")
+
+
+@pytest.mark.parametrize("end", ["return", "raise KeyError"])
+def test_what_a_generator_changes_before_its_end_is_noticed(notebook, end):
+    notebook.begin(f"state = ['open']\nout = []\ndef pages():\n  yield from range(4)\n  close(state)\n  {end}")
+    notebook.run("def close(of):\n  getattr(of, 'ins' + 'ert')(0, 'closed')")
+
+    seen = notebook.run("%%mpreg_parallel --always\nfor i in pages():\n  y = slow(i)\n  out.append(state[0])")
+
+    assert notebook.shell.user_ns["out"] == ["open"] * 4 or "'state'" in seen.said
