@@ -2,6 +2,7 @@
 // The tables of the tab Results, with a row for each item. Python filters and sorts: see view/summaries/item_tables.py.
 
 import { createButton, createTable, element, setText, statusMark } from "./dom.js";
+import { tableText } from "./text.js";
 
 /** @import { ItemPage } from "./run_messages.d.ts" */
 /** @import { RunView } from "./run_view.js" */
@@ -131,7 +132,7 @@ class ItemTable {
     buttons.find((button) => button.textContent === focused)?.focus({ preventScroll: true });
     setText(this.note, page.note);
     this.more.hidden = !page.has_more || this.query.limit >= MOST_ITEMS;
-    this.copied = [columns, ...rows.map((row) => row.texts)].map((texts) => texts.join("\t")).join("\n");
+    this.copied = tableText([columns, ...rows.map((row) => row.texts)]);
   }
 
   /**

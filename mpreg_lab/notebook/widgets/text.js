@@ -87,10 +87,29 @@ export function previewTitle({ type_name, note }) {
 }
 
 /**
- * A preview as it is copied: tables have tabs between columns, as spreadsheets expect.
+ * A preview as it is copied.
  *
  * @param {Preview} preview
  */
 export function previewText({ kind, text, columns, rows }) {
-  return kind === "text" ? text : [columns, ...rows].map((row) => row.join("\t")).join("\n");
+  return kind === "text" ? text : tableText([columns, ...rows]);
+}
+
+/**
+ * A table as it is copied, with tabs between columns, as spreadsheets expect.
+ *
+ * @param {string[][]} rows
+ */
+export function tableText(rows) {
+  return rows.map((row) => row.map(spreadsheetCell).join("\t")).join("\n");
+}
+
+/**
+ * A spreadsheet evaluates a cell that begins like a formula, and removes quotes. An apostrophe marks it as text.
+ *
+ * @param {string} text
+ */
+function spreadsheetCell(text) {
+  const isNegativeNumber = /^-\d+(\.\d+)?(e[+-]?\d+)?$/.test(text);
+  return /^[=+\-@"']/.test(text) && !isNegativeNumber ? `'${text}` : text;
 }

@@ -57,6 +57,15 @@ test("a table is copied with tabs, a text as it is", () => {
   assert.equal(previewText({ kind: "text", text: "a  b" }), "a  b");
 });
 
+test("a copied cell that a spreadsheet would interpret stays text, and a number stays a number", () => {
+  const copied = (cell) => previewText({ kind: "table", columns: [cell], rows: [[cell]] });
+
+  for (const text of ["=A1*2", "+49 30 1234", "+5", "-O2", "-1+2", "-", "-inf", "@home", '"a" b', "'a'"])
+    assert.equal(copied(text), `'${text}\n'${text}`);
+  for (const same of ["-3", "-0.25", "-1e-05", "-1.5e+20", "3", "a=b", "a-b", 'a "b"', ""])
+    assert.equal(copied(same), `${same}\n${same}`);
+});
+
 test("the title of a preview has its size if that is known", () => {
   assert.equal(previewTitle({ type_name: "DataFrame", note: "2 rows" }), "DataFrame, 2 rows");
   assert.equal(previewTitle({ type_name: "int", note: "" }), "int");
