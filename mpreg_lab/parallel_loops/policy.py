@@ -24,9 +24,11 @@ _MARGIN = 2
 LEAST_GAIN = 0.15
 """The share of its time that a loop must be expected to save. Work runs slower when all processors are busy."""
 _INVESTMENT = 0.1
-"""The share of a loop's expected time that may go into its preparation, which is lost if the loop has to stay."""
+"""The share of a cell's time that we may spend beside its gains. A slow loop may use its share in advance."""
 BLIND_BUDGET_S = 0.2
-"""What a preparation may cost before anything is measured. The alternative is to run the first iteration alone."""
+"""The budget of a cell at its start, and the most that one preparation may cost before anything is measured."""
+RESERVE_S = 0.15
+"""A further part of the budget that repeated loops cannot spend, so that a later slow loop is still found."""
 LONG_ITERATION_S = 0.1
 """From this duration on, nodes that become ready do not wait for the end of the notebook's current iteration."""
 
@@ -91,6 +93,7 @@ class Costs:
         prepare_s: Analysing the loop and packing its variables, in the notebook.
         load_s: Loading the variables on one node.
         check_s: Checking them after one batch.
+        spare_s: What is left of the cell's budget.
     """
 
     left: int
@@ -103,6 +106,7 @@ class Costs:
     prepare_s: float = 0.0
     load_s: float = 0.0
     check_s: float = 0.0
+    spare_s: float = BLIND_BUDGET_S
 
     @property
     def in_order_s(self) -> float:
@@ -124,8 +128,10 @@ class Costs:
 
 def decide(costs: Costs, nodes: NodeState) -> Decision:
     """Return what to do with the rest of a loop that runs in the notebook."""
-    if not _gains(costs) or costs.prepare_s > budget_s(costs.in_order_s):
+    if not _gains(costs) or costs.prepare_s > budget_s(costs.in_order_s, costs.spare_s):
         return Decision.STAY
+    if costs.spare_s <= 0 and costs.prepare_s and not _is_worth_start(costs):
+        return Decision.STAY  # The estimates have been wrong in this cell, so a small gain is not worth the risk.
     if nodes is NodeState.READY:
         return Decision.SEND
     if nodes is NodeState.ABSENT and not _is_worth_start(costs):
@@ -175,14 +181,24 @@ def bottleneck(costs: Costs) -> Bottleneck | None:
     return Bottleneck.VARIABLES if decide(costs, NodeState.READY) is Decision.STAY else None
 
 
-def budget_s(in_order_s: float) -> float:
+def spare_s(*, cell_s: float, own_s: float, gained_s: float) -> float:
+    """Return what is left of the budget of a cell.
+
+    Args:
+        cell_s: Its time so far, without ours.
+        gained_s: What its parallel runs have saved. A loss is negative.
+    """
+    return BLIND_BUDGET_S + _INVESTMENT * cell_s + gained_s - own_s
+
+
+def repaid_after_s(spare_s: float) -> float:
+    """Return how long a cell must run as it was written until it has a budget again."""
+    return max(0.0, -spare_s / _INVESTMENT)
+
+
+def budget_s(in_order_s: float, spare_s: float = BLIND_BUDGET_S) -> float:
     """Return what the preparation of a loop with this expected time may cost."""
-    return max(BLIND_BUDGET_S, _INVESTMENT * in_order_s)
-
-
-def unpaid_s(wasted_s: float, since_s: float) -> float:
-    """Return how much of the time that was lost on loops which proved brief still reduces the blind budget."""
-    return max(0.0, wasted_s - _INVESTMENT * since_s)
+    return max(min(BLIND_BUDGET_S, spare_s), _INVESTMENT * in_order_s)
 
 
 def is_few(left: int | None, slots: int) -> bool:

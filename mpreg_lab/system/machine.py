@@ -50,6 +50,20 @@ def _quota(group: Path) -> float:
         return 0.0
 
 
+def queued_s() -> float:
+    """Return how long this thread has been ready to run while others had the processors. 0: the system does not say."""
+    if sys.platform != "linux":
+        return 0.0
+    try:
+        file = os.open("/proc/thread-self/schedstat", os.O_RDONLY)  # `_read_text` takes several times as long.
+        try:
+            return int(os.read(file, 100).split()[1]) / 1e9
+        finally:
+            os.close(file)
+    except (OSError, IndexError, ValueError):
+        return 0.0
+
+
 def usable_memory_bytes(root: Path = Path("/")) -> int | None:
     """Return how much memory the machine and the container allow. None if that is unknown.
 

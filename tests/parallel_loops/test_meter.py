@@ -1,8 +1,11 @@
 """What the measurements of a loop count as evidence."""
 
+from types import SimpleNamespace
+
 import pytest
 
-from mpreg_lab.parallel_loops.runtime.meter import Meter
+from mpreg_lab.parallel_loops.runtime import meter as meter_module
+from mpreg_lab.parallel_loops.runtime.meter import Meter, Stopwatch
 
 
 @pytest.mark.parametrize(
@@ -32,3 +35,25 @@ def test_the_mean_follows_a_jump_that_lasts(slow_stretches, expected_s):
         meter.add_in_notebook(count, duration_s, duration_s)
 
     assert meter.work_s == pytest.approx(expected_s)
+
+
+@pytest.mark.parametrize(("queued_s", "waited_s"), [(0, 0), (3, 0), (0, 3), (3, 2)])
+def test_waiting_for_a_processor_is_neither_work_nor_our_own_time(monkeypatch, queued_s, waited_s):
+    now = SimpleNamespace(wall_s=0, processor_s=0, queued_s=0)
+    clocks = {"process_time": lambda: now.processor_s, "thread_time": lambda: now.processor_s}
+    monkeypatch.setattr(meter_module, "runtime", SimpleNamespace(monotonic=lambda: now.wall_s, **clocks))
+    monkeypatch.setattr(meter_module, "queued_s", lambda: now.queued_s)
+
+    def compute(processor_s):
+        now.processor_s += processor_s
+        now.queued_s += queued_s
+        now.wall_s += processor_s + queued_s
+
+    stopwatch = Stopwatch()
+    compute(1)
+    now.wall_s += waited_s
+    with Stopwatch.all_paused():
+        compute(0.5)
+
+    assert stopwatch.read() == pytest.approx((1 + queued_s + waited_s, 1))
+    assert (stopwatch.undelayed_s(), stopwatch.own_s) == pytest.approx((1 + waited_s, 0.5))

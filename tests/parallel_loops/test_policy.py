@@ -127,8 +127,29 @@ def test_the_batches_behind_a_slow_one_are_limited_in_number_and_in_bytes(batch_
     assert waiting == most
 
 
-def test_lost_preparations_are_paid_off_with_a_tenth_of_the_time():
-    assert [policy.unpaid_s(0.2, since_s) for since_s in (0, 1, 3)] == [0.2, 0.1, 0]
+def test_the_budget_grows_by_a_tenth_of_the_time_and_by_the_gains():
+    def spare_s(cell_s, gained_s):
+        return policy.spare_s(cell_s=cell_s, own_s=0.5, gained_s=gained_s)
+
+    assert [spare_s(0, 0), spare_s(3, 0), spare_s(3, 2), spare_s(3, -2)] == pytest.approx([-0.3, 0, 2, -2])
+    assert [policy.repaid_after_s(-0.3), policy.repaid_after_s(0.3)] == pytest.approx([3, 0])
+
+
+@pytest.mark.parametrize(
+    ("in_order_s", "prepare_s", "spare_s", "expected"),
+    [
+        (1, 0.15, 0.16, Decision.SEND),
+        (1, 0.15, 0.14, Decision.STAY),
+        (0.6, 0.02, 0.01, Decision.SEND),
+        (0.6, 0.02, -0.01, Decision.STAY),
+        (0.6, 0, -0.01, Decision.SEND),
+        (1.2, 0.02, -100, Decision.SEND),
+    ],
+)
+def test_a_loop_needs_the_budget_of_its_cell_unless_it_is_slow(in_order_s, prepare_s, spare_s, expected):
+    costs = Costs(100, slots=2, processors=2, work_s=in_order_s / 100, prepare_s=prepare_s, spare_s=spare_s)
+
+    assert policy.decide(costs, NodeState.READY) is expected
 
 
 @pytest.mark.parametrize(("left", "notebook_s", "expected"), [(4, 0.019, True), (4, 0.021, False), (100, 0.021, True)])

@@ -15,16 +15,15 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.parallel_loops.analysis.accesses import is_own_function
 from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop
+from mpreg_lab.support.frames import is_top_level
 
+from .budget import Budget
 from .meter import Stopwatch
 from .options import CellOptions
 
 _MOST_CALLS = 20
 _PERIOD_S = 0.1
 """A function that is called more often in this time is brief, and runs as it is for the rest of that time."""
-_REWRITING_S = 0.25
-_REWRITING_SHARE = 0.05
-"""Rewriting may take so much processor time, and this share of the cell's time. A large package could take seconds."""
 
 
 @dataclass(slots=True)
@@ -56,6 +55,7 @@ class Callees:
         notebook: dict[str, Any],
         add_site: Callable[[Any], int],
         make_site: Callable[[WrittenLoop], Any],
+        budget: Budget,
     ) -> None:
         self._options = options
         self._notebook = notebook
@@ -65,8 +65,7 @@ class Callees:
         self.refused: dict[CodeType, str] = {}
         self._brief_calls: dict[tuple[int, int], int] = {}
         self._known: dict[int, _Known] = {}
-        self._began_s = runtime.monotonic()
-        self._rewriting_s = 0.0
+        self._budget = budget
 
     def callee(self, called: Any) -> Any:
         """Return what to call instead. For most values, that is the value itself."""
@@ -113,15 +112,24 @@ class Callees:
         known.calls += 1
         return known.calls > _MOST_CALLS and not self._options.asks_for_nodes
 
+    def forget_calls(self) -> None:
+        """Let no function count as brief any more."""
+        for known in self._known.values():
+            known.calls = 0
+
     @Stopwatch.all_paused()
     def _examine(self, function: FunctionType) -> _Known:
         code = function.__code__
         known = _Known(code)
         if is_own_function(function):
-            if self._rewriting_s > _REWRITING_S + _REWRITING_SHARE * (runtime.monotonic() - self._began_s):
+            # A large package could take seconds, but the text of a cell calls few functions.
+            if self._budget.with_reserve_s <= 0 and not _is_called_by_cell():
                 self.refused[code] = "was called after too many other functions"
                 return known
+            stopwatch = Stopwatch()
             known.rewritten = self._rewritten(code)
+            if not stopwatch.has_imports:
+                self._budget.draw(stopwatch.undelayed_s())
         else:
             known.has_tasks = str(function.__globals__.get("__name__")).startswith("sklearn.")
         self._known[id(code)] = known
@@ -131,15 +139,12 @@ class Callees:
         from mpreg_lab.parallel_loops.analysis.functions import NotRewrittenError, rewritten_code
 
         self.refused.pop(code, None)
-        began_s = runtime.thread_time()
         try:
             return rewritten_code(code, lambda loop: self._add_site(self._make_site(loop)), self.number)
         except NotRewrittenError as error:
             self.refused[code] = str(error)
         except RecursionError:
             self.refused[code] = "is nested too deeply"
-        finally:
-            self._rewriting_s += runtime.thread_time() - began_s
         return None
 
 
@@ -156,6 +161,13 @@ def _construct(kind: type, initialise: Callable[..., Any], /, *args: Any, **kwar
     if (returned := initialise(made, *args, **kwargs)) is not None:
         raise TypeError(f"__init__() should return None, not {type(returned).__name__!r}")
     return made
+
+
+def _is_called_by_cell() -> bool:
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None and frame.f_code is not Callees.callee.__code__:
+        frame = frame.f_back
+    return frame is not None and frame.f_back is not None and is_top_level(frame.f_back.f_code)
 
 
 def _is_running(code: CodeType) -> bool:

@@ -11,9 +11,7 @@ from itertools import islice
 from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
-from mpreg_lab import runtime
 from mpreg_lab.cells.reading.scopes import free_names
-from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.analysis.accesses import is_own_function
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.values.inspection.bytecode import mentions
@@ -44,29 +42,6 @@ class Remembered:
     reason: Reason | None = None
 
 
-class Waste:
-    """The time that went into preparing loops which then proved brief. Many small losses must not add up."""
-
-    def __init__(self) -> None:
-        self.clear()
-
-    def clear(self) -> None:
-        """Forget all of it."""
-        self._wasted_s = 0.0
-        self._at_s = 0.0
-
-    @property
-    def unpaid_s(self) -> float:
-        """The part that still counts."""
-        return policy.unpaid_s(self._wasted_s, runtime.monotonic() - self._at_s)
-
-    def add(self, wasted_s: float) -> None:
-        """Note a further loss."""
-        self._wasted_s = self.unpaid_s + wasted_s
-        self._at_s = runtime.monotonic()
-
-
-waste = Waste()
 _remembered: dict[object, Remembered] = {}
 
 
@@ -82,7 +57,6 @@ def remembered(loop: ast.For, variables: Mapping[str, Any], options: CellOptions
 def forget_loops() -> None:
     """Let all loops begin without knowledge of earlier executions."""
     _remembered.clear()
-    waste.clear()
 
 
 def forget_failures() -> None:

@@ -15,6 +15,7 @@ from mpreg_lab.parallel_loops.analysis.division import Division, Stage, lines_in
 from mpreg_lab.view.formats.cells import cells_of
 from mpreg_lab.workflow.loop_log import Cells, LoggedBatch, LoggedIteration, LoopLog, StagedLine, Timings
 
+from .meter import Stopwatch
 from .outcomes import Outcomes, variables_in, variables_of_task
 
 if TYPE_CHECKING:
@@ -83,9 +84,11 @@ class Logbook:
 
     def _watching(self, items: Iterable[Any]) -> Iterator[Any]:
         for item in items:
-            self.begin(variables_in(self._node.target, item))
+            with Stopwatch.all_paused():
+                self.begin(variables_in(self._node.target, item))
             yield item
-            self.end()
+            with Stopwatch.all_paused():
+                self.end()
 
     def end_stretch(self, count: int, wall_s: float, processor_s: float) -> None:
         """Note the number of items in the stretch, and their time."""

@@ -19,6 +19,7 @@ from mpreg_lab.parallel_loops.reasons import Cause, Reason, unreadable
 from mpreg_lab.parallel_loops.scope import Scope
 
 from . import messages
+from .budget import Budget
 from .items import Sources, iterator_of, repeatable
 from .logbook import Logbook
 from .meter import Meter, Stopwatch
@@ -48,6 +49,7 @@ _END: Any = object()
 class Nest:
     """A loop and those inside it. Only one of them says why it runs in order, and none if one of them uses nodes."""
 
+    budget: Budget
     is_explained: bool = False
     has_used_nodes: bool = False
     runs: int = 0
@@ -65,6 +67,7 @@ class Loop:
 
     Attributes:
         reason: Why the rest runs in the notebook.
+        lost_s: The time that its parallel runs have taken beyond that of their iterations.
     """
 
     def __init__(
@@ -98,12 +101,15 @@ class Loop:
         """The mean time of an iteration in the last stretch."""
         self.reason: Reason | None = None
         self.nodes = Nodes(options, globals_)
-        self.planner = Planner(node, options, origin, sources, self._scope, self.nodes)
+        self.planner = Planner(node, options, origin, sources, self._scope, self.nodes, nest.budget)
         self.parallel_run: ParallelRun | None = None
         self.has_used_nodes = False
         self._missing: list[str] = []
         self._began_s = runtime.monotonic()
         self._stopwatch = Stopwatch()
+        """That of the current stretch or parallel run."""
+        self.lost_s = 0.0
+        self._earlier_work_s = 0.0
         self._next_explanation_s = self._began_s + SLOW_S
         self._is_complete = False
         self._over: runtime.Event | None = None
@@ -128,16 +134,19 @@ class Loop:
         """Begin to measure the next `size` iterations in the notebook."""
         self.logbook.begin_stretch()
         self.logbook.is_detailed &= self.reason is None or self.has_used_nodes
+        if self.logbook.is_detailed and self.iteration_s < _STRETCH_S and self._nest.budget.is_spent:
+            self.logbook.is_detailed = False
         self._stopwatch = Stopwatch()
 
     @Stopwatch.all_paused()
     def goes_parallel_after_stretch(self, item: Any) -> bool:
         """Decide after these iterations, of which this is an item. If the answer is yes, a parallel run can begin."""
         planner = self.planner
-        duration_s, processor_s = self._stopwatch.read()
+        wall_s, processor_s = self._stopwatch.read()
+        duration_s = self._stopwatch.undelayed_s()
         count = min(self.size, planner.left or self.size)
         planner.done += count
-        self.logbook.end_stretch(count, duration_s, processor_s)
+        self.logbook.end_stretch(count, wall_s, processor_s)
         planner.meter.add_in_notebook(count, duration_s, processor_s)
         most = max(_MOST_IN_STRETCH, int(_SHARE_IN_STRETCH * planner.done))
         most = min(most, (self.sources.total or sys.maxsize) // _FEWEST_STRETCHES)
@@ -342,6 +351,7 @@ class Loop:
         planner = self.planner
         prepared = planner.prepared
         assert prepared is not None
+        self._stopwatch = Stopwatch()
         if self.nodes.slots < self.nodes.all_slots and not self.has_used_nodes:
             used = f"the loop uses {self.nodes.slots} of {self.nodes.all_slots} processes"
             messages.say(
@@ -356,8 +366,21 @@ class Loop:
         self.logbook.log.has_own_bar |= self.sources.has_bar
         reader = Prefetcher(prepared, iterations, source=source, is_predicted=is_predicted, expected=expected)
         self.parallel_run = ParallelRun(prepared, reader, self.nodes, meter, course)
+        self._earlier_work_s = self._work_s(meter)
         self._nest.runs += 1
         return self.parallel_run
+
+    def _work_s(self, meter: Meter) -> float:
+        """Return the time of the user's code so far, wherever it has run."""
+        log = self.logbook.log
+        return meter.in_notebook_s + log.on_nodes.wall_s + log.in_order_s
+
+    def _settle(self, meter: Meter) -> None:
+        """Add the gain or the loss of a parallel run to the budget of the cell."""
+        gained_s = self._work_s(meter) - self._earlier_work_s - self._stopwatch.undelayed_s()
+        self.lost_s += max(0.0, -gained_s)
+        if gained_s > 0 or not self._stopwatch.has_imports:  # Later runs will not have that cost.
+            self._nest.budget.add(gained_s)
 
     def end_run(self, error: BaseException | None, items: int = 1) -> None:
         """End the parallel run, if there is one, after so many items. The loop goes on in the notebook."""
@@ -368,6 +391,7 @@ class Loop:
             parallel_run.close(error)
         finally:
             self._nest.runs -= 1
+        self._settle(parallel_run.meter)
         planner = self.planner
         if parallel_run.meter is not planner.meter:
             planner.meter.add_inner(parallel_run.meter, items)

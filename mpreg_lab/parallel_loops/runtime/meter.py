@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.policy import Costs
+from mpreg_lab.system.machine import queued_s
 
 _WINDOW_S = 0.5
 """Earlier measurements count as if they had taken at most this long, because iterations can grow and shrink."""
@@ -16,6 +19,8 @@ EVIDENCE_S = 0.02
 """A shorter measurement may be a garbage collection, or a turn of another process."""
 _JUMP = 10
 """Iterations that take so many times as long as the mean, twice in a row, are of another kind."""
+_UNDISTURBED = 0.95
+"""Code that has computed for this share of its time has hardly waited for anything."""
 _ANALYSIS_S = 0.02
 PASSES_TO_PREPARE = 3
 _PASSES_TO_LOAD = 8
@@ -23,33 +28,73 @@ _PASSES_PER_ITEM = 6
 """How often the variables are read to prepare a loop and then to run it on a node, and an item in each place."""
 
 
+class _Pauses(NamedTuple):
+    """The sums of our own time. `own_s` is the processor time without imports, which a kernel only needs once."""
+
+    wall_s: float = 0.0
+    processor_s: float = 0.0
+    own_s: float = 0.0
+
+
 class Stopwatch:
     """Begins when it is created."""
 
-    _all_pauses_s = 0.0
+    _all_pauses = _Pauses()
 
     def __init__(self) -> None:
+        self._queued_s = queued_s()
+        self._modules = len(sys.modules)
+        self._earlier = Stopwatch._all_pauses
         self._began_s = runtime.monotonic()
         self._processor_s = runtime.process_time()
-        self._earlier_pauses_s = Stopwatch._all_pauses_s
 
     def read(self) -> tuple[float, float]:
         """Return the time so far, and the processor time of this process in it."""
-        paused_s = Stopwatch._all_pauses_s - self._earlier_pauses_s
-        duration_s = runtime.monotonic() - self._began_s
-        processor_s = runtime.process_time() - self._processor_s
-        return max(0.0, duration_s - paused_s), max(0.0, processor_s - paused_s)
+        pauses = Stopwatch._all_pauses
+        duration_s = runtime.monotonic() - self._began_s - (pauses.wall_s - self._earlier.wall_s)
+        processor_s = runtime.process_time() - self._processor_s - (pauses.processor_s - self._earlier.processor_s)
+        return max(0.0, duration_s), max(0.0, processor_s)
+
+    def undelayed_s(self) -> float:
+        """Return the time so far as on a quiet machine.
+
+        On a busy one, brief work would seem slow. It would also seem to wait, which promises a gain with any nodes.
+        """
+        duration_s, processor_s = self.read()
+        if processor_s >= _UNDISTURBED * duration_s:
+            return duration_s
+        paused_s = Stopwatch._all_pauses.processor_s - self._earlier.processor_s
+        undelayed_s = runtime.monotonic() - self._began_s - paused_s - (queued_s() - self._queued_s)
+        return min(duration_s, max(processor_s, undelayed_s))
+
+    @property
+    def own_s(self) -> float:
+        """Our own processor time so far, without imports."""
+        return Stopwatch._all_pauses.own_s - self._earlier.own_s
+
+    @property
+    def has_imports(self) -> bool:
+        """Whether a module has been imported so far."""
+        return len(sys.modules) > self._modules
 
     @staticmethod
     @contextmanager
     def all_paused() -> Iterator[None]:
         """Keep our own time out of the measurements. An outer loop would take it for work that nodes can share."""
-        earlier_s = Stopwatch._all_pauses_s
+        earlier = Stopwatch._all_pauses
+        modules = len(sys.modules)
         began_s = runtime.monotonic()
+        processor_began_s = runtime.thread_time()
         try:
             yield
         finally:
-            Stopwatch._all_pauses_s = earlier_s + (runtime.monotonic() - began_s)  # This includes nested pauses.
+            # These include nested pauses.
+            processor_s = runtime.thread_time() - processor_began_s
+            wall_s = runtime.monotonic() - began_s
+            own_s = 0.0 if len(sys.modules) > modules else processor_s
+            Stopwatch._all_pauses = _Pauses(
+                earlier.wall_s + wall_s, earlier.processor_s + processor_s, earlier.own_s + own_s
+            )
 
 
 class Mean:

@@ -223,7 +223,7 @@ class ParallelRun:
         except BaseException as error:
             self._add_notes(error)
             raise
-        self.meter.add_in_notebook(1, *stopwatch.read())
+        self.meter.add_in_notebook(1, stopwatch.undelayed_s(), stopwatch.read()[1])
         self._logbook.add_time_here(1, *stopwatch.read())
         self._logbook.end()
         self._ran_here += 1

@@ -25,6 +25,7 @@ from mpreg_lab.system.machine import free_memory_bytes
 from mpreg_lab.values.comparing.fingerprint import only_references
 
 from . import history
+from .budget import Budget
 from .items import Sources, expected_length, repeatable
 from .meter import PASSES_TO_PREPARE, Meter
 from .nodes import Nodes
@@ -50,11 +51,14 @@ class Planner:
 
     Args:
         scope: Returns the present variables.
+        budget: That of the cell. None: the loop has one of its own.
 
     Attributes:
         done: The number of items so far.
         reason: Why the rest must run in order.
         sends_at_once: See `Course`.
+        is_probably_brief: True: nothing is invested in the loop before its iterations are measured.
+        may_use_reserve: See `Budget.with_reserve_s`.
     """
 
     def __init__(
@@ -65,6 +69,7 @@ class Planner:
         sources: Sources,
         scope: Callable[[], Scope],
         nodes: Nodes,
+        budget: Budget | None = None,
     ) -> None:
         self._node = node
         self._options = options
@@ -78,7 +83,9 @@ class Planner:
         self.prepared: Prepared | None = None
         self.sends_at_once = True
         self._weight: Weight | None = None
-        self._blind_s = 0.0
+        self._budget = budget or Budget()
+        self.is_probably_brief = False
+        self.may_use_reserve = False
         self._has_forgiven = False
 
     @property
@@ -108,6 +115,8 @@ class Planner:
             return False
         if options.always:
             return self._prepare()
+        if self.is_probably_brief and not options.for_each_item:
+            return False
         if not options.for_each_item and not policy.is_few(left, self._nodes.slots):
             return False
         scope = self._scope()
@@ -130,19 +139,19 @@ class Planner:
     def _prepare_blindly(self, cost: Cost) -> bool:
         """Prepare a loop with few items whose duration is not known, if that is cheap. They may all be long."""
         runs_here = self._options.runs_here(self._scope().notebook)
-        budget_s = policy.BLIND_BUDGET_S
+        budget = self._budget
+        budget_s = min(policy.BLIND_BUDGET_S, budget.with_reserve_s if self.may_use_reserve else budget.spare_s)
         if cost is not Cost.HEAVY:
             if self.left is None or runs_here:
                 return False
             budget_s /= 2  # Most such loops are brief, and must leave a budget to the others.
-        budget_s -= history.waste.unpaid_s
         self._weigh(budget_s, [self._node])
         prepare_s = self._costs().prepare_s
         if prepare_s > budget_s:
             self._weight = None  # It includes the items.
             self.meter.variables_pass_s = 0.0
             return False
-        self._blind_s = prepare_s
+        budget.draw(prepare_s)
         if not self._prepare():
             return False
         prepared = self.prepared
@@ -205,7 +214,7 @@ class Planner:
             self.reason = self._memory.reason
             if self.reason is not None:
                 return Decision.STAY
-            budget_s = policy.budget_s(self._costs().in_order_s)
+            budget_s = policy.budget_s(self._costs().in_order_s, self._budget.spare_s)
             if self._weight is None or not self._weight.is_complete:
                 self._weigh(budget_s, self._node.body)
             if items:
@@ -219,7 +228,7 @@ class Planner:
         return decision
 
     def _ask(self) -> Decision:
-        return policy.decide(self._costs(), self._nodes.state)
+        return policy.decide(replace(self._costs(), spare_s=self._budget.spare_s), self._nodes.state)
 
     def _weigh(self, budget_s: float, code: Sequence[ast.AST]) -> None:
         """Estimate the cost of the variables, and how many copies of them fit in memory."""
@@ -379,8 +388,5 @@ class Planner:
 
     def close(self) -> None:
         """Let the next execution know the costs of this one, which has ended without an error."""
-        meter = self.meter
         if "_memory" in vars(self):
-            self._memory.meter = meter
-        if self._blind_s and meter.in_notebook_s + meter.on_nodes_s < policy.BLIND_BUDGET_S:
-            history.waste.add(2 * self._blind_s if meter.on_nodes else self._blind_s)
+            self._memory.meter = self.meter

@@ -12,6 +12,7 @@ from types import CodeType, FrameType, FunctionType, TracebackType
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
+from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.analysis.rewriting import NAMED, WrittenLoop, assigned_by, loop_of_method
 from mpreg_lab.parallel_loops.analysis.stages import ENTRANCE, HAS_ENDED, Origin
 from mpreg_lab.parallel_loops.reasons import Reason
@@ -21,6 +22,7 @@ from mpreg_lab.values.inspection.libraries import imported
 from mpreg_lab.workflow.loop_log import LoopLog
 
 from . import history, tables
+from .budget import Budget
 from .callees import Callees
 from .items import Sources
 from .loop import Loop, Nest
@@ -36,7 +38,7 @@ if TYPE_CHECKING:
 _Comprehension = Callable[[Iterable[Any]], Any]
 
 _TRIALS_IN_FUNCTION = 6
-"""The first calls of a function are often small ones, so its loops are watched in all of these."""
+"""The first calls of a function are often small ones, so its loops are watched in all of these if there is a budget."""
 _SLOW_ITERATION_S = 300e-6
 _SLOW_STRETCH = 32
 _MOST_FOLLOWED = 1000
@@ -61,6 +63,7 @@ class Cell:
         add_site: Adds an object to SITES, and returns its number.
 
     Attributes:
+        resting: The inner loops that have proved brief since the outermost loop began.
         nests: That of each loop that is running, the innermost last.
         has_slow_loop: Whether one of its loops has used nodes, or has said why it does not.
         is_explained: Whether one has said why it runs in order.
@@ -75,7 +78,9 @@ class Cell:
         self.notebook = notebook
         history.forget_failures()
         self._add_site = add_site
-        self.callees = Callees(options, notebook, add_site, self._make_site)
+        self.budget = Budget(is_limited=not options.asks_for_nodes)
+        self.callees = Callees(options, notebook, add_site, self._make_site, self.budget)
+        self.resting: set[Site] = set()
         self.nests: list[Nest] = []
         self.has_slow_loop = False
         self.is_explained = False
@@ -97,6 +102,12 @@ class Cell:
         given = self.options
         options = CellOptions(given.jobs, independent=given.independent, always=given.always, cluster=given.cluster)
         return Site(loop, self, options)
+
+    def look_again(self) -> None:
+        """End all rests after an outermost loop. The next line may give the same functions much more work."""
+        while self.resting:
+            self.resting.pop().brief_until_s = 0.0
+        self.callees.forget_calls()
 
     def count(self, log: LoopLog, line: int) -> None:
         """Note a loop that has used nodes, and has ended."""
@@ -125,6 +136,7 @@ class Site:
         self._sources = Sources()
         self._loop: Loop | None = None
         self._began_s = 0.0
+        self._stopwatch: Stopwatch | None = None
         self.stretch: Iterable[Any] = ()
         self.is_slow = True
         self.values: dict[str, Any] | None = None
@@ -322,11 +334,15 @@ class Site:
 
     # --- for both ---
 
-    @Stopwatch.all_paused()
     def _begin(self, frame: FrameType, node: Any, sources: Sources, private: dict[str, Any] | None = None) -> Loop:
         self._began_s = runtime.monotonic()
+        self._stopwatch = Stopwatch()
+        return self._new_loop(frame, node, sources, private)
+
+    @Stopwatch.all_paused()
+    def _new_loop(self, frame: FrameType, node: Any, sources: Sources, private: dict[str, Any] | None) -> Loop:
         nests = self._cell.nests
-        nests.append(nests[-1] if nests else Nest())
+        nests.append(nests[-1] if nests else Nest(self._cell.budget))
         written = self._written
         notebook = self._cell.notebook
         origin = Origin(frame.f_code.co_filename, written.line, frame.f_code.co_flags & _ANNOTATIONS)
@@ -342,6 +358,12 @@ class Site:
                 self._frame = function
         peek = None if self._frame is None else self._frame.peek
         loop = Loop(node, written.title, self._options, origin, notebook, nests[-1], sources, private, enclosing, peek)
+        is_outermost = len(nests) == 1
+        if not self._brief_executions:
+            loop.planner.may_use_reserve = is_outermost
+        elif not self._options.asks_for_nodes and (not is_outermost or self._cell.budget.is_spent):
+            loop.planner.is_probably_brief = True
+            loop.logbook.is_detailed = False
         loop.logbook.has_tasks = bool(written.library_call)
         if written.obstacle is not None:
             loop.stay(written.obstacle)
@@ -359,8 +381,12 @@ class Site:
         now_s = runtime.monotonic()
         self._cell.is_explained |= nest.is_explained
         self._cell.has_slow_loop |= loop.has_used_nodes or nest.is_explained
-        if not loop.has_used_nodes and not self._options.always:
-            self._rest_if_brief(now_s, loop.planner.done)
+        if not self._cell.nests:
+            self._cell.look_again()
+        if loop.has_used_nodes:
+            self._brief_executions = 0
+        elif not self._options.always:
+            self._rest_if_brief(now_s, loop)
         if error is not None:
             error.with_traceback(_as_in_python(error.__traceback__, self._written))
         if not loop.has_used_nodes and loop.reason is None:
@@ -375,17 +401,25 @@ class Site:
             error.__cause__ = None  # It becomes the context of its cause.
             raise stop.with_traceback(_as_in_python(stop.__traceback__, self._written)) from None
 
-    def _rest_if_brief(self, now_s: float, items: int) -> None:
+    def _rest_if_brief(self, now_s: float, loop: Loop) -> None:
         """Stop watching for a while if the loop had nothing to gain. A cell can have many such, so the rests grow."""
-        took_s = now_s - self._began_s
+        assert self._stopwatch is not None
+        took_s = max(0.0, self._stopwatch.undelayed_s() - loop.lost_s)
         self._brief_executions += 1
         if took_s < _BRIEF_S:
-            trials = 0 if self._written.function is None else _TRIALS_IN_FUNCTION
-            self.brief_until_s = now_s + _REST_S * (self._brief_executions - trials)
-        elif took_s < items * _TINY_ITERATION_S:
-            self.brief_until_s = now_s + _TINY_REST * took_s * (self._brief_executions - 1)
+            trials = 0
+            if self._written.function is not None:
+                trials = 1 if self._cell.budget.is_spent else _TRIALS_IN_FUNCTION
+            rest_s = _REST_S * (self._brief_executions - trials)
+        elif took_s < loop.planner.done * _TINY_ITERATION_S:
+            rest_s = _TINY_REST * took_s * (self._brief_executions - 1)
         else:
             self._brief_executions = 0
+            return
+        if rest_s > 0 and self._cell.nests:
+            rest_s = max(rest_s, policy.repaid_after_s(self._cell.budget.spare_s))
+            self._cell.resting.add(self)
+        self.brief_until_s = now_s + rest_s
 
 
 def _parts_of_values(

@@ -15,6 +15,7 @@ from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import module_of
 
 from .loop import Loop
+from .meter import Stopwatch
 
 _FUNCTION, _ARGS, _KWARGS, _NAMED = "applied_function", "applied_args", "applied_kwargs", "with_group_name"
 
@@ -110,9 +111,11 @@ def in_loop(function: Callable[..., Any], call: Applied, loop: Loop, private: di
     called = function
 
     def logged(item: Any, /, *args: Any, **kwargs: Any) -> Any:
-        loop.logbook.begin(call.variables_for(item))
+        with Stopwatch.all_paused():
+            loop.logbook.begin(call.variables_for(item))
         result = function(item, *args, **kwargs)
-        loop.logbook.end([result])
+        with Stopwatch.all_paused():
+            loop.logbook.end([result])
         return result
 
     def each(item: Any, /, *args: Any, **kwargs: Any) -> Any:

@@ -1,0 +1,88 @@
+"""All loops of a cell share one budget for our own time, and a slow loop does not depend on it."""
+
+import os
+from unittest import mock
+
+import pytest
+
+from mpreg_lab.parallel_loops.analysis.rewriting import CLOCK
+from mpreg_lab.parallel_loops.runtime import callees, loop, planner, site
+
+SETUP = """
+def brief(i):
+    return abs(i)
+def each(function, count):
+    found = []
+    for i in range(count):
+        found.append(function(i))
+    return found
+def later():
+    return [slow(i) for i in range(40)]
+"""
+BRIEF_LOOPS = "t = 0\nfor k in range(30):\n  t = t + sum(each(brief, 2 + t % 2))\n"
+
+
+@pytest.fixture
+def costing(notebook, clock, monkeypatch):
+    """Lets each call of one of our methods take 0.12 s, as one of `slow` does. Returns the list of its calls."""
+    clock.step_s = 0.12
+    monkeypatch.setattr(site, "runtime", clock)
+    notebook.begin(SETUP)
+    notebook.run("%%mpreg_parallel\neach(slow, 8), each(brief, 2)")  # Imports are not charged.
+    notebook.begin(SETUP)
+    monkeypatch.setitem(notebook.shell.user_ns, CLOCK, clock.monotonic)
+
+    def make_costly(owner, name):
+        calls = []
+        original = getattr(owner, name)
+
+        def costly(*args):
+            calls.append(os.times())  # This moves the clock.
+            return original(*args)
+
+        monkeypatch.setattr(owner, name, costly)
+        return calls
+
+    return make_costly
+
+
+def test_the_preparations_of_different_brief_loops_share_the_budget(notebook, costing):
+    prepared = costing(planner.Planner, "_prepare")
+
+    seen = notebook.run("%%mpreg_parallel\n" + "".join(f"[brief(i + {n}) for i in range(3)]\n" for n in range(30)))
+
+    assert seen.error is None
+    assert 2 <= len(prepared) <= 10
+
+
+@pytest.mark.parametrize(("flags", "is_limited"), [("", True), ("--always", False)])
+def test_rewriting_is_charged_to_the_budget_unless_a_flag_asks_for_nodes(notebook, costing, flags, is_limited):
+    notebook.run("def f0(): pass\n" + "".join(f"def f{n + 1}(): f{n}()\n" for n in range(20)))
+    rewritten = costing(callees.Callees, "_rewritten")
+
+    notebook.run(f"%%mpreg_parallel {flags}\nf20()")
+
+    assert len(rewritten) < 6 if is_limited else len(rewritten) == 21
+
+
+@pytest.mark.parametrize(("is_spent", "expected"), [(False, 7), (True, 2)])
+def test_a_brief_loop_is_watched_less_often_when_the_budget_is_spent(notebook, costing, is_spent, expected):
+    if is_spent:
+        costing(planner.Planner, "__init__")
+
+    with mock.patch.object(site.Site, "begin", autospec=True, side_effect=site.Site.begin) as begin:
+        notebook.run(f"%%mpreg_parallel\n{BRIEF_LOOPS}")
+
+    assert begin.call_count - 1 == expected
+
+
+@pytest.mark.parametrize("line", ["[slow(i) for i in range(40)]", "each(slow, 40)", "later()", "[later(), t][0]"])
+def test_a_slow_loop_becomes_parallel_after_brief_loops_have_spent_the_budget(notebook, costing, line):
+    costing(planner.Planner, "__init__")
+
+    with mock.patch.object(loop.Loop, "begin_run", autospec=True, side_effect=loop.Loop.begin_run) as begin_run:
+        seen = notebook.run(f"%%mpreg_parallel\n{BRIEF_LOOPS * 3}found = {line}")
+
+    assert notebook.shell.user_ns["found"] == [i * 37 % 11 / 7 for i in range(40)]
+    assert begin_run.call_args.args[0].has_used_nodes
+    assert seen.here < 30
