@@ -48,11 +48,13 @@ class Completion(NamedTuple):
 class Completions(NamedTuple):
     """Words that may replace the last `length` characters before the cursor.
 
-    Without words, IPython suggests nothing either.
+    Attributes:
+        with_python: Whether IPython adds what it suggests in a plain cell.
     """
 
     length: int
     words: tuple[Completion, ...] = ()
+    with_python: bool = False
 
 
 # --- names --------------------------------------------------------------------------------------------------------
@@ -144,6 +146,9 @@ def _soon(ask: Callable[[], Iterable[T]]) -> tuple[T, ...]:
 
 # --- in a workflow cell -------------------------------------------------------------------------------------------
 
+_OF_VARIABLES = ("statement", "instance")
+"""The kinds of the completions for steps and variables."""
+
 
 def complete_cell(text: str, cursor: int, known: KnownNames) -> Completions | None:
     """The words that fit at the cursor of a workflow cell, without its first line.
@@ -158,7 +163,11 @@ def complete_cell(text: str, cursor: int, known: KnownNames) -> Completions | No
         return _in_string(text, cursor, place, place.string, known)
     start, _ = _word_at(text, cursor)
     words = _in_code(text, start, cursor, place, known)
-    return None if words is None else _fitting(text[start:cursor], words)
+    if words is None:
+        return None
+    # Before the first letter, hundreds of built-in names would bury the few words that only we know.
+    stands_alone = start == cursor and any(word.kind not in _OF_VARIABLES for word in words)
+    return _fitting(text[start:cursor], words)._replace(with_python=not stands_alone)
 
 
 def _in_string(text: str, cursor: int, place: _Place, start: int, known: KnownNames) -> Completions | None:
@@ -174,7 +183,8 @@ def _in_string(text: str, cursor: int, place: _Place, start: int, known: KnownNa
     elif option == "resources" or place.takes_resources:
         words = _words(known.resources, "resource")
     close = "" if text.startswith(place.quote, cursor) else place.quote
-    return _fitting(text[start:cursor], [word._replace(text=word.text + close) for word in words])
+    found = _fitting(text[start:cursor], [word._replace(text=word.text + close) for word in words])
+    return found._replace(with_python=not words)  # IPython completes paths, and the fields of an f-string.
 
 
 def _in_code(text: str, start: int, cursor: int, place: _Place, known: KnownNames) -> list[Completion] | None:

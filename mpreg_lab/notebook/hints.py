@@ -1,6 +1,6 @@
 """Install the completion (Tab) and the descriptions (Shift-Tab) of `completion.py` in IPython.
 
-The matcher for Tab has the highest priority, and IPython skips its other matchers where this one has an answer. The
+The matcher for Tab has the highest priority, so it can tell IPython to skip the others where Python makes no sense. The
 kernel looks up names without the cell around them, so its `do_inspect` is wrapped for Shift-Tab.
 """
 
@@ -57,9 +57,11 @@ class Hints:
             found = complete(self._shell, context.full_text, cursor)
         if found is None:
             return {"completions": [], "matched_fragment": "", "suppress": False}
-        words = _Exclusive(SimpleCompletion(word.text, type=word.kind) for word in found.words)
+        words = [SimpleCompletion(word.text, type=word.kind) for word in found.words]
         fragment = context.full_text[cursor - found.length : cursor]
-        return {"completions": words, "matched_fragment": fragment, "suppress": True, "ordered": True}
+        if found.with_python:
+            return {"completions": words, "matched_fragment": fragment, "suppress": False, "ordered": True}
+        return {"completions": _Exclusive(words), "matched_fragment": fragment, "suppress": True, "ordered": True}
 
     def _do_inspect(self, code: str, cursor_pos: int, detail_level: int = 0, omit_sections: Any = ()) -> dict[str, Any]:
         if _may_be_ours(code, cursor_pos):

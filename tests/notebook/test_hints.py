@@ -60,10 +60,9 @@ def shift_tab(kernel: BlockingKernelClient, marked: str) -> str:
     ("marked", "offered"),
     [
         ("%%mpreg_workflow\na = ‸", ["echo", "echos", "parse"]),
-        ("%%mpreg_workflow\na = pa‸", ["parse"]),
-        ("%%mpreg_workflow\na = print‸", []),
-        ("%%mpreg_workflow\na = parse(te‸", ["text=", "text"]),
-        ("%%mpreg_workflow\nrows = parse(text)\nb = echo(ro‸", ["rows", "rows_of"]),
+        ("%%mpreg_workflow\na = pars‸", ["parse"]),
+        ("%%mpreg_workflow\na = print‸", ["print"]),
+        ("%%mpreg_workflow\nrows = parse(text)\nb = echo(row‸", ["rows", "rows_of"]),
         ('%%mpreg_workflow -o run\na = parse(text) @ "‸', ['csv"', 'gpu"']),
         ('%%mpreg_workflow -o run\na = parse(text) @ "csv" | on("w‸")', ["work"]),
         (
@@ -71,7 +70,7 @@ def shift_tab(kernel: BlockingKernelClient, marked: str) -> str:
             [*STEP_OPTIONS],
         ),
         ("%%mpreg_workflow\n# pa‸", []),
-        ('%%mpreg_workflow\na = parse("te‸")', []),
+        ('%%mpreg_workflow\na = parse("pars‸")', []),
         ("%%mpreg_workflow --d‸\na = echo(1)", ["--detach", "--dry-run"]),
         ("%%mpreg_workflow -c cl‸\na = echo(1)", ["cluster"]),
         ("%%mpreg_functions w‸\ndef f(): pass", ["work"]),
@@ -84,6 +83,27 @@ def shift_tab(kernel: BlockingKernelClient, marked: str) -> str:
 )
 def test_tab(kernel: BlockingKernelClient, marked: str, offered: list[str]):
     assert tab(kernel, marked) == offered
+
+
+def test_a_workflow_cell_offers_what_a_plain_cell_does(kernel: BlockingKernelClient):
+    lines = ["a = math.sq‸", "a = sor‸", "import subpro‸", "from math import sq‸", "a = sorted(text, rev‸"]
+    lines += ["for x in ran‸", "if text:\n    pri‸", 'a = f"{tex‸', "a = rows_of | row‸", "a = 'x'\nb = a.upp‸"]
+    for marked in lines:
+        plain = set(tab(kernel, marked))
+
+        assert plain, marked
+        assert plain <= set(tab(kernel, f"%%mpreg_workflow -o run\n{marked}")), marked
+
+
+def test_python_stands_beside_parameters_and_options(kernel: BlockingKernelClient):
+    assert {"text=", "text"} <= set(tab(kernel, "%%mpreg_workflow\na = parse(te‸"))
+    assert {"retries", "reversed"} <= set(tab(kernel, "%%mpreg_workflow\na = parse(text) | re‸"))
+
+
+def test_a_run_offers_the_names_of_its_results(kernel: BlockingKernelClient):
+    run_cell(kernel, "%%mpreg -o named --plain\nn = 2\nparts = [parse(text) for _ in range(n)]\nprint(len(parts))")
+
+    assert sorted(tab(kernel, 'named["‸"]')) == ["n", "parts"]
 
 
 def test_a_node_that_has_ended_is_offered_for_a_restart(kernel: BlockingKernelClient):
@@ -129,8 +149,8 @@ def test_functions_of_a_program_elsewhere(kernel: BlockingKernelClient, tmp_path
         """,
     )
     try:
-        assert tab(kernel, "%%mpreg_workflow\na = fa‸") == ["far_away"]
-        assert tab(kernel, "%%mpreg_workflow\na = far_away(1, t‸") == ["twice=", "text"]
+        assert tab(kernel, "%%mpreg_workflow\na = far‸") == ["far_away"]
+        assert tab(kernel, "%%mpreg_workflow\na = far_away(1, tw‸") == ["twice="]
         told = shift_tab(kernel, "%%mpreg_workflow\na = far_a‸way(1)")
         assert "Signature: far_away(x: int, *, twice: bool = False) -> int" in told
         assert "Docstring: Defined in a file that this notebook never saw." in told
@@ -142,7 +162,7 @@ def test_functions_of_a_program_elsewhere(kernel: BlockingKernelClient, tmp_path
 def test_a_cluster_elsewhere_is_asked_too(kernel: BlockingKernelClient):
     run_cell(kernel, "from mpreg_lab import Client\nclient = Client(cluster.url)")
 
-    assert tab(kernel, "%%mpreg_workflow -c client\na = pa‸") == ["parse"]
+    assert tab(kernel, "%%mpreg_workflow -c client\na = ech‸") == ["echo", "echos"]
     run_cell(kernel, "client.close()\ndel client")
 
 

@@ -288,6 +288,9 @@ class Run(SavedRun):
             name = self.record.known(name)
         return self._arrived.hand_out(name, self._item(name))
 
+    def _ipython_key_completions_(self) -> list[str]:
+        return list(dict.fromkeys([*super()._ipython_key_completions_(), *self.constants]))
+
     def _item(self, name: str | tuple[Any, ...]) -> Any:
         if isinstance(name, tuple):
             return self._result_with(name, self._item)

@@ -134,6 +134,14 @@ class SavedRun:
         kept = ", ".join(map(repr, results)) or "none"
         raise SavedRunError(f"the result of {name!r} was not kept. Kept: {kept}", step=name, run=self)
 
+    def _ipython_key_completions_(self) -> list[str]:
+        """Return what Tab offers after `run["`: the steps and fan-outs that the user has named."""
+        record = self._still
+        members = {step for group in record.groups for step in group.steps}
+        names = [*(group.name for group in record.groups), *(name for name in record.steps if name not in members)]
+        lines = {} if record.cell is None else record.cell.lines
+        return [name for name in names if name.isidentifier() or name not in lines]
+
     @property
     def _still(self) -> RunRecord:
         """The record for views, which must not change while they read it."""
