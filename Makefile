@@ -233,10 +233,11 @@ lite: $(READY) $(NODE_READY)
 # Nothing else should run on the machine.
 # `make bench LOADS="shuffle pairs"` only measures these loads with large data, and prints their figures.
 # `make bench ONLY=unchanged` only runs one part: cells, everyday, loops, speed, memory, unchanged or limits.
+# ROUNDS=1 shortens the part `cells` from three rounds to one.
 ONLY ?= $(if $(LOADS),memory,cells everyday loops speed memory unchanged limits)
 bench: $(READY)
 	$(if $(filter-out cells everyday loops speed memory unchanged limits,$(ONLY)),$(error ONLY must be cells, everyday, loops, speed, memory, unchanged or limits))
-	$(if $(filter cells,$(ONLY)),$(RUN) benchmarks.cells)
+	$(if $(filter cells,$(ONLY)),$(RUN) benchmarks.cells $(if $(ROUNDS),--rounds $(ROUNDS)))
 	$(if $(filter everyday,$(ONLY)),$(RUN) benchmarks.everyday)
 	$(if $(filter loops,$(ONLY)),$(RUN) benchmarks.loops)
 	$(if $(filter speed,$(ONLY)),$(RUN) benchmarks.speed)

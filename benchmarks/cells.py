@@ -1,6 +1,7 @@
-"""Time slow cells plainly, rewritten for joblib, and unchanged under `%%mpreg_parallel`: `make bench ONLY=cells`.
+"""Time slow cells plainly, rewritten for joblib, and unchanged under a magic: `make bench ONLY=cells`.
 
-Each tool runs each cell twice in a new kernel. The first time includes its imports and the start of its workers.
+Each tool runs each cell twice in a new kernel. It is loaded at the top of the notebook, before the imports and the
+data. The first time includes the start of its workers, and the time by which it has delayed these first cells.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ import psutil
 from benchmarks.sections import replace_section
 
 ROOT = Path(__file__).parents[1]
-PLAIN, JOBLIB, OURS = "plain Python", "rewritten for joblib", "`%%mpreg_parallel`"
+PLAIN, JOBLIB = "plain Python", "rewritten for joblib"
+PARALLEL, WORKFLOW = "%%mpreg_parallel", "%%mpreg_workflow --assign"
 
 
 class Cell(NamedTuple):
@@ -33,6 +35,16 @@ class Cell(NamedTuple):
     setup: str
     text: str
     for_joblib: str
+    magic: str = PARALLEL
+
+
+class Measured(NamedTuple):
+    """The seconds of the cells at the top of a notebook and of both executions of a cell, and its result."""
+
+    setup_s: float
+    first_s: float
+    second_s: float
+    result: float
 
 
 CELLS = {
@@ -64,7 +76,7 @@ check = sum(Parallel(-1)(delayed(score)(depth) for depth in range(6, 6 + N)))
         400,
         """
 import numpy as np
-data = np.random.default_rng(0).gamma(2, size=1000)
+data = np.random.default_rng(0).gamma(2, size=600)
 def spread(sample):
     return np.median(np.abs(sample[:, None] - sample))
 """,
@@ -163,41 +175,151 @@ for n in range(N):
 """,
         "",
     ),
+    "digits": Cell(
+        "the README's workflow: {} cross-validations",
+        3,
+        """
+from sklearn import datasets, model_selection, svm
+strengths = [10.0 ** (n - 1) for n in range(N)]
+""",
+        """
+X, y = datasets.load_digits(return_X_y=True)
+pixels = X / 16
+scores = [model_selection.cross_val_score(svm.SVC(C=C), pixels, y, cv=10) for C in strengths]
+check = max(folds.mean() for folds in scores)
+""",
+        """
+X, y = datasets.load_digits(return_X_y=True)
+pixels = X / 16
+scores = Parallel(-1)(delayed(model_selection.cross_val_score)(svm.SVC(C=C), pixels, y, cv=10) for C in strengths)
+check = max(folds.mean() for folds in scores)
+""",
+        WORKFLOW,
+    ),
+    "table": Cell(
+        "three summaries of a table of {} rows",
+        3_000_000,
+        """
+import numpy as np
+import pandas as pd
+rng = np.random.default_rng(0)
+trips = pd.DataFrame({"driver": rng.integers(0, 4000, N), "week": rng.integers(0, 52, N)})
+trips["km"], trips["hours"] = rng.gamma(2, 4, N), rng.uniform(0.1, 2, N)
+""",
+        """
+timed = trips.assign(speed=trips["km"] / trips["hours"])
+ordered = timed.sort_values("speed")
+usual = timed.groupby("driver")["speed"].median()
+fastest = timed.groupby("week")["speed"].quantile(0.95)
+check = ordered["km"].iloc[0] + usual.min() + fastest.max()
+""",
+        """
+timed = trips.assign(speed=trips["km"] / trips["hours"])
+summaries = [
+    lambda table: table.sort_values("speed"),
+    lambda table: table.groupby("driver")["speed"].median(),
+    lambda table: table.groupby("week")["speed"].quantile(0.95),
+]
+ordered, usual, fastest = Parallel(-1)(delayed(summary)(timed) for summary in summaries)
+check = ordered["km"].iloc[0] + usual.min() + fastest.max()
+""",
+        WORKFLOW,
+    ),
+    "images": Cell(
+        "three stages for {} images of 8 MB",
+        40,
+        """
+import numpy as np
+from scipy import ndimage
+def photo(n):
+    return np.random.default_rng(n).normal(size=(1000, 1000))
+def blur(image):
+    return ndimage.gaussian_filter(image, 5)
+def stars(image):
+    return ndimage.label(image > 0.1)[1]
+""",
+        """
+photos = [photo(n) for n in range(N)]
+blurred = [blur(image) for image in photos]
+found = [stars(image) for image in blurred]
+check = sum(found)
+""",
+        """
+photos = Parallel(-1)(delayed(photo)(n) for n in range(N))
+blurred = Parallel(-1)(delayed(blur)(image) for image in photos)
+check = sum(Parallel(-1)(delayed(stars)(image) for image in blurred))
+""",
+        WORKFLOW,
+    ),
+    "steps": Cell(
+        "three brief steps with scikit-learn",
+        1,
+        "from sklearn import datasets, neighbors",
+        """
+X, y = datasets.load_wine(return_X_y=True)
+model = neighbors.KNeighborsClassifier().fit(X, y)
+check = model.score(X, y)
+""",
+        "",
+        WORKFLOW,
+    ),
 }
-_FIRST_LINES = {PLAIN: "", JOBLIB: "from joblib import Parallel, delayed", OURS: "%load_ext mpreg_lab"}
+_LOADS = {PLAIN: "", JOBLIB: "from joblib import Parallel, delayed"}
 _NOW = "times.append(time.perf_counter())"
 
 
-def measure(cell: Cell, tool: str, scale: float) -> tuple[float, float, float]:
-    """Return the seconds of the first and of the second execution in a new kernel, and the result."""
-    text = {PLAIN: cell.text, JOBLIB: cell.for_joblib, OURS: f"%%mpreg_parallel{cell.text}"}[tool]
-    setup = f"import time\ntimes = []\nN = {math.ceil(cell.count * scale)}\n{cell.setup}"
-    report = "print([times[1] - times[0], times[2] - times[1], float(check)])"
-    sources = [setup, _NOW, _FIRST_LINES[tool], text, _NOW, text, _NOW, report]
+def measure(cell: Cell, tool: str, scale: float, *, loads_first: bool = True) -> Measured:
+    """Run a cell twice in a new kernel.
+
+    Args:
+        loads_first: Whether the tool is loaded at the top. Otherwise, that is part of the first execution.
+    """
+    text = {PLAIN: cell.text, JOBLIB: cell.for_joblib}.get(tool, tool + cell.text)
+    load = _LOADS.get(tool, "%load_ext mpreg_lab")
+    setup = f"N = {math.ceil(cell.count * scale)}\n{cell.setup}"
+    beginning = [load, setup, _NOW] if loads_first else [setup, _NOW, load]
+    report = "print([*[end - start for start, end in zip(times, times[1:])], float(check)])"
+    sources = [f"import time\ntimes = []\n{_NOW}", *beginning, text, _NOW, text, _NOW, report]
     notebook = nbformat.v4.new_notebook(cells=list(map(nbformat.v4.new_code_cell, sources)))
     nbclient.NotebookClient(notebook, timeout=600, extra_arguments=["--log-level=ERROR"]).execute()
-    first_s, second_s, result = json.loads(notebook.cells[-1].outputs[0].text)
-    return first_s, second_s, result
+    return Measured(*json.loads(notebook.cells[-1].outputs[0].text))
 
 
 def row_for(cell: Cell, rounds: int, scale: float) -> str:
     """Let the tools take turns, and return their medians. Raises ValueError if their results differ."""
-    tools = [PLAIN, JOBLIB, OURS] if cell.for_joblib else [PLAIN, OURS]
+    tools = [PLAIN, JOBLIB, cell.magic] if cell.for_joblib else [PLAIN, cell.magic]
     measured = [{tool: measure(cell, tool, scale) for tool in tools} for _ in range(rounds)]
-    expected = measured[0][PLAIN][2]
-    if not all(math.isclose(found[2], expected) for of_round in measured for found in of_round.values()):
+    expected = measured[0][PLAIN].result
+    if not all(math.isclose(found.result, expected) for of_round in measured for found in of_round.values()):
         raise ValueError(f"the tools have different results for {cell.title!r}")
-    figures = dict.fromkeys(_FIRST_LINES, "")
-    for tool in tools:
-        first_s, second_s = (statistics.median(of_round[tool][time] for of_round in measured) for time in (0, 1))
-        figures[tool] = f"{second_s:.1f}" if tool == PLAIN else f"{second_s:.1f} ({first_s:.1f})"
+    medians = {tool: _medians([of_round[tool] for of_round in measured]) for tool in tools}
+    figures = dict.fromkeys([PLAIN, JOBLIB, cell.magic], "")
+    for tool, found in medians.items():
+        first_s = found.first_s + max(0.0, found.setup_s - medians[PLAIN].setup_s)
+        figures[tool] = f"{found.second_s:.1f}" if tool == PLAIN else f"{found.second_s:.1f} ({first_s:.1f})"
     return f"| {cell.title.format(f'{math.ceil(cell.count * scale):,}')} | {' | '.join(figures.values())} |"
 
 
+def _medians(rounds: list[Measured]) -> Measured:
+    return Measured(*map(statistics.median, zip(*rounds, strict=True)))
+
+
+def table_for(magic: str, cells: list[Cell], rounds: int, scale: float) -> str:
+    """Measure the cells of one magic."""
+    rows = [f"| seconds (the first time) | {PLAIN} | {JOBLIB} | `{magic}` |", "| --- | ---: | ---: | ---: |"]
+    return "\n".join([*rows, *[row_for(cell, rounds, scale) for cell in cells]])
+
+
+def directly_after_load(rounds: int) -> str:
+    """Measure the brief workflow without any time for a start in the background."""
+    found = _medians([measure(CELLS["steps"], WORKFLOW, 1, loads_first=False) for _ in range(rounds)])
+    return f"If the three brief steps directly follow `%load_ext`, both cells together take {found.first_s:.1f} s."
+
+
 def main() -> None:
-    """Only three or more rounds at the full size write the pages."""
+    """Only a measurement of all cells at their full size writes the pages."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.cells", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=3, help="each takes about six minutes")
     parser.add_argument("--scale", type=float, default=1.0, help="a factor for the number of items")
     parser.add_argument("--only", nargs="+", choices=CELLS, help="only these cells")
     options = parser.parse_args()
@@ -206,12 +328,18 @@ def main() -> None:
     os.environ.update(OMP_NUM_THREADS="1", OPENBLAS_NUM_THREADS="1")
     os.environ["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
     footer = f"Machine: {os.cpu_count()} processors, Python {platform.python_version()}"
-    footer += f"{', busy with other work' if psutil.cpu_percent(1) > 20 else ''}. Medians of {options.rounds} rounds."
-    rows = [f"| seconds (the first time) | {' | '.join(_FIRST_LINES)} |", "| --- | ---: | ---: | ---: |"]
-    rows += [row_for(CELLS[name], options.rounds, options.scale) for name in options.only or CELLS]
-    text = "\n".join([*rows, "", footer])
+    footer += ", busy with other work. " if psutil.cpu_percent(1) > 20 else ". "
+    footer += "One round." if options.rounds == 1 else f"Medians of {options.rounds} rounds."
+    names = options.only or list(CELLS)
+    paragraphs = []
+    for magic in (WORKFLOW, PARALLEL):
+        if cells := [CELLS[name] for name in names if CELLS[name].magic == magic]:
+            paragraphs.append(table_for(magic, cells, options.rounds, options.scale))
+        if magic == WORKFLOW and "steps" in names:
+            paragraphs.append(directly_after_load(options.rounds))
+    text = "\n\n".join([*paragraphs, footer])
     print(text)
-    if options.rounds >= 3 and options.scale == 1 and not options.only:
+    if options.scale == 1 and not options.only:
         for page in (ROOT / "docs/reference/measurements.md", ROOT / "README.md"):
             replace_section(page, "cells", text)
 

@@ -15,6 +15,20 @@ def test_a_row_has_the_times_of_all_tools():
     assert re.fullmatch(r"\| a bootstrap of 4 samples .* \| [\d.]+( \| [\d.]+ \([\d.]+\)){2} \|", row)
 
 
+def test_a_table_of_workflows_names_its_magic_and_has_the_times_of_all_tools():
+    head, _, row = cells.table_for(cells.WORKFLOW, [cells.CELLS["images"]], rounds=1, scale=0.05).splitlines()
+
+    assert head.endswith("| `%%mpreg_workflow --assign` |")
+    assert re.fullmatch(r"\| three stages for 2 images .* \| [\d.]+( \| [\d.]+ \([\d.]+\)){2} \|", row)
+
+
+def test_the_tool_is_loaded_at_the_top_or_directly_before_the_cell(monkeypatch):
+    monkeypatch.setitem(cells._LOADS, cells.PLAIN, "order = [*globals().get('order', ()), 'load']")
+    cell = cells.Cell("order", 1, "order = [*globals().get('order', ()), 'setup']", "check = order.index('load')", "")
+
+    assert [cells.measure(cell, cells.PLAIN, 1, loads_first=first).result for first in (True, False)] == [0, 1]
+
+
 def test_a_tool_with_another_result_is_refused():
     wrong = cells.Cell("sums", 1, "", "\ncheck = 1", "check = 2")
 
