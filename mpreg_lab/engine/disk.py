@@ -1,7 +1,8 @@
 """The files for results that have left memory.
 
 Other users cannot open them, and the system removes them when the last result in them is released or the process ends
-in any way.
+in any way. A process that has received a result maps it from the same file, and keeps that file. Results are therefore
+only appended, and never overwritten.
 """
 
 from __future__ import annotations
@@ -14,10 +15,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from mpreg_lab import runtime
 from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.system.files import TemporaryFile, temporary_folders
 from mpreg_lab.system.machine import is_in_memory
 from mpreg_lab.system.permissions import make_folder
+from mpreg_lab.system.shared_files import shared_name
 from mpreg_lab.values.mappings import Region
 
 _RESERVE_BYTES = 200_000_000
@@ -27,7 +30,7 @@ _FEW_FILES = 40
 
 
 class Disk:
-    """Writes results to a folder. One thread at a time may write.
+    """Writes results to a folder. Thread-safe.
 
     The files never take more space than they leave free.
 
@@ -42,6 +45,7 @@ class Disk:
         self._files: WeakSet[_File] = WeakSet()
         self._last: weakref.ref[_File] | None = None
         self._sizes: dict[int, int] = {}
+        self._lock = runtime.Lock()
 
     @property
     def size_bytes(self) -> int:
@@ -50,6 +54,10 @@ class Disk:
 
     def write(self, run: str, parts: Sequence[bytes | memoryview]) -> Region:
         """Write a result of a run. Raises OSError if there is no room for it."""
+        with self._lock:
+            return self._write(run, parts)
+
+    def _write(self, run: str, parts: Sequence[bytes | memoryview]) -> Region:
         size_bytes = sum(map(len, parts))
         file = self._file(run)
         free_bytes = shutil.disk_usage(file.folder).free - size_bytes
@@ -61,7 +69,7 @@ class Disk:
             if error.errno != errno.EFBIG or not file.size_bytes:
                 raise
             self._last = None
-            return self.write(run, parts)
+            return self._write(run, parts)
         self._sizes[id(region)] = size_bytes
         weakref.finalize(region, self._sizes.pop, id(region)).atexit = False
         return region
@@ -100,6 +108,7 @@ class _File:
         self.size_bytes = 0
         self.file = TemporaryFile(folder)
         weakref.finalize(self, self.file.close).atexit = False
+        self.name = shared_name(self.file.descriptor)
 
     def append(self, parts: Sequence[bytes | memoryview]) -> Region:
         begin = at = self.size_bytes + -self.size_bytes % mmap.ALLOCATIONGRANULARITY
@@ -124,6 +133,7 @@ class DiskRegion(Region):
     def __init__(self, file: _File, size_bytes: int, offset: int) -> None:
         super().__init__(file.file.descriptor, size_bytes, offset)
         self._file = file
+        self.name = file.name
 
     def read_into(self, buffer: memoryview, offset: int) -> int:
         return self._file.file.read_into(buffer, offset)

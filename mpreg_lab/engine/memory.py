@@ -2,6 +2,9 @@
 
 A result is *needed* while a waiting step may use it, and then *idle*. The oldest idle results leave memory first.
 Needed ones only leave it near the limit.
+
+A result that is bound to move to disk is written only once: it goes there when it is shared or sent, and its users map
+the file.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from typing import NamedTuple
 from mpreg_lab import runtime
 from mpreg_lab.system import IN_BROWSER
 from mpreg_lab.system.machine import private_bytes, return_freed_memory
+from mpreg_lab.system.shared_files import can_share_files
 from mpreg_lab.values import shared_memory
 from mpreg_lab.values.packing.moved_values import NoRoomError
 from mpreg_lab.values.payload import Payload
@@ -27,6 +31,7 @@ from .disk import Disk
 
 IDLE_BYTES = 128_000_000
 """How much of the newest idle results stays in memory. Needed results take up to three quarters of this room."""
+_LEAST_IDLE_SHARE = 0.25
 SMALL_BYTES = 16 << 10
 """Smaller results always stay in memory, and are not counted."""
 _BACKLOG_BYTES = 16_000_000
@@ -41,6 +46,8 @@ _TRY_AGAIN_S = 2.0
 """The pause after a write has failed."""
 _HUGE_BYTES = 128_000_000
 """A larger value moves to shared memory at its first use, because the memory for a copy matters more than the time."""
+_MAPPED_BYTES = 1_000_000
+"""A smaller result is quick to copy, so it does not move to disk to be sent."""
 _TRIM_BYTES = 32_000_000
 _MOST_RUNS = 100
 
@@ -57,11 +64,12 @@ class MemoryUse(NamedTuple):
 
 
 class _Entry(weakref.ref[Payload]):
-    __slots__ = ("is_idle", "key", "moving", "run", "size_bytes", "uses_left")
+    __slots__ = ("is_idle", "is_kept", "key", "moving", "run", "size_bytes", "uses_left")
     key: int
     run: str
     size_bytes: int
     is_idle: bool
+    is_kept: bool
     uses_left: int
     """How many further uses receive a copy before it moves to shared memory."""
     moving: AbstractContextManager[object]
@@ -122,10 +130,14 @@ class Memory:
         self._progress = runtime.Event()
         self._notices: set[str] = set()
 
-    def add(self, payload: Payload, run: str) -> None:
-        """Count a result that steps may need. One that is idle remains so."""
+    def add(self, payload: Payload, run: str, *, is_kept: bool = False) -> None:
+        """Count a result that steps may need. One that is idle remains so.
+
+        Args:
+            is_kept: Whether it will become idle, instead of being discarded.
+        """
         if (size_bytes := payload.memory_bytes) >= SMALL_BYTES:
-            self._add(payload, run, size_bytes, is_idle=False)
+            self._add(payload, run, size_bytes, is_idle=False, is_kept=is_kept)
 
     def idle(self, payload: Payload, run: str) -> None:
         """Note that no waiting step needs a result. It need not have been added."""
@@ -135,26 +147,23 @@ class Memory:
             self._add(payload, run, size_bytes, is_idle=True)
 
     def use(self, payload: Payload, *, stays: bool = False) -> None:
-        """Note that a result is about to be copied. If that is worthwhile, move it to shared memory first.
+        """Note that a result is about to be copied. If that is worthwhile, move it to where it can be mapped first.
 
         Args:
             stays: Whether it stays in this process.
         """
         if (entry := self._to_share(payload)) is not None and not (stays and payload.copies_lazily):
-            with entry.moving:  # Other steps wait, and then need no copy either.
-                if entry.uses_left == 0:
-                    payload.share()
-                    entry.uses_left = -1
+            self._share(entry, payload)
 
     async def use_async(self, payload: Payload) -> None:
-        """Like `use`, without blocking the event loop."""
-        entry = self._to_share(payload)
+        """Like `use`, for a result that is sent to another process of the machine. It does not block the event loop."""
+        entry = self._to_share(payload, is_sent=True)
         if entry is None:
             return
         loop, moved = asyncio.get_running_loop(), asyncio.Event()
 
         def move() -> None:
-            self.use(payload)
+            self._share(entry, payload)
             with suppress(RuntimeError):  # The loop was closed.
                 loop.call_soon_threadsafe(moved.set)
 
@@ -162,11 +171,18 @@ class Memory:
             runtime.Thread(target=move, name="mpreg-shares", daemon=True).start()
             await moved.wait()
 
-    def _to_share(self, payload: Payload) -> _Entry | None:
-        """Count a use. Return the entry of the result if it is due to move to shared memory."""
+    def _to_share(self, payload: Payload, *, is_sent: bool = False) -> _Entry | None:
+        """Count a use. Return the entry of the result if it is due to move to where it can be mapped."""
         entry = self._entries.get(id(payload))
-        if entry is None or entry.uses_left < 0 or entry() is not payload:
+        if entry is None or entry() is not payload:
             return None
+        # To be sent, it is written in any case. A step could receive a copy instead, so it takes more certainty.
+        if is_sent and self._is_bound_for_disk(entry, _LEAST_IDLE_SHARE):
+            return entry
+        if entry.uses_left < 0:
+            return None
+        if self._is_bound_for_disk(entry, 1.0):
+            return entry
         with self._lock:
             if entry.uses_left > 0:
                 entry.uses_left -= 1
@@ -174,6 +190,31 @@ class Memory:
                 if self.limit_bytes is None or 2 * self._held_bytes < _WAIT_SHARE * self.limit_bytes:
                     return None
         return entry
+
+    def _is_bound_for_disk(self, entry: _Entry, share: float) -> bool:
+        """Whether a result will be kept, and the results of this process exceed a share of the room for idle ones."""
+        if not entry.is_kept or entry.size_bytes < _MAPPED_BYTES or not self._spills or not can_share_files():
+            return False
+        return self._held_bytes + self._disk.size_bytes > share * IDLE_BYTES
+
+    def _share(self, entry: _Entry, payload: Payload) -> None:
+        with entry.moving:  # Other steps wait, and then need no copy either.
+            if self._is_bound_for_disk(entry, _LEAST_IDLE_SHARE) and not payload.is_mapped:
+                entry.is_kept = False  # It is tried only once.
+                with suppress(NoRoomError):  # The thread says so when the result must leave memory.
+                    if self._move_to_disk(entry, payload, only_arrays=True):
+                        with self._lock:
+                            self._remove(entry)
+                        return
+            if entry.uses_left == 0:
+                payload.share()
+                entry.uses_left = -1
+
+    def _move_to_disk(self, entry: _Entry, payload: Payload, *, only_arrays: bool = False) -> bool:
+        """The caller holds `entry.moving`. See `Payload.move`."""
+        on_load = partial(self.idle, run=entry.run)
+        write = partial(self._disk.write, entry.run)
+        return payload.move(write, on_load, only_arrays=only_arrays, may_be_sent=self.owns_process)
 
     def check(self) -> None:
         """Compare the memory of the process with the limit again. Running steps may have allocated more."""
@@ -228,12 +269,13 @@ class Memory:
             _logger.warning("%s", notice)
             self.on_notice(notice)
 
-    def _add(self, payload: Payload, run: str, size_bytes: int, *, is_idle: bool) -> None:
+    def _add(self, payload: Payload, run: str, size_bytes: int, *, is_idle: bool, is_kept: bool = False) -> None:
         with self._lock:
             self._forget_released()
             if (entry := self._entries.get(id(payload))) is None:
                 entry = _Entry(payload, self._released.append)
                 entry.key, entry.size_bytes, entry.moving = id(payload), size_bytes, runtime.Lock()
+                entry.is_kept = is_kept
                 entry.uses_left = -1 if size_bytes < SHARED_BYTES or not self._spills else int(size_bytes < _HUGE_BYTES)
             elif entry.is_idle or not is_idle:
                 return
@@ -274,7 +316,7 @@ class Memory:
         """Decide whether steps wait. Return the next result to write, and start the thread if there is one."""
         self._forget_released()
         needed_bytes = self._held_bytes - self._idle_bytes
-        due_bytes, over_bytes = self._idle_bytes - max(IDLE_BYTES - needed_bytes, IDLE_BYTES // 4), 0.0
+        due_bytes, over_bytes = self._idle_bytes - max(IDLE_BYTES - needed_bytes, _LEAST_IDLE_SHARE * IDLE_BYTES), 0.0
         if self.limit_bytes is not None:
             used_bytes = self._used_bytes()
             over_bytes = used_bytes - _SPILL_SHARE * self.limit_bytes
@@ -314,9 +356,8 @@ class Memory:
         """Move a result to disk, and return the number of bytes that have left memory."""
         payload, began_s = entry(), runtime.monotonic()
         try:
-            on_load = partial(self.idle, run=entry.run)
             with entry.moving:
-                has_moved = payload is None or payload.move(partial(self._disk.write, entry.run), on_load)
+                has_moved = payload is None or self._move_to_disk(entry, payload)
         except NoRoomError as error:
             where = "" if self._disk.folder is None else f" to {self._disk.folder}"
             self.tell(

@@ -28,13 +28,13 @@ from mpreg_lab.client.cache.prediction import Prediction
 from mpreg_lab.client.calls.advice import advise
 from mpreg_lab.client.loop.cookie_watch import CookieWatch
 from mpreg_lab.client.runs.run import Run
+from mpreg_lab.client.runs.run_results import is_modified
 from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, MpregError, NoClusterError, NotationError
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import StepName
-from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.view.formats.style import duration, line
@@ -385,8 +385,7 @@ class WorkflowCell:
         self._used.add(run, key)
         if cluster is None or not cluster.has_run(run):
             return run[key]
-        now = fingerprint(run[key]) if key in run.taken else None
-        modified = now is not None and (now.unknown or now.digest != run.taken[key])
+        modified = key in run.taken and is_modified(run[key], run.taken[key])
         return run[key] if modified else run.ref(key)
 
 

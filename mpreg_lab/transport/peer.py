@@ -38,8 +38,9 @@ from mpreg_lab.protocol.messages import (
 from mpreg_lab.protocol.mpreg import FromNode, InternalAnswer, InternalRpc, MpregConnection, is_mpreg
 from mpreg_lab.types import Frame
 from mpreg_lab.values import shared_memory
+from mpreg_lab.values.mappings import Region
 from mpreg_lab.values.payload import Payload, not_received
-from mpreg_lab.values.shared_memory import IncomingFrame, OutgoingMemory
+from mpreg_lab.values.shared_memory import IncomingFilePart, IncomingFrame, OutgoingMemory
 
 from .base import Connection
 from .single_call import SingleCall
@@ -117,7 +118,7 @@ class Peer:
         """The shared memory of the last large messages."""
         self._memory_expiry: asyncio.TimerHandle | None = None
         self._incoming: IncomingFrame | None = None
-        self._outside: dict[int, tuple[IncomingFrame, int]] = {}
+        self._outside: dict[int, tuple[Region, int]] = {}
         """The memory and the offset of each buffer that the incoming frame leaves out."""
         self._assembly = Assembly(connection.max_stream_bytes if connection.trusted else connection.max_frame_bytes)
         self._stall_check: asyncio.TimerHandle | None = None
@@ -260,9 +261,7 @@ class Peer:
         try:
             places = shared_memory.shared_places(codec.buffers_in(large.parts))
             parts = codec.without_buffers(large.parts, places)
-            outside = tuple(
-                [SharedBuffer(n, it.name, it.descriptor, it.size_bytes, at) for n, (it, at) in places.items()]
-            )
+            outside = tuple([_described(number, region, at) for number, (region, at) in places.items()])
             memory, size_bytes = self._free_memory(u), sum(map(len, parts))
             memory.reserve(size_bytes)
             await self.request(ShareMemory(u, memory.name, os.getpid(), memory.descriptor, size_bytes, outside))
@@ -448,10 +447,12 @@ class Peer:
     def _open_memory(self, message: ShareMemory) -> None:
         self._part_s = self.heard_s
         u, process = message.u, message.process
-        wanted = {(buffer.name, buffer.descriptor, buffer.size_bytes) for buffer in message.buffers}
-        opened = {descriptor: IncomingFrame(u, name, process, descriptor, size) for name, descriptor, size in wanted}
-        self._incoming = IncomingFrame(u, message.name, process, message.descriptor, message.size_bytes)
-        self._outside = {buffer.number: (opened[buffer.descriptor], buffer.offset) for buffer in message.buffers}
+        # The frame comes first: its random name proves that the process is on this machine.
+        incoming = IncomingFrame(u, message.name, process, message.descriptor, message.size_bytes)
+        wanted = {(buffer.descriptor, buffer.file_offset): buffer for buffer in message.buffers}
+        opened = {place: _opened(u, process, buffer) for place, buffer in wanted.items()}
+        self._incoming = incoming
+        self._outside = {it.number: (opened[it.descriptor, it.file_offset], it.offset) for it in message.buffers}
         self.post(Done(u))
 
     def _take_written(self, message: MemoryWritten) -> None:
@@ -524,6 +525,17 @@ class Peer:
 
     def __repr__(self) -> str:
         return f"Peer({self.name}{', closed' if self.closed else ''})"
+
+
+def _described(number: int, region: Region, offset: int) -> SharedBuffer:
+    file_offset = None if region.in_memory else region.offset
+    return SharedBuffer(number, region.name, region.descriptor, region.size_bytes, offset, file_offset)
+
+
+def _opened(u: str, process: int, buffer: SharedBuffer) -> Region:
+    if buffer.file_offset is None:
+        return IncomingFrame(u, buffer.name, process, buffer.descriptor, buffer.size_bytes)
+    return IncomingFilePart(buffer.name, process, buffer.descriptor, buffer.size_bytes, buffer.file_offset)
 
 
 def _settle(reply: asyncio.Future[Any], message: Any) -> None:

@@ -27,6 +27,8 @@ class Region(ABC):
 
     in_memory = True
     """Whether the file occupies memory, and not a disk."""
+    name = ""
+    """The name by which other processes of the machine open the file. Empty: they cannot."""
 
     def __init__(self, descriptor: int, size_bytes: int, offset: int = 0) -> None:
         self.descriptor, self.size_bytes, self.offset = descriptor, size_bytes, offset
@@ -74,7 +76,20 @@ def place_of(buffer: bytes | memoryview) -> tuple[Region, int] | None:
     found = _mappings.get(id(owner))
     if found is None or not found.is_original:
         return None
-    return found.region, ctypes.addressof(ctypes.c_char.from_buffer(buffer)) - found.address
+    return found.region, _address(buffer) - found.address
+
+
+def is_same_memory(first: bytes | memoryview, second: bytes | memoryview) -> bool:
+    """Return whether two buffers are certainly views of the same bytes."""
+    if len(first) != len(second) or not len(first):
+        return len(first) == len(second)
+    if type(first) is not memoryview or type(second) is not memoryview or first.readonly or second.readonly:
+        return False
+    return _address(first) == _address(second)
+
+
+def _address(buffer: memoryview) -> int:
+    return ctypes.addressof(ctypes.c_char.from_buffer(buffer))
 
 
 def places_of(buffers: Sequence[bytes | memoryview]) -> dict[int, tuple[Region, int]]:

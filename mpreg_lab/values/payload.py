@@ -18,7 +18,7 @@ from .copies.differences import received
 from .copies.reducers import _new_error, _variable
 from .copies.sizes import estimated_bytes
 from .inspection.libraries import module_of
-from .mappings import place_of
+from .mappings import is_same_memory, place_of, places_of
 from .packing.blame import CannotTravelError, check_serialisable, is_plain
 from .packing.code_pickling import _cached, _made_code, _set_class_state, code_pickler, module_as_code
 from .packing.error_pickling import _load_error, _set_state, add_note, message_of, notes_of, pack_error
@@ -185,6 +185,18 @@ class Payload:
         head, buffers = self.pack()
         return Payload.packed(head, tuple(map(bytes, buffers)))
 
+    def mapped_original(self) -> Payload | None:
+        """Return a payload that keeps hardly more memory alive than a copy of the value. None: it is not mapped."""
+        packed = self._packed
+        if packed is None or not packed[1] or not (places := places_of(packed[1])):
+            return None
+        head, buffers = packed
+        if len(head) + sum(len(buffer) for n, buffer in enumerate(buffers) if n not in places) > _QUICK_BYTES:
+            return None
+        # The other parts are copied, because they may be views of a larger frame.
+        parts = [buffer if number in places else bytes(buffer) for number, buffer in enumerate(buffers)]
+        return Payload.packed(bytes(head), tuple(parts))
+
     def release_buffers(self) -> None:
         """Forget a packed form that is quick to make again. Its buffers are copies of arrays that have gaps."""
         packed = self._packed
@@ -194,6 +206,8 @@ class Payload:
     def _pack_moved(self) -> Packed:
         if self._moved.kept is None:
             return self._read()
+        if (head := self._moved.head_for_others) is not None:
+            return head, self._read()[1]
         loaded, known = Payload(self._load()), getattr(self, "_fingerprint", None)
         return (loaded if known is None else loaded.with_fingerprint(known)).pack()
 
@@ -211,13 +225,19 @@ class Payload:
             return False
 
     def move(
-        self, write: Write, on_load: Callable[[Payload], object] | None = None, *, only_arrays: bool = False
+        self,
+        write: Write,
+        on_load: Callable[[Payload], object] | None = None,
+        *,
+        only_arrays: bool = False,
+        may_be_sent: bool = False,
     ) -> bool:
         """Move the value to a file. Return False if it stays, because it cannot be pickled and unpickled.
 
         Args:
             on_load: Called when `value()` has loaded the value and keeps it. Moving it again writes nothing.
             only_arrays: Whether it also stays unless most of it is buffers.
+            may_be_sent: Whether other processes should be able to map the arrays inside objects of the user's classes.
 
         Raises:
             NoRoomError: If there is no room in the file. The payload is unchanged.
@@ -234,6 +254,8 @@ class Payload:
                 if only_arrays and not are_mainly_buffers(pickled.head, pickled.buffers):
                     return False
                 moved = self._written(pickled, write)
+                if may_be_sent and pickled.kept is not None:
+                    moved.head_for_others = self._head_for_others(pickled)
             elif moved is None or moved.region.in_memory:
                 head, buffers = self._read()
                 moved = MovedValue([head], buffers, None if moved is None else moved.kept, write)
@@ -255,6 +277,17 @@ class Payload:
         if not pickled.is_reliable:
             loads(moved.read())
         return moved
+
+    def _head_for_others(self, pickled: LocalPickle) -> bytes | None:
+        """Return the head of the packed form, if it is short and has the same buffers as the local pickle."""
+        if not pickled.buffers or sum(map(len, pickled.head)) > _QUICK_BYTES:
+            return None
+        try:
+            head, buffers = self.pack()
+        except CannotTravelError:
+            return None
+        are_same = len(buffers) == len(pickled.buffers) and all(map(is_same_memory, buffers, pickled.buffers))
+        return bytes(head) if are_same and len(head) <= _QUICK_BYTES else None
 
     def _read(self) -> Packed:
         try:
@@ -331,6 +364,8 @@ class Payload:
         if packed is None:
             return estimated_bytes(value)
         size_bytes = self.size_bytes
+        if value is _NOT_LOADED and size_bytes > _QUICK_BYTES:
+            return size_bytes - _bytes_in_files_of_results(packed)
         if value is _NOT_LOADED or len(packed[0]) < _FEW_OBJECTS_BYTES:
             return size_bytes
         return max(size_bytes, len(packed[0]) + estimated_bytes(value))  # Both forms share the buffers.
@@ -392,6 +427,12 @@ def _is_quick(payload: Payload) -> bool:
 
 def _has_mapped_arrays(packed: Packed) -> bool:
     return bool(packed[1]) and place_of(max(packed[1], key=len)) is not None
+
+
+def _bytes_in_files_of_results(packed: Packed) -> int:
+    """Return the size of the buffers that the sender of a value has written to disk."""
+    places = shared_memory.shared_places(packed[1])
+    return sum(len(packed[1][number]) for number, (region, _) in places.items() if not region.in_memory)
 
 
 def loaded_error(payload: Payload) -> Exception:

@@ -3,7 +3,7 @@
 New memory takes longer to allocate than to write, so the sender uses it again when it is free.
 
 Each use of a value maps its arrays again. They are only copied where they are modified. Arrays that are already in
-shared memory are not written again: the receiver opens that memory too.
+shared memory, or in a file of results, are not written again: the receiver opens that memory or file too.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from contextlib import closing
 
 from mpreg_lab.errors import ProtocolError
 from mpreg_lab.system import shared_memory as system
+from mpreg_lab.system.shared_files import open_shared
 
 from .mappings import Region, places_of
 
@@ -88,7 +89,7 @@ class IncomingFrame(Region):
         except OSError as exc:
             raise ProtocolError(f"the shared memory of a frame is not accessible: {exc}") from exc
         super().__init__(self._reader.descriptor, size_bytes)
-        self._may_stay = len(_sizes) < system.most_readers(_MOST_FRAMES)
+        self._may_stay = _open_count() < system.most_readers(_MOST_FRAMES)
         _sizes[self.descriptor] = size_bytes
         weakref.finalize(self, _close, self._reader).atexit = False
         self.u, self.name = u, name
@@ -120,9 +121,57 @@ _sizes: dict[int, int] = {}
 """The sizes of the frames by their descriptors."""
 
 
+class IncomingFilePart(Region):
+    """A result that another process has written to disk. It stays readable when that process ends.
+
+    Args:
+        name, process, descriptor: As for IncomingFrame, those of the file.
+
+    Raises:
+        ProtocolError: If the file is not accessible, or is too short.
+    """
+
+    in_memory = False
+
+    def __init__(self, name: str, process: int, descriptor: int, size_bytes: int, offset: int) -> None:
+        try:
+            file = _files.get(name) or _OpenFile(name, process, descriptor)
+            file_bytes = os.fstat(file.descriptor).st_size
+        except OSError as exc:
+            raise ProtocolError(f"the file of a result is not accessible: {exc}") from exc
+        if file_bytes < offset + size_bytes:  # Using the mapping would crash this process.
+            raise ProtocolError("a result in a file is not complete")
+        super().__init__(file.descriptor, size_bytes, offset)
+        self._file = file
+        self.name = name
+
+    def read(self) -> memoryview:
+        return super().read() if self._file.may_stay else self.copy()
+
+    def read_into(self, buffer: memoryview, offset: int) -> int:
+        return os.preadv(self.descriptor, [buffer], offset)
+
+
+class _OpenFile:
+    """A file of another process. All results in it share one descriptor."""
+
+    def __init__(self, name: str, process: int, descriptor: int) -> None:
+        self.descriptor = open_shared(name, process, descriptor)
+        weakref.finalize(self, os.close, self.descriptor).atexit = False
+        self.may_stay = _open_count() < system.most_readers(_MOST_FRAMES)
+        _files[name] = self
+
+
+_files: weakref.WeakValueDictionary[str, _OpenFile] = weakref.WeakValueDictionary()
+
+
+def _open_count() -> int:
+    return len(_sizes) + len(_files)
+
+
 def written(parts: Sequence[bytes | memoryview]) -> Region:
     """Copy parts to new shared memory, which this process and others can map. Raises OSError if that is impossible."""
-    if not available() or len(_sizes) >= system.most_readers(_MOST_FRAMES) // 2:
+    if not available() or _open_count() >= system.most_readers(_MOST_FRAMES) // 2:
         raise OSError("there is no shared memory for further values")
     with closing(OutgoingMemory(os.urandom(8).hex())) as memory:
         size_bytes = max(memory.write(parts))
@@ -132,11 +181,9 @@ def written(parts: Sequence[bytes | memoryview]) -> Region:
             raise OSError(str(error)) from None
 
 
-def shared_places(buffers: Sequence[bytes | memoryview]) -> dict[int, tuple[IncomingFrame, int]]:
-    """Return the memory and the offset of each buffer that other processes can map, by its position."""
-    return {
-        number: (region, at) for number, (region, at) in places_of(buffers).items() if type(region) is IncomingFrame
-    }
+def shared_places(buffers: Sequence[bytes | memoryview]) -> dict[int, tuple[Region, int]]:
+    """Return the region and the offset of each buffer that other processes can map, by its position."""
+    return {number: (region, at) for number, (region, at) in places_of(buffers).items() if region.name}
 
 
 def held_bytes() -> int:

@@ -10,15 +10,17 @@ import subprocess
 import sys
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 
 import numpy as np
 import pytest
 
+from mpreg_lab.engine.disk import Disk
 from mpreg_lab.errors import ProtocolError
 from mpreg_lab.system import memory_files
 from mpreg_lab.values import shared_memory
-from mpreg_lab.values.mappings import writable
-from mpreg_lab.values.shared_memory import IncomingFrame, OutgoingMemory
+from mpreg_lab.values.mappings import Region, writable
+from mpreg_lab.values.shared_memory import IncomingFilePart, IncomingFrame, OutgoingMemory
 
 pytestmark = pytest.mark.skipif(not shared_memory.available(), reason="only on Linux")
 
@@ -173,3 +175,46 @@ def test_files_in_memory_need_neither_a_new_build_of_python_nor_a_new_c_library(
         assert not os.get_inheritable(descriptor)
     with pytest.raises(OSError, match="Invalid argument"):
         memory_files.file_in_memory("long" * 100)
+
+
+def part_of(region: Region, **changes: Any) -> IncomingFilePart:
+    """Return a result on disk as the receiver has it."""
+    place = {key: getattr(region, key) for key in ("name", "descriptor", "size_bytes", "offset")}
+    return IncomingFilePart(process=os.getpid(), **place | changes)
+
+
+def test_the_results_in_one_file_share_a_descriptor_and_outlive_their_writer(tmp_path):
+    gc.collect()
+    before = files()
+    disk = Disk(str(tmp_path))
+    regions = [disk.write("run", [bytes([n]) * 5000]) for n in range(3)]
+
+    contents = [part_of(region).read() for region in regions]
+    del regions, disk
+
+    assert files() == before + 1
+    assert list(map(bytes, contents)) == [bytes([n]) * 5000 for n in range(3)]
+    del contents
+    assert files() == before
+
+
+def test_a_result_in_a_file_is_copied_if_too_many_files_are_open(tmp_path, monkeypatch):
+    monkeypatch.setattr(shared_memory, "_MOST_FRAMES", 0)
+    disk = Disk(str(tmp_path))
+    regions = [disk.write("run", [bytes([n]) * 5000]) for n in range(2)]
+    gc.collect()
+    before = files()
+
+    content = part_of(regions[1]).read()
+
+    assert (bytes(content), files()) == (bytes([1]) * 5000, before)
+
+
+def test_another_file_or_one_that_is_too_short_is_refused(tmp_path):
+    disk = Disk(str(tmp_path))
+    region, other = disk.write("run", [bytes(5000)]), disk.write("other run", [bytes(5000)])
+
+    with pytest.raises(ProtocolError, match="not accessible"):
+        part_of(region, descriptor=other.descriptor)
+    with pytest.raises(ProtocolError, match="not complete"):
+        part_of(region, size_bytes=5001)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import weakref
+from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from copy import deepcopy
@@ -70,7 +71,7 @@ from .failed_items import debug_note, set_note
 from .rerun import Rerun, warn_if_outdated
 from .reuse import Origins, Reuse
 from .run_errors import RunErrors
-from .run_results import RunResults
+from .run_results import RunResults, Taken
 from .saved_run import SavedRun, Unavailable
 from .stuck import NotedWait
 
@@ -80,6 +81,7 @@ if TYPE_CHECKING:
 
 
 _WHY = "mpreg_why_no_arguments"
+_FETCHED_AT_ONCE = 8
 
 
 class Owner(Protocol):
@@ -170,8 +172,8 @@ class Run(SavedRun):
         self._origins = Origins()
         self._exceptions = RunErrors()
         self._arrived = RunResults()
-        self.taken: dict[str | tuple[Any, ...], bytes] = self._arrived.taken
-        """The results that the caller has received and may modify, by name, with their digests at that moment."""
+        self.taken: dict[str | tuple[Any, ...], Taken] = self._arrived.taken
+        """The results that the caller has received and may modify, by name, as they were at that moment."""
         self._refused: Exception | None = None
         cancel_with_step(self)
 
@@ -315,12 +317,28 @@ class Run(SavedRun):
     def _items(self, group: Group) -> list[Any]:
         """Return the results of a fan-out. After the end, it is the same list each time: callers may modify it."""
         if group.name not in self._arrived.values:
-            items = [self._item(member) for member in self.record.present(group).steps]
+            items = [self._item(member) for member in self._fetched_ahead(self.record.present(group).steps)]
             if not self.done:  # More steps may follow.
                 return items
             self._arrived.values.setdefault(group.name, items)
         found: list[Any] = self._arrived.values[group.name]
         return found
+
+    def _fetched_ahead(self, steps: Sequence[StepName]) -> Iterator[StepName]:
+        """Yield steps while the results of the next ones are being fetched, so that their nodes work at once."""
+        payloads, status = self._arrived.payloads, self.record.table.status
+        missing = deque(step for step in steps if step not in payloads and status[self._plan.keys[step]].succeeded)
+        if len(missing) < 2 or self._owner.here or self._on_nodes is not self:
+            yield from steps
+            return
+        fetching: dict[StepName, Future[Payload]] = {}
+        for step in steps:
+            while missing and len(fetching) < _FETCHED_AT_ONCE:
+                later = missing.popleft()
+                fetching[later] = self._owner.fetch(self.id, later)
+            if step in fetching:
+                payloads.setdefault(step, fetching.pop(step).result())
+            yield step
 
     @property
     def errors(self) -> dict[str, Exception]:

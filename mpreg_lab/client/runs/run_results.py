@@ -3,12 +3,36 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
+from mpreg_lab.errors import MpregError
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.copies.copying import IMMUTABLE
 from mpreg_lab.values.payload import Payload
+
+
+class _Originals(NamedTuple):
+    """A result as it has arrived, or the results in a list. Their arrays are mapped, so they cost no memory."""
+
+    payloads: list[Payload]
+    is_list: bool
+
+
+Taken = bytes | _Originals
+"""What a result was when the caller received it. A digest would read all pages of a mapped result into the process."""
+
+
+def is_modified(value: Any, taken: Taken) -> bool:
+    """Return whether a result may differ from what the caller has received."""
+    if isinstance(taken, _Originals):
+        try:
+            originals = [payload.copy() for payload in taken.payloads]
+        except MpregError:  # Its class may be gone.
+            return True
+        taken = fingerprint(originals if taken.is_list else originals[0]).digest
+    now = fingerprint(value)
+    return bool(now.unknown) or now.digest != taken
 
 
 class RunResults:
@@ -23,7 +47,9 @@ class RunResults:
     def __init__(self) -> None:
         self.payloads: dict[StepName, Payload] = {}
         self.values: dict[StepName, Any] = {}
-        self.taken: dict[str | tuple[Any, ...], bytes] = {}
+        self.taken: dict[str | tuple[Any, ...], Taken] = {}
+        self._originals: dict[int, Payload] = {}
+        """The mapped results, by the id of the caller's object."""
         self._discarded: set[StepName] = set()
 
     def add(self, results: Mapping[StepName, Payload]) -> None:
@@ -40,19 +66,31 @@ class RunResults:
         """
         if step not in self.values:
             payload = self.payloads[step]
+            original = payload.mapped_original()
             self.values.setdefault(step, payload.copy() if copy else payload.value())  # Another thread may be faster.
+            if original is not None:
+                self._originals[id(self.values[step])] = original
             # Release the pickled form, which may be large.
             self.payloads[step] = Payload(self.values[step])
         return self.values[step]
 
     def hand_out(self, name: str | tuple[Any, ...], value: Any) -> Any:
-        """Return a result for the caller, and note its digest, which tells later whether it was modified."""
+        """Return a result for the caller, and note what tells later whether it was modified."""
         if type(value) not in IMMUTABLE and name not in self.taken:
-            self.taken[name] = fingerprint(value).digest
+            self.taken[name] = self._originals_of(value) or fingerprint(value).digest
         return value
+
+    def _originals_of(self, value: Any) -> _Originals | None:
+        originals = self._originals
+        if id(value) in originals:
+            return _Originals([originals[id(value)]], is_list=False)
+        if type(value) is list and value and all(id(item) in originals for item in value):
+            return _Originals([originals[id(item)] for item in value], is_list=True)
+        return None
 
     def discard(self, step: StepName) -> None:
         """Release a result, also if it has yet to arrive."""
         self._discarded.add(step)
         self.payloads.pop(step, None)
-        self.values.pop(step, None)
+        if self._originals.pop(id(self.values.pop(step, None)), None) is not None and step in self.taken:
+            self.taken[step] = b""  # The original would keep the memory. No digest equals this one.

@@ -408,7 +408,7 @@ class ClientRuns:
         if message.items:
             whole = found.value()
             found = Payload({item: follow(whole, Ref(message.step, (item,))) for item in message.items})
-        elif self._calls.memory.has_large and peer.shares_memory:
+        elif peer.shares_memory:
             await self._calls.memory.use_async(found)
         return Fetched(message.u, found)
 

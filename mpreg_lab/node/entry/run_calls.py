@@ -356,6 +356,7 @@ class RunCalls:
             step.function == SENT_FUNCTION and bool(self._scheduler.attempts.jobs_of(step)),
             self._cell is not None and self._cell.is_part(step.name),
             () if self._cell is None else self._watched(step),
+            not self._is_open and key not in self._results.released,
         )
 
     def _watched(self, step: Step) -> tuple[str, ...]:

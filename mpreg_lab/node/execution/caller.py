@@ -431,7 +431,7 @@ class Caller:
                 result.release_buffers()
                 payload = None
         if ran_s > _TOO_BRIEF_S and type(value) not in SCALARS:
-            self.memory.add(result, job.run)
+            self.memory.add(result, job.run, is_kept=_stays_on_node(job, call))
         waited_s = began_s - job.arrived_s
         output = printed.take() if cached is None else cached.output + printed.take()
         return CallReturned(call.key, call.attempt, waited_s, ran_s, 0.0, payload, output, False, usage, lookup)
@@ -442,7 +442,7 @@ class Caller:
         kept, usage.out_bytes = result.kept, result.size_bytes
         if kept is not None:
             job.values[call.step] = kept
-            self.memory.add(kept, job.run)
+            self.memory.add(kept, job.run, is_kept=_stays_on_node(job, call))
         else:
             try:
                 check_serialisable(result.value, "its result")
@@ -511,6 +511,11 @@ def _watch_changes(job: Job, call: Call, function: Function, args: Sequence[Any]
         return called(call.arguments.arguments(results, True)[0])
 
     return watch_changes(job.run, called(args), source, with_bound=call.key == 0)
+
+
+def _stays_on_node(job: Job, call: Call) -> bool:
+    """Whether a node process keeps the result of a call until its run is forgotten."""
+    return job.pack and call.is_kept and call.loop is None
 
 
 def _inline_bytes(call: Call) -> int:

@@ -91,6 +91,7 @@ class MovedValue:
     Attributes:
         packed_bytes: What `Payload.packed_bytes` was before the value moved.
         on_load: Called with the payload when it holds the value in memory again.
+        head_for_others: With `kept`, a pickle for other processes that has the same buffers. None: there is none.
     """
 
     def __init__(
@@ -104,6 +105,7 @@ class MovedValue:
         self.head_bytes = sum(map(len, head))
         self.packed_bytes = 0
         self.on_load: Callable[[Any], object] | None = None
+        self.head_for_others: bytes | None = None
         self._lengths = list(map(len, buffers))
         self._existing: Packed | None = None
         if _finders and (found := _existing(head, buffers)) is not None:

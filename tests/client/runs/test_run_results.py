@@ -1,6 +1,12 @@
 """The results of a run in its client."""
 
-from mpreg_lab.client.runs.run_results import RunResults
+import gc
+
+import numpy as np
+import pytest
+
+from mpreg_lab.client.runs.run_results import RunResults, is_modified
+from mpreg_lab.values import shared_memory
 from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.payload import Payload
 
@@ -36,3 +42,36 @@ def test_a_mutable_result_keeps_the_digest_of_its_first_use():
     results.hand_out("number", 1)
 
     assert results.taken == {"list": fingerprint([1]).digest}
+
+
+def mapped(number: int) -> Payload:
+    """A result as it arrives from another process."""
+    if not shared_memory.available():
+        pytest.skip("this system has no shared memory")
+    payload = Payload(np.full(100_000, number))
+    assert payload.share()
+    return Payload.packed(*payload.pack())
+
+
+@pytest.mark.parametrize("change", [list.reverse, list.pop, lambda items: items[1].put(99_999, 7)])
+def test_a_change_of_a_list_of_mapped_results_is_noticed(change):
+    results = RunResults()
+    results.add({"a": mapped(1), "b": mapped(2)})
+    items = results.hand_out("both", [results.own(step, copy=True) for step in "ab"])
+    assert not is_modified(items, results.taken["both"])
+
+    change(items)
+
+    assert is_modified(items, results.taken["both"])
+
+
+def test_a_discarded_result_releases_its_shared_memory():
+    gc.collect()
+    before_bytes = shared_memory.held_bytes()
+    results = RunResults()
+    results.add({"a": mapped(1)})
+    results.hand_out("a", results.own("a", copy=True))
+
+    results.discard("a")
+
+    assert shared_memory.held_bytes() == before_bytes

@@ -35,11 +35,12 @@ def mapping() -> dict[str, np.ndarray]:
 
 
 def memory_of(values: np.ndarray) -> str:
-    """The name of the shared memory that contains an array. Empty if it is private."""
+    """The shared memory or the part of a file that contains an array. Empty if it is private."""
     for line in Path("/proc/self/maps").read_text().splitlines():
         begin, end = (int(address, 16) for address in line.split()[0].split("-"))
         if begin <= values.ctypes.data < end:
-            return line.partition("/memfd:")[2]
+            _, _, offset, _, _, *name = line.split()
+            return " ".join([*name, offset]) if name[-1:] == ["(deleted)"] else ""
     raise AssertionError("the array is not mapped")
 
 
