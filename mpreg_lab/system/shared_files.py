@@ -38,5 +38,12 @@ def open_shared(name: str, process: int, descriptor: int) -> int:
     return os.open(path, os.O_RDONLY)
 
 
+def read_shared(descriptor: int, buffer: memoryview, offset: int) -> int:
+    """Fill the start of a buffer or all of it, and return the number of bytes."""
+    if sys.platform != "linux":
+        raise OSError("this system cannot share files")
+    return os.preadv(descriptor, [buffer], offset)
+
+
 def _name_of(status: os.stat_result) -> str:
     return f"file-{status.st_dev}-{status.st_ino}"

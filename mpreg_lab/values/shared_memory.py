@@ -15,7 +15,7 @@ from contextlib import closing
 
 from mpreg_lab.errors import ProtocolError
 from mpreg_lab.system import shared_memory as system
-from mpreg_lab.system.shared_files import open_shared
+from mpreg_lab.system.shared_files import open_shared, read_shared
 
 from .mappings import Region, places_of
 
@@ -149,7 +149,7 @@ class IncomingFilePart(Region):
         return super().read() if self._file.may_stay else self.copy()
 
     def read_into(self, buffer: memoryview, offset: int) -> int:
-        return os.preadv(self.descriptor, [buffer], offset)
+        return read_shared(self.descriptor, buffer, offset)
 
 
 class _OpenFile:
