@@ -30,8 +30,14 @@ class NotRewrittenError(Exception):
     """A function runs as it is. The message says why, such as "is a generator"."""
 
 
-def rewritten_code(code: CodeType, register: Callable[[WrittenLoop], int], callees: int) -> CodeType:
-    """Return the code of a function with rewritten loops and calls. See `rewrite`. Raises NotRewrittenError."""
+def rewritten_code(
+    code: CodeType, register: Callable[[WrittenLoop], int], callees: int, *, constructs: bool = False
+) -> CodeType:
+    """Return the code of a function with rewritten loops and calls. See `rewrite`. Raises NotRewrittenError.
+
+    Args:
+        constructs: Whether it is an `__init__` that should receive the class, and return the new object.
+    """
     if code.co_flags & inspect.CO_GENERATOR:
         raise NotRewrittenError("is a generator")
     if code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
@@ -45,10 +51,32 @@ def rewritten_code(code: CodeType, register: Callable[[WrittenLoop], int], calle
         raise NotRewrittenError(f"uses {name}(), which can access any variable")
     body = ast.Module(copied_tree(source.definition.body), [])
     body = rewrite(body, lambda loop: register(_in_function(loop, source)), callees, _local_names(source))
+    if constructs:
+        _make_constructor(body, source)
     try:
         return source.compiled(body.body)
     except SyntaxError:
         raise NotRewrittenError("cannot be compiled with rewritten loops") from None
+
+
+def _make_constructor(body: ast.Module, source: Source) -> None:
+    """Let an `__init__` create and return its object. A function around it would take the place of its caller."""
+    code, definition = source.code, source.definition
+    returns = list(_returns_in(body))
+    if any(getattr(each.value, "value", each.value) is not None for each in returns):
+        raise NotRewrittenError("is a constructor that returns a value")
+    name = code.co_varnames[0] if code.co_argcount else ""
+    shared = {each for node in ast.walk(definition) if isinstance(node, ast.Nonlocal) for each in node.names}
+    if not name or name in shared.union(*map(bound_by, definition.body)):
+        raise NotRewrittenError("is a constructor that does not keep its object in its first parameter")
+    made = ast.Name(name, ast.Load())
+    for statement in returns:
+        statement.value = made
+    creation = ast.Assign(
+        [ast.Name(name, ast.Store())], ast.Call(ast.Attribute(made, "__new__", ast.Load()), [made], [])
+    )
+    body.body.insert(0, ast.copy_location(creation, definition.body[0]))
+    body.body.append(ast.copy_location(ast.Return(made), definition.body[-1]))
 
 
 def frame_reader_in(definition: ast.FunctionDef) -> str:

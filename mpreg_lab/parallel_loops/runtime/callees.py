@@ -65,6 +65,7 @@ class Callees:
         self.refused: dict[CodeType, str] = {}
         self._brief_calls: dict[tuple[int, int], int] = {}
         self._known: dict[int, _Known] = {}
+        self._constructors: dict[int, _Known] = {}
         self._budget = budget
 
     def callee(self, called: Any) -> Any:
@@ -80,15 +81,18 @@ class Callees:
             return called if copy is None else partial(copy, *called.args, **called.keywords)
         call = _member(kind, "__call__")
         if call is type.__call__:
-            copy = self._copy_of(_member(called, "__init__")) if called.__new__ is object.__new__ else None
-            return called if copy is None else partial(_construct, called, copy)
+            if called.__new__ is not object.__new__:
+                return called
+            copy = self._copy_of(_member(called, "__init__"), constructs=True)
+            return called if copy is None else MethodType(copy, called)
         copy = self._copy_of(call)
         return called if copy is None else MethodType(copy, called)
 
-    def _copy_of(self, function: Any) -> Callable[..., Any] | None:
+    def _copy_of(self, function: Any, *, constructs: bool = False) -> Callable[..., Any] | None:
         if type(function) is not FunctionType:
             return None
-        known = self._known.get(id(function.__code__)) or self._examine(function)
+        examined = self._constructors if constructs else self._known
+        known = examined.get(id(function.__code__)) or self._examine(function, constructs=constructs)
         if (known.rewritten is None and not known.has_tasks) or self._is_brief(known):
             return None
         if known.rewritten is None:
@@ -114,11 +118,11 @@ class Callees:
 
     def forget_calls(self) -> None:
         """Let no function count as brief any more."""
-        for known in self._known.values():
+        for known in (*self._known.values(), *self._constructors.values()):
             known.calls = 0
 
     @Stopwatch.all_paused()
-    def _examine(self, function: FunctionType) -> _Known:
+    def _examine(self, function: FunctionType, *, constructs: bool) -> _Known:
         code = function.__code__
         known = _Known(code)
         if is_own_function(function):
@@ -127,20 +131,23 @@ class Callees:
                 self.refused[code] = "was called after too many other functions"
                 return known
             stopwatch = Stopwatch()
-            known.rewritten = self._rewritten(code)
+            known.rewritten = self._rewritten(code, constructs=constructs)
             if not stopwatch.has_imports:
                 self._budget.draw(stopwatch.undelayed_s())
         else:
             known.has_tasks = str(function.__globals__.get("__name__")).startswith("sklearn.")
-        self._known[id(code)] = known
+        examined = self._constructors if constructs else self._known
+        examined[id(code)] = known
         return known
 
-    def _rewritten(self, code: CodeType) -> CodeType | None:
+    def _rewritten(self, code: CodeType, *, constructs: bool) -> CodeType | None:
         from mpreg_lab.parallel_loops.analysis.functions import NotRewrittenError, rewritten_code
 
         self.refused.pop(code, None)
         try:
-            return rewritten_code(code, lambda loop: self._add_site(self._make_site(loop)), self.number)
+            return rewritten_code(
+                code, lambda loop: self._add_site(self._make_site(loop)), self.number, constructs=constructs
+            )
         except NotRewrittenError as error:
             self.refused[code] = str(error)
         except RecursionError:
@@ -153,14 +160,6 @@ def _member(kind: type, name: str) -> Any:
         if name in base.__dict__:
             return base.__dict__[name]
     return None
-
-
-def _construct(kind: type, initialise: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    __tracebackhide__ = True
-    made: Any = object.__new__(kind)
-    if (returned := initialise(made, *args, **kwargs)) is not None:
-        raise TypeError(f"__init__() should return None, not {type(returned).__name__!r}")
-    return made
 
 
 def _is_called_by_cell() -> bool:

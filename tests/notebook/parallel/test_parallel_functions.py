@@ -323,6 +323,55 @@ def test_a_function_whose_iterations_are_linked_has_the_result_of_python(noteboo
     assert notebook.compare(SETUP, ONLY_EQUAL[name]).error is None
 
 
+CONSTRUCTED = """
+import sys, warnings
+class Base:
+    def __init__(self):
+        self.caller = sys._getframe(1).f_code.co_name
+class Formula(Base):
+    def __init__(this, name, n=2):
+        assert super().__init__() is None
+        caller = sys._getframe(1)
+        this.found = caller.f_locals.get(name), caller.f_globals.get(name), caller.f_lineno, (lambda: this)() is this
+        warnings.warn("old", stacklevel=2)
+        for x in range(3):
+            if x == n:
+                return
+            print(slow(x))
+def make(rate):
+    return Formula("rate", 3)
+rate = 3
+"""
+
+
+def test_a_constructor_sees_its_own_caller(notebook):
+    cell = """
+        with warnings.catch_warnings(record=True, action="always") as log:
+            direct = Formula("rate", 0)
+        lines = [each.lineno for each in log if str(each.message) == "old"]
+        del log
+        with warnings.catch_warnings(action="ignore"):
+            inner = make(5)
+    """
+
+    seen = notebook.compare(CONSTRUCTED, cell)
+
+    assert (seen.error, seen.here) == (None, 0)
+    assert notebook.shell.user_ns["inner"].found[:2] == (5, 3)
+
+
+def test_an_unusual_constructor_behaves_as_in_python(notebook):
+    for definition in (
+        "def __init__(self): return 1",
+        "def __init__(self): return None",
+        "def __init__(self): self.a = 1; self = None",
+        "def __init__(self): self.a = 1; del self",
+        "def __init__(*args): args[0].a = 1",
+        "def __init__(self, needed): pass",
+    ):
+        notebook.compare(f"class Odd:\n  {definition}", "odd = Odd()")
+
+
 def test_a_function_is_unchanged_outside_of_the_cell(notebook):
     notebook.begin(SETUP + "code = total_of.__code__")
     notebook.run("%%mpreg_parallel --always\ntotal_of(3)\ndef later():\n  return total_of(3)")
