@@ -38,6 +38,9 @@ class Report:
         samples = self.sampler.stop()
         took_s = runtime.monotonic() - self._began_s
         gain = cell.gain
+        cell.flag_effects.say_cached()
+        if error is None:
+            cell.flag_effects.say_unused(is_explained=cell.is_explained)
         if error is not None:
             _offer_debugger(error)
         elif gain is not None and (took_s >= loop.SLOW_S or gain.cached):

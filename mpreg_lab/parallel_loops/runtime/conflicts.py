@@ -5,13 +5,13 @@ from __future__ import annotations
 from mpreg_lab.engine.tracking.outside import Outside
 from mpreg_lab.engine.tracking.watch import are_observed
 from mpreg_lab.parallel_loops.analysis.accesses import FIGURE
-from mpreg_lab.parallel_loops.earlier_cells import observed_seeds
 from mpreg_lab.parallel_loops.reasons import Cause, Conflict, Reason
 from mpreg_lab.parallel_loops.worker.results import BatchResult
 from mpreg_lab.parallel_loops.worker.trace import Event, Trace
 
 from .preparation import Prepared, changes, draws_from
 from .replay import has_open_figures
+from .seed_streams import seeds_of_user
 from .shared_files import SharedFiles
 
 _DRAWS_UNSEEN = Reason(0, "draws on the open figure", variable=FIGURE)
@@ -25,7 +25,7 @@ class Conflicts:
         division = prepared.division
         variables = division.variables
         self._seeded = {*prepared.context.seeded, *prepared.seeds}
-        self._follows_seeds = not prepared.options.independent and prepared.options.seed is None
+        self._follows_seeds = not prepared.options.independent and not prepared.options.overrides_seeds
         self._draws_here = FIGURE in division.ordered.reads
         self._opens_figure = FIGURE in variables.own_state and variables.whole.figure_acts[0] == "opens"
         self.files = SharedFiles(prepared.paths_for_native_code(), is_observed=are_observed(prepared.libraries))
@@ -71,7 +71,7 @@ class Conflicts:
 
     def after_run_here(self, outside: Outside | None) -> Conflict | None:
         """Check an iteration that the notebook has run while the nodes had later ones."""
-        self._seeded |= observed_seeds()
+        self._seeded |= seeds_of_user()
         if outside is None or self._prepared.options.independent:
             return None
         return self.files.conflict_of_notebook(outside)

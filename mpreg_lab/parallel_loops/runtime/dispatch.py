@@ -78,7 +78,7 @@ class Dispatcher:
         self.error: Exception | None = None
         executor = nodes.executor()
         if prepared.options.seed is not None:
-            executor = executor.options(seed=seed_of_next_loop(prepared.options.seed))
+            executor = executor.options(seed=seed_of_next_loop(prepared.options))
         self._slots = nodes.slots
         logbook.log.lines = staged_lines(prepared.levels[0], prepared.division, prepared.origin.file)
         logbook.log.threads = self._slots if prepared.context.on_threads else 0

@@ -38,6 +38,7 @@ class Logbook:
     Attributes:
         is_detailed: Whether the next stretch in the notebook should have entries.
         has_tasks: Whether the items are the tasks of a call of scikit-learn.
+        has_cached_requests: Whether an iteration from the cache has asked a service when it ran.
     """
 
     def __init__(
@@ -51,6 +52,7 @@ class Logbook:
         self._outcomes: Outcomes | None = None
         self.is_detailed = True
         self.has_tasks = False
+        self.has_cached_requests = False
         self._next_to_send = 0
         self._stretch_from = 0
         self._thread_began_s: float | None = None

@@ -75,11 +75,14 @@ def say_in_order(line: int, reason: Reason, flags: Sequence[str]) -> None:
     Args:
         flags: Those of the cell that do not hold in the notebook.
     """
+    remedy = _remedy_at(line, reason)
+    if remedy == _SEED and "--seed" in flags:
+        remedy = "A loop in a function follows your own seed. Create a random generator in each iteration"
     flags = [flag for flag in flags if flag != "--seed"]  # The notebook has a stream of its own.
     without = f", without {' and '.join(flags)}" if flags else ""
     text = f"line {line}: the loop runs in order{without}, because {_cause(line, reason)}"
     # A seed or a rate that does not hold is more than a matter of speed.
-    _say(text, _remedy_at(line, reason), is_advice=not flags)
+    _say(text, remedy, is_advice=not flags)
 
 
 def say_repeated(line: int, reason: Reason, item: str, has_begun: bool) -> None:

@@ -16,7 +16,11 @@ _FOR_EACH_ITEM = ("cache", "retries", "timeout", "rate", "seed")
 
 
 class CellOptions(NamedTuple):
-    """See `read_options` for the meaning of each."""
+    """See `read_options` for the meaning of each.
+
+    Attributes:
+        is_for_other_loop: Whether these are the options for a loop in a function, and the cell has a loop of its own.
+    """
 
     jobs: int | None = None
     threads: bool = False
@@ -30,12 +34,23 @@ class CellOptions(NamedTuple):
     always: bool = False
     cluster: str | None = None
     dry_run: bool = False
+    is_for_other_loop: bool = False
 
     @property
     def for_each_item(self) -> list[str]:
         """The flags that only hold for an iteration if it is sent on its own."""
         values = {name: getattr(self, name) for name in _FOR_EACH_ITEM}
         return [f"--{name}" for name, value in values.items() if value is not None and value is not False]
+
+    @property
+    def for_whole_loop(self) -> list[str]:
+        """The flags that say how a loop runs on nodes."""
+        return [f"--{name}" for name in ("jobs", "threads", "independent", "always") if getattr(self, name)]
+
+    @property
+    def overrides_seeds(self) -> bool:
+        """Whether the work gets the numbers of `--seed`, even from a generator that the user has seeded."""
+        return self.seed is not None and not self.is_for_other_loop
 
     @property
     def asks_for_nodes(self) -> bool:

@@ -364,6 +364,8 @@ class ParallelRun:
             self._conflicts.files.stamp_anew(result.outside)
         found = iterations_of(result, error, [iteration.inputs for iteration in iterations], self._prepared)
         self._returned += found
+        if call.is_hit:
+            self._logbook.has_cached_requests |= any(each.has_made_requests for each in found)
         if error is None and found[-1].trace is not None:
             dispatcher.measure(result, sum(len(each.trace or ()) for each in found))
 

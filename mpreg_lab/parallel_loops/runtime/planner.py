@@ -274,9 +274,8 @@ class Planner:
     def _prepare(self) -> bool:
         """Divide the loop with the present variables. Return whether it can run in parallel."""
         # These import the worker and the pickling of code, which most loops never need.
-        from mpreg_lab.parallel_loops.earlier_cells import seeded_generators
-
         from .preparation import Prepared, StaysError
+        from .seed_streams import followed_seeds
 
         options = self._options
         self.reason = self._memory.reason
@@ -286,7 +285,7 @@ class Planner:
         levels = self._levels(scope)
         context = LoopContext(
             scope,
-            seeded=() if options.seed is not None else seeded_generators(scope.notebook),
+            seeded=followed_seeds(options, scope.notebook),
             learned=dict(self._memory.learned),
             on_threads=options.runs_here(scope.notebook),
             has_own_items=self._sources.are_own and self._sources.number <= 1 and len(levels) == 1,

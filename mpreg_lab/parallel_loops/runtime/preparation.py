@@ -21,7 +21,6 @@ from mpreg_lab.parallel_loops.analysis.liveness import bound_by
 from mpreg_lab.parallel_loops.analysis.rewriting import ADD, NAMED
 from mpreg_lab.parallel_loops.analysis.stages import PLAN, RUN, Origin, compile_work, earlier_input_names
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext, figures_among
-from mpreg_lab.parallel_loops.earlier_cells import observed_seeds
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.worker import work
 from mpreg_lab.values.comparing.fingerprint import only_references
@@ -35,6 +34,7 @@ from mpreg_lab.workflow.steps.blocks import STANDS_FOR, with_globals
 from .library_settings import LibrarySettings
 from .options import CellOptions
 from .reach import Reach
+from .seed_streams import seeds_of_user
 from .sent_work import SentWork
 from .sets import SetFlow
 
@@ -353,7 +353,7 @@ class Prepared:
 
     def _seeded(self) -> set[str]:
         """Iterations in the notebook can have set a seed since the preparation."""
-        return set() if self.options.seed is not None else {*self.context.seeded, *observed_seeds()}
+        return set() if self.options.overrides_seeds else {*self.context.seeded, *seeds_of_user()}
 
     def why_not_ahead(self, items: Iterator[Any]) -> tuple[Reason | None, Reach]:
         """Return why the items cannot be read before their iterations, and what they lead to."""

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from mpreg_lab.engine.tracking.ledger import NETWORK
 from mpreg_lab.engine.tracking.outside import OPENED_DATABASE, USED_SUBPROCESS, Outside
 from mpreg_lab.engine.tracking.unseen import NATIVE_CLIENTS
 from mpreg_lab.errors import NodeLostError, StepTimeoutError
@@ -60,6 +61,11 @@ class Returned:
     def irreversible(self) -> str:
         """What it has done that must not happen twice. Empty: nothing."""
         return "" if self.outside is None else self.outside.irreversible
+
+    @property
+    def has_made_requests(self) -> bool:
+        """Whether it has used the network, or a client whose requests are not seen."""
+        return self.irreversible.removeprefix("used ") in (NETWORK, *NATIVE_CLIENTS)
 
     @property
     def is_needed(self) -> bool:

@@ -5,22 +5,43 @@ from __future__ import annotations
 import copy
 import functools
 import sys
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import count
 from typing import Any
 
 from mpreg_lab.engine.settings.seeds import Seed, saved_generator, seed_generator
-from mpreg_lab.parallel_loops.earlier_cells import observed_seeds
+from mpreg_lab.parallel_loops.earlier_cells import known_seeds, observed_seeds, seeded_generators
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.support.patches import Patch, Patches
+
+from .options import CellOptions
 
 _open: list[SeedStreams] = []
 """A cell can run another one."""
 
 
-def seed_of_next_loop(seed: int) -> int:
-    """Return the seed for a loop of the running cell, whose flag has this one."""
-    return _open[-1].next_seed() if _open else seed
+def seed_of_next_loop(options: CellOptions) -> int | None:
+    """Return the seed for a loop of the running cell, which has `--seed`."""
+    return _open[-1].next_seed(may_be_first=not options.is_for_other_loop) if _open else options.seed
+
+
+def followed_seeds(options: CellOptions, notebook: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the modules from whose global generators a loop must draw the numbers of plain Python."""
+    if options.seed is None:
+        return seeded_generators(notebook)
+    if options.overrides_seeds:
+        return ()
+    # A hint from a text would let the numbers of `--seed` depend on cells that have set no seed.
+    return tuple(sorted(name for name in known_seeds(notebook) if not _has_seed_of_flag(name)))
+
+
+def seeds_of_user() -> set[str]:
+    """Return the modules whose global generators are seen to have a seed, other than that of `--seed`."""
+    return {name for name in observed_seeds() if not _has_seed_of_flag(name)}
+
+
+def _has_seed_of_flag(name: str) -> bool:
+    return any(streams.has_own_seed(name) for streams in _open)
 
 
 class SeedStreams:
@@ -33,7 +54,8 @@ class SeedStreams:
     def __init__(self, seed: int, seeded_before: Collection[str]) -> None:
         self._seed = seed
         self._notebook_seed = Seed(self._derived("notebook", 0), 0)
-        self._loops = count()
+        self._has_given_first = False
+        self._loops = count(1)
         self._restore: dict[str, Callable[[], None]] = {}
         unseeded = [name for name in GLOBAL_GENERATORS if name not in seeded_before]
         # The cell may be the one that imports a library.
@@ -41,16 +63,18 @@ class SeedStreams:
         self._on_import.hold(self)
         _open.append(self)
 
-    def next_seed(self) -> int:
+    def next_seed(self, *, may_be_first: bool) -> int:
         """Return the seed for the next loop that runs on nodes. The first gets the numbers of `parallel_map`."""
-        number = next(self._loops)
-        return self._derived("loop", number) if number else self._seed
+        if may_be_first and not self._has_given_first:
+            self._has_given_first = True
+            return self._seed
+        return self._derived("loop", next(self._loops))
 
     def close(self, seeded_by_cell: Collection[str]) -> None:
         """Restore the generators, so that later cells do not repeat their numbers. A seed of the user stays."""
         _open.remove(self)
         self._on_import.release(self)
-        observed = {name for name in observed_seeds() if not self._has_own_seed(name)}
+        observed = {name for name in observed_seeds() if not self.has_own_seed(name)}
         for name, restore in self._restore.items():
             if name not in seeded_by_cell and name not in observed:
                 restore()
@@ -73,6 +97,6 @@ class SeedStreams:
         generator.restore(module, generator.state(spare))
         return ()
 
-    def _has_own_seed(self, name: str) -> bool:
+    def has_own_seed(self, name: str) -> bool:
         """Whether a generator only shows the seed from `_seed_here`. That of PyTorch is part of its state."""
         return name == "torch" and sys.modules[name].initial_seed() == self._notebook_seed.narrow("torch")

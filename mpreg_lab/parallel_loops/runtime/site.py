@@ -24,6 +24,7 @@ from mpreg_lab.workflow.loop_log import LoopLog
 from . import history, tables
 from .budget import Budget
 from .callees import Callees
+from .flag_effects import FlagEffects
 from .items import Sources
 from .loop import Loop, Nest
 from .meter import Stopwatch
@@ -81,6 +82,8 @@ class Cell:
         self.budget = Budget(is_limited=not options.asks_for_nodes)
         self.callees = Callees(options, notebook, add_site, self._make_site, self.budget)
         self.resting: set[Site] = set()
+        self.flag_effects = FlagEffects(options)
+        self._has_own_loop = False
         self.nests: list[Nest] = []
         self.has_slow_loop = False
         self.is_explained = False
@@ -93,9 +96,12 @@ class Cell:
 
     def register(self, loop: WrittenLoop) -> int:
         """Give a loop its site, and return the number of that."""
+        self._has_own_loop |= loop.kind != "while"
         return self._add_site(self._make_site(loop))
 
     def _make_site(self, loop: WrittenLoop) -> Site:
+        if loop.function is not None and self._has_own_loop and self.options.seed is not None:
+            return Site(loop, self, self.options._replace(is_for_other_loop=True))
         if not loop.library_call:
             return Site(loop, self, self.options)
         # The flags for each item would send even the briefest tasks one by one.
@@ -379,6 +385,7 @@ class Site:
             loop.logbook.close(failure, loop.nodes.start_s)
             raise
         now_s = runtime.monotonic()
+        self._cell.flag_effects.note(self._written, loop)
         self._cell.is_explained |= nest.is_explained
         self._cell.has_slow_loop |= loop.has_used_nodes or nest.is_explained
         if not self._cell.nests:

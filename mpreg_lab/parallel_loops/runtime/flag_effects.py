@@ -1,0 +1,71 @@
+"""Tells at the end of a cell where its flags did not hold, and where they have reached loops that it does not show."""
+
+from __future__ import annotations
+
+import sys
+
+from mpreg_lab import terminal
+from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop
+from mpreg_lab.support.timed_output import is_in_nbval
+
+from .loop import Loop
+from .options import CellOptions
+
+
+class FlagEffects:
+    """What the flags of one execution of a cell have done."""
+
+    def __init__(self, options: CellOptions) -> None:
+        self._options = options
+        self._has_loop = False
+        self._has_used_nodes = False
+        self._library_calls: dict[str, None] = {}
+        self._cached: dict[str, int] = {}
+        """The number of iterations that came from the cache, by the function that has their loop."""
+        self._with_requests: set[str] = set()
+
+    def note(self, written: WrittenLoop, loop: Loop) -> None:
+        """Note a loop that has ended."""
+        self._has_loop = True
+        if written.library_call:
+            self._library_calls[written.library_call] = None
+        else:
+            self._has_used_nodes |= loop.has_used_nodes
+        if (count := loop.logbook.log.cached) and (function := written.line.function):
+            self._cached[function] = self._cached.get(function, 0) + count
+            if loop.logbook.has_cached_requests:
+                self._with_requests.add(function)
+
+    def say_cached(self) -> None:
+        """Name the functions whose iterations came from the cache. The user may only have meant the cell's loop."""
+        for function, count in self._cached.items():
+            text = f"{count:,} iteration{'s' * (count > 1)} in {function}() came from the cache"
+            if function in self._with_requests:
+                terminal.say(
+                    f"warning: the results may differ from Python's, because {text}, and the requests were not sent "
+                    f"again. For current answers, call {function}() in a cell without the cache.",
+                    sys.stderr,
+                )
+            elif not is_in_nbval():
+                terminal.advise(f"{text}.")
+
+    def say_unused(self, *, is_explained: bool) -> None:
+        """Name the flags that had no effect.
+
+        Args:
+            is_explained: Whether a loop has said that it runs in order, and without the flags.
+        """
+        flags = self._options.for_each_item
+        if flags and self._library_calls:
+            calls = " and ".join(f"{name}()" for name in self._library_calls)
+            _say_without_effect(flags, f"on {calls}: flags for single iterations do not apply to scikit-learn")
+        elif not self._has_used_nodes and not is_explained:
+            flags = [flag for flag in flags if flag != "--seed"]  # The notebook has a stream of its own.
+            if not self._has_loop:
+                flags += self._options.for_whole_loop
+            _say_without_effect(flags, "in this cell, because none of its loops has run on nodes")
+
+
+def _say_without_effect(flags: list[str], where: str) -> None:
+    if flags and not is_in_nbval():
+        terminal.advise(f"{' and '.join(flags)} had no effect {where}.")
