@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import builtins
 import re
+import sys
 import weakref
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from functools import cache
+from types import ModuleType
 from typing import Any, NamedTuple
 
 from mpreg_lab import terminal
@@ -18,6 +20,7 @@ from mpreg_lab.cells.workflows.resuming import Rest
 from mpreg_lab.client.history import Runs
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import MagicError, MpregError
+from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.blocks import Missing
@@ -68,6 +71,15 @@ class _Source(NamedTuple):
         if self.run is None or name in self.cell.outcome.values:
             return False
         return hasattr(builtins, name) or name in self.run.record.table.functions
+
+
+def _is_imported(value: object) -> bool:
+    """Whether a value is a module, or a class or function that a module defines."""
+    if isinstance(value, ModuleType):
+        return True
+    if not callable(value) or (module := getattr(value, "__module__", None)) == "__main__":
+        return False
+    return getattr(sys.modules.get(str(module)), str(getattr(value, "__name__", "")), None) is value
 
 
 def cell_names(variables: dict[str, Any]) -> CellNames:
@@ -292,9 +304,14 @@ class CellNames:
     def explain(self, error: BaseException | None) -> None:
         """Say how to get a step, if an error is the NameError for it."""
         found = _UNDEFINED.match(str(error)) if type(error) is NameError else None
-        if found and (source := self._source_of(found[1])):
-            remedy = self._remedy(found[1], source)
-            terminal.say(f"{found[1]!r} belongs to a workflow cell, and is not a variable. To use it, {remedy}")
+        if not found or (source := self._source_of(found[1])) is None:
+            return
+        name = found[1]
+        remedy = self._remedy(name, source)
+        # nbval compares this line with the one that 0.7.0 has saved.
+        if _is_imported(source.cell.outcome.values.get(name)) and not is_in_nbval():
+            remedy = "move its import to an ordinary cell"
+        terminal.say(f"{name!r} belongs to a workflow cell, and is not a variable. To use it, {remedy}")
 
     def _remedy(self, name: str, source: _Source) -> str:
         if source.cell.assigns:

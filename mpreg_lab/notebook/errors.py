@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -29,6 +29,7 @@ from mpreg_lab.view.formats.tracebacks import Frame, folded_trace, own_frame, tr
 from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.view.summaries.failures import failure_groups
 from mpreg_lab.workflow.record import StepRecord
+from mpreg_lab.workflow.steps.names import line_of as line_of_step
 from mpreg_lab.workflow.steps.text import plain
 
 from .earlier_runs import words_for
@@ -97,18 +98,25 @@ def _failed(run: Run, cell: str, lines: Mapping[StepName, int], variable: str) -
     failed = run.record.failed
     error = run.exception
     shown = []
-    if isinstance(error, RunFailedError) or len(failed) > 1:
-        shown += [f"{_RED}{len(failed)} steps failed{_END}: {listed((plain(s.name) for s in failed), 8)}", ""]
     groups = failure_groups(run.record)
+    if isinstance(error, RunFailedError) or len(failed) > 1:
+        shown.append(f"{_RED}{len(failed)} steps failed{_END}: {listed((plain(s.name) for s in failed), 8)}")
+        shown += [""] if len(groups) > 1 else []
     for group in groups[:_SHOWN]:
-        shown += [*_failed_step(run, StepRecord(run.record.table, group.steps[0]), cell, lines), ""]
-        shown += [*group.others, ""] if group.others else []
+        shown += [*_failed_step(run, StepRecord(run.record.table, group.steps[0]), cell, lines), *group.others, ""]
     if others := sum(len(group.steps) for group in groups[_SHOWN:]):
         shown += [f"... and {others} more: {variable}.record.failed", ""]
     lines_only = by_lines(run.record)
     if skipped := [line(lines_only.title(step.name), 60) for step in lines_only.skipped]:
         shown.append(f"Skipped as a result: {listed(skipped, 8)}")
-    shown += [_kept(run), *map(plain, run._advice_for(variable))]
+    advice = run._advice_for(variable)
+    # The advice counts the results of the fan-out that has failed.
+    counted = {line_of_step(step.name) for step in failed} if len(advice) > 1 else set()
+    if len(counted) > 1:
+        counted.clear()
+    if not counted or _succeeded(run, counted):
+        shown.append(_kept(run, counted))
+    shown += map(plain, advice)
     # The debugger cannot show why a result was not sent, or why a reference was wrong.
     # After a timeout, it would call a function that hangs.
     failure = failed[0].failure
@@ -135,7 +143,13 @@ def _failed_step(run: Run, step: StepRecord, cell: str, lines: Mapping[StepName,
         frames = [f"{plain(step.failure.type_name)}: {plain(step.failure.message)}"]
     lead = []
     if (own := own_frame(trace)) is not None and ((number := _cell_of(own)) or len(parts) > 1):
-        lead = [f"  {replace(own, file=f'Cell In[{number}]') if number else own}"]
+        place = replace(own, file=f"Cell In[{number}]") if number else own
+        above = f'  File "{own.file}", line {own.number}{own.function}'
+        last = max((row for row, text in enumerate(frames) if text.startswith(("  File ", "  ["))), default=0)
+        if frames[last] == above:  # The traceback ends with this line, so it only lacks the number of the cell.
+            frames[last] = f"  {replace(place, code='')}" if number else above
+        else:
+            lead = [f"  {place}"]
     return [title, *lead, *_mark(cell, lines, step.name, trace), "", *frames]
 
 
@@ -174,9 +188,15 @@ def _title(error: BaseException, message: str) -> str:
     return f"{_RED}{type(error).__name__}{_END}: {message}"
 
 
-def _kept(run: Run | None) -> str:
+def _succeeded(run: Run, without: Collection[str]) -> list[str]:
+    """Return the names of the steps with results, without those of some fan-outs."""
+    ended = [step.name for step in run.record.steps.values() if step.status.succeeded]
+    # Those that begin with "for" only list the items of a fan-out.
+    return [plain(name) for name in ended if not name.startswith("for ") and line_of_step(name) not in without]
+
+
+def _kept(run: Run | None, without: Collection[str] = ()) -> str:
     if run is None:
         return "Nothing was started."
-    ended = [plain(step.name) for step in run.record.steps.values() if step.status.succeeded]
-    ended = [name for name in ended if not name.startswith("for ")]  # These only list the items of a fan-out.
+    ended = _succeeded(run, without)
     return f"Available results: {listed(ended, 6)}" if ended else "No step has succeeded."

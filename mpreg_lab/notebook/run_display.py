@@ -226,7 +226,7 @@ class RunDisplay:
         cell_names(self._names).add_rerun(self._run, run)
         if self._out:
             self._names[self._out] = run
-        named = f" {self._out} is now this run." if self._out else ""
+        named = f" The variable {self._out!r} holds the new run." if self._out else ""
         self.view.begin_again(f"{said}.{named}", has_outdated=bool(reuse.outdated))
         self.follow(run)
         # Keep the output of the first run in the saved notebook, and show the re-run below it.

@@ -168,7 +168,7 @@ def test_a_failed_run_is_inspected_fixed_and_run_again(lab: Lab):
     panel.get_by_role("button", name="Re-run from here").click()
 
     expect(view.locator(".mpreg-headline")).to_contain_text("3 steps: 2 done, 1 reused")
-    expect(view).to_contain_text("Re-run from bad. run is now this run.")
+    expect(view).to_contain_text("Re-run from bad. The variable 'run' holds the new run.")
     lab.page.keyboard.press("Escape")
     lab.screenshot("live_again", view)
     assert lab.run_cell(3)

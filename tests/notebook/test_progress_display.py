@@ -29,6 +29,8 @@ def test_the_waits_of_a_cell_share_one_line_and_an_error_leads_with_the_own_cell
         cell = "list(cluster.map(slow, [0, 0])), cluster.submit(slow, 2).result()"
         kernel.execute_interactive(cell, output_hook=shown.append, timeout=WAIT_S)
         failed = kernel.execute("%%mpreg_workflow\nx = fail('{')", reply=True, timeout=WAIT_S)
+        kernel.execute("def refuse():\n    raise KeyError(1)", reply=True, timeout=WAIT_S)
+        raised = kernel.execute("%%mpreg_workflow\nx = refuse()", reply=True, timeout=WAIT_S)
 
     kinds = [message["msg_type"] for message in shown]
     texts = [message["content"]["data"]["text/plain"] for message in shown if "display_data" in message["msg_type"]]
@@ -38,6 +40,8 @@ def test_the_waits_of_a_cell_share_one_line_and_an_error_leads_with_the_own_cell
     lines = failed["content"]["traceback"]
     assert lines[1] == "  Cell In[1], line 15, in fail: return json.loads(text)"
     assert "  [3 frames in json]" in lines
+    own = [line for line in raised["content"]["traceback"] if "Cell In" in line or "raise" in line]
+    assert own == ["  Cell In[4], line 2, in refuse", "    raise KeyError(1)"]
 
 
 def test_loops_with_other_names_keep_their_counts_up_to_a_number():

@@ -127,7 +127,7 @@ def test_a_run_from_a_step_on_takes_the_place_of_the_first(cluster: LocalCluster
 
     assert calls == ["one", "two", "two"]
     assert live.view.state["steps"]["status"] == ["reused", "done"]
-    assert live.view.reruns == {"count": 1, "text": "Re-run from two. run is now this run."}
+    assert live.view.reruns == {"count": 1, "text": "Re-run from two. The variable 'run' holds the new run."}
     assert names["run"].results == {"two": 3}
     assert first.results == {"two": 2}
 

@@ -131,7 +131,7 @@ class Rerun:
         origins.mark(record)
         if self._reuses:
             old = self._old.record
-            record.earlier_s = old.earlier_s + (old.duration_s or old.now_s)
+            record.earlier_s = old.earlier_s + old.start_s + (old.duration_s or old.now_s)
 
 
 def warn_if_outdated(reuse: Reuse, run: _Run) -> None:

@@ -63,7 +63,7 @@ _CHECKED_BYTES = 64 << 10
 _KEEP_S = 0.02
 """How long the result of an equal call may still be on its way to the cache."""
 _RERUN = Reason(ReasonKind.REQUESTED, "a rerun started from it")
-_NO_OUTPUT = Notice(NoticeKind.NO_OUTPUT, (), "the result was cached with no output, as by earlier releases")
+_NO_OUTPUT = Notice(NoticeKind.NO_OUTPUT, (), "the result was cached with no output")
 _ABOUT_ONE_RUN = (NoticeKind.COSTLY_COPIES, NoticeKind.IMPORTED_MODULES)
 _CERTIFICATES = Notice(
     NoticeKind.NOT_IN_KEY,

@@ -190,7 +190,10 @@ def _reasons(record: RunRecord, reasons: Sequence[str]) -> str:
     return "".join(shown) + _more(len(rows) - _REASONS, "reason")
 
 
-_NAME = re.compile(r"(?:^|(?<=[;:] )|(?<=argument ))`([^`]+)`(?= changed| was | is | cannot )")
+_NAME = re.compile(
+    r"(?:^|(?<=[;:] )|(?<=[`)], )|(?<=argument ))`([^`]+)`"
+    r"(?= changed| (?:was|is|are|may|cannot|discards) | \(\d|, `| and \d)"
+)
 """Matches a name in a reason. Other backticks are text of the user, as in the name of a file. Also in dom.js."""
 
 

@@ -159,9 +159,9 @@ def _one_step(table: StepTable, span_s: float) -> Slowness | None:
     function = table.functions[row]
     if FIGURE_MARK in table.printed.get(row, "") or _PLOTS.search(function):
         return None  # A figure cannot be drawn in parts. If it was closed, only the name of the function tells.
-    name = function if function.isidentifier() else "function"
+    # No example of code: how the work divides is not known here.
     text = (
-        f"The step {line(table.names[row], 60)} took {duration(ran_s)} of {duration(span_s)}, so more nodes would not "
-        f"help. Split its work: results = [{name}(part) for part in parts]"
+        f"The step {line(table.names[row], 60)!r} took {duration(ran_s)} of {duration(span_s)}, so more nodes would "
+        "not help. If its work has independent parts, make a fan-out with one step for each part."
     )
     return Slowness("step", function, text)

@@ -8,7 +8,7 @@ import pytest
 from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.view.formats.full_tables import MOST_ROWS, full_table
 from mpreg_lab.view.reports.files import from_json, to_json
-from mpreg_lab.view.reports.html import run_page
+from mpreg_lab.view.reports.html import _NAME, run_page
 from tests.view import runs
 
 
@@ -68,3 +68,10 @@ def test_reruns_keep_the_source_and_add_up_their_times():
         assert third.rerun().record.earlier_s == 0
         assert "<pre>a = echo(1)\nb = echo(2)</pre>" in third.to_html()
         assert third.time_left == 0
+
+
+def test_all_names_in_a_line_of_reasons_become_code():
+
+    text = "`fits` (3 steps), `chart` are outdated: `fit` may have changed; the file a`b`.csv changed"
+
+    assert _NAME.findall(text) == ["fits", "chart", "fit"]
