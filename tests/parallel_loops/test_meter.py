@@ -57,3 +57,15 @@ def test_waiting_for_a_processor_is_neither_work_nor_our_own_time(monkeypatch, q
 
     assert stopwatch.read() == pytest.approx((1 + queued_s + waited_s, 1))
     assert (stopwatch.undelayed_s(), stopwatch.own_s) == pytest.approx((1 + waited_s, 0.5))
+
+
+@pytest.mark.parametrize(
+    ("here_s", "on_node_s", "expected"), [(None, 0.5, 1), (0.9, 0.5, 1), (1, 0.5, 0.5), (1, 0.01, 0.2), (1, 1.1, 1)]
+)
+def test_a_node_counts_as_delayed_only_if_the_work_has_not_waited_in_the_notebook(here_s, on_node_s, expected):
+    meter = Meter()
+
+    if here_s is not None:
+        meter.add_in_notebook(1, 1, here_s)
+
+    assert meter.undelayed_share(1, on_node_s) == expected

@@ -248,7 +248,9 @@ class Dispatcher:
         self._result_bytes = max(size_bytes, (self._result_bytes or 0) // 2)
         # Recording and replaying are mixed with the user's code, and a clock would take longer than they do.
         tracing_s = entries * policy.ENTRY_OVERHEAD_S
-        meter.add_on_nodes(count, max(0.0, result.work_s - tracing_s))
+        # The costs in the notebook are processor times. Beside them, delayed work would seem worth any overhead.
+        share = meter.undelayed_share(result.work_s, result.cpu_s)
+        meter.add_on_nodes(count, max(0.0, share * result.work_s - tracing_s))
         is_clear = size_bytes > policy.BATCH_BYTES and result.other_s > max(result.work_s, _JUDGED_AFTER_S)
         if count == 1 and result.work_s < policy.FIRST_BATCH_S / 2 and self._size() > 1:
             return  # It has only shown the size of the results, and has the overhead of a whole batch.
@@ -256,8 +258,8 @@ class Dispatcher:
             return
         receiving_s = runtime.thread_time() - self._receiving_began_s
         self._receiving.add(max(0.0, receiving_s) + tracing_s, count)
-        self._on_node.add(result.other_s + tracing_s, count)
-        self._checking.add(result.check_s, 1)
+        self._on_node.add(share * result.other_s + tracing_s, count)
+        self._checking.add(share * result.check_s, 1)
         if self._is_one_by_one or self._prepared.options.always:
             return
         meter.variables_pass_s = self._checking.get()

@@ -42,6 +42,8 @@ _SHARE_IN_STRETCH = 0.1
 """A stretch can also have this share of the items so far. Millions of tiny iterations would notice the clock."""
 _FEWEST_STRETCHES = 32
 """Slow iterations can follow brief ones, as in a loop that skips what an earlier execution has finished."""
+_MOST_LOGGED_IN_VAIN = 200
+"""Only a loop that uses nodes shows its log. One that is not prepared after so many brief iterations rarely does."""
 _END: Any = object()
 
 
@@ -134,8 +136,9 @@ class Loop:
         """Begin to measure the next `size` iterations in the notebook."""
         self.logbook.begin_stretch()
         self.logbook.is_detailed &= self.reason is None or self.has_used_nodes
-        if self.logbook.is_detailed and self.iteration_s < _STRETCH_S and self._nest.budget.is_spent:
-            self.logbook.is_detailed = False
+        if self.logbook.is_detailed and self.iteration_s < _STRETCH_S:
+            will_stay = self.planner.prepared is None and self.planner.done > _MOST_LOGGED_IN_VAIN
+            self.logbook.is_detailed = not will_stay and not self._nest.budget.is_spent
         self._stopwatch = Stopwatch()
 
     @Stopwatch.all_paused()

@@ -21,6 +21,8 @@ _JUMP = 10
 """Iterations that take so many times as long as the mean, twice in a row, are of another kind."""
 _UNDISTURBED = 0.95
 """Code that has computed for this share of its time has hardly waited for anything."""
+_LEAST_SHARE = 0.2
+"""Work that gets less of a processor has probably begun to wait for something else."""
 _ANALYSIS_S = 0.02
 PASSES_TO_PREPARE = 3
 _PASSES_TO_LOAD = 8
@@ -137,6 +139,7 @@ class Meter:
     Attributes:
         work_s: The work of one iteration, lately. None: it is not known.
         busy: See `Costs`.
+        only_computes: Whether the notebook has seen that the work waits for nothing.
         notebook_s: See `Costs`. None: no batch has shown it yet. The same holds for `node_s`.
         item_pass_s: The time of one pass over an item, and `variables_pass_s` that over the variables of the work.
         underestimate: How many times as long as estimated that has taken. Native objects hide their size.
@@ -147,6 +150,7 @@ class Meter:
 
     work_s: float | None = None
     busy: float = 1.0
+    only_computes: bool = False
     notebook_s: float | None = None
     node_s: float | None = None
     item_pass_s: float = 0.0
@@ -174,6 +178,7 @@ class Meter:
         if self.work_s is None:
             self.work_s = last.work_s
             self.busy = last.busy
+            self.only_computes = last.only_computes
 
     def add_inner(self, inner: Meter, items: int) -> None:
         """Add the iterations of inner loops that were sent one by one, which belong to so many items of this loop."""
@@ -192,6 +197,7 @@ class Meter:
         self._processor_s += processor_s
         # Libraries whose threads spin would seem to use all processors, so one is the most.
         self.busy = min(1.0, self._processor_s / max(self.in_notebook_s, 1e-9))
+        self.only_computes = self.busy >= _UNDISTURBED
         if is_first:  # It may have imported or compiled something, so it only counts until there is another.
             self.work_s = duration_s / count
         else:
@@ -201,6 +207,12 @@ class Meter:
             self._was_slower = is_slower
             self._work.add(duration_s, count)
             self.work_s = self._work.get()
+
+    def undelayed_share(self, work_s: float, processor_s: float) -> float:
+        """Return the share of a node's time that it would take on a quiet machine, given the times of its work."""
+        if not self.only_computes or not processor_s:
+            return 1.0
+        return max(_LEAST_SHARE, processor_s / max(work_s, processor_s))
 
     def add_on_nodes(self, count: int, work_s: float) -> None:
         """Note iterations that a node has returned."""

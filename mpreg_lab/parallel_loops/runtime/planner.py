@@ -57,6 +57,7 @@ class Planner:
         done: The number of items so far.
         reason: Why the rest must run in order.
         sends_at_once: See `Course`.
+        results: Those of one iteration that cost as much as items do, as far as they are known.
         is_probably_brief: True: nothing is invested in the loop before its iterations are measured.
         may_use_reserve: See `Budget.with_reserve_s`.
     """
@@ -84,6 +85,7 @@ class Planner:
         self.sends_at_once = True
         self._weight: Weight | None = None
         self._budget = budget or Budget()
+        self.results: list[Any] = []
         self.is_probably_brief = False
         self.may_use_reserve = False
         self._has_forgiven = False
@@ -218,7 +220,7 @@ class Planner:
             if self._weight is None or not self._weight.is_complete:
                 self._weigh(budget_s, self._node.body)
             if items:
-                self.meter.item_pass_s = item_pass_s(items, budget_s / PASSES_TO_PREPARE)
+                self.meter.item_pass_s = item_pass_s([*items, *self.results], budget_s / PASSES_TO_PREPARE)
             if self._ask() is Decision.STAY or not self._prepare():
                 return Decision.STAY
             self._nodes.need(only_references(items).libraries)

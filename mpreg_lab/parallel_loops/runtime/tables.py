@@ -158,6 +158,9 @@ def in_loop(function: Callable[..., Any], call: Applied, loop: Loop, private: di
         here = loop.size - 1
         loop.begin_stretch()
         called = logged if loop.logbook.is_detailed else function
-        return called(item, *args, **kwargs)
+        result = called(item, *args, **kwargs)
+        # Making a Series can be most of the work, and the notebook would have to make it again.
+        loop.planner.results = [result] if type(result).__name__ == "Series" else []
+        return result
 
     return each if call.args or call.kwargs else each_alone

@@ -6,7 +6,7 @@ from unittest import mock
 import pytest
 
 from mpreg_lab.parallel_loops.analysis.rewriting import CLOCK
-from mpreg_lab.parallel_loops.runtime import callees, loop, planner, site
+from mpreg_lab.parallel_loops.runtime import callees, logbook, loop, planner, site
 
 SETUP = """
 def brief(i):
@@ -36,9 +36,9 @@ def costing(notebook, clock, monkeypatch):
         calls = []
         original = getattr(owner, name)
 
-        def costly(*args):
+        def costly(*args, **kwargs):
             calls.append(os.times())  # This moves the clock.
-            return original(*args)
+            return original(*args, **kwargs)
 
         monkeypatch.setattr(owner, name, costly)
         return calls
@@ -86,3 +86,26 @@ def test_a_slow_loop_becomes_parallel_after_brief_loops_have_spent_the_budget(no
     assert notebook.shell.user_ns["found"] == [i * 37 % 11 / 7 for i in range(40)]
     assert begin_run.call_args.args[0].has_used_nodes
     assert seen.here < 30
+
+
+@pytest.mark.parametrize(("step_s", "are_all_logged"), [(0.009, False), (0.011, True)])
+def test_a_loop_that_stays_stops_logging_brief_iterations(notebook, clock, step_s, are_all_logged):
+    clock.step_s = step_s
+    notebook.begin()
+
+    with (
+        mock.patch.object(planner.Planner, "goes_parallel", return_value=False),
+        mock.patch.object(logbook.Logbook, "begin", autospec=True, side_effect=logbook.Logbook.begin) as begin,
+    ):
+        notebook.run("%%mpreg_parallel\nfound = [slow(i) for i in range(1000)]")
+
+    assert begin.call_count == 1000 if are_all_logged else 200 <= begin.call_count < 210
+
+
+@pytest.mark.parametrize(("result", "stays"), [("slow(i)", False), ("pd.Series([slow(i), 1.0])", True)])
+def test_series_that_apply_returns_count_as_a_cost(notebook, clock, result, stays):
+    clock.step_s = 0.0003
+
+    seen = notebook.compare(f"def f(i):\n  return {result}", "found = pd.Series(range(2500)).apply(f)", "")
+
+    assert (seen.here == 2500) is stays

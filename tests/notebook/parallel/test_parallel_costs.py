@@ -339,7 +339,7 @@ def test_a_loop_that_has_ended_does_not_keep_its_variables(notebook, clock, flag
 def test_the_time_for_watching_inner_loops_does_not_count_as_work(notebook, clock, monkeypatch, owner, name):
     clock.step_s = 1
     original = getattr(owner, name)
-    monkeypatch.setattr(owner, name, lambda *args: (os.times(), original(*args))[1])  # This moves the clock.
+    monkeypatch.setattr(owner, name, lambda *args, **more: (os.times(), original(*args, **more))[1])  # Time passes.
     notebook.begin("def f(i):\n  return sum(abs(k) for k in range(100))")
 
     with mock.patch.object(planner.Planner, "_prepare", return_value=False) as prepare:
