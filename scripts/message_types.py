@@ -14,8 +14,8 @@ from mpreg_lab.notebook import widgets
 from mpreg_lab.view import cluster
 from mpreg_lab.view.drawing import graph
 from mpreg_lab.view.formats import values
-from mpreg_lab.view.reports import state
-from mpreg_lab.view.summaries import item_tables, progress
+from mpreg_lab.view.reports import results_tab, state
+from mpreg_lab.view.summaries import progress
 
 __all__ = ["declarations", "main"]
 
@@ -27,7 +27,7 @@ MESSAGES: dict[str, tuple[type[msgspec.Struct], ...]] = {
         state.RunDetail,
         values.Rendered,
         progress.ProgressLine,
-        item_tables.ItemPage,
+        results_tab.ResultsPage,
     ),
     "cluster_messages.d.ts": (
         cluster.ClusterScene,

@@ -24,12 +24,12 @@ from IPython.display import display
 from mpreg_lab import runtime
 from mpreg_lab.client.calls.open_run import OpenRun
 from mpreg_lab.client.calls.progress import MOMENT_S, is_wanted
-from mpreg_lab.client.runs.item_results import ItemResults
 from mpreg_lab.client.runs.previews import early_results, final_results
 from mpreg_lab.client.runs.reuse import Reuse
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.client.runs.saved_run import DRAWING, OtherRun
 from mpreg_lab.client.runs.stuck import RunningStep, step_at
+from mpreg_lab.client.runs.variables import RunVariables
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import MpregError
 from mpreg_lab.support.loop_thread import uninterrupted
@@ -99,7 +99,7 @@ class RunDisplay:
         # A WorkflowPreview has no `cancel`. The page cannot request it before `follow`: the cell blocks the kernel.
         self._run = cast("Run", run)
         self._feed: RunFeed | None = None
-        self._items = ItemResults(self._run)
+        self._variables = RunVariables(self._run)
         self._out = out
         self._names = {} if names is None else names
         self.view = RunView(
@@ -113,7 +113,7 @@ class RunDisplay:
             rerun_outdated=self._rerun_outdated,
             step_at=lambda row: step_at(self._run, row),
             stack=lambda row: RunningStep(self._run, row).stack(),
-            items=lambda record: self._items.tables(record),
+            items=lambda record, query: self._variables.page(record, query),
             refresh=self._refresh,
             folds_when_done=settings.current.finished == "folded",
         )
@@ -134,16 +134,16 @@ class RunDisplay:
         """Show the progress of a run from now on. Has no effect if the view already does this."""
         if self._feed is None or run is not self._run:
             self._run = run
-            self._items = ItemResults(run)
+            self._variables = RunVariables(run)
             self.view.has_output = run._has_output
             self._feed = RunFeed(run, partial(self._show, self.view.update), partial(self.view.shows, "Results"))
 
     def _show(self, update: Callable[..., bool], record: RunRecord, results: dict[str, object] | None) -> bool:
         is_behind = update(record, results)
-        items = vars(self).get("_items")  # A display that was released has none.
+        variables = vars(self).get("_variables")  # A display that was released has none.
         is_small_cell = record.cell is not None and len(record.table) <= _MOST_PRELOADED
-        if items is not None and is_small_cell and record.status is RunStatus.DONE and not record.faults:
-            items.tables(by_lines(record))
+        if variables is not None and is_small_cell and record.status is RunStatus.DONE and not record.faults:
+            variables.items.tables(by_lines(record))
         return is_behind
 
     def switch_to(self, run: Run) -> None:

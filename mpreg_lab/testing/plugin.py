@@ -48,6 +48,13 @@ def pytest_configure(config: pytest.Config) -> None:
     _check_level(config.getini("mpreg_leaks"))
 
 
+def pytest_collectstart(collector: pytest.Collector) -> None:
+    """Let nbval ignore the charts of sweeps in saved notebooks. Views leave them out in its kernels."""
+    patterns = getattr(collector, "sanitize_patterns", None)
+    if patterns is not None:
+        patterns['<div><img class="mpreg-sweep"[^>]*></div>'] = ""
+
+
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, Any]:
     """Close the context of an async test on the loop of the test, and record the tasks that the test leaves there."""

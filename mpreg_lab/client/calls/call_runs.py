@@ -445,8 +445,8 @@ class _OwnerOfRows:
     def cancel(self, run: RunId) -> None:
         self._whole.queue.drop(self._keys)
 
-    def fetch(self, run: RunId, step: StepName) -> Future[Payload]:
-        return self._whole.owner.fetch(run, self._names[step])
+    def fetch(self, run: RunId, step: StepName, rows: tuple[int, int] | None = None) -> Future[Payload]:
+        return self._whole.owner.fetch(run, self._names[step], rows)
 
     def function(self, name: FunctionName) -> Callable[..., Any] | None:
         return self._whole.owner.function(name)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from mpreg_lab import runtime
 from mpreg_lab.types import StepName
@@ -32,38 +32,39 @@ class ItemResults:
         self._arguments: dict[int, dict[str, Cell]] = {}
 
     def tables(self, record: RunRecord) -> list[ItemTable]:
-        """Return a table for each fan-out of the record that a view shows."""
+        """Return a table for each of the last fan-outs of the record that a view shows."""
         until_s = runtime.monotonic() + _LOADING_S
-        tables = []
-        for name, total, members in self._fan_outs(record):
-            items = []
-            is_loading = False
-            for position, (step, variables) in enumerate(members):
-                if step.status.succeeded and step.name not in self._results:
-                    if not is_loading:
-                        self._load(step)
-                    is_loading = runtime.monotonic() > until_s
-                items.append(Item(position, step, variables, self._results.get(step.name, {})))
-            tables.append(ItemTable(name, items, total, is_loading=is_loading))
-        return tables
+        names = [record.items.line] if record.items is not None else [group.name for group in record.groups]
+        return [self.table(record, name, until_s) for name in names[-_MOST_TABLES:]]
 
-    def _fan_outs(
-        self, record: RunRecord
-    ) -> Iterator[tuple[str, int, Sequence[tuple[StepRecord, Mapping[str, Cell]]]]]:
-        """Yield the name and the length of each fan-out, and its first steps with their variables."""
+    def table(self, record: RunRecord, name: str, until_s: float | None = None) -> ItemTable:
+        """Return the table of a fan-out, with the results that can be loaded in a moment, or until then."""
+        until_s = runtime.monotonic() + _LOADING_S if until_s is None else until_s
+        total, members = self._members(record, name)
+        items = []
+        is_loading = False
+        for position, (step, variables) in enumerate(members):
+            if step.status.succeeded and step.name not in self._results:
+                if not is_loading:
+                    self._load(step)
+                is_loading = runtime.monotonic() > until_s
+            items.append(Item(position, step, variables, self._results.get(step.name, {})))
+        return ItemTable(name, items, total, is_loading=is_loading)
+
+    def _members(self, record: RunRecord, name: str) -> tuple[int, Sequence[tuple[StepRecord, Mapping[str, Cell]]]]:
+        """Return the length of a fan-out, and its first steps with their variables."""
         table = record.table
         if record.items is not None:
             rows = range(min(len(table), _MOST_ITEMS))
-            yield record.items.line, len(table), [(StepRecord(table, row), self._arguments_at(row)) for row in rows]
-            return
-        for group in record.groups[-_MOST_TABLES:]:
-            columns = without_keys({name: column[:_MOST_ITEMS] for name, column in group.parameters.items()})
-            members = [
-                (record.steps[step], {name: column[at] for name, column in columns.items()})
-                for at, step in enumerate(group.steps[:_MOST_ITEMS])
-            ]
-            if members:
-                yield group.name, len(group.steps), members
+            return len(table), [(StepRecord(table, row), self._arguments_at(row)) for row in rows]
+        group = record.group(name)
+        assert group is not None
+        columns = without_keys({name: column[:_MOST_ITEMS] for name, column in group.parameters.items()})
+        members = [
+            (record.steps[step], {name: column[at] for name, column in columns.items()})
+            for at, step in enumerate(group.steps[:_MOST_ITEMS])
+        ]
+        return len(group.steps), members
 
     def _arguments_at(self, row: int) -> dict[str, Cell]:
         if row not in self._arguments:

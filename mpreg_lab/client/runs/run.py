@@ -90,8 +90,8 @@ class Owner(Protocol):
     def cancel(self, run: RunId) -> None:
         """Request the cancellation of a run."""
 
-    def fetch(self, run: RunId, step: StepName) -> Future[Payload]:
-        """Fetch the result of a step from its node."""
+    def fetch(self, run: RunId, step: StepName, rows: tuple[int, int] | None = None) -> Future[Payload]:
+        """Fetch the result of a step from its node. See `Fetch` for `rows`."""
 
     def function(self, name: FunctionName) -> Callable[..., Any] | None:
         """Return the latest version of a function. None if it was not registered by this process."""

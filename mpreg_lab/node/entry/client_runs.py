@@ -403,9 +403,11 @@ class ClientRuns:
         found = (
             self._calls.held(message.run, message.step)
             if served is None
-            else await served.run.values.result(message.step)
+            else await served.run.values.result(message.step, message.rows)
         )
-        if message.items:
+        if message.rows is not None:
+            found = await asyncio.to_thread(_excerpt, found, *message.rows)
+        elif message.items:
             whole = found.value()
             found = Payload({item: follow(whole, Ref(message.step, (item,))) for item in message.items})
         elif peer.shares_memory:
@@ -657,3 +659,10 @@ def _post(peer: Peer, message: Message) -> None:
                     message.u, message.changes, dict.fromkeys(message.ended), message.appended, briefs=message.briefs
                 )
             )
+
+
+def _excerpt(result: Payload, first_row: int, count: int) -> Payload:
+    """Return the part of a result that a view shows. It may be that part already, from the node that holds it."""
+    from mpreg_lab.view.formats.excerpts import from_reply, to_plain  # Most nodes never need the views.
+
+    return Payload(to_plain(from_reply(result.value() if result.is_loaded else result.copy(), first_row, count)))

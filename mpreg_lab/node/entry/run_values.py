@@ -156,8 +156,8 @@ class RunValues:
         value: Payload | RemoteResult = self.results.values[key]
         return self.results.copies.get(key, value) if type(value) is RemoteResult else value
 
-    async def result(self, step: StepName) -> Payload:
-        """Return the result of a step, or a shared argument.
+    async def result(self, step: StepName, rows: tuple[int, int] | None = None) -> Payload:
+        """Return the result of a step, or a shared argument. See `Fetch` for `rows`.
 
         Raises:
             UnknownStepError: If the run has no such step.
@@ -176,12 +176,12 @@ class RunValues:
         if isinstance(value, Payload):
             return value
         try:
-            return await self._sender.fetch(value.node, value.run, value.step)
+            return await self._sender.fetch(value.node, value.run, value.step, rows=rows)
         except ConnectionError as exc:
             with self._lock:
                 has_moved = key in self.results.values and self.at_hand(key) != value
             if has_moved:  # Its node has handed it over before it left, or another node has a copy.
-                return await self.result(step)
+                return await self.result(step, rows)
             raise NodeLostError(
                 f"the result of step {step!r} was lost with node {value.node!r}: {exc}. Run the step again: "
                 f"run.rerun(from_step={step!r})",

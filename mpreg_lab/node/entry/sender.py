@@ -256,14 +256,23 @@ class Sender:
     def _reporter(self, run: RunId, node: NodeName) -> Report:
         return lambda outcomes: self.runs.take_outcomes(run, node, outcomes)
 
-    async def fetch(self, node: NodeName, run: RunId, step: StepName, items: tuple[int, ...] = ()) -> Payload:
-        """Fetch a result, or a dict of some of its items, from the node that stores it."""
+    async def fetch(
+        self,
+        node: NodeName,
+        run: RunId,
+        step: StepName,
+        items: tuple[int, ...] = (),
+        rows: tuple[int, int] | None = None,
+    ) -> Payload:
+        """Fetch a result, or a part of it (see `Fetch`), from the node that stores it."""
         if node == self.name:
             return self._calls.held(run, step)
         if (workers := self._workers_of(node)) is not None:
+            if rows is not None and not rows[1]:
+                raise RemoteError(f"node {node!r} can only send the whole result of {step!r}", type_name="TypeError")
             return await workers.fetch(node, run, step)
         try:
-            reply = await self._ask_for(node, Fetch(_unique(), run, step, items))
+            reply = await self._ask_for(node, Fetch(_unique(), run, step, items, rows))
         except MpregError:
             raise
         except Exception as exc:

@@ -6,9 +6,10 @@ from mpreg_lab import runtime
 from mpreg_lab.client.calls.progress import Progress
 from mpreg_lab.client.runs.stuck import RunningStep
 from mpreg_lab.notebook.widgets.run_view import RunView
+from mpreg_lab.view.reports.results_tab import ResultsPage, ResultsQuery, page_of_items
 from mpreg_lab.view.summaries.iterations import IterationsRecord
 from mpreg_lab.workflow.loop_log import LoopLog
-from mpreg_lab.workflow.record import RunStatus
+from mpreg_lab.workflow.record import RunRecord, RunStatus
 
 _REST = 20
 """An update is followed by this multiple of its processor time without one, because the loop needs the interpreter."""
@@ -22,9 +23,7 @@ class LoopDetails:
         self._progress = progress
         self._record = self._read()
         self._due_s = 0.0
-        self.view = RunView(
-            self._record, self._record.results, stack=self._stack, items=lambda _: [self._record.item_table()]
-        )
+        self.view = RunView(self._record, self._record.results, stack=self._stack, items=self._results_page)
 
     def _read(self) -> IterationsRecord:
         return IterationsRecord(self.log, runtime.time() - self.log.began_at)
@@ -38,6 +37,9 @@ class LoopDetails:
         self._record = self._read()
         self.view.update(self._record, self._record.results)
         self._due_s = runtime.monotonic() + _REST * (runtime.thread_time() - began_s)
+
+    def _results_page(self, _shown: RunRecord, query: ResultsQuery) -> ResultsPage:
+        return page_of_items(self._record.item_table(), query.items)
 
     def _stack(self, row: int) -> str:
         batch = self._record.logged[row][1].batch

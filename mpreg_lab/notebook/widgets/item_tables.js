@@ -1,87 +1,62 @@
 // @ts-check
-// The tables of the tab Results, with a row for each item. Python filters and sorts: see view/summaries/item_tables.py.
+// A fan-out in the tab Results: a table with a row for each item, and its chart. Python filters and sorts: see
+// view/summaries/item_tables.py.
 
-import { createButton, createTable, element, setText, statusMark } from "./dom.js";
+import { createButton, createTable, element, setText, statusMark, svgElement } from "./dom.js";
+import { copyButton, createRendered } from "./results.js";
+import { SweepPlot } from "./sweep_chart.js";
 import { tableText } from "./text.js";
 
-/** @import { ItemPage } from "./run_messages.d.ts" */
+/** @import { ItemFigure, ItemPage, Spread, SweepChart } from "./run_messages.d.ts" */
 /** @import { RunView } from "./run_view.js" */
 
 const FIRST_ITEMS = 200;
 const MOST_ITEMS = 5000;
-const REFRESH_MS = 1000;
 
-export class ItemTables {
-  /**
-   * @param {RunView} run
-   * @param {() => void} onChange Called after each answer of the kernel.
-   * @param {(read: () => string) => HTMLElement} createCopy
-   */
-  constructor(run, onChange, createCopy) {
-    this.run = run;
-    this.onChange = onChange;
-    this.createCopy = createCopy;
-    this.element = element("div", { class: "mpreg-item-tables" });
-    /** @type {Map<string, ItemTable>} */
-    this.tables = new Map();
-    /** The state of the run and the queries of the last request. */
-    this.asked = "";
-    /** Whether the user waits for the first rows, or for those of a new query. */
-    this.isUrgent = true;
-    this.isWaiting = false;
-    this.error = "";
-    this.timer = 0;
-  }
-
-  /** Asks for new rows. While the run goes on, it does so at most once in a second. */
-  update() {
-    if (this.isUrgent || this.run.state.status !== "running") this.request();
-    else this.timer ||= setTimeout(() => this.request(), REFRESH_MS);
-  }
-
-  request() {
-    clearTimeout(this.timer);
-    this.timer = 0;
-    const { actions, isDisconnected, runCount, state } = this.run;
-    const queries = Object.fromEntries([...this.tables].map(([name, table]) => [name, table.query]));
-    const asked = JSON.stringify([runCount, state.status, state.counts, state.headline, queries]);
-    if (this.isWaiting || this.asked === asked || isDisconnected || !actions.includes("items")) return;
-    this.asked = asked;
-    this.isUrgent = false;
-    this.isWaiting = true;
-    this.run.request({ kind: "items", queries }, ({ isWaiting, items, error }) => {
-      if (isWaiting) return;
-      this.isWaiting = false;
-      this.error = error ?? "";
-      if (items) this.show(items);
-      this.onChange();
-      // The user may have typed on, or the run may have ended.
-      if (this.element.offsetParent) this.update();
-    });
-  }
-
-  /** @param {ItemPage[]} pages */
-  show(pages) {
-    const before = this.tables;
-    this.tables = new Map(pages.map(({ name }) => [name, before.get(name) ?? new ItemTable(name, this)]));
-    for (const page of pages) this.tables.get(page.name)?.show(page);
-    // The filter would lose the focus if its table were inserted again.
-    if ([...before.keys()].join() !== [...this.tables.keys()].join())
-      this.element.replaceChildren(...[...this.tables.values()].map((table) => table.element));
-    if (pages.some((page) => page.is_loading)) this.asked = "";
-  }
+/**
+ * The histogram in the heading of a column, with the least and the greatest number.
+ *
+ * @param {Spread} spread
+ */
+export function createSpread({ counts, least, most }) {
+  const highest = Math.max(...counts);
+  const bars = counts.map((count, i) => (count ? `M${i} 1h.85v${-Math.max(0.08, count / highest)}h-.85z` : ""));
+  const picture = svgElement(
+    "svg",
+    { viewBox: `0 0 ${counts.length} 1`, preserveAspectRatio: "none" },
+    svgElement("path", { d: bars.join("") }),
+  );
+  const label = `Histogram from ${least} to ${most}`;
+  // The numbers are not text of the heading, which users select and copy.
+  const attributes = { role: "img", "aria-label": label, title: label, "data-least": least, "data-most": most };
+  return element("div", { class: "mpreg-spread", ...attributes }, picture);
 }
 
-class ItemTable {
+export class ItemTable {
   /**
+   * @param {RunView} run
    * @param {string} name
-   * @param {ItemTables} owner
+   * @param {() => void} onChange Called when the user has changed `query`.
    */
-  constructor(name, owner) {
-    this.owner = owner;
-    this.query = { words: "", order: "#", descending: false, limit: FIRST_ITEMS };
+  constructor(run, name, onChange) {
+    this.run = run;
+    this.onChange = onChange;
+    this.query = {
+      words: "",
+      order: "#",
+      descending: false,
+      limit: FIRST_ITEMS,
+      selected: /** @type {number[]} */ ([]),
+      chart: {},
+    };
     this.shown = "";
     this.copied = "";
+    /** @type {SweepChart | null} */
+    this.chart = null;
+    /** @type {Map<number, HTMLTableRowElement>} The rows by the numbers of their items. */
+    this.lines = new Map();
+    /** Whether the selected row has yet to be scrolled into sight. */
+    this.mustReveal = false;
     /** @type {HTMLInputElement} */
     const filter = element("input", {
       class: "mpreg-input",
@@ -89,50 +64,107 @@ class ItemTable {
       placeholder: "Filter by text or column=value",
       "aria-label": `Filter ${name}`,
       spellcheck: "false",
-      oninput: () => this.change({ words: filter.value }),
+      oninput: () => this.change({ words: filter.value, selected: [] }),
     });
     this.note = element("span", { class: "mpreg-muted", role: "status" });
     this.body = element("div", { class: "mpreg-wide" });
     this.more = createButton("mpreg-button mpreg-small-button", "Show more", () =>
       this.change({ limit: 5 * this.query.limit }),
     );
-    const copy = owner.createCopy(() => this.copied);
-    const head = element("div", { class: "mpreg-head" }, element("b", {}, name), this.note, filter, copy);
-    this.element = element("section", { class: "mpreg-items" }, head, this.body, this.more);
+    this.all = createButton("mpreg-link", "Show all", () => this.select([]), { hidden: true });
+    this.plot = new SweepPlot(
+      (items) => this.select(items),
+      (role, column) => this.change({ chart: { ...this.query.chart, [role]: column }, selected: [] }),
+    );
+    this.figures = element("div", { class: "mpreg-figures" });
+    const copy = copyButton(() => this.copied);
+    const head = element("div", { class: "mpreg-head" }, element("b", {}, name), this.note, this.all, filter, copy);
+    const table = element("div", { class: "mpreg-beside-chart" }, this.body, this.more);
+    const row = element("div", { class: "mpreg-sweep-row" }, table, this.plot.element);
+    this.element = element("section", { class: "mpreg-items" }, head, this.figures, row);
   }
 
   /** @param {Partial<ItemTable["query"]>} changes */
   change(changes) {
     this.query = { ...this.query, ...changes };
-    this.owner.isUrgent = true;
-    this.owner.request();
+    this.showSelection();
+    this.onChange();
+  }
+
+  /** @param {number[]} items */
+  select(items) {
+    this.mustReveal = items.length === 1;
+    this.change({ selected: items });
+  }
+
+  showSelection() {
+    const { selected } = this.query;
+    if (this.chart) this.plot.show(this.chart, selected);
+    this.plot.element.hidden = !this.chart;
+    this.all.hidden = selected.length < 2;
+    const line = selected.length === 1 ? this.lines.get(selected[0]) : undefined;
+    this.body.querySelector("[aria-current]")?.removeAttribute("aria-current");
+    line?.setAttribute("aria-current", "true");
+    if (!line || !this.mustReveal) return;
+    this.mustReveal = false;
+    // Not scrollIntoView, which would also move the notebook.
+    const above = line.getBoundingClientRect().top - this.body.getBoundingClientRect().top;
+    this.body.scrollTop += above - this.body.clientHeight / 2;
+  }
+
+  /**
+   * @param {ItemPage} page
+   * @param {SweepChart | null} chart
+   */
+  show(page, chart) {
+    this.chart = chart;
+    const shown = JSON.stringify([page, this.query.order, this.query.descending]);
+    if (this.shown !== shown) this.showRows(page);
+    this.shown = shown;
+    this.showSelection();
+  }
+
+  /** @param {ItemFigure[]} figures */
+  showFigures(figures) {
+    const createFigure = (/** @type {ItemFigure} */ { step, image }) => {
+      const caption = element("figcaption", {}, this.run.createStepLink(step));
+      return element("figure", {}, createRendered({ image, html: "", height_px: 0 }), caption);
+    };
+    this.figures.replaceChildren(...figures.map(createFigure));
   }
 
   /** @param {ItemPage} page */
-  show(page) {
-    const shown = JSON.stringify([page, this.query.order, this.query.descending]);
-    if (this.shown === shown) return;
-    this.shown = shown;
-    const { columns, numeric, rows } = page;
-    const { run } = this.owner;
-    const lines = rows.map(({ step, status, texts }) => {
-      const cells = texts.map((text, i) =>
-        element(
-          "td",
-          { class: numeric[i] ? "mpreg-number" : null, title: text },
-          i ? text : run.createStepLink(step, text),
-        ),
-      );
-      return element("tr", {}, element("td", {}, statusMark(run.scene.marks, status)), ...cells);
-    });
-    const table = createTable("", ["", ...columns], [false, ...numeric], lines);
+  showRows(page) {
+    const { columns, numeric, rows, spreads } = page;
+    this.lines = new Map(rows.map((row) => [row.number, this.createRow(row, numeric)]));
+    const table = createTable("", ["", ...columns], [false, ...numeric], [...this.lines.values()]);
     const buttons = columns.map((name, i) => this.createSortButton(table.rows[0].cells[i + 1], name, numeric[i]));
+    spreads.forEach((spread, i) => {
+      if (spread) buttons[i].after(createSpread(spread));
+    });
     const focused = this.body.querySelector(".mpreg-sort:focus")?.textContent;
     this.body.replaceChildren(table);
     buttons.find((button) => button.textContent === focused)?.focus({ preventScroll: true });
     setText(this.note, page.note);
     this.more.hidden = !page.has_more || this.query.limit >= MOST_ITEMS;
     this.copied = tableText([columns, ...rows.map((row) => row.texts)]);
+  }
+
+  /**
+   * @param {ItemPage["rows"][number]} row
+   * @param {boolean[]} numeric
+   */
+  createRow({ number, step, status, texts }, numeric) {
+    const cells = texts.map((text, i) =>
+      element(
+        "td",
+        { class: numeric[i] ? "mpreg-number" : null, title: text },
+        i || step === null ? text : this.run.createStepLink(step, text),
+      ),
+    );
+    // A click on a row shows its mark. The table stays as it is if it shows the items of a mark.
+    const onclick = () => this.chart && this.query.selected.length < 2 && this.change({ selected: [number] });
+    return element("tr", { onclick }, element("td", {}, statusMark(this.run.scene.marks, status)), ...cells);
   }
 
   /**

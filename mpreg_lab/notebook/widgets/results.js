@@ -1,9 +1,9 @@
 // @ts-check
-// How results and errors are shown, and the tab that lists them.
+// How results and errors are shown.
 
-import { createTable, element, statusMark } from "./dom.js";
-import { ItemTables } from "./item_tables.js";
+import { createTable, element } from "./dom.js";
 import { withTheme } from "./notebook_page.js";
+import { SweepPlot } from "./sweep_chart.js";
 import { previewText, previewTitle } from "./text.js";
 
 /** @import { Child } from "./dom.js" */
@@ -28,7 +28,7 @@ export function createSection(title, copied, ...content) {
 }
 
 /** @param {() => string} read */
-function copyButton(read) {
+export function copyButton(read) {
   const button = element("button", { class: "mpreg-quiet", type: "button", "aria-label": "Copy" }, "Copy");
   button.addEventListener("click", async () => {
     await copy(read());
@@ -99,16 +99,17 @@ export function createError({ type_name, message, trace, origin }, others) {
  *
  * The HTML comes from users and libraries. It is a page of its own without scripts, network access and links.
  *
- * @param {Rendered} rendered
+ * @param {Pick<Rendered, "html" | "height_px" | "image">} rendered
+ * @param {number} most_px The greatest height of HTML.
  */
-export function createRendered({ html, height_px, image }) {
+export function createRendered({ html, height_px, image }, most_px = 380) {
   if (!html) return element("img", { class: "mpreg-picture", src: image, alt: "The result" });
   const frame = element("iframe", {
     class: "mpreg-shown",
     sandbox: true,
     srcdoc: html,
     title: "The result",
-    style: `height:${Math.min(height_px, 380)}px`,
+    style: `height:${Math.min(height_px, most_px)}px`,
   });
   return withTheme(frame);
 }
@@ -131,7 +132,7 @@ export class LastResult {
     const results = state.status === "done" ? detail.results.filter((result) => result.is_below_graph) : [];
     for (const result of results) this.request(result);
     // The tab with all results contains them too.
-    this.element.hidden = !results.length || tab instanceof ResultsTab;
+    this.element.hidden = !results.length || tab === this.run.tabs.get("Results");
     if (this.element.hidden) return;
     const key = `${panel.answerCount} ${this.run.isDisconnected}`;
     if (this.shown === detail && this.key === key) return;
@@ -163,7 +164,7 @@ export class LastResult {
  * @param {RunView} run
  * @param {Result} result
  */
-function createResult(run, { name, key, preview, pictures }) {
+export function createResult(run, { name, key, preview, pictures, chart }) {
   const step = run.index.stepOf.get(key);
   if (step !== undefined) return run.panel.createResult(step, preview, name);
   // Results of groups cannot be fetched as a whole: there are only their previews and their figures.
@@ -172,59 +173,14 @@ function createResult(run, { name, key, preview, pictures }) {
     if (!fetched?.image) return [];
     return [element("figure", {}, createRendered(fetched), element("figcaption", {}, run.createStepLink(member)))];
   });
+  if (chart) {
+    // The page has the chart, so it needs no kernel.
+    const plot = new SweepPlot((items) => plot.show(chart, items));
+    plot.show(chart, []);
+    const table = element("div", { class: "mpreg-beside-chart" }, ...createPreview(preview));
+    return createSection(name, previewText(preview), element("div", { class: "mpreg-sweep-row" }, table, plot.element));
+  }
   if (!figures.length) return createSection(name, previewText(preview), ...createPreview(preview));
   const caption = element("div", { class: "mpreg-muted" }, previewTitle(preview));
   return createSection(name, "", caption, element("div", { class: "mpreg-figures" }, ...figures));
-}
-
-export class ResultsTab {
-  /** @param {RunView} run */
-  constructor(run) {
-    this.run = run;
-    this.errors = element("div", { class: "mpreg-errors" });
-    this.items = new ItemTables(run, () => this.showOthers(), copyButton);
-    this.others = element("div");
-    this.element = element("div", { class: "mpreg-page" }, this.errors, this.items.element, this.others);
-    /** @type {RunDetail | null} */
-    this.shown = null;
-    this.key = "";
-  }
-
-  update() {
-    this.items.update();
-    this.showOthers();
-  }
-
-  /** Shows the errors, and the results that are not in a table of items. */
-  showOthers() {
-    const { detail, state, panel, isDisconnected } = this.run;
-    const { tables, error } = this.items;
-    const isWaiting = this.items.isWaiting && !tables.size && !detail.results.length;
-    const key = [state.status, panel.answerCount, isDisconnected, isWaiting, error, ...tables.keys()].join();
-    if (this.shown === detail && this.key === key) return;
-    this.shown = detail;
-    this.key = key;
-    this.errors.replaceChildren(...this.createErrors());
-    const results = detail.results.filter((result) => result.pictures.length || !tables.has(result.key));
-    const sections = results.map((result) => createResult(this.run, result));
-    if (error && !isDisconnected) sections.push(element("p", { class: "mpreg-error" }, error));
-    if (detail.withholds_results || isWaiting) sections.push(this.run.createPending());
-    if (!sections.length && !tables.size && !detail.failures.length) {
-      const text = state.status === "running" ? "Results appear here as steps end." : "No results.";
-      sections.push(element("p", { class: "mpreg-muted" }, text));
-    }
-    this.others.replaceChildren(...sections);
-  }
-
-  createErrors() {
-    const { detail, panel, scene } = this.run;
-    const sections = detail.failures.flatMap(({ steps: [step], others }) => {
-      const failure = detail.steps[step]?.failure;
-      if (!failure) return [];
-      const name = element("b", {}, this.run.index.plans[step]?.name);
-      const heading = element("div", { class: "mpreg-head" }, statusMark(scene.marks, "failed"), name);
-      return [element("section", { class: "mpreg-result" }, heading, ...createError(failure, others))];
-    });
-    return sections.length ? [panel.createRerunFailed(), ...sections] : [];
-  }
 }

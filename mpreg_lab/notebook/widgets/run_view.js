@@ -7,7 +7,8 @@ import { LatencyTab, percent, TimelineTab } from "./chart_tabs.js";
 import { createButton, element, setText, statusMark, withCode } from "./dom.js";
 import { GraphTab } from "./graph_tab.js";
 import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
-import { LastResult, ResultsTab } from "./results.js";
+import { LastResult } from "./results.js";
+import { ResultsTab } from "./results_tab.js";
 import { keepSavedOutput } from "./saved_output.js";
 import { StepPanel } from "./step_panel.js";
 import { indexScene, mergeSteps, PROGRESS, runStatus } from "./steps.js";
@@ -16,7 +17,7 @@ import { capitalized, formatClock, formatTimeLeft } from "./text.js";
 
 /** @import { Model } from "./notebook_page.js" */
 /** @import { StepStates } from "./steps.js" */
-/** @import { ItemPage, Picture, Rendered, RunDetail, RunState, TracePart } from "./run_messages.d.ts" */
+/** @import { Picture, Rendered, ResultsPage, RunDetail, RunState, TracePart } from "./run_messages.d.ts" */
 
 /** @typedef {{ json?: string }} Encoded */
 
@@ -41,7 +42,7 @@ import { capitalized, formatClock, formatTimeLeft } from "./text.js";
  * @property {boolean} [isWaiting]
  * @property {string} [hint]
  * @property {string} [error]
- * @property {ItemPage[]} [items]
+ * @property {ResultsPage} [page]
  * @property {Rendered} [result]
  * @property {string} [printed]
  * @property {string} [stack]

@@ -20,9 +20,9 @@ from mpreg_lab.view.formats.style import counted, line, view_css
 from mpreg_lab.view.formats.tracebacks import trace_parts
 from mpreg_lab.view.formats.values import encodable
 from mpreg_lab.view.reports import state as summary
+from mpreg_lab.view.reports.results_tab import ResultsPage, ResultsQuery
 from mpreg_lab.view.reports.state import Estimate, Wanted
 from mpreg_lab.view.summaries.cell_lines import by_lines
-from mpreg_lab.view.summaries.item_tables import ItemQuery, ItemTable, item_page
 from mpreg_lab.view.summaries.step_states import MOST_LISTED, Squares, StepChanges, step_columns
 from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.model import Group, Step, Workflow
@@ -79,7 +79,7 @@ class RunView(View):
         debug: Returns the line for a cell that debugs a step.
         step_at: Returns the step of a row without building the whole workflow.
         stack: Returns the stack of the running step in a row.
-        items: Returns the tables of the tab Results for the record that is shown. Called on a separate thread.
+        items: Returns the content of the tab Results for the record that is shown. Called on a separate thread.
         refresh: Asks for a call of `update`, because a page has opened something that the last one lacks.
         folds_when_done: Whether the view folds to its first line when the run has succeeded.
 
@@ -89,7 +89,11 @@ class RunView(View):
 
     _esm = script("run_view.js")
     # Text, because anywidget keeps every widget whose style is a file.
-    _css = source("run_view.css") + view_css(".mpreg-run", {state: LOOKS[state].colours for state in LIVE_STATES})
+    _css = (
+        source("run_view.css")
+        + source("results_tab.css")
+        + view_css(".mpreg-run", {state: LOOKS[state].colours for state in LIVE_STATES})
+    )
 
     scene = traitlets.Dict().tag(sync=True, to_json=_as_text)
     """A Picture: the layout of the graph. Set when the steps are known, and when fan-outs are collapsed or expanded."""
@@ -122,7 +126,7 @@ class RunView(View):
         rerun_outdated: Callable[[], object] | None = None,
         step_at: Callable[[int], Step | None] | None = None,
         stack: Callable[[int], str] | None = None,
-        items: Callable[[RunRecord], Sequence[ItemTable]] | None = None,
+        items: Callable[[RunRecord, ResultsQuery], ResultsPage] | None = None,
         refresh: Callable[[], object] = lambda: None,
         folds_when_done: bool = False,
     ) -> None:
@@ -288,14 +292,12 @@ class RunView(View):
                 self._count
             ):
                 self._answer_soon(number, partial(self._answer, what, index))
-            case {"kind": "items", "id": int(number), "queries": queries}:
-                self._answer_soon(number, partial(self._item_pages, queries))
+            case {"kind": "items", "id": int(number), "query": query} if self._items is not None:
+                self._answer_soon(number, partial(self._results_page, query))
 
-    def _item_pages(self, given: object) -> dict[str, Any]:
-        queries = msgspec.convert(given, dict[str, ItemQuery])
-        tables = () if self._items is None else self._items(self._record)
-        pages = [item_page(table, queries.get(table.name, ItemQuery())) for table in tables]
-        return {"items": msgspec.to_builtins(pages)}
+    def _results_page(self, query: object) -> dict[str, Any]:
+        assert self._items is not None
+        return {"page": msgspec.to_builtins(self._items(self._record, msgspec.convert(query, ResultsQuery)))}
 
     def _answer_soon(self, number: int, find: Callable[[], dict[str, Any]]) -> None:
         """Reply from a separate thread, so that the kernel does not wait for a node."""

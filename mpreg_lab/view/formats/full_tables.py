@@ -18,7 +18,7 @@ _Table = tuple[Sequence[object], Sequence[Sequence[object]], int, int]
 """The names of the first columns, the first rows, and the numbers of rows and columns of the whole table."""
 
 
-def full_table(value: object) -> Preview | None:
+def full_table(value: object, digits: int = 12) -> Preview | None:
     """Return a table with up to 1,000 rows and 50 columns. None if the value is not tabular. Never raises."""
     try:
         found = _table(value)
@@ -31,7 +31,7 @@ def full_table(value: object) -> Preview | None:
             f"{counted(row_count, 'row')}, {counted(column_count, 'column')}",
             columns=tuple(line(str(name), _CELL) for name in names),
             numeric=tuple(any(_is_number(row[i]) for row in rows) for i in range(len(names))),
-            rows=tuple(tuple(map(_cell, row)) for row in rows),
+            rows=tuple(tuple(_cell(cell, digits) for cell in row) for row in rows),
             cut=row_count > MOST_ROWS or column_count > MOST_COLUMNS,
         )
     except Exception:  # noqa: BLE001 - __len__, __str__ and the like are a user's functions
@@ -83,9 +83,9 @@ def _is_number(value: object) -> bool:
     return isinstance(value, Number) and not isinstance(value, bool)
 
 
-def _cell(value: object) -> str:
+def _cell(value: object, digits: int) -> str:
     if isinstance(value, float):
-        return f"{value:.12g}"
+        return f"{value:.{digits}g}"
     is_container = isinstance(value, (list, tuple, dict, set, bytes)) or getattr(value, "shape", ()) != ()
     is_object = type(value).__str__ is object.__str__ and not isinstance(value, Number)
     return line(short_text(value, _CELL) if is_container or is_object else str(value), _CELL)

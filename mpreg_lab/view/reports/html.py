@@ -10,9 +10,11 @@ from itertools import count, islice
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
+from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.view.drawing.charts import FAULT_MARK, latency_svg, timeline_svg, when
 from mpreg_lab.view.drawing.graph import page_scene, svg
 from mpreg_lab.view.drawing.legend import shown_states
+from mpreg_lab.view.drawing.sweep_svg import sweep_svg
 from mpreg_lab.view.formats.full_tables import MOST_COLUMNS, MOST_ROWS, full_table
 from mpreg_lab.view.formats.style import MARK, clip, counted, duration, line, listed
 from mpreg_lab.view.formats.tracebacks import folded_trace, own_frame, trace_parts
@@ -26,6 +28,7 @@ from mpreg_lab.view.summaries.tables import data_frame, event_rows, labelled_res
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord, StepStatus, consequential
 from mpreg_lab.workflow.steps.text import plain, whole
 
+from .results_tab import chart_of_result
 from .state import headline, partial_line, planned, took
 
 if TYPE_CHECKING:
@@ -144,7 +147,10 @@ def run_html(
         _reasons(record, outlook.reasons) if outlook else "",
         *(_error(record, group) for group in failures[:_RESULTS]),
         _more(len(failures) - _RESULTS, "error"),
-        *(_shown(name, value, rich=rich) for name, value in islice(labelled.items(), _RESULTS)),
+        *(
+            _shown(name, value, rich=rich) + _sweep(record, name, results)
+            for name, value in islice(labelled.items(), _RESULTS)
+        ),
         _more(len(results) - _RESULTS, "result"),
     ]
     sections = [
@@ -226,6 +232,18 @@ def _shown(name: str, value: object, *, rich: bool) -> str:
     if rich or is_picture(value):
         return _rich_result(name, value)
     return _result(name, result_preview(value, _TEXT)) + _pictures(name, value)
+
+
+def _sweep(record: RunRecord, name: str, results: Mapping[str, object]) -> str:
+    """Return the chart of a fan-out. nbval gets none, because it compares with notebooks of releases that had none.
+
+    The pytest plugin hides the charts in saved notebooks from nbval.
+    """
+    chart = None if is_in_nbval() else chart_of_result(record, name, results)
+    if chart is None:
+        return ""
+    told = escape(f"{line(name)}: {chart.title}. {chart.summary}")
+    return f'<div><img class="mpreg-sweep" alt="{told}" src="{data_uri(sweep_svg(chart))}"></div>'
 
 
 def _result(name: str, preview: Preview, cut: str = "Only the beginning is shown.") -> str:

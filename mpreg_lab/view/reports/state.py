@@ -26,6 +26,7 @@ from mpreg_lab.view.drawing.charts import (
 from mpreg_lab.view.drawing.graph import MOST_LINKS, PictureStep, Scene, box_tally, group_status, picture_steps
 from mpreg_lab.view.drawing.layout import neighbours, topological
 from mpreg_lab.view.drawing.legend import outdated_results
+from mpreg_lab.view.drawing.sweeps import SweepChart
 from mpreg_lab.view.formats.style import clip, counted, duration, line, listed
 from mpreg_lab.view.formats.tracebacks import TracePart, own_frame, trace_parts
 from mpreg_lab.view.formats.values import PICTURES, Argument, Preview, arguments, call_text, is_picture, result_preview
@@ -58,6 +59,8 @@ from mpreg_lab.workflow.record import (
     lasting,
 )
 from mpreg_lab.workflow.steps.text import plain
+
+from .results_tab import chart_of_result
 
 _TEXT_LIMIT = 400_000
 """The approximate maximum number of characters of all steps, and of all results, in one message to a widget."""
@@ -225,6 +228,7 @@ class Result(msgspec.Struct, frozen=True):
     Attributes:
         pictures: The rows of its first steps whose results are figures or images.
         is_below_graph: Whether the view shows it without a click.
+        chart: That of a fan-out below the graph.
     """
 
     name: str
@@ -232,6 +236,7 @@ class Result(msgspec.Struct, frozen=True):
     preview: Preview
     pictures: list[int]
     is_below_graph: bool
+    chart: SweepChart | None = None
 
 
 class SlowStep(msgspec.Struct, frozen=True):
@@ -414,7 +419,7 @@ def detail(
     found = RunDetail(
         steps={str(row): found for row, found in steps.items() if found is not None},
         reasons=reasons_line(record),
-        results=_results(record, shown, of_step, list(visible)),
+        results=_results(record, shown, of_step, visible),
         withholds_results=withholds_results,
         failures=failures,
         critical=tuple([table.names[row] for row in path]) if has_path else None,
@@ -435,16 +440,19 @@ def detail(
 
 
 def _results(
-    record: RunRecord, shown: Mapping[str, object], of_step: Mapping[str, object], visible: Sequence[str]
+    record: RunRecord, shown: Mapping[str, object], of_step: Mapping[str, object], values: Mapping[str, object]
 ) -> list[Result]:
     """Describe the first results. Of the visible ones, the last and all figures are below the graph."""
     first = dict(islice(shown.items(), _RESULTS))
-    visible = [name for name in visible if name in first]
+    visible = [name for name in values if name in first]
     found = []
     for name, value in first.items():
         pictures = _pictures(record, name, of_step)
         is_below_graph = name in visible and (bool(pictures) or name == visible[-1])
-        found.append(Result(line(code_of(record, name)), name, result_preview(value, 4000), pictures, is_below_graph))
+        chart = chart_of_result(record, name, values) if is_below_graph else None
+        found.append(
+            Result(line(code_of(record, name)), name, result_preview(value, 4000), pictures, is_below_graph, chart)
+        )
     return found
 
 

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from itertools import islice
+from itertools import chain, islice
 from typing import Annotated, NamedTuple
 
 import msgspec
 
 from mpreg_lab.view.formats.cells import MOST_COLUMNS, Cell
+from mpreg_lab.view.formats.spreads import Spread, spread_of
 from mpreg_lab.view.formats.style import counted, duration, line
 from mpreg_lab.workflow.record import StepRecord, StepStatus
 
@@ -20,12 +21,20 @@ from .reasons import reason_of, saved_s
 
 
 class Item(NamedTuple):
-    """An item of a fan-out, or an iteration of a loop."""
+    """An item of a fan-out, or an iteration of a loop. `step` is None if it has no step of its own."""
 
     position: int
-    step: StepRecord
+    step: StepRecord | None
     variables: Mapping[str, Cell]
     results: Mapping[str, Cell]
+
+
+class ChartQuery(msgspec.Struct, frozen=True):
+    """The columns that the user has chosen for the chart. None: no choice. See `ChartColumns`."""
+
+    result: str | None = None
+    first: str | None = None
+    second: str | None = None
 
 
 class ItemQuery(msgspec.Struct, frozen=True):
@@ -34,18 +43,23 @@ class ItemQuery(msgspec.Struct, frozen=True):
     Attributes:
         words: Each of them must occur in the row, in any case. `C=10` selects a value of a column.
         order: The heading of the column to sort by. Rows without a value there come last.
+        selected: The numbers of the items that were clicked in the chart. One is shown among the others, also beyond
+            the limit. Several are shown alone.
     """
 
     words: str = ""
     order: str = "#"
     descending: bool = False
     limit: Annotated[int, msgspec.Meta(ge=1, le=5000)] = 200
+    selected: frozenset[int] = frozenset()
+    chart: ChartQuery = ChartQuery()
 
 
 class ItemRow(msgspec.Struct, frozen=True):
     """The texts of an item. `step` is its row in the run."""
 
-    step: int
+    number: int
+    step: int | None
     status: StepStatus
     texts: list[str]
 
@@ -54,6 +68,7 @@ class ItemPage(msgspec.Struct, frozen=True):
     """The first rows of a table that match a query.
 
     Attributes:
+        spreads: The histogram of each numeric column.
         note: How many items there are, and how many of them are shown.
         has_more: Whether a higher limit would show more rows.
         is_loading: Whether results are still on their nodes, so that the page should ask again.
@@ -62,6 +77,7 @@ class ItemPage(msgspec.Struct, frozen=True):
     name: str
     columns: list[str]
     numeric: list[bool]
+    spreads: list[Spread | None]
     rows: list[ItemRow]
     note: str
     has_more: bool
@@ -78,48 +94,103 @@ class ItemTable(NamedTuple):
     is_loading: bool = False
 
 
-_TIME = "Time"
-_OWN_HEADINGS = ("#", _TIME, "Status", "Why")
+class Columns(NamedTuple):
+    """The cells of some items by their headings.
+
+    Attributes:
+        variables, results: The headings of these columns. The others are the number, the time and the status.
+    """
+
+    items: Sequence[Item]
+    cells: dict[str, list[Cell]]
+    variables: list[str]
+    results: list[str]
 
 
-def item_page(table: ItemTable, query: ItemQuery) -> ItemPage:
-    """Answer a query."""
-    columns = _columns(table.items)
+TIME = "Time"
+_OWN_HEADINGS = ("#", TIME, "Status", "Why")
 
-    def texts_at(at: int) -> list[str]:
-        return [_text(heading, cells[at]) for heading, cells in columns.items()]
 
-    found = list(range(len(table.items)))
-    if words := query.words.lower().split():
-        found = [at for at in found if _matches(words, columns, texts_at(at))]
-    found = _sorted(found, columns.get(query.order, columns["#"]), descending=query.descending)
-    rows = []
-    for at in found[: query.limit]:
-        step = table.items[at].step
-        rows.append(ItemRow(step._key, step.status, texts_at(at)))
-    numeric = [all(cell is None or type(cell) in (int, float) for cell in cells) for cells in columns.values()]
+def item_page(table: ItemTable, query: ItemQuery, columns: Columns | None = None) -> ItemPage:
+    """Answer a query.
+
+    Args:
+        columns: Those of the items that match its words, if the caller has them.
+    """
+    items, cells, _, _ = columns or matching(columns_of(table.items), query.words)
+    found: Sequence[int] = range(len(items))
+    selected = [at for at in found if items[at].position in query.selected] if query.selected else []
+    if len(query.selected) > 1:
+        found = selected
+    found = _sorted(found, cells.get(query.order, cells["#"]), descending=query.descending)
+    shown = found[: query.limit]
+    if len(selected) == 1 and selected[0] not in shown:
+        shown.append(selected[0])
+    rows = [_row(items[at], _texts(cells, at)) for at in shown]
+    numeric = [is_numeric(column) for column in cells.values()]
+    spreads = [
+        spread_of(cells[name]) if wanted and name != "#" else None for name, wanted in zip(cells, numeric, strict=True)
+    ]
+    if TIME in cells and (times := spreads[at := list(cells).index(TIME)]) is not None:
+        known_s = [cell for cell in cells[TIME] if type(cell) is float]
+        spreads[at] = Spread(times.counts, duration(min(known_s)), duration(max(known_s)))
     note = _note(table, len(found), len(rows))
-    return ItemPage(table.name, list(columns), numeric, rows, note, len(rows) < len(found), table.is_loading)
+    return ItemPage(table.name, list(cells), numeric, spreads, rows, note, len(rows) < len(found), table.is_loading)
 
 
-def _columns(items: Sequence[Item]) -> dict[str, list[Cell]]:
-    """Return the cells by their headings. Empty columns are left out."""
+def columns_of(items: Sequence[Item]) -> Columns:
+    """Return the columns of items. Empty ones are left out."""
     columns: dict[str, list[Cell]] = {"#": [item.position for item in items]}
-    for rows in ([item.variables for item in items], [item.results for item in items]):
-        for name in islice(dict.fromkeys(name for row in rows for name in row), MOST_COLUMNS):
-            cells = [row.get(name) for row in rows]
-            heading = line(name, 40)
-            if _repeats(cells, columns.get(heading)):
-                continue
-            while heading in columns or heading in _OWN_HEADINGS:
-                heading += "_"
-            columns[heading] = cells
-    steps = [item.step for item in items]
-    columns[_TIME] = [saved_s(step) or step.ran_s for step in steps]
+    variables = _add_columns(columns, [item.variables for item in items])
+    results = _add_columns(columns, [item.results for item in items])
+    steps = [item.step for item in items if item.step is not None]
+    own: dict[str, list[Cell]] = {TIME: [saved_s(step) or step.ran_s for step in steps]}
     if any(step.status is not StepStatus.DONE for step in steps):
-        columns["Status"] = [step.status.value for step in steps]
-    columns["Why"] = [_why(step) or None for step in steps]
-    return {name: cells for name, cells in columns.items() if name == "#" or cells.count(None) < len(cells)}
+        own["Status"] = [step.status.value for step in steps]
+    own["Why"] = [_why(step) or None for step in steps]
+    columns |= {name: cells for name, cells in own.items() if cells.count(None) < len(cells)}
+    return Columns(items, columns, variables, results)
+
+
+def matching(columns: Columns, words: str) -> Columns:
+    """Return the columns with only the items that a filter accepts."""
+    wanted = words.lower().split()
+    if not wanted:
+        return columns
+    items, cells, variables, results = columns
+    found = [at for at in range(len(items)) if _matches(wanted, cells, _texts(cells, at))]
+    kept = {name: [column[at] for at in found] for name, column in cells.items()}
+    return Columns([items[at] for at in found], kept, variables, results)
+
+
+def is_numeric(cells: Sequence[Cell]) -> bool:
+    """Return whether all cells are numbers or empty."""
+    return set(map(type, cells)) <= {int, float, type(None)}
+
+
+def _add_columns(columns: dict[str, list[Cell]], rows: Sequence[Mapping[str, Cell]]) -> list[str]:
+    """Add the columns of these rows, and return their headings."""
+    added = []
+    for name in islice(dict.fromkeys(chain.from_iterable(rows)), MOST_COLUMNS):
+        cells = [row.get(name) for row in rows]
+        heading = line(name, 40) or "_"
+        if cells.count(None) == len(cells) or _repeats(cells, columns.get(heading)):
+            continue
+        while heading in columns or heading in _OWN_HEADINGS:
+            heading += "_"
+        columns[heading] = cells
+        added.append(heading)
+    return added
+
+
+def _row(item: Item, texts: list[str]) -> ItemRow:
+    if item.step is None:
+        return ItemRow(item.position, None, StepStatus.DONE, texts)
+    return ItemRow(item.position, item.step._key, item.step.status, texts)
+
+
+def _texts(cells: Mapping[str, Sequence[Cell]], at: int) -> list[str]:
+    return [_text(heading, column[at]) for heading, column in cells.items()]
 
 
 def _repeats(cells: list[Cell], earlier: list[Cell] | None) -> bool:
@@ -137,7 +208,7 @@ def _text(heading: str, cell: Cell) -> str:
     if cell is None:
         return ""
     if type(cell) is float:
-        return duration(cell) if heading == _TIME else f"{cell:.6g}"
+        return duration(cell) if heading == TIME else f"{cell:.6g}"
     return line(str(cell), 200)
 
 

@@ -1,0 +1,279 @@
+"""The variables of a cell, or the steps and fan-outs of a workflow, for the tab Results.
+
+Nothing happens here until a page opens the tab. A large result stays on its node, which sends an excerpt of it. The run
+keeps nothing that is fetched here, and the caller's results are only read.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from types import BuiltinFunctionType, FunctionType, ModuleType
+
+from msgspec.structs import replace
+
+from mpreg_lab import runtime
+from mpreg_lab.engine.memory import SMALL_BYTES
+from mpreg_lab.types import StepName
+from mpreg_lab.values.payload import Payload
+from mpreg_lab.view.drawing.graph import group_status
+from mpreg_lab.view.formats.cells import cells_of
+from mpreg_lab.view.formats.excerpts import Excerpt, excerpt_of, from_reply
+from mpreg_lab.view.formats.style import counted, line, size
+from mpreg_lab.view.formats.values import PICTURES, rendered
+from mpreg_lab.view.reports.results_tab import ItemFigure, ResultsPage, ResultsQuery, Variable, page_of_items
+from mpreg_lab.view.summaries.cell_lines import code_of
+from mpreg_lab.view.summaries.item_tables import Item, ItemTable
+from mpreg_lab.view.summaries.stretches import value_counts
+from mpreg_lab.workflow.parameters import without_keys
+from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
+from mpreg_lab.workflow.steps.blocks import Missing
+
+from .item_results import ItemResults
+from .run import Run
+from .saved_run import DRAWING
+
+_MOST_VARIABLES = 100
+_PAGE_ROWS = 10
+_LOADING_S = 0.3
+"""After this time, the page gets the types that are known so far, and asks for the others."""
+_MOST_RENDERED_BYTES = 20_000_000
+"""A figure or a model shows itself only as a whole. A larger one is shown as text."""
+_FAN_OUT = "fan-out"
+_CODE = (ModuleType, FunctionType, BuiltinFunctionType, type)
+
+
+class RunVariables:
+    """Answers the queries of the tab Results about one run. Its methods block, and can be called from any thread.
+
+    Attributes:
+        items: The tables of the fan-outs.
+    """
+
+    def __init__(self, run: Run) -> None:
+        self._run = run
+        self.items = ItemResults(run)
+        self._headings: dict[str, Excerpt] = {}
+        """The type and size of each result that was looked at."""
+
+    def page(self, record: RunRecord, query: ResultsQuery) -> ResultsPage:
+        """Return the list and the chosen variable.
+
+        Args:
+            record: The record that the view shows, which lacks the helper steps of a cell.
+        """
+        if record.items is not None:
+            return self._fan_out(record, record.items.line, query, [])
+        names = self._names(record)
+        variables, is_loading = self._variables(record, _limited(names, self._run._returned))
+        chosen = next((each for each in variables if each.key == query.key), None) or self._best(variables)
+        if chosen is None:
+            return ResultsPage([], "")
+        if chosen.type_name == _FAN_OUT:
+            page = self._fan_out(record, chosen.key, query, variables)
+        elif (table := self._joined_items(chosen)) is not None:
+            page = page_of_items(table, query.items, variables)
+        else:
+            page = self._value(chosen, query, variables)
+        return replace(page, omitted=max(0, len(names) - _MOST_VARIABLES), is_loading=page.is_loading or is_loading)
+
+    # --- the list ---
+
+    def _names(self, record: RunRecord) -> list[str]:
+        """Return the names in the order of the cell or the workflow."""
+        cell = record.cell
+        if cell is None:
+            group_of = {step: group.name for group in record.groups for step in group.steps}
+            return list(dict.fromkeys(group_of.get(step, step) for step in record.table.names))
+        returned = set(self._run._returned)
+        lines = {
+            name: _first_number(found.place)
+            for name, found in cell.lines.items()
+            if (name.isidentifier() and not found.owner)
+            or (not found.is_helper and (name in returned or record.group(name) is not None))
+        }
+        text = self._run.cell[0]
+        for name, value in self._run.constants.items():
+            if not isinstance(value, _CODE):
+                found = re.search(rf"^[^#\n]*(?<![\w.]){re.escape(name)}\b", text, re.MULTILINE)
+                lines[name] = text.count("\n", 0, found.start()) + 1 if found else 0
+        return sorted(lines, key=lines.__getitem__)
+
+    def _variables(self, record: RunRecord, names: Sequence[str]) -> tuple[list[Variable], bool]:
+        """Describe the variables, and return whether some types are still missing."""
+        until_s = runtime.monotonic() + _LOADING_S
+        is_loading = False
+        variables = []
+        for name in names:
+            if name not in self._headings and self._has_value(name):
+                is_loading = is_loading or runtime.monotonic() > until_s
+                if not is_loading:
+                    self._headings[name] = self._heading(name)
+            heading = self._headings.get(name)
+            # A line such as `print(x)` has no value, and a branch that was not taken assigns nothing.
+            kinds = (Missing.__name__,) if name.isidentifier() else (Missing.__name__, "NoneType")
+            if heading is None or heading.type_name not in kinds:
+                variables.append(self._variable(record, name, heading or Excerpt("", "")))
+        return variables, is_loading
+
+    def _variable(self, record: RunRecord, name: str, heading: Excerpt) -> Variable:
+        title = line(name if name.isidentifier() else code_of(record, name))
+        if name in self._run.constants:
+            return Variable(name, title, StepStatus.DONE, heading.type_name, heading.size)
+        if (group := record.group(name)) is not None:
+            counts: Counter[StepStatus] = value_counts(record.table.status, [record.steps[s]._key for s in group.steps])
+            done = sum(count for status, count in counts.items() if status.succeeded)
+            total = counted(len(group.steps), "item")
+            status = group_status(counts) if counts else StepStatus.DONE
+            return Variable(
+                name, title, status, _FAN_OUT, total if done == len(group.steps) else f"{done:,} of {total}"
+            )
+        shown = record.steps.get(StepName(name))
+        step = shown or self._step(name)
+        status = StepStatus.WAITING if step is None else step.status
+        return Variable(name, title, status, heading.type_name, heading.size, None if shown is None else shown._key)
+
+    def _best(self, variables: Sequence[Variable]) -> Variable | None:
+        """Choose a fan-out that is in progress or has failed, else the last figure, fan-out or value."""
+
+        def rank(each: Variable) -> tuple[bool, ...]:
+            is_begun = each.type_name == _FAN_OUT and each.status not in (StepStatus.WAITING, StepStatus.SKIPPED)
+            is_picture = each.key in self._headings and self._headings[each.key].is_picture
+            return is_begun and not each.status.succeeded, is_picture, is_begun, each.status.succeeded
+
+        best = max(reversed(variables), key=rank, default=None)
+        return variables[0] if best is not None and not any(rank(best)) else best
+
+    # --- the chosen variable ---
+
+    def _fan_out(self, record: RunRecord, name: str, query: ResultsQuery, variables: list[Variable]) -> ResultsPage:
+        table = self.items.table(record, name)
+        page = page_of_items(table, query.items, variables)
+        steps = [item.step for item in table.items[:PICTURES] if item.step and item.step.status.succeeded]
+        if steps and steps[0].name not in self._headings:
+            self._headings[steps[0].name] = self._heading(steps[0].name)
+        if not steps or not self._headings[steps[0].name].is_picture:
+            return page
+        version = f"{self._run.id} {name} {[step._key for step in steps]}"
+        figures = [] if version == query.version else list(self._figures(steps))
+        return replace(page, figures=figures, version=version)
+
+    def _figures(self, steps: Sequence[StepRecord]) -> Iterator[ItemFigure]:
+        for step in steps:
+            try:
+                image = self._excerpt(step.name, 0).image
+            except Exception:  # noqa: BLE001  # unpickling; the panel of the step shows the cause
+                continue
+            if image:
+                yield ItemFigure(step._key, image)
+
+    def _joined_items(self, chosen: Variable) -> ItemTable | None:
+        """Return the table of a list whose items are one step, as below a seed. None for other variables."""
+        parameters = self._run._joined_items(chosen.key)
+        step = self._step(chosen.key)
+        if not parameters or step is None or not step.status.succeeded or self._is_remote(step.name):
+            return None
+        results = _read(self._payload(step.name))
+        columns = without_keys(parameters)
+        if type(results) is not list or any(len(column) != len(results) for column in columns.values()):
+            return None
+        items = [
+            Item(at, None, {name: column[at] for name, column in columns.items()}, cells_of("result", result))
+            for at, result in enumerate(results)
+        ]
+        return ItemTable(chosen.key, items, len(items))
+
+    def _value(self, chosen: Variable, query: ResultsQuery, variables: list[Variable]) -> ResultsPage:
+        page = ResultsPage(variables, chosen.key)
+        if not self._has_value(chosen.key):
+            return replace(page, note=self._why_no_value(chosen))
+        first_row = query.first_row if chosen.key == query.key else 0
+        version = f"{self._run.id} {chosen.key} {first_row}"
+        try:
+            value = None if version == query.version else self._excerpt(chosen.key, first_row)
+        except Exception as error:  # noqa: BLE001  # unpickling, or the node or the cluster has ended
+            return replace(page, note=f"It cannot be shown: {line(str(error), 500)}")
+        return replace(page, value=value, version=version)
+
+    def _why_no_value(self, chosen: Variable) -> str:
+        step = self._step(chosen.key)
+        if step is not None and step.because is not None:
+            return f"It has no value, because {line(code_of(self._run.record, step.because))} has failed."
+        if chosen.status is StepStatus.FAILED:
+            return "It has no value, because its step has failed."
+        return "It has no value, because the run has ended before." if self._run.done else "It has no value yet."
+
+    # --- loading ---
+
+    def _step(self, name: str) -> StepRecord | None:
+        key = self._run.plan.keys.get(StepName(name))
+        table = self._run.record.table
+        return StepRecord(table, key) if key is not None and key < len(table) else None
+
+    def _has_value(self, name: str) -> bool:
+        step = self._step(name)
+        return name in self._run.constants or (step is not None and step.status.succeeded)
+
+    def _bytes(self, name: str) -> int | None:
+        step = self._step(name)
+        return None if step is None else step.usage.out_bytes
+
+    def _is_remote(self, name: str) -> bool:
+        """Whether a result is not in this process, and is or may be large."""
+        is_here = name in self._run.constants or name in self._run._arrived.payloads
+        known_bytes = self._bytes(name)
+        return not is_here and (known_bytes is None or known_bytes > SMALL_BYTES)
+
+    def _payload(self, name: str) -> Payload:
+        run = self._run
+        if name in run.constants:
+            return Payload(run.constants[name])
+        return run._arrived.payloads.get(StepName(name)) or run._fetch(StepName(name))
+
+    def _part(self, name: str, first_row: int, count: int) -> Excerpt:
+        if not self._is_remote(name):
+            return excerpt_of(_read(self._payload(name)), first_row, count)
+        reply = self._run._owner.fetch(self._run.id, StepName(name), (first_row, count)).result()
+        return from_reply(_read(reply), first_row, count)
+
+    def _heading(self, name: str) -> Excerpt:
+        known_bytes = self._bytes(name)
+        unknown = Excerpt("", size(known_bytes) if known_bytes else "")
+        if self._run.saved is not None and self._is_remote(name) and known_bytes:
+            return unknown  # A store can only load all of it.
+        try:
+            found = self._part(name, 0, 0)
+        except Exception:  # noqa: BLE001  # unpickling; the page shows the cause if the variable is chosen
+            return unknown
+        return found if found.size or found.type_name == "NoneType" else replace(found, size=unknown.size)
+
+    def _excerpt(self, name: str, first_row: int) -> Excerpt:
+        found = self._part(name, first_row, _PAGE_ROWS)
+        if not self._headings.get(name, found).type_name:
+            self._headings[name] = Excerpt(found.type_name, found.size)
+        if not found.is_rich:
+            return found
+        known_bytes = self._bytes(name) or 0
+        if self._is_remote(name) and known_bytes > _MOST_RENDERED_BYTES:
+            return replace(found, note=f"It is shown as text, because it has {size(known_bytes)}.")
+        value = _read(self._payload(name))
+        with DRAWING:
+            shown = rendered(value)
+        return replace(found, image=shown.image, html=shown.html, height_px=shown.height_px, note=shown.note)
+
+
+def _read(payload: Payload) -> object:
+    """Return a value that must not be modified, without a copy, and without leaving it loaded."""
+    return payload.value() if payload.is_loaded else payload.copy()
+
+
+def _first_number(place: str) -> int:
+    found = re.search(r"\d+", place)
+    return int(found[0]) if found else 0
+
+
+def _limited(names: Sequence[str], returned: Sequence[str]) -> Sequence[str]:
+    """Return as many names as a list has room for. The returned results have priority."""
+    kept = set(sorted(names, key=set(returned).__contains__, reverse=True)[:_MOST_VARIABLES])
+    return [name for name in names if name in kept]

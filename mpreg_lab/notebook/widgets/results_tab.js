@@ -1,0 +1,351 @@
+// @ts-check
+// The tab Results: the variables of the cell, and the chosen one. The kernel sends both on request: see
+// view/reports/results_tab.py. Without a kernel, the tab lists the results whose previews are in the state of the widget.
+
+import { createButton, createTable, element, statusMark } from "./dom.js";
+import { createSpread, ItemTable } from "./item_tables.js";
+import { copyButton, createError, createRendered, createResult } from "./results.js";
+import { previewText } from "./text.js";
+
+/** @import { Child } from "./dom.js" */
+/** @import { Excerpt, Preview, ResultsPage, RunDetail, Variable } from "./run_messages.d.ts" */
+/** @import { RunView } from "./run_view.js" */
+
+const REFRESH_MS = 1000;
+const PAGE_OF_VALUE = 10;
+const TALLEST_HTML_PX = 1600;
+
+/** Asks the kernel for pages, one at a time. While the run goes on, it does so at most once in a second. */
+export class ResultsRequests {
+  /**
+   * @param {RunView} run
+   * @param {() => object} readQuery
+   * @param {(page: ResultsPage | undefined) => boolean} onAnswer Returns whether the tab is still visible.
+   */
+  constructor(run, readQuery, onAnswer) {
+    this.run = run;
+    this.readQuery = readQuery;
+    this.onAnswer = onAnswer;
+    /** The state of the run and the query of the last request. */
+    this.asked = "";
+    /** Whether the user waits for the first page, or for that of a new query. */
+    this.isUrgent = true;
+    this.isWaiting = false;
+    this.version = "";
+    this.error = "";
+    this.timer = 0;
+  }
+
+  update() {
+    if (this.isUrgent || this.run.state.status !== "running") this.request();
+    else this.timer ||= setTimeout(() => this.request(), REFRESH_MS);
+  }
+
+  request() {
+    clearTimeout(this.timer);
+    this.timer = 0;
+    const { actions, isDisconnected, runCount, state } = this.run;
+    const query = this.readQuery();
+    const asked = JSON.stringify([runCount, state.status, state.counts, state.headline, query]);
+    if (this.isWaiting || this.asked === asked || isDisconnected || !actions.includes("items")) return;
+    this.asked = asked;
+    this.isUrgent = false;
+    this.isWaiting = true;
+    this.run.request({ kind: "items", query: { ...query, version: this.version } }, ({ isWaiting, page, error }) => {
+      if (isWaiting) return;
+      this.isWaiting = false;
+      this.error = error ?? "";
+      if (page?.is_loading) this.asked = "";
+      // The user may have typed on, or the run may have ended.
+      if (this.onAnswer(page)) this.update();
+    });
+  }
+}
+
+export class ResultsTab {
+  /** @param {RunView} run */
+  constructor(run) {
+    this.run = run;
+    this.errors = element("div", { class: "mpreg-errors" });
+    this.list = element("div", {
+      class: "mpreg-variables",
+      role: "listbox",
+      "aria-label": "Variables",
+      onkeydown: (event) => this.handleKey(event),
+    });
+    this.value = element("div", { class: "mpreg-value" });
+    const browser = element("div", { class: "mpreg-browser" }, this.list, this.value);
+    this.element = element("div", { class: "mpreg-results" }, this.errors, browser);
+    /** The variable that the user has chosen. Empty: the kernel chooses. */
+    this.key = "";
+    this.firstRow = 0;
+    /** @type {ResultsPage | null} The last answer. */
+    this.page = null;
+    /** @type {HTMLElement | null} The last value that was received, unless it is a fan-out. */
+    this.section = null;
+    /** @type {Map<string, ItemTable>} Each keeps its filter, its order and its chart. */
+    this.tables = new Map();
+    /** @type {Map<string, { facts: string, button: HTMLElement }>} */
+    this.entries = new Map();
+    /** @type {RunDetail | null} */
+    this.shownDetail = null;
+    this.shownFacts = "";
+    this.shownErrors = "";
+    this.requests = new ResultsRequests(
+      run,
+      () => ({ key: this.key, first_row: this.firstRow, items: this.tables.get(this.key)?.query }),
+      (page) => {
+        if (page) this.take(page);
+        this.show();
+        return this.element.offsetParent !== null;
+      },
+    );
+  }
+
+  update() {
+    this.requests.update();
+    this.show();
+  }
+
+  /**
+   * @param {string} key
+   * @param {number} firstRow
+   */
+  choose(key, firstRow = 0) {
+    this.key = key;
+    this.firstRow = firstRow;
+    this.requests.isUrgent = true;
+    this.update();
+  }
+
+  /** @param {ResultsPage} page */
+  take(page) {
+    this.page = page;
+    const variable = page.variables.find(({ key }) => key === page.key);
+    const name = variable?.name ?? page.key;
+    if (page.items) {
+      const table = this.tables.get(page.key) ?? new ItemTable(this.run, name, () => this.choose(page.key));
+      this.tables.set(page.key, table);
+      table.show(page.items, page.chart);
+      if (page.version !== this.requests.version || !page.version) table.showFigures(page.figures);
+    } else if (variable && (page.value || page.note)) {
+      const focused = this.section?.querySelector(":focus")?.getAttribute("aria-label");
+      this.section = this.createValue(variable, page.value, page.note);
+      this.value.replaceChildren(this.section);
+      for (const button of this.section.querySelectorAll("button"))
+        if (focused && button.getAttribute("aria-label") === focused) button.focus({ preventScroll: true });
+    }
+    this.requests.version = page.version;
+  }
+
+  show() {
+    const { actions, detail, isDisconnected, panel, state } = this.run;
+    const { page } = this;
+    const { error, isWaiting } = this.requests;
+    const facts = [state.status, panel.answerCount, isDisconnected, isWaiting, error, this.key].join();
+    const isChanged = this.shownDetail !== detail || this.shownFacts !== facts;
+    this.shownDetail = detail;
+    this.shownFacts = facts;
+    const errors = JSON.stringify([
+      detail.failures,
+      state.status,
+      panel.answerCount,
+      isDisconnected,
+      this.run.runCount,
+    ]);
+    if (this.shownErrors !== errors) this.errors.replaceChildren(...this.createErrors());
+    this.shownErrors = errors;
+
+    const saved = detail.results.map(savedVariable);
+    const isLive = actions.includes("items") && !isDisconnected && !error;
+    const variables = page?.variables ?? (isLive ? [] : saved);
+    const key = this.key || (page?.key ?? saved.at(-1)?.key ?? "");
+    this.showList(variables, key, page?.omitted ?? 0);
+    const received = page?.items ? this.tables.get(page.key)?.element : page?.key ? this.section : null;
+    this.value.classList.toggle("mpreg-stale", isLive && page !== null && page.key !== key);
+    if (received && (page?.key === key || isLive) && (!error || isDisconnected)) {
+      // The filter would lose the focus if its table were inserted again.
+      if (this.value.firstChild !== received) this.value.replaceChildren(received);
+    } else if (isChanged) this.value.replaceChildren(...this.createFallback(isLive ? "" : key));
+  }
+
+  /**
+   * What is shown in place of a value from the kernel.
+   *
+   * @param {string} key
+   */
+  createFallback(key) {
+    const { detail, disconnectedText, isDisconnected, state } = this.run;
+    const { error, isWaiting } = this.requests;
+    const result = detail.results.find((each) => each.key === key);
+    const parts = result ? [createResult(this.run, result)] : [];
+    if (error && !isDisconnected) parts.push(element("p", { class: "mpreg-error" }, error));
+    if (parts.length) return parts;
+    if (isDisconnected) return [element("p", { class: "mpreg-muted" }, disconnectedText)];
+    if (isWaiting || detail.withholds_results) return [this.run.createPending()];
+    const text = state.status === "running" ? "Results appear here as steps end." : "No results.";
+    return detail.failures.length ? [] : [element("p", { class: "mpreg-muted" }, text)];
+  }
+
+  // --- the list ---
+
+  /**
+   * @param {Variable[]} variables
+   * @param {string} chosen
+   * @param {number} omitted
+   */
+  showList(variables, chosen, omitted) {
+    this.list.hidden = variables.length < 2;
+    const before = this.entries;
+    this.entries = new Map();
+    for (const variable of variables) {
+      const { key } = variable;
+      const entry = before.get(key) ?? {
+        facts: "",
+        button: createButton("mpreg-variable", "", () => this.choose(key), { role: "option" }),
+      };
+      const facts = JSON.stringify(variable);
+      if (entry.facts !== facts) entry.button.replaceChildren(...this.createEntry(variable));
+      entry.facts = facts;
+      entry.button.setAttribute("aria-selected", String(key === chosen));
+      entry.button.tabIndex = key === chosen ? 0 : -1;
+      this.entries.set(key, entry);
+    }
+    if (JSON.stringify([...before.keys()]) === JSON.stringify([...this.entries.keys()])) return;
+    const hadFocus = this.list.contains(document.activeElement);
+    this.list.replaceChildren(...[...this.entries.values()].map(({ button }) => button));
+    if (omitted) this.list.append(element("p", { class: "mpreg-muted" }, `and ${omitted.toLocaleString("en")} more`));
+    if (hadFocus) this.entries.get(chosen)?.button.focus({ preventScroll: true });
+  }
+
+  /** @param {Variable} variable */
+  createEntry({ name, status, type_name, size }) {
+    const hasValue = Boolean(type_name || size);
+    return [
+      statusMark(this.run.scene.marks, status),
+      element("b", { title: name }, name),
+      element("span", { class: "mpreg-variable-type", title: type_name }, hasValue ? type_name : status),
+      element("span", { class: "mpreg-variable-size", title: size }, size),
+    ];
+  }
+
+  /** @param {KeyboardEvent} event */
+  handleKey(event) {
+    const keys = [...this.entries.keys()];
+    const current = [...this.entries.values()].findIndex(({ button }) => button === event.target);
+    const [before, after] = [current - 1, current + 1];
+    const moves = {
+      ArrowUp: before,
+      ArrowLeft: before,
+      ArrowDown: after,
+      ArrowRight: after,
+      Home: 0,
+      End: keys.length - 1,
+    };
+    const next = moves[/** @type {keyof typeof moves} */ (event.key)];
+    if (next === undefined) return;
+    event.preventDefault();
+    if (!(next in keys)) return;
+    this.choose(keys[next]);
+    this.entries.get(keys[next])?.button.focus();
+  }
+
+  // --- a value ---
+
+  /**
+   * @param {Variable} variable
+   * @param {Excerpt | null} value
+   * @param {string} note Why there is no value.
+   */
+  createValue({ key, name, step }, value, note) {
+    const preview = value?.preview;
+    const hasTable = Boolean(preview?.rows.length || preview?.columns.length);
+    const about = [value?.type_name, preview?.note];
+    const head = element(
+      "div",
+      { class: "mpreg-head" },
+      element("b", {}, name),
+      element("span", { class: "mpreg-muted" }, about.filter(Boolean).join(", ")),
+      step === null ? null : this.run.createStepLink(step, "Open its step"),
+      preview && (hasTable || !value.image) ? copyButton(() => previewText(preview)) : null,
+    );
+    /** @type {Child[]} */
+    const parts = [];
+    if (value?.image || value?.html) {
+      const shown = createRendered(value, TALLEST_HTML_PX);
+      shown.classList.toggle("mpreg-pixels", !value.is_rich);
+      parts.push(shown);
+    }
+    if (value && preview && hasTable) parts.push(this.createRows(key, value, preview));
+    else if (preview && !parts.length) {
+      parts.push(element("pre", { class: "mpreg-text" }, preview.text));
+      if (preview.cut) parts.push(element("p", { class: "mpreg-muted" }, "Only the beginning is shown."));
+    }
+    const body = element("div", { class: value?.image && hasTable ? "mpreg-matrix" : null }, ...parts);
+    const remark = element("p", { class: "mpreg-muted" }, note || value?.note);
+    return element("section", { class: "mpreg-result" }, head, body, remark);
+  }
+
+  /**
+   * A page of a table or an array, with the buttons that turn it.
+   *
+   * @param {string} key
+   * @param {Excerpt} value
+   * @param {Preview} preview
+   */
+  createRows(key, { first_row, row_count, types, spreads }, { columns, numeric, rows }) {
+    const lines = rows.map((row) => {
+      const cells = row.map((text, i) =>
+        element("td", { class: numeric[i] ? "mpreg-number" : null, title: text }, text),
+      );
+      return element("tr", {}, ...cells);
+    });
+    const table = createTable(columns[0] === "" ? "mpreg-indexed" : "", columns, numeric, lines);
+    [...table.rows[0].cells].forEach((heading, i) => {
+      const spread = spreads[i];
+      if (types[i]) heading.append(element("small", {}, types[i]));
+      if (spread) heading.append(createSpread(spread));
+    });
+    const wide = element("div", { class: "mpreg-wide", tabindex: 0, role: "group", "aria-label": "Rows" }, table);
+    if (row_count <= rows.length) return wide;
+    const lastPage = Math.floor((row_count - 1) / PAGE_OF_VALUE) * PAGE_OF_VALUE;
+    /** @type {[string, string, number][]} */
+    const turns = [
+      ["«", "First rows", 0],
+      ["‹", "Previous rows", Math.max(0, first_row - PAGE_OF_VALUE)],
+      ["›", "Next rows", Math.min(lastPage, first_row + PAGE_OF_VALUE)],
+      ["»", "Last rows", lastPage],
+    ];
+    // A button that is disabled would lose the focus.
+    const buttons = turns.map(([sign, label, row]) =>
+      createButton("mpreg-button", sign, () => this.choose(key, row), {
+        title: label,
+        "aria-label": label,
+        "aria-disabled": String(row === first_row),
+      }),
+    );
+    const [from, to, all] = [first_row + 1, first_row + rows.length, row_count].map((n) => n.toLocaleString("en"));
+    const place = element("span", { role: "status" }, `Rows ${from} to ${to} of ${all}`);
+    return element("div", {}, wide, element("div", { class: "mpreg-pager" }, ...buttons, place));
+  }
+
+  createErrors() {
+    const { detail, panel, scene } = this.run;
+    const sections = detail.failures.flatMap(({ steps: [step], others }) => {
+      const failure = detail.steps[step]?.failure;
+      if (!failure) return [];
+      const name = element("b", {}, this.run.index.plans[step]?.name);
+      const heading = element("div", { class: "mpreg-head" }, statusMark(scene.marks, "failed"), name);
+      return [element("section", { class: "mpreg-result" }, heading, ...createError(failure, others))];
+    });
+    return sections.length ? [panel.createRerunFailed(), ...sections] : [];
+  }
+}
+
+/**
+ * @param {RunDetail["results"][number]} result
+ * @returns {Variable}
+ */
+function savedVariable({ key, name, preview }) {
+  return { key, name, status: "done", type_name: preview.type_name, size: preview.note, step: null };
+}

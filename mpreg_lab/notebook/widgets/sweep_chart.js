@@ -1,0 +1,248 @@
+// @ts-check
+// The chart of a sweep. Python computes its marks as shares of the plot, so it fits any width: see view/drawing/sweeps.py.
+
+import { element, setText, svgElement } from "./dom.js";
+
+/** @import { Axis, ChartColumns, ColourScale, Mark, SweepChart } from "./run_messages.d.ts" */
+
+/** @typedef {"result" | "first" | "second"} ChartRole */
+
+const MANY_POINTS = 60;
+
+/** @param {number} share */
+function inPercent(share) {
+  return `${(100 * share).toFixed(2)}%`;
+}
+
+export class SweepPlot {
+  /**
+   * @param {(items: number[]) => void} onSelect Receives the items of a mark, or none if the selection is removed.
+   * @param {((role: ChartRole, column: string) => void) | null} onChoose null: the columns cannot be changed.
+   */
+  constructor(onSelect, onChoose = null) {
+    this.onSelect = onSelect;
+    this.onChoose = onChoose;
+    this.choices = element("div", { class: "mpreg-sweep-choices" });
+    this.picture = element("div", { class: "mpreg-sweep-picture" });
+    this.caption = element("div", { class: "mpreg-sweep-caption" });
+    this.note = element("div", { class: "mpreg-muted" });
+    this.element = element("div", { class: "mpreg-sweep" }, this.choices, this.picture, this.caption, this.note);
+    /** @type {{ mark: Mark, button: HTMLButtonElement }[]} */
+    this.marks = [];
+    this.shownChart = "";
+    this.shownChoices = "";
+    /** The caption while the pointer is not on a mark. */
+    this.restingText = "";
+  }
+
+  /**
+   * @param {SweepChart} chart
+   * @param {number[]} selected The numbers of the selected items.
+   */
+  show(chart, selected) {
+    const choices = JSON.stringify(chart.columns);
+    if (this.onChoose && this.shownChoices !== choices) this.showChoices(chart.columns, this.onChoose);
+    this.shownChoices = choices;
+    const shown = JSON.stringify(chart);
+    if (this.shownChart !== shown) this.draw(chart);
+    this.shownChart = shown;
+    const chosen = this.marks.find(({ mark }) => mark.items.includes(selected[0]));
+    for (const each of this.marks) each.button.setAttribute("aria-pressed", String(each === chosen));
+    this.restingText = chosen?.mark.text ?? chart.summary;
+    const pointed = this.marks.find(({ button }) => button.matches(":hover, :focus-visible"));
+    setText(this.caption, pointed?.mark.text ?? this.restingText);
+    setText(this.note, chart.note);
+  }
+
+  /**
+   * @param {ChartColumns} columns
+   * @param {(role: ChartRole, column: string) => void} onChoose
+   */
+  showChoices(columns, onChoose) {
+    const focused = this.choices.querySelector(":focus")?.getAttribute("aria-label");
+    /**
+     * @param {ChartRole} role
+     * @param {string} label
+     * @param {string[]} names
+     * @param {string} none The text of the choice of no column.
+     */
+    const createSelect = (role, label, names, none = "") => {
+      const options = names.map((name) => element("option", { value: name }, name || none));
+      /** @type {HTMLSelectElement} */
+      const select = element(
+        "select",
+        { "aria-label": label, onchange: () => onChoose(role, select.value) },
+        ...options,
+      );
+      select.value = columns[role];
+      return select;
+    };
+    const { first, parameters, results } = columns;
+    const others = parameters.filter((name) => name !== first);
+    this.choices.replaceChildren(
+      createSelect("result", "Plotted result", results),
+      "by",
+      createSelect("first", "First parameter", [...parameters, ""], "(histogram)"),
+    );
+    if (first && others.some((name) => name !== "#" || name === columns.second))
+      this.choices.append("and", createSelect("second", "Second parameter", ["", ...others], "(nothing)"));
+    for (const select of this.choices.querySelectorAll("select"))
+      if (select.getAttribute("aria-label") === focused) select.focus({ preventScroll: true });
+  }
+
+  /** @param {SweepChart} chart */
+  draw(chart) {
+    const focused = this.marks.find(({ button }) => button === document.activeElement)?.mark.items[0];
+    this.marks = chart.marks.map((mark) => ({ mark, button: this.createMark(mark, chart) }));
+    const plot = element(
+      "div",
+      {
+        class: `mpreg-plot${chart.marks.length > MANY_POINTS ? " mpreg-plot-dense" : ""}`,
+        role: "group",
+        "aria-label": `Chart: ${chart.title}`,
+        "data-kind": chart.kind,
+        style: `height:${chart.height_px}px`,
+        onkeydown: (event) => this.handleKey(event),
+      },
+      createPlotLines(chart),
+      ...createAxisLabels(chart.x, "x"),
+      ...createAxisLabels(chart.y, "y"),
+      ...(chart.kind === "bars" ? chart.marks.map(createBarLabel) : []),
+      ...this.marks.map(({ button }) => button),
+    );
+    this.picture.style.setProperty("--left", `${chart.left_px}px`);
+    this.picture.replaceChildren(
+      element("div", { class: "mpreg-axis-title" }, chart.y.title),
+      plot,
+      element("div", { class: "mpreg-axis-title mpreg-x-title" }, chart.x.title),
+      ...(chart.legend ? [createColourScale(chart.legend)] : []),
+    );
+    // The chart is one stop of the key Tab.
+    const again = this.marks.find(({ mark }) => focused !== undefined && mark.items.includes(focused));
+    (again ?? this.marks[0])?.button.setAttribute("tabindex", "0");
+    again?.button.focus({ preventScroll: true });
+  }
+
+  /**
+   * @param {Mark} mark
+   * @param {SweepChart} chart
+   */
+  createMark(mark, { kind, legend }) {
+    const { x, y, width, height = 0, colour } = mark;
+    const place = width
+      ? `left:${inPercent(x - width / 2)};bottom:${inPercent(y - height / 2)};width:${inPercent(width)};height:${inPercent(height)}`
+      : `left:${inPercent(x)};bottom:${inPercent(y)}`;
+    const classes = [width ? "mpreg-plot-area" : "mpreg-plot-point"];
+    if (mark.is_failed) classes.push("mpreg-plot-failed");
+    else if (legend && !colour) classes.push("mpreg-plot-empty");
+    const point = () => setText(this.caption, mark.text);
+    const leave = () => setText(this.caption, this.restingText);
+    /** @type {HTMLButtonElement} */
+    const button = element(
+      "button",
+      {
+        class: classes.join(" "),
+        type: "button",
+        tabindex: -1,
+        "aria-label": mark.text,
+        style: colour ? `${place};--mark:${colour};color:${mark.is_dark ? "#fff" : "#111"}` : place,
+        onclick: () => this.onSelect(button.getAttribute("aria-pressed") === "true" ? [] : mark.items),
+        onmouseenter: point,
+        onfocus: point,
+        onmouseleave: leave,
+        onblur: leave,
+      },
+      mark.is_failed ? "✕" : kind === "bars" ? null : mark.label,
+    );
+    return button;
+  }
+
+  /** @param {KeyboardEvent} event */
+  handleKey(event) {
+    const current = this.marks.findIndex(({ button }) => button === event.target);
+    const next = markAfterKey(
+      this.marks.map(({ mark }) => mark),
+      current,
+      event.key,
+    );
+    if (next === null) return;
+    event.preventDefault();
+    for (const { button } of this.marks) button.tabIndex = -1;
+    this.marks[next].button.tabIndex = 0;
+    this.marks[next].button.focus();
+  }
+}
+
+/**
+ * The mark to which a key moves the focus. null for other keys. Up and down stay in the column of a heat map.
+ *
+ * @param {{ x: number }[]} marks In reading order.
+ * @param {number} current
+ * @param {string} key
+ */
+export function markAfterKey(marks, current, key) {
+  const last = marks.length - 1;
+  if (key === "Home" || key === "End") return key === "Home" ? 0 : last;
+  const step = { ArrowLeft: -1, ArrowUp: -1, ArrowRight: 1, ArrowDown: 1 }[key];
+  if (!step) return null;
+  const column = marks.flatMap(({ x }, i) => (x === marks[current].x ? [i] : []));
+  const isVertical = key === "ArrowUp" || key === "ArrowDown";
+  if (isVertical && column.length > 1) return column[column.indexOf(current) + step] ?? current;
+  return Math.min(last, Math.max(0, current + step));
+}
+
+/**
+ * The grid, the line through the points, and the ranges of marks that have several results.
+ *
+ * @param {SweepChart} chart
+ */
+function createPlotLines({ x, y, marks, kind, is_joined }) {
+  const grid = [
+    ...(x.has_grid ? x.labels.map(({ at }) => `M${at} 0V1`) : []),
+    ...(y.has_grid ? y.labels.map(({ at }) => `M0 ${1 - at}H1`) : []),
+  ];
+  const paths = [svgElement("path", { class: "mpreg-plot-grid", d: grid.join("") })];
+  const points = marks.filter((mark) => !mark.is_failed);
+  if (is_joined) {
+    const lower = points.map(({ x, y, reach }) => `${x},${1 - (reach?.[0] ?? y)}`);
+    const upper = points.map(({ x, y, reach }) => `${x},${1 - (reach?.[1] ?? y)}`);
+    const line = points.map(({ x, y }) => `${x},${1 - y}`);
+    paths.push(
+      svgElement("polygon", { class: "mpreg-plot-band", points: [...lower, ...upper.reverse()].join(" ") }),
+      svgElement("polyline", { class: "mpreg-plot-line", points: line.join(" ") }),
+    );
+  } else if (kind === "line") {
+    const ranges = points.map(({ x, reach }) => (reach ? `M${x} ${1 - reach[0]}V${1 - reach[1]}` : ""));
+    paths.push(svgElement("path", { class: "mpreg-plot-line", d: ranges.join("") }));
+  }
+  return svgElement("svg", { viewBox: "0 0 1 1", preserveAspectRatio: "none", "aria-hidden": "true" }, ...paths);
+}
+
+/**
+ * @param {Axis} axis
+ * @param {"x" | "y"} name
+ */
+function createAxisLabels({ labels, room }, name) {
+  return labels.map(({ at, text }) => {
+    const style = name === "x" ? `left:${inPercent(at)};max-width:${inPercent(room)}` : `bottom:${inPercent(at)}`;
+    return element("span", { class: `mpreg-${name}-label`, title: text, style }, text);
+  });
+}
+
+/**
+ * The number beside a bar, after the range of its results.
+ *
+ * @param {Mark} mark
+ */
+function createBarLabel({ x, y, width = 0, reach, label }) {
+  const [from, to] = reach ?? [x + width / 2, x + width / 2];
+  const range = element("i", { style: `left:${inPercent(from)};width:${inPercent(to - from)}` });
+  const text = element("span", { style: `left:${inPercent(Math.max(to, x + width / 2))}` }, label);
+  return element("div", { class: "mpreg-bar-label", style: `bottom:${inPercent(y)}` }, range, text);
+}
+
+/** @param {ColourScale} scale */
+function createColourScale({ title, least, most, colours }) {
+  const gradient = element("i", { style: `background:linear-gradient(to right,${colours.join()})` });
+  return element("div", { class: "mpreg-colour-scale" }, element("b", {}, title), least, gradient, most);
+}

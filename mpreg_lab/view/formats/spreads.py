@@ -1,0 +1,61 @@
+"""The small histograms in the headings of numeric columns."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+
+_BINS = 14
+_LARGEST = 1e300
+"""The difference of larger numbers can overflow."""
+
+
+class Spread(msgspec.Struct, frozen=True):
+    """How many numbers of a column are in each equal part of the range from `least` to `most`."""
+
+    counts: list[int]
+    least: str
+    most: str
+
+
+def is_drawable(value: object) -> bool:
+    """Return whether a value has a place on an axis. NaN and infinities have none."""
+    return (type(value) is float or type(value) is int) and -_LARGEST < value < _LARGEST
+
+
+def number_text(value: float, digits: int = 4) -> str:
+    """Return a short form of a number. Those with up to seven places have no exponent."""
+    if 10**digits <= abs(value) < 1e7:
+        return f"{value:,.0f}"
+    return f"{value:.{digits}g}".replace("e+0", "e").replace("e+", "e").replace("e-0", "e-")
+
+
+def spread_of(cells: Iterable[Any]) -> Spread | None:
+    """Return the histogram of the finite numbers among the cells. None if there are not two different ones."""
+    found = {value: count for value, count in Counter(cells).items() if is_drawable(value)}
+    if len(found) < 2:
+        return None
+    least, most = min(found), max(found)
+    # With more bins than whole numbers, some bins would always be empty.
+    bins = min(_BINS, most - least + 1) if all(type(value) is int for value in found) else _BINS
+    counts = [0] * bins
+    for value, count in found.items():
+        counts[min(bins - 1, int((value - least) / (most - least) * bins))] += count
+    return Spread(counts, number_text(least, 3), number_text(most, 3))
+
+
+def spread_of_array(column: Any) -> Spread | None:
+    """Same as `spread_of`, for anything that NumPy can convert. Of a long column, every n-th number is counted."""
+    import numpy as np
+
+    values = np.asarray(column)
+    if values.dtype.kind not in "iuf":
+        return None
+    values = values[np.isfinite(values)]
+    if not len(values):
+        return None
+    sample = values[:: 1 + len(values) // 20_000].tolist()
+    return spread_of([*sample, values.min().item(), values.max().item()] if len(sample) < len(values) else sample)

@@ -1,0 +1,114 @@
+"""What the tab Results asks and receives: the variables of a cell, and the chosen one. See also results_tab.js.
+
+None of this is in a trait, so a notebook is never saved with it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Annotated
+
+import msgspec
+
+from mpreg_lab.view.drawing.sweeps import SweepChart, sweep_chart
+from mpreg_lab.view.formats.cells import cells_of
+from mpreg_lab.view.formats.excerpts import Excerpt
+from mpreg_lab.view.summaries.item_tables import (
+    ChartQuery,
+    Item,
+    ItemPage,
+    ItemQuery,
+    ItemTable,
+    columns_of,
+    item_page,
+    matching,
+)
+from mpreg_lab.workflow.record import RunRecord, StepStatus
+
+_MOST_SAVED = 2000
+"""A larger fan-out has a chart only in the tab Results, because a cell must not wait for it."""
+
+
+class Variable(msgspec.Struct, frozen=True):
+    """An entry of the list.
+
+    Attributes:
+        key: The name of the step or fan-out. `name` is its printable form.
+        type_name, size: Empty if they are not known.
+        step: Its row in the view, if it has one.
+    """
+
+    key: str
+    name: str
+    status: StepStatus
+    type_name: str = ""
+    size: str = ""
+    step: int | None = None
+
+
+class ResultsQuery(msgspec.Struct, frozen=True):
+    """What a page shows.
+
+    Attributes:
+        key: The chosen variable. Empty: the kernel chooses the most informative one.
+        first_row: Of a table or an array.
+        version: That of the last answer.
+    """
+
+    key: str = ""
+    items: ItemQuery = ItemQuery()
+    first_row: Annotated[int, msgspec.Meta(ge=0)] = 0
+    version: str = ""
+
+
+class ItemFigure(msgspec.Struct, frozen=True):
+    """The figure that an item has returned, as a data URI."""
+
+    step: int
+    image: str
+
+
+class ResultsPage(msgspec.Struct, frozen=True):
+    """The answer to a query.
+
+    Attributes:
+        key: The variable that is shown. A fan-out has `items`, and perhaps `chart` and `figures`. Others have `value`.
+        version: Identifies `value` and `figures`. They can be large, and are left out if the page has them.
+        note: Why there is no value.
+        omitted: The number of variables that the list has no room for.
+        is_loading: Whether the page should ask again.
+    """
+
+    variables: list[Variable]
+    key: str
+    items: ItemPage | None = None
+    chart: SweepChart | None = None
+    figures: list[ItemFigure] = []
+    value: Excerpt | None = None
+    version: str = ""
+    note: str = ""
+    omitted: int = 0
+    is_loading: bool = False
+
+
+def page_of_items(table: ItemTable, query: ItemQuery, variables: Sequence[Variable] = ()) -> ResultsPage:
+    """Return the table of a fan-out, with a chart of the items that its filter accepts."""
+    columns = matching(columns_of(table.items), query.words)
+    items = item_page(table, query, columns)
+    chart = sweep_chart(columns, query.chart)
+    return ResultsPage(list(variables), table.name, items, chart, is_loading=table.is_loading)
+
+
+def chart_of_result(record: RunRecord, name: str, results: Mapping[str, object]) -> SweepChart | None:
+    """Return the chart of a fan-out whose results a view has without a click. None for other results."""
+    values = results.get(name)
+    if type(values) is not list or len(values) > _MOST_SAVED or (whole := record.group(name)) is None:
+        return None
+    group = record.present(whole)
+    if len(values) != len(group.steps) or record.noun != "step":
+        return None
+    items = [
+        Item(at, None, {key: column[at] for key, column in group.parameters.items()}, cells_of("result", value))
+        for at, value in enumerate(values)
+    ]
+    return sweep_chart(columns_of(items), ChartQuery())

@@ -1,0 +1,103 @@
+"""Chooses the columns that the chart of a fan-out shows, until the user chooses others.
+
+The choice of parameters does not depend on which items have ended, so a chart keeps its form while it fills.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+import msgspec
+
+from mpreg_lab.view.formats.cells import Cell
+from mpreg_lab.view.formats.spreads import is_drawable
+
+from .item_tables import TIME, ChartQuery, Columns, is_numeric
+
+MOST_NAMES = 30
+"""A chart has at most this many bars, and a heat map this many rows and columns."""
+
+_REPLICATE = re.compile(r"(\w+_)?(seed|fold|split|rep|replicate|replica|repeat|repetition|trial|run)|random_state|rng")
+_INDEX = re.compile(r"_*|i|j|idx|index|item")
+_MANY_REPLICATES = 30
+"""Fewer items that are only numbered are plotted in their order."""
+_SCORE = re.compile(r"score|accuracy|loss|error|auc|f1|r2|mse|mae|reward|objective", re.IGNORECASE)
+_ASIDE = re.compile(r"train|time|seconds|std|^n_", re.IGNORECASE)
+
+
+class ChartColumns(msgspec.Struct, frozen=True):
+    """The columns of a chart, and those that the user can choose instead.
+
+    Attributes:
+        result: The column whose numbers are shown.
+        first: The column of the horizontal axis or of the bars. Empty: the chart is a histogram.
+        second: The column of the rows of a heat map. May be empty.
+    """
+
+    result: str
+    first: str
+    second: str
+    results: list[str]
+    parameters: list[str]
+
+
+def chart_columns(columns: Columns, query: ChartQuery) -> ChartColumns | None:
+    """Return the columns of the chart. None if there is no result to plot."""
+    cells = columns.cells
+    results = [name for name in columns.results if any(map(is_drawable, cells[name])) and is_numeric(cells[name])]
+    if not results or len(cells["#"]) < 2:
+        return None
+    varying = [name for name in columns.variables if len(set(cells[name])) > 1]
+    first, second = _parameters(columns, varying)
+    result = min(results, key=lambda name: (bool(_ASIDE.search(name)), not _SCORE.search(name)))
+    # A result can be plotted against another one, as a score against the size of its model.
+    parameters = [*varying, *(name for name in columns.results if len(columns.results) > 1), "#"]
+    results += [TIME] if TIME in cells else []
+    if query.result in results:
+        result = query.result
+    if query.first is not None and query.first in ("", *parameters):
+        first = query.first
+    if query.second is not None and query.second in ("", *parameters):
+        second = query.second
+    return ChartColumns(result, first, second if first and second != first else "", results, parameters)
+
+
+def _parameters(columns: Columns, varying: Sequence[str]) -> tuple[str, str]:
+    """Return the first two parameters that do more than number the items. A missing one is empty."""
+    cells = columns.cells
+    names = [name for name in varying if not _REPLICATE.fullmatch(name.lower())]
+    others = [name for name in names if not _is_index(name, cells[name])]
+    if others or len(cells["#"]) >= _MANY_REPLICATES:
+        names = others
+    names = [name for name in names if is_axis(cells[name]) or len(set(cells[name])) <= MOST_NAMES]
+    if not names:
+        return "", ""
+    first, *rest = names
+    second = next((name for name in rest if _are_independent(cells[first], cells[name])), "")
+    # Names are easier to read in rows.
+    if second and not is_axis(cells[first]) and is_axis(cells[second]):
+        return second, first
+    return first, second
+
+
+def is_axis(cells: Sequence[Cell]) -> bool:
+    """Return whether each value of a parameter has a place on an axis. None, as in `max_depth=None`, is a name."""
+    return all(map(is_drawable, set(cells)))
+
+
+def _is_index(name: str, cells: Sequence[Cell]) -> bool:
+    if not _INDEX.fullmatch(name) or any(type(cell) is not int for cell in cells):
+        return False
+    values = set(cells)
+    return values == set(range(len(values)))
+
+
+def _are_independent(first: Sequence[Cell], second: Sequence[Cell]) -> bool:
+    """Whether two parameters form a grid, or were drawn at random. Otherwise, one is only a label of the other."""
+    if len(set(zip(first, second, strict=True))) > max(len(set(first)), len(set(second))):
+        return True
+    if not is_axis(first) or not is_axis(second):
+        return False
+    ordered = [value for _, value in sorted(zip(first, second, strict=True))]
+    return ordered not in (sorted(ordered), sorted(ordered, reverse=True))  # type: ignore[type-var]  # numbers
