@@ -11,7 +11,7 @@ from mpreg_lab.view.formats.cells import Cell
 from mpreg_lab.view.formats.spreads import is_drawable, number_text
 from mpreg_lab.view.formats.style import line
 
-_TICKS = 5
+_MOST_TICKS = 7
 _MARGIN = 0.05
 """The share of the range that stays free at each end, so that no point lies on the edge."""
 
@@ -72,7 +72,7 @@ class NumberScale:
 
     def axis(self, title: str) -> Axis:
         """Return the axis, with labels at round numbers."""
-        step = round_step((self._high - self._low) / (_TICKS + 1))
+        step = round_step((self._high - self._low) / _MOST_TICKS)
         if self.is_log or self._is_whole:
             step = max(1.0, step)
         ticks = [count * step for count in range(math.ceil(self._low / step), math.floor(self._high / step) + 1)]

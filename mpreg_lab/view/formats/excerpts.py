@@ -5,6 +5,7 @@ The node that holds a large result makes its excerpt, so that the result stays t
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from itertools import islice
 from numbers import Number
@@ -153,7 +154,8 @@ def _frame_headings(frame: Any, library: str) -> tuple[list[str], list[Spread | 
             kind = str(column.dtype)
         types.append(line(kind, 20))
         is_numeric = kind.lower().startswith(("int", "uint", "float", "double"))
-        spreads.append(spread_of_array(column) if is_numeric else None)
+        has_numpy = "numpy" in sys.modules  # Polars does without it.
+        spreads.append(spread_of_array(column) if is_numeric and has_numpy else None)
     return types, spreads
 
 

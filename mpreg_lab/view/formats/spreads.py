@@ -48,14 +48,17 @@ def spread_of(cells: Iterable[Any]) -> Spread | None:
 
 
 def spread_of_array(column: Any) -> Spread | None:
-    """Same as `spread_of`, for anything that NumPy can convert. Of a long column, every n-th number is counted."""
+    """Same as `spread_of`, for anything that NumPy can convert."""
     import numpy as np
 
     values = np.asarray(column)
     if values.dtype.kind not in "iuf":
         return None
-    values = values[np.isfinite(values)]
-    if not len(values):
+    is_whole = values.dtype.kind != "f"
+    values = values.astype(float, copy=False)
+    values = values[np.abs(values) < _LARGEST]
+    if not len(values) or (least := float(values.min())) == (most := float(values.max())):
         return None
-    sample = values[:: 1 + len(values) // 20_000].tolist()
-    return spread_of([*sample, values.min().item(), values.max().item()] if len(sample) < len(values) else sample)
+    bins = int(min(_BINS, most - least + 1)) if is_whole else _BINS
+    places = np.minimum(((values - least) / (most - least) * bins).astype(int), bins - 1)
+    return Spread(np.bincount(places, minlength=bins).tolist(), number_text(least, 3), number_text(most, 3))

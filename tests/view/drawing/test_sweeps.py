@@ -1,0 +1,117 @@
+"""The chart of a sweep: its kind, its marks, and its form in saved notebooks."""
+
+import math
+import random
+from xml.etree import ElementTree
+
+import pytest
+
+from mpreg_lab.view.drawing.sweep_svg import sweep_svg
+from mpreg_lab.view.drawing.sweeps import sweep_chart
+from mpreg_lab.view.formats.cells import cells_of
+from mpreg_lab.view.formats.spreads import Spread
+from mpreg_lab.view.reports.results_tab import page_of_items
+from mpreg_lab.view.summaries.item_tables import ChartQuery, Item, ItemQuery, ItemTable, columns_of
+
+
+def items_of(results, **parameters):
+    return [
+        Item(at, None, {name: column[at] for name, column in parameters.items()}, cells_of("result", result))
+        for at, result in enumerate(results)
+    ]
+
+
+def chart_of(results, query=None, **parameters):
+    return sweep_chart(columns_of(items_of(results, **parameters)), query or ChartQuery())
+
+
+def test_the_parameters_decide_the_kind_of_the_chart():
+    for parameters, kind, title in [
+        ({"depth": [1, 2, 3, 4]}, "line", "result by depth"),
+        ({"i": range(4), "depth": [2, 4, 6, 8]}, "line", "result by depth"),
+        ({"depth": [1, 1, 2, 2], "fold": [1, 2, 1, 2]}, "line", "result by depth"),
+        ({"depth": [1, 2, 3, None]}, "bars", "result by depth"),
+        ({"model": "abcd"}, "bars", "result by model"),
+        ({"model": "aabb", "C": [1, 10, 1, 10]}, "heat map", "result by C and model"),
+        ({"seed": range(4)}, "histogram", "histogram of result"),
+        ({}, "histogram", "histogram of result"),
+    ]:
+        chart = chart_of([0.5, 0.6, 0.7, 0.8], **parameters)
+        assert (chart.kind, chart.title) == (kind, title), parameters
+        assert sorted(item for mark in chart.marks for item in mark.items) == [0, 1, 2, 3], parameters
+
+
+@pytest.mark.parametrize(("count", "kind"), [(30, "bars"), (31, "histogram")])
+def test_many_names_get_a_histogram(count, kind):
+    assert chart_of(range(count), shop=[f"shop {n}" for n in range(count)]).kind == kind
+
+
+def test_results_that_cannot_be_plotted_get_no_chart():
+    for results in (["a", "b"], [None, None], [math.nan, math.inf], [True, False], [[1], [2]], [1.0]):
+        assert chart_of(results, depth=[1, 2]) is None, results
+
+
+def test_a_point_is_the_mean_of_its_replicates_and_lies_at_its_labels():
+    chart = chart_of([1.0, 3.0, 4.0, 6.0, 0.0, math.nan], C=[1, 1, 10, 10, 100, 100], fold=[1, 2] * 3)
+    across, up = ({label.text: label.at for label in axis.labels} for axis in (chart.x, chart.y))
+
+    assert [(mark.x, mark.y) for mark in chart.marks] == [
+        (across[x], up[y]) for x, y in (("1", "2"), ("10", "5"), ("100", "0"))
+    ]
+    assert across["10"] == 0.5
+    assert chart.marks[0].reach == (up["1"], up["3"])
+    assert chart.summary == "Highest 5 at C=10. Lowest 0 at C=100."
+    assert "1 result of NaN" in chart.note
+
+
+def test_a_heat_map_has_all_its_cells_before_their_results():
+    chart = chart_of([1.0, 2.0, None, None], a=[1, 1, 2, 2], b=[1, 2, 1, 2])
+
+    assert [(mark.items, mark.label) for mark in chart.marks] == [([1], "2"), ([3], ""), ([0], "1"), ([2], "")]
+
+
+def test_the_score_is_plotted_until_the_user_chooses_other_columns():
+    results = [{"fit_time": n / 2, "train_score": 1.0, "test_score": n / 10} for n in range(3)]
+
+    for query, title in [
+        (ChartQuery(), "test_score by depth"),
+        (ChartQuery("fit_time", "test_score"), "fit_time by test_score"),
+        (ChartQuery(first=""), "histogram of test_score"),
+        (ChartQuery("gone", "gone", "depth"), "test_score by depth"),
+    ]:
+        assert chart_of(results, query, depth=[1, 2, 3]).title == title
+
+
+def test_all_marks_lie_in_the_plot_and_are_few_whatever_the_numbers():
+    rng = random.Random(0)
+    extremes = [[0, 0], [5.0, 5.0], [1.0, 1.0 + 2e-16], [-1e299, 1e299], [5e-324, 1e-323], [2**62, 2**62 + 1], [-3, -1]]
+    many = [rng.random() for _ in range(3000)]
+    for values in [*extremes, [1e-200, 1.0, 1e200], many]:
+        count = len(values)
+        names, others = [f"<{n % 25}" for n in range(count)], rng.sample(values, count)
+        for parameters in ({}, {"a": values}, {"a": names}, {"a": values, "b": others}, {"a": values, "b": names}):
+            second = "b" if "b" in parameters else None
+            chart = chart_of(values, ChartQuery(second=second), **parameters)
+            assert 0 < len(chart.marks) <= 500, (values[:2], list(parameters))
+            assert all(0 <= mark.x <= 1 and 0 <= mark.y <= 1 for mark in chart.marks), (values[:2], list(parameters))
+            assert sum(len(mark.items) for mark in chart.marks) == count
+            ElementTree.fromstring(sweep_svg(chart))
+
+
+def test_names_stay_text_in_the_picture():
+    picture = ElementTree.fromstring(sweep_svg(chart_of([1, 2], model=["<b>&", "</svg>"])))
+
+    assert {"<b>&", "</svg>"} <= {part.text for part in picture}
+
+
+def test_the_filter_applies_to_the_chart_and_a_selection_to_the_table():
+    table = ItemTable("scores", items_of([1, 2, 3, 3], depth=[1, 2, 1, 2], model="aabb"), 4)
+
+    def numbers(**query):
+        return [row.number for row in page_of_items(table, ItemQuery(**query)).items.rows]
+
+    assert page_of_items(table, ItemQuery("model=b")).chart.title == "result by depth"
+    assert page_of_items(table, ItemQuery("nothing")).chart is None
+    assert page_of_items(table, ItemQuery()).items.spreads[2:] == [None, Spread([1, 1, 2], "1", "3")]
+    assert numbers(selected=frozenset([1, 3])) == [1, 3]
+    assert numbers(selected=frozenset([3]), limit=2) == [0, 1, 3]
