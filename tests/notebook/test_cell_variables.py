@@ -1,11 +1,15 @@
 """The tab Results has each variable of a workflow cell, and leaves large values on their nodes."""
 
+import re
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
 from mpreg_lab.client.runs.variables import RunVariables
 from mpreg_lab.node.entry import client_runs
+from mpreg_lab.testing.plugin import pytest_collectstart
 from mpreg_lab.view.reports.results_tab import ResultsQuery
 from tests.notebook.test_cell_views import cell  # noqa: F401
 from tests.notebook.test_magics import run, shell  # noqa: F401
@@ -63,12 +67,18 @@ def test_a_fan_out_of_figures_shows_them(cell, shell):  # noqa: F811
     assert page_of(ran, version=page.version).figures == []
 
 
-def test_a_report_has_the_chart_of_a_sweep_except_in_nbval(cell, monkeypatch):  # noqa: F811
+def test_reports_and_saved_notebooks_have_the_chart_of_a_sweep_except_in_nbval(cell, monkeypatch):  # noqa: F811
     ran = cell("ys = [scale(x, 3) for x in xs]", "")
 
     assert 'alt="ys: result by x. Highest 6 at x=2. Lowest 3 at x=1."' in ran.to_html()
+    ran.plain = False
+    saved = ran._repr_mimebundle_()["text/html"]
     monkeypatch.setenv("PYTEST_CURRENT_TEST", "old.ipynb::Cell 1 (call)")
-    assert "mpreg-sweep" not in ran.to_html()
+    notebook = SimpleNamespace(sanitize_patterns={})
+    pytest_collectstart(notebook)
+    ((pattern, replacement),) = notebook.sanitize_patterns.items()
+
+    assert re.subn(pattern, replacement, saved) == (ran._repr_mimebundle_()["text/html"], 1)
 
 
 def grid():

@@ -10,7 +10,6 @@ from itertools import count, islice
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.view.drawing.charts import FAULT_MARK, latency_svg, timeline_svg, when
 from mpreg_lab.view.drawing.graph import page_scene, svg
 from mpreg_lab.view.drawing.legend import shown_states
@@ -118,6 +117,7 @@ def run_html(
     rich: bool = False,
     outlook: Outlook | None = None,
     is_folded: bool = False,
+    has_charts: bool = True,
 ) -> str:
     """Render the headline, graph, errors, results and collapsed details of a run.
 
@@ -129,6 +129,7 @@ def run_html(
             previews to save space, except figures.
         outlook: Which steps would run, if the run has not begun.
         is_folded: Whether a run that has succeeded shows only its first line until it is clicked.
+        has_charts: Whether the results of fan-outs are plotted.
 
     Returns:
         One `<div class="mpreg-run-static">`. Data that differs between runs is in an `<img class="mpreg-timing" …>` or
@@ -136,6 +137,7 @@ def run_html(
     """
     steps = [StepRecord(record.table, row) for row in range(min(len(record.table), _STEPS))]
     labelled = labelled_results(record, results, in_full=rich)
+    plotted = results if has_charts else {}
     failures = failure_groups(record)
     time = "" if record.duration_s is None else f" {timing(took(record))}"
     head = outlook.headline if outlook else headline(record) if begun else planned(record)
@@ -148,7 +150,7 @@ def run_html(
         *(_error(record, group) for group in failures[:_RESULTS]),
         _more(len(failures) - _RESULTS, "error"),
         *(
-            _shown(name, value, rich=rich) + _sweep(record, name, results)
+            _shown(name, value, rich=rich) + _sweep(record, name, plotted)
             for name, value in islice(labelled.items(), _RESULTS)
         ),
         _more(len(results) - _RESULTS, "result"),
@@ -235,11 +237,8 @@ def _shown(name: str, value: object, *, rich: bool) -> str:
 
 
 def _sweep(record: RunRecord, name: str, results: Mapping[str, object]) -> str:
-    """Return the chart of a fan-out. nbval gets none, because it compares with notebooks of releases that had none.
-
-    The pytest plugin hides the charts in saved notebooks from nbval.
-    """
-    chart = None if is_in_nbval() else chart_of_result(record, name, results)
+    """Return the chart of a fan-out, if it has one. The pytest plugin knows this markup, and hides it from nbval."""
+    chart = chart_of_result(record, name, results)
     if chart is None:
         return ""
     told = escape(f"{line(name)}: {chart.title}. {chart.summary}")
