@@ -28,6 +28,8 @@ settings.load_profile("quick")
 
 # Progress, and the advice after a slow run, would make tests depend on the load. Kernels inherit this.
 os.environ["MPREG_PROGRESS"] = "off"
+# Hundreds of tests load the extension, and few start node processes. `tests/notebook/test_preparation.py` turns it on.
+os.environ["MPREG_PREPARE"] = "off"
 # For the workers that tests start without this package: Dask's profiler can freeze Python 3.11.
 os.environ["DASK_DISTRIBUTED__WORKER__PROFILE__ENABLED"] = "False"
 

@@ -17,8 +17,8 @@ from mpreg_lab.system import IN_BROWSER, after_fork
 from mpreg_lab.system.machine import usable_processors
 
 from .automatic_size import AutomaticSize, nodes_for
-from .node_start import early_template
 from .spec import MAX_NODES
+from .templates import early_template, hurry_template
 
 if TYPE_CHECKING:
     from mpreg_lab.client.options import CallOptions
@@ -51,7 +51,7 @@ def executor_for(afterwards: ExitStack, options: dict[str, Any], function: objec
     with checking_arguments():
         settings = settings_in(options)
     cluster = _cluster_with(function) if isinstance(function, str) else None
-    return (cluster or _cluster(afterwards, settings)).options(**options)
+    return (cluster or _cluster(afterwards, settings, function)).options(**options)
 
 
 def _cluster_with(function: str) -> Launched | None:
@@ -62,7 +62,7 @@ def _cluster_with(function: str) -> Launched | None:
     return having[-1] if having else None
 
 
-def _cluster(afterwards: ExitStack, settings: LoopSettings) -> Launched:
+def _cluster(afterwards: ExitStack, settings: LoopSettings, function: object = None) -> Launched:
     """Return the cluster for a loop. `afterwards` ends with the loop."""
     processors = usable_processors()
     # Further nodes are added when the loop begins, and its function is known to need them.
@@ -75,6 +75,8 @@ def _cluster(afterwards: ExitStack, settings: LoopSettings) -> Launched:
     with ExitStack() as starting:
         with release_slot():  # The step that is starting the cluster may need the turn of this one: see `seed=`.
             starting.enter_context(_starting)
+        if needs_processes and callable(function):
+            hurry_template([function])
         if needs_processes and "mpreg_lab.cluster.base_cluster" not in sys.modules:
             # No cluster can be running. The nodes import the package while this process does.
             starting.enter_context(_preparing_start(settings.n_jobs))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import importlib
 import json
 import os
@@ -26,7 +25,7 @@ from mpreg_lab.node.execution.module_copies import Differences, modules
 from mpreg_lab.node.execution.process_state import ProcessState
 from mpreg_lab.node.execution.stack_probe import ProbedNode
 from mpreg_lab.protocol.messages import FunctionInfo, Member
-from mpreg_lab.system import children, forks, loops
+from mpreg_lab.system import children, loops
 from mpreg_lab.system.crash_memory import attach
 from mpreg_lab.system.machine import allow_open_files, tune_memory_for_steps
 from mpreg_lab.transport import websocket
@@ -51,12 +50,10 @@ def main() -> None:
     loops.run(_live(orders, answers))
 
 
-def fork() -> None:
-    """Import what all nodes need, and return in the process of each."""
+def import_ahead() -> None:
+    """Import what all nodes need sooner or later."""
     websocket.load()
     _import(("cloudpickle", "encodings.idna", "multiprocessing.reduction"))
-    gc.freeze()  # Otherwise, the first collection of each node would copy the memory that they share.
-    forks.fork()
 
 
 async def _live(orders: int, answers: int) -> None:

@@ -35,6 +35,7 @@ from mpreg_lab.support.deprecation import user_line
 from mpreg_lab.system.children import Child, describe_end, interrupt, start_python
 from mpreg_lab.system.crash_memory import CrashMemory
 from mpreg_lab.system.environment import key_of
+from mpreg_lab.system.forks import Template
 from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection
@@ -63,19 +64,9 @@ from .node_process import (
     decode_answer,
     encode,
 )
-from .node_start import (
-    BOOT,
-    Start,
-    abandon,
-    choose_hash_seed,
-    environment,
-    late_start,
-    make_room_for,
-    start_limit_s,
-    starts_in_time,
-    template_for,
-)
+from .node_start import BOOT, abandon, environment, late_start, make_room_for, start_limit_s, starts_in_time
 from .spec import NodeSpec
+from .templates import choose_hash_seed, templates_for
 
 if TYPE_CHECKING:
     from .sending.sent_functions import SentFunctions
@@ -558,18 +549,22 @@ class ProcessLauncher(Launcher):
         make_room_for(len(specs))
         limit_s = start_limit_s(1)
         specs = [spec for spec in specs if not spec.environment]  # Python itself reads some variables.
-        if len(specs) < 2:
+        if not specs:
             return
         location = Location.here()
-        template = template_for(Start(len(specs), _environment(specs[0], self._hash_seed), location.import_path))
         asyncio.get_running_loop().call_soon(websocket.load)  # while the process starts
-        log = _Tail(LOG_BYTES)
 
-        async def adopt() -> None:  # In one task, because a cancellation in between would leave them without an owner.
-            for spec, child in zip(specs, await template.children(log), strict=False):
+        # In one task, because a cancellation in between would leave them without an owner.
+        async def adopt(template: Template, log: _Tail) -> None:
+            for spec, child in zip(specs, await template.children(len(specs), log), strict=False):
                 self._prepared[spec.name] = self._start_process(spec, (child, location))
 
-        await _started(adopt(), specs[0].name, limit_s, template.interrupt, log)
+        for template in templates_for(len(specs), _environment(specs[0], self._hash_seed)):
+            log = _Tail(LOG_BYTES)
+            with contextlib.closing(template):
+                await _started(adopt(template, log), specs[0].name, limit_s, template.interrupt, log)
+            if self._prepared:
+                return
 
     async def start(self, spec: NodeSpec) -> ProcessHandle:
         spare = self._spare

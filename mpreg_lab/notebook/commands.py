@@ -25,6 +25,7 @@ from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.faults import Action, Faults, Playing
 from mpreg_lab.cluster.local import Launched, LocalCluster, running_clusters
+from mpreg_lab.cluster.templates import template_libraries
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, require
 from mpreg_lab.support import files
@@ -139,6 +140,9 @@ def _status(notebook: Notebook) -> None:
     """List the running clusters with their nodes, as text."""
     clusters = running_clusters()
     notebook.say("\n".join(map(repr, clusters)) if clusters else "no cluster is running. Start one: %mpreg start 3")
+    if (libraries := template_libraries()) is not None:
+        imports = f", with {', '.join(libraries)}" if libraries else ""
+        notebook.say(f"a template process prepares the next nodes{imports}. To end it: %mpreg config prepare off")
 
 
 @_command("nodes")

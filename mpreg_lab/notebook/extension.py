@@ -20,6 +20,7 @@ from mpreg_lab.support.frames import importing_much
 from . import settings
 from .current_cell import begin_cell
 from .parallel.magic import Transformers, add_line_transformer
+from .preparation import Preparation, hurry
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionInfo, ExecutionResult, InteractiveShell
@@ -56,6 +57,7 @@ def load(shell: InteractiveShell) -> None:
     else:  # As in Colab.
         sys.stdout.write("Tab and Shift-Tab give no help for mpreg_lab here: that needs IPython 8.6 or later.\n")
     _CellHooks(shell).install(undo)
+    Preparation(shell).install(undo)
 
 
 def unload(shell: InteractiveShell) -> None:
@@ -104,6 +106,7 @@ class MpregMagics(Magics):
     @cell_magic
     def mpreg_workflow(self, line: str, cell: str) -> Any:
         """Run the workflow in the cell, and show it."""
+        hurry(cell, self.shell.user_ns)
         with importing_much():
             from .magics import run_workflow
 
@@ -114,6 +117,7 @@ class MpregMagics(Magics):
     @cell_magic("mpreg")  # type: ignore[arg-type]  # IPython has no hints for a name
     def short_workflow(self, line: str, cell: str) -> Any:
         """The short form of %%mpreg_workflow."""
+        hurry(cell, self.shell.user_ns)
         with importing_much():
             from .magics import run_workflow
 

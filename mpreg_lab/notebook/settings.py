@@ -25,6 +25,9 @@ SETTINGS = {
     ),
     "variable": Parameter("run", "the variable for runs of cells without -o", read=identifier),
     "assign": Parameter("on", "whether cells have --assign: on or off", choices=("on", "off"), default="off"),
+    "prepare": Parameter(
+        "off", "whether the first nodes are prepared in the background: on or off", choices=("on", "off"), default="on"
+    ),
 }
 """The settings. The placeholder of each is an example."""
 

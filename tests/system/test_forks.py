@@ -90,12 +90,18 @@ def test_this_process_adopts_no_other_orphans_afterwards():
 
 async def test_a_python_that_fails_or_is_cancelled_or_closed_leaves_no_children():
     before = set(psutil.Process().children())
-    assert await forks.Template(2, ["-c", "raise SystemExit(1)"], os.environ, b"").children(asyncio.Protocol()) == []
 
-    starting = asyncio.ensure_future(forks.Template(2, ["-c", "input()"], os.environ, b"").children(asyncio.Protocol()))
+    def template(code):
+        started = forks.Template(["-c", code], os.environ, b"")
+        started.send("an order")
+        return started
+
+    assert await template("raise SystemExit(1)").children(2, asyncio.Protocol()) == []
+
+    starting = asyncio.ensure_future(template("open(0).read()").children(2, asyncio.Protocol()))
     await asyncio.sleep(0)
     starting.cancel()
     await asyncio.wait([starting])
-    forks.Template(2, ["-c", "input()"], os.environ, b"").close()
+    template("open(0).read()").close()
 
     assert set(psutil.Process().children()) <= before

@@ -128,7 +128,7 @@ class Nodes:
 
     def _start_processes(self) -> None:
         """Let the processes of a new cluster import the libraries, while this one imports what it needs itself."""
-        from mpreg_lab.cluster.node_start import start_template
+        from mpreg_lab.cluster.templates import start_template
 
         if self.all_slots >= usable_processors():
             start_template([*self._modules(), "mpreg_lab.parallel_loops.worker.work"])
@@ -160,7 +160,7 @@ class Nodes:
         return module.partition(".")[0] in self._libraries
 
     def _get_ready(self, modules: list[str], began_s: float) -> None:
-        from mpreg_lab.cluster.node_start import is_template_importing
+        from mpreg_lab.cluster.templates import is_template_importing
 
         # If this fails, so does sending the first batch, which reports it.
         with suppress(Exception):

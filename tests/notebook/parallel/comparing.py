@@ -18,7 +18,7 @@ from IPython.core.interactiveshell import InteractiveShell
 from IPython.utils.capture import capture_output
 
 from mpreg_lab import running_clusters
-from mpreg_lab.cluster.node_start import discard_template
+from mpreg_lab.cluster.templates import discard_template
 from mpreg_lab.notebook.settings import reset
 from mpreg_lab.parallel_loops import earlier_cells
 from mpreg_lab.parallel_loops.reasons import UNREADABLE
