@@ -43,10 +43,7 @@ _GLIBC = (
     "cluster/processes/test_processes.py::"
     "test_a_step_that_holds_the_gil_delays_neither_new_functions_nor_the_restart_of_other_nodes",
 )
-_TEMPLATE = (
-    "system/test_forks.py::test_the_first_parallel_map_starts_the_template_before_it_imports_the_cluster",
-    "notebook/test_preparation.py",
-)
+_TEMPLATE = ("system/test_forks.py::test_the_first_parallel_map_starts_the_template_before_it_imports_the_cluster",)
 
 EXCLUDED: Mapping[str, Mapping[str, tuple[str, ...]]] = {
     "Windows": {

@@ -14,10 +14,10 @@ from jupyter_client.manager import run_kernel
 pytestmark = pytest.mark.slow
 
 WAIT_S = 120
-CUSTOMIZE = "import os\nBORN = os.getpid()\nEDITION = 1\n"
-"""A fork has the id of its template."""
+CUSTOMIZE = "import os, sys\nsys.born = os.getpid()\nsys.edition = 1\n"
+"""A fork has the id of its template. Not in variables of this module, which nodes would get from the notebook."""
 SETUP = """
-import os, pathlib, sys, time, psutil, sitecustomize
+import os, pathlib, sys, time, psutil
 from mpreg_lab.system import machine
 machine.usable_processors = lambda root=None: 2
 from mpreg_lab import parallel_map, running_clusters
@@ -45,7 +45,7 @@ def on_nodes(function):
     return [cluster.options(node=node).submit(function).result() for node in cluster.nodes]
 
 def born():
-    return sitecustomize.BORN
+    return sys.born
 """
 Cell = Callable[[str], str]
 
@@ -181,9 +181,9 @@ CHANGES = {
         "resource.setrlimit(resource.RLIMIT_MSGQUEUE, limit)",
     ),
     "edited module": (
-        "file = pathlib.Path(sitecustomize.__file__)\nfile.write_text(file.read_text() + 'EDITION += 1\\n')",
-        "sys.modules['sitecustomize'].EDITION",
-        "file.read_text().count('EDITION')",
+        "file = pathlib.Path('site/sitecustomize.py')\nfile.write_text(file.read_text() + 'sys.edition += 1\\n')",
+        "sys.edition",
+        "file.read_text().count('edition')",
         "pass",
     ),
     "installed package": ("pathlib.Path('site/new-1.0.dist-info').mkdir()", "1", "1", "%rmdir site/new-1.0.dist-info"),
