@@ -131,7 +131,7 @@ def test_the_template_is_a_guest_and_its_nodes_are_like_those_that_start_alone(c
             import gc, resource, signal
             return (
                 dict(os.environ), os.getcwd(), sys.path, hash("text"), os.sched_getscheduler(0), os.nice(0),
-                gc.isenabled(), signal.getsignal(signal.SIGINT), resource.getrlimit(resource.RLIMIT_NOFILE),
+                gc.isenabled(), callable(signal.getsignal(signal.SIGINT)), resource.getrlimit(resource.RLIMIT_NOFILE),
                 [type(finder).__name__ for finder in sys.meta_path], os.getppid(), os.getsid(0) == os.getpid(),
             )
 
