@@ -240,7 +240,7 @@ class _Request:
             self._arguments.read()
             variables = copy_context()
             variables.run(_building.set, (*_building.get(), entry))
-            watch = FileWatch(entry.definition.parts, self._args, self._kwargs)
+            watch = FileWatch(entry.definition.parts, self._args, self._kwargs, notices_outages=False)
             try:
                 variables.run(watch.start)
                 yield variables

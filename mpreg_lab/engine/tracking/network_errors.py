@@ -25,6 +25,19 @@ def keep_out_of_cache(reason: str) -> None:
         ledger.problem = ledger.problem or reason
 
 
+def watch_requests(ledger: object) -> None:
+    """Keep the result of the call with this ledger out of the cache if one of its requests fails."""
+    _patches.hold(ledger)
+    _watched.add(ledger)
+
+
+def stop_watching_requests(ledger: object) -> None:
+    """Undo `watch_requests`. It can be called repeatedly."""
+    if ledger in _watched:
+        _watched.discard(ledger)
+        _patches.release(ledger)
+
+
 @contextmanager
 def noticing_network_errors() -> Iterator[None]:
     """Keep the result of the current call out of the cache if a request fails in this context."""

@@ -23,6 +23,7 @@ from . import duckdb, hooks, native
 from .ledger import Inputs, Ledger
 from .memoized import Memoized
 from .named import Named
+from .network_errors import stop_watching_requests, watch_requests
 from .unseen import native_readers, unseen_inputs
 
 _OBSERVED = frozenset(
@@ -73,6 +74,7 @@ class FileWatch:
         are_current: Whether the variables still have the values in `parts`. Calls with the same parts then read them
             only once.
         named: Returns what an argument names.
+        notices_outages: Whether a failed request keeps the result out of the cache.
     """
 
     def __init__(
@@ -86,6 +88,7 @@ class FileWatch:
         *,
         are_current: bool = False,
         named: Callable[[Any], Named] = Named,
+        notices_outages: bool = True,
     ) -> None:
         # Only texts are kept, because a further reference to an argument would cause a copy if it is returned.
         self._arguments = [named(value) for value in (*args, *kwargs.values())]
@@ -94,6 +97,7 @@ class FileWatch:
         self._parts, self._declared = parts, declared
         self._run = run
         self._are_current = are_current
+        self._notices_outages = notices_outages
         self._memoized: list[Memoized] = []
 
     def start(self) -> None:
@@ -129,11 +133,14 @@ class FileWatch:
         for function in {each: None for named in (*self._arguments, *of_code.named) for each in named.memoized}:
             self._memoized.append(Memoized(function, ledger, self._run))
         patches.hold(ledger)
+        if self._notices_outages:
+            watch_requests(ledger)
         hooks.begin(ledger)
 
     def stop(self) -> None:
         """Stop observing. It can be called repeatedly, and in any context."""
         hooks.end(self._ledger)
+        stop_watching_requests(self._ledger)
         if patches.is_held_by(self._ledger):
             patches.release(self._ledger)
         for each in self._memoized:
