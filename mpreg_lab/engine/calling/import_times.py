@@ -1,22 +1,20 @@
 """Measures the imports of a node process, and lets its threads import a library one after the other.
 
-The first step that needs a library would otherwise look seconds slower. And Python locks single modules, so two steps
-that begin with different modules of scikit-learn can fail with a deadlock, or see a module that is half executed.
+The first step that needs a library would otherwise look seconds slower. See `library_locks` for the turns.
 """
 
 from __future__ import annotations
 
-import sys
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.settings import library_locks
 from mpreg_lab.support.patches import Patch, Patches
 
 _KEPT = 64
-_THREADS_OF_NODE = ("mpreg", "MainThread", "asyncio_")
 
 
 class _Imports(runtime.local):
@@ -63,22 +61,6 @@ def _patches(bootstrap: Any) -> Iterator[Patch]:
     yield Patch(bootstrap, "_lock_unlock_module", _timed_wait)
 
 
-def _lock_library(bootstrap: Any, module: str) -> Any:
-    """Wait until no other thread of the node imports the library of a module. Return its lock, if it was acquired."""
-    library = module.partition(".")[0]
-    # The event loop must not wait for its own modules, and a library can wait for a thread that it has started.
-    if library in sys.stdlib_module_names or library == "mpreg_lab":
-        return None
-    if not runtime.current_thread().name.startswith(_THREADS_OF_NODE):
-        return None
-    lock = bootstrap._get_module_lock(f"all of {library}")
-    try:
-        lock.acquire()
-    except bootstrap._DeadlockError:  # Two libraries import each other.
-        return None
-    return lock
-
-
 def _timed_lock(bootstrap: Any, manager: Any) -> type:
     class TimedLock(manager):  # type: ignore[misc]
         _library_lock: Any = None
@@ -86,7 +68,7 @@ def _timed_lock(bootstrap: Any, manager: Any) -> type:
         def __enter__(self) -> Any:
             _imports.begin()
             try:
-                self._library_lock = _lock_library(bootstrap, self._name)
+                self._library_lock = library_locks.acquire(bootstrap, self._name)
                 return super().__enter__()
             except BaseException:
                 self._end()
@@ -97,8 +79,7 @@ def _timed_lock(bootstrap: Any, manager: Any) -> type:
             self._end()
 
         def _end(self) -> None:
-            if self._library_lock is not None:
-                self._library_lock.release()
+            library_locks.release(self._library_lock)
             _imports.end()
 
     return TimedLock

@@ -20,6 +20,8 @@ from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.values.packing.code_pickling import always_as_code
 from mpreg_lab.values.packing.main_module import stand_in_for
 
+from . import library_locks
+
 _WHY = (
     "Its import runs parallel work, which each node would repeat. Move that work into a function, or import the module "
     "outside of the step's function"
@@ -37,6 +39,7 @@ noted: list[ModuleType] = []
 
 def note() -> None:
     """Note the imports that use a cluster on this thread. Let its threads see their modules, as a plain loop would."""
+    library_locks.release_all()
     for module in [*_being_executed(sys._getframe()), *_served_by_this_thread()]:
         spec = module.__spec__
         if getattr(spec, "_initializing", False) is True:

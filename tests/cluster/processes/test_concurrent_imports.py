@@ -58,3 +58,20 @@ def test_a_library_can_wait_for_a_thread_that_imports(cluster, tmp_path, monkeyp
     install("threaded", THREADED, tmp_path, monkeypatch)
 
     assert cluster.submit(lambda name: importlib.import_module(name).value, "threaded.first").result() == 3
+
+
+@pytest.mark.filterwarnings("ignore:the import of .* runs a loop")
+@pytest.mark.parametrize(
+    ("package", "loop"),
+    [
+        ("mapping", "values = mpreg_lab.parallel_map(scaled, range(3))"),
+        ("submitting", "with mpreg_lab.LocalCluster(1) as own: values = [*own.map(scaled, range(3))]"),
+    ],
+)
+def test_an_import_can_wait_for_steps_that_import_its_package(cluster, package, loop, tmp_path, monkeypatch):
+    table = f"import mpreg_lab\ndef scaled(x):\n  from . import units\n  return x * units.factor\n{loop}"
+    install(package, {"__init__": "", "units": "factor = 2", "table": table}, tmp_path, monkeypatch)
+
+    call = cluster.options(timeout=60).submit(lambda name: importlib.import_module(name).values, f"{package}.table")
+
+    assert call.result() == [0, 2, 4]

@@ -1,0 +1,55 @@
+"""Lets the threads of a node process import a library one after the other.
+
+Python locks single modules, so two steps that begin with different modules of scikit-learn can fail with a deadlock, or
+see a module that is half executed. These locks are those of importlib, which thus notices a circle of imports. It
+cannot notice that an import waits for other steps, so a thread gives its locks up when it hands work to a cluster.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+from mpreg_lab import runtime
+
+_THREADS_OF_NODE = ("mpreg", "MainThread", "asyncio_")
+
+
+class _Held(runtime.local):
+    """The locks of a thread. One occurs once for each import that has acquired it."""
+
+    def __init__(self) -> None:
+        self.locks: list[Any] = []
+
+
+_held = _Held()
+
+
+def acquire(bootstrap: Any, module: str) -> Any:
+    """Wait until no other thread of the node imports the library of a module. Return its lock, if it was acquired."""
+    library = module.partition(".")[0]
+    # The event loop must not wait for its own modules, and a library can wait for a thread that it has started.
+    if library in sys.stdlib_module_names or library == "mpreg_lab":
+        return None
+    if not runtime.current_thread().name.startswith(_THREADS_OF_NODE):
+        return None
+    lock = bootstrap._get_module_lock(f"all of {library}")
+    try:
+        lock.acquire()
+    except bootstrap._DeadlockError:  # Two libraries import each other.
+        return None
+    _held.locks.append(lock)
+    return lock
+
+
+def release(lock: Any) -> None:
+    """Release what `acquire` has returned, unless the thread has given it up."""
+    if lock in _held.locks:
+        _held.locks.remove(lock)
+        lock.release()
+
+
+def release_all() -> None:
+    """Give up the locks of this thread, whose imports are about to wait for other threads."""
+    while _held.locks:
+        _held.locks.pop().release()
