@@ -23,6 +23,7 @@ from mpreg_lab.engine.calling.usage import LARGE_BYTES
 from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import Printed, capture, install, uninstall
+from mpreg_lab.engine.program import program
 from mpreg_lab.engine.set_ups.per_node_values import PerNodeValues, end_step, holding, set_ups_of
 from mpreg_lab.node.cache.cache import Cache
 from mpreg_lab.node.functions import Function
@@ -63,6 +64,8 @@ _LONG_BATCH_S = 0.3
 _SLOW_IN_BATCH_S = 0.08
 """After this time, a call no longer holds up the others of its batch."""
 _INTERRUPT_AGAIN_S = 0.01
+_INNER_CALLS_S = 0.02
+"""How often `ended_calls` looks at the executors of other event loops, which cannot wake it."""
 _ENDS = (CallReturned, CallFailed)
 
 FindFunction = Callable[[str], tuple[Function, bool] | None]
@@ -74,10 +77,20 @@ _executors_lock = runtime.Lock()
 
 def runs_in_this_process(run: RunId, key: int) -> bool:
     """Return whether a call is running on any node of this process. Killing such a node does not end its threads."""
+    running = (job.current for job in _jobs_of_process() if job.run == run)
+    return any(found is not None and found[0].key == key for found in running)
+
+
+def _runs_cancelled_inner_call() -> bool:
+    """Whether a thread still runs a cancelled call whose caller is in this process, as for a loop in a step."""
+    running = ((job, job.current) for job in _jobs_of_process() if not job.pack)
+    return any(found is not None and found[0].key in job.dropped for job, found in running)
+
+
+def _jobs_of_process() -> list[Job]:
     with _executors_lock:
         executors = list(_executors)
-    running = (job.current for executor in executors for job in executor._started_jobs() if job.run == run)
-    return any(found is not None and found[0].key == key for found in running)
+    return [job for executor in executors for job in executor._started_jobs()]
 
 
 class Executor:
@@ -226,7 +239,13 @@ class Executor:
             self._loop.call_later(_INTERRUPT_AGAIN_S, self._interrupt, call, tries - 1)
 
     async def ended_calls(self, run: RunId, keys: frozenset[int]) -> None:
-        """Wait until none of these calls is running."""
+        """Wait until none of these calls is running, nor a cancelled call that it may have started in this process."""
+        await self._own_calls_ended(run, keys)
+        # In the user's process, nothing could stop such a call, and it may belong to any other cluster.
+        while not program.is_here and _runs_cancelled_inner_call():  # noqa: ASYNC110
+            await asyncio.sleep(_INNER_CALLS_S)
+
+    async def _own_calls_ended(self, run: RunId, keys: frozenset[int]) -> None:
         while True:
             with self._lock:
                 running = [job.current for job in self._jobs_of(run)]
