@@ -18,6 +18,7 @@ HERE = Path(__file__).parent
 FOLDERS = {
     "cached_work.py": HERE / "fixtures" / "hits",
     "cached_iterations.py": HERE / "fixtures" / "iterations",
+    "cached_cells.py": HERE / "fixtures" / "cells",
     "cached_assignments.py": HERE / "fixtures" / "assignments",
 }
 WAYS = ("threads", "processes")

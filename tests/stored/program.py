@@ -325,6 +325,18 @@ def loops():
             joblib.Parallel(backend="mpreg", n_jobs=2)(joblib.delayed(pow)(x, exp=2) for x in range(5))
 
 
+def iterations():
+    """Save the iterations of two parallel loops, of which the second fails. From 0.7.0 on."""
+    from IPython.core.interactiveshell import InteractiveShell
+
+    shell = InteractiveShell.instance()
+    shell.run_line_magic("load_ext", "mpreg_lab")
+    shell.run_line_magic("xmode", "minimal")
+    with launched(store="written/store"):
+        shell.run_cell("%%mpreg_parallel --always\nfor n in range(20):\n    y = n * n").raise_error()
+        shell.run_cell("%%mpreg_parallel --always\nfor n in range(3):\n    y = 6 // (2 - n)")
+
+
 def pickles():
     """Pickle records and saved runs, as a user may."""
     import pickle
@@ -340,7 +352,10 @@ def pickles():
 
 PARTS = {
     part.__name__: part
-    for part in (values, errors, code, json, failure, cached, maps, ranges, applies, cached_map, loops, pickles)
+    for part in (
+        *(values, errors, code, json, failure, cached, maps, ranges, applies, cached_map, loops, pickles),
+        iterations,
+    )
 }
 
 if __name__ == "__main__":

@@ -8,6 +8,7 @@ from mpreg_lab import DebugError, LocalCluster, Run
 from mpreg_lab.values.payload import Payload, loaded_error
 from tests.stored.copies import FIXTURES, PYTHON, continued, copy_of_store
 
+LOOPS_OF_RELEASES = ["66c23634-loops", "8728cc5a-loops", "1be54e67-loops", "ef127d35-loops"]
 FIXTURE = "3793f42e-loops"
 HAS_THIS_PYTHON = PYTHON == "3.11"
 FAILED = "ZeroDivisionError"
@@ -185,9 +186,7 @@ def test_the_cached_items_of_a_map_are_used_after_an_upgrade(tmp_path):
         assert statuses == ["cached"] * 18
 
 
-@pytest.mark.parametrize(
-    "fixture", ["format-4-ranges", "format-5-ranges", "66c23634-loops", "8728cc5a-loops", "1be54e67-loops"]
-)
+@pytest.mark.parametrize("fixture", ["format-4-ranges", "format-5-ranges", *LOOPS_OF_RELEASES])
 def test_the_ranges_of_store_4_can_be_read_and_run_again(fixture, tmp_path):
     with LocalCluster(1, store=copy_of_store(fixture, tmp_path)) as cluster:
         cluster.register(lambda x: x * x, name="square")
@@ -207,7 +206,7 @@ def test_the_ranges_of_store_4_can_be_read_and_run_again(fixture, tmp_path):
             assert objects.rerun()["predict"] == objects["predict"]
 
 
-@pytest.mark.parametrize("fixture", ["66c23634-loops", "8728cc5a-loops", "1be54e67-loops"])
+@pytest.mark.parametrize("fixture", LOOPS_OF_RELEASES)
 def test_the_items_of_apply_and_joblib_can_be_read_and_run_again(fixture, tmp_path):
     saved = [squares(40), [False, True], [11, 41, 91], [6, 60], [(0, 40), (1, 20)], [[0], [1], [4], [9], [16]]]
     with LocalCluster(1, store=copy_of_store(fixture, tmp_path)) as cluster:
@@ -216,3 +215,12 @@ def test_the_items_of_apply_and_joblib_can_be_read_and_run_again(fixture, tmp_pa
             if HAS_THIS_PYTHON:
                 again = run.rerun()
                 assert [again[name] for name in again.record.steps] == results
+
+
+def test_the_stored_iterations_of_a_release_are_shown_as_iterations(tmp_path):
+    with LocalCluster(1, store=copy_of_store("ef127d35-iterations", tmp_path)) as cluster:
+        whole, failed = cluster.runs[:]
+
+        assert whole.frame()[["n", "y"]].to_numpy().tolist() == [[n, n * n] for n in range(20)]
+        assert list(failed.frame()["status"]) == ["done", "done", "failed"]
+        assert "ZeroDivisionError" in failed.to_html()

@@ -17,7 +17,7 @@ from mpreg_lab.values.comparing.fingerprint import fingerprint
 from tests.stored.copies import FIXTURES, PYTHON, WITH_CODE, continued, copy_of_store, runs_of
 
 OF_THIS_PYTHON = [name for name, python in WITH_CODE.items() if python == PYTHON]
-WITH_CACHE = ["8207e20c", "3793f42e", "66c23634", "8728cc5a", "1be54e67"]
+WITH_CACHE = ["8207e20c", "3793f42e", "66c23634", "8728cc5a", "1be54e67", "ef127d35"]
 WITH_VALUES = ["ede5bb9", "format-2", "format-3", "format-4", "format-5", *WITH_CACHE]
 with_values = pytest.mark.parametrize("store", WITH_VALUES, indirect=True)
 # The functions of these tests differ from those of program.py, which a rerun notices in newer formats.
@@ -195,7 +195,7 @@ def test_exceptions_have_the_digests_that_the_cache_keys_of_8207e20c_contain():
     assert fingerprint([ValueError(i) for i in range(20)]).digest.hex() == "d94e14c6f78ed655b100bf1991e9b8fb"
 
 
-@pytest.mark.parametrize("release", ["3e3ff67", "ede5bb9", "8207e20c", "3793f42e", "66c23634", "8728cc5a", "1be54e67"])
+@pytest.mark.parametrize("release", ["3e3ff67", "ede5bb9", *WITH_CACHE])
 def test_a_json_file_loads(release):
     run = Run.from_json((FIXTURES / release / "run.json").read_bytes())
     assert (run.record.name, run.status, run.record.nodes) == ("exported", "failed", ("node-1",))

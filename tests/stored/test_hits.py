@@ -11,9 +11,9 @@ from mpreg_lab.parallel_loops.worker.results import FORMAT, BatchResult
 from mpreg_lab.parallel_loops.worker.trace import Event
 from tests.stored.hits import FOLDERS, WAYS, answers_in, fixture_of, run_in
 
-RELEASES = ["66c23634", "8728cc5a", "1be54e67"]
-WITH_ITERATIONS = ["1be54e67", "format-2"]
-"""A fixture for each format of cached iterations."""
+RELEASES = ["66c23634", "8728cc5a", "1be54e67", "ef127d35"]
+WITH_ITERATIONS = ["1be54e67", "format-2", "ef127d35"]
+"""A fixture for each release and each format of cached iterations."""
 
 
 def without_stamps(results):
@@ -32,8 +32,19 @@ def test_the_cached_iterations_of_a_release_are_hits(release, way, tmp_path):
     assert_hits("cached_iterations.py", release, way, tmp_path)
 
 
-def test_cached_iterations_are_hits_after_assignments_to_libraries(tmp_path):
-    assert_hits("cached_assignments.py", "1be54e67", "processes", tmp_path)
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("release", ["1be54e67", "ef127d35"])
+def test_cached_iterations_are_hits_with_methods_functions_and_several_loops(release, way, tmp_path):
+    # In 0.6.0, these repeat the random numbers of the first loop.
+    wrong = ["second loop with its own generator", "second loop that draws"] if release == "1be54e67" else []
+    # On threads, it did not note whether an iteration drew numbers.
+    doubtful = ["second loop"] if (release, way) == ("1be54e67", "threads") else []
+    assert_hits("cached_cells.py", release, way, tmp_path, wrong, doubtful)
+
+
+@pytest.mark.parametrize("release", ["1be54e67", "ef127d35"])
+def test_cached_iterations_are_hits_after_assignments_to_libraries(release, tmp_path):
+    assert_hits("cached_assignments.py", release, "processes", tmp_path)
 
 
 def test_a_new_field_or_event_of_cached_iterations_gets_a_new_format():
@@ -41,12 +52,14 @@ def test_a_new_field_or_event_of_cached_iterations_gets_a_new_format():
     assert f"format-{FORMAT}" in WITH_ITERATIONS
 
 
-def assert_hits(program, release, way, tmp_path):
+def assert_hits(program, release, way, tmp_path, wrong=(), doubtful=()):
     fixture = fixture_of(program, release)
     has_fixture = fixture.exists()
     shutil.unpack_archive(fixture if has_fixture else FOLDERS[program] / f"{release}-python3.11.zip", tmp_path)
     (tmp_path / "store").chmod(0o700)
     cached = answers_in(tmp_path, way)
+    outdated = {case: cached.pop(case) for case in wrong}
+    repeated = {case: cached.pop(case) for case in doubtful}
     if not has_fixture:
         # Another Python has other keys. It must compute the same values in that store, and then find them.
         run_in(tmp_path, program, way)
@@ -60,3 +73,8 @@ def assert_hits(program, release, way, tmp_path):
     found = answers_in(tmp_path, way)
     missed = [case for case, results in cached.items() if found.get(case) != results]
     assert not missed, f"the cache keys have changed for: {', '.join(missed)}"
+    for case, results in outdated.items():
+        assert set(without_stamps(found[case])).isdisjoint(without_stamps(results)), case
+    for case, results in repeated.items():
+        assert found[case] != results, case
+        assert without_stamps(found[case]) == without_stamps(results), case

@@ -23,3 +23,11 @@ class LoopBatch(ABC):
         Args:
             assigned: What the notebook has assigned to libraries.
         """
+
+    @abstractmethod
+    def earlier_seed(self, function: FunctionType) -> int | None:
+        """Return the seed that 0.6.0 gave the loop. None: it has none, or its results do not show their draws."""
+
+    @abstractmethod
+    def may_have_drawn(self, result: Any) -> bool:
+        """Return whether the iterations of a cached result may have used a global random generator."""

@@ -17,12 +17,10 @@ import msgspec
 from msgspec.structs import asdict
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.calling.guards import is_checked
 from mpreg_lab.engine.calling.invoke import Arguments
 from mpreg_lab.engine.calling.loop_batches import LoopBatch
 from mpreg_lab.engine.figures import painter
 from mpreg_lab.engine.output import Printed
-from mpreg_lab.engine.settings.loop_settings import settings_in_earlier_key
 from mpreg_lab.engine.tracking import FileWatch, file_changes
 from mpreg_lab.engine.tracking.named import Named
 from mpreg_lab.errors import MpregError, NotCachedError
@@ -43,7 +41,6 @@ from mpreg_lab.protocol.messages import Caching, Call, Claim, Claimed
 from mpreg_lab.step_context import release_slot
 from mpreg_lab.system.paths import is_never_data
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.comparing.http_clients import WITH_CERTIFICATES, counting_all_cookies, were_cookies_left_out
 from mpreg_lab.values.inspection.lazy_attributes import keeping_lazy_attributes, were_left_out
 from mpreg_lab.values.inspection.libraries import version_of
@@ -54,6 +51,7 @@ from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, without_notices
 from mpreg_lab.workflow.steps.text import DISPLAY_KEY, DISPLAY_MARK, whole
 
+from .earlier_iterations import EarlierKey, keys_of_iteration
 from .jobs import Job
 
 _MOST_FILES = 100
@@ -212,9 +210,9 @@ class CachedCall:
             return self._missing()
         key, cache, ttl_s = self._cache_key, self._cache, self._caching.ttl_s
         found = self._look_up_now(answer)
-        if found is None and (earlier := self._earlier_key()):
-            found = self._current(cache.find_now(earlier, ttl_s))
-            self._cache_key = key if found is None else earlier
+        for earlier in self._earlier_keys() if found is None else ():
+            if (found := self._current(cache.find_now(earlier.key, ttl_s), earlier)) is not None:
+                break
         if found is not None or self._caching.only:
             return found or self._missing()
         first = claimed = self._claim_now(self._claim(key)) if answer is None else answer.claimed
@@ -259,9 +257,9 @@ class CachedCall:
             return self._missing()
         key, cache, ttl_s = self._cache_key, self._cache, self._caching.ttl_s
         found = self._current(await cache.find(key, ttl_s))
-        if found is None and (earlier := self._earlier_key()):
-            found = self._current(await cache.find(earlier, ttl_s))
-            self._cache_key = key if found is None else earlier
+        for earlier in self._earlier_keys() if found is None else ():
+            if (found := self._current(await cache.find(earlier.key, ttl_s), earlier)) is not None:
+                break
         if found is not None or self._caching.only:
             return found or self._missing()
         first = claimed = await cache.claim(self._job.origin, self._claim(key))
@@ -276,15 +274,21 @@ class CachedCall:
             found = self._current(await cache.find(key, ttl_s))
         return found or self._missing()
 
+    def _earlier_keys(self) -> Iterator[EarlierKey]:
+        """Yield the other keys that earlier releases gave the call."""
+        if self._key is None or self._key.key != self._cache_key:
+            return
+        if self._batch is not None:
+            call = self._job.run, self._call, self._function, self._values, self._settings
+            yield from keys_of_iteration(*call, batch=self._batch, key=self._key, shared=self._shared)
+        elif key := self._earlier_key():
+            yield EarlierKey(key)
+
     def _earlier_key(self) -> str:
-        """Return the key that an earlier release gave the call. Empty: it is the same.
+        """Return the key that an earlier release gave a call which is no iteration. Empty: it is the same.
 
         For 0.5.0, all cookies count. For 0.4.0, the unused labels of a group count. For 0.2.0, lazy attributes do.
         """
-        if self._key is None or self._key.key != self._cache_key:
-            return ""
-        if self._batch is not None:
-            return self._earlier_key_of_batch(self._batch)
         if self._is_narrowed:
             read = read_arguments(self._call, self._function, self._values, shared=self._shared, narrows=False)
             with suppress(NotComparableError):
@@ -301,23 +305,8 @@ class CachedCall:
             return "" if key == self._cache_key else key
         return ""
 
-    def _earlier_key_of_batch(self, batch: LoopBatch) -> str:
-        """For 0.6.0, all settings count for an iteration, and so does the place of a counter in its cell."""
-        assert self._key is not None
-        settings, assigned = settings_in_earlier_key(self._settings)
-        function = next(filter(is_checked, self._key.references), None)
-        call = None if function is None else batch.earlier_call(function, assigned)
-        if call is None and (assigned or settings == self._settings):
-            return ""
-        read = read_arguments(self._call, self._function, self._values, shared=self._shared)
-        read.found.update(zip(list(read.found), map(fingerprint, call or ()), strict=False))
-        run = RunId(f"{self._job.run}/0.6.0")
-        with suppress(NotComparableError):
-            key = key_of(
-                run, self._call, self._function, self._values, settings, shared=self._shared, arguments=read
-            ).key
-            return "" if key == self._cache_key else key
-        return ""
+    def _may_have_drawn(self, result: Payload) -> bool:
+        return self._batch is None or self._batch.may_have_drawn(result.value())
 
     def _lacks_files_of_items(self, about: _About) -> bool:
         """Whether an iteration was cached without the state of a file that is its item, as 0.6.0 did."""
@@ -365,8 +354,12 @@ class CachedCall:
             raise NotCachedError(f"step {step!r} was cancelled before its function was called", step=step)
         return None
 
-    def _current(self, packed: Packed | None) -> Payload | None:
-        """Return a cached result, unless its files have changed or it cannot be loaded here."""
+    def _current(self, packed: Packed | None, earlier: EarlierKey | None = None) -> Payload | None:
+        """Return a cached result, unless its files have changed or it cannot be loaded here.
+
+        Args:
+            earlier: The key under which it was found. None: that of the call.
+        """
         if packed is None or not packed[1] or self._key is None:
             return None
         head, (*buffers, text) = packed
@@ -386,8 +379,12 @@ class CachedCall:
                 if found.size_bytes < _CHECKED_BYTES or any(version_of(n) != v for n, v in about.libraries.items()):
                     found.value()
                 found = unpack_result(found)
+                if earlier is not None and earlier.has_other_seed and self._may_have_drawn(found):
+                    return None
         except MpregError:  # The class of the result has been changed or removed.
             return None
+        if earlier is not None:
+            self._cache_key = earlier.key
         self._about, self._reasons, self._is_hit = about, (), True
         if self._caching.with_output and isinstance(about, _AboutWithOutput):
             self.output = about.output.replace(DISPLAY_MARK + about.display_key, DISPLAY_MARK + _display_key())

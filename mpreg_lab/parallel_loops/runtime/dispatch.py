@@ -177,7 +177,8 @@ class Dispatcher:
         if size <= 0:
             return None
         inputs: list[Any] = [reader.unsent.popleft().sent for _ in range(size)]
-        return Batch(inputs, self._is_cached, Hints(not reader.unsent, self._prepared.earlier_names))
+        hints = Hints(not reader.unsent, self._prepared.earlier_names, self._prepared.options.seed)
+        return Batch(inputs, self._is_cached, hints)
 
     def _submit(self, batches: list[Batch]) -> None:
         if self._allowed_nodes is None:

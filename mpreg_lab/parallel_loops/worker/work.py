@@ -83,10 +83,12 @@ class Hints(NamedTuple):
     Attributes:
         is_last: Whether the loop ends with it, so that the notebook needs all temporaries of its last iteration.
         earlier_names: The inputs that release 0.6.0 named differently, each with that name.
+        seed_of_cell: The number after `--seed`, which 0.6.0 gave to each loop of the cell.
     """
 
     is_last: bool = False
     earlier_names: tuple[tuple[str, str], ...] = ()
+    seed_of_cell: int | None = None
 
 
 @dataclass(frozen=True)
@@ -119,6 +121,13 @@ class Batch(LoopBatch):
         vars(earlier).update(vars(function))
         inputs = [{names.get(name, name): value for name, value in each.items()} for each in self.inputs]
         return earlier, Batch(inputs, self.wants_temporaries)
+
+    def earlier_seed(self, function: FunctionType) -> int | None:
+        is_observed = any(type(value) is Plan and value.is_checked for value in function.__globals__.values())
+        return self.mpreg_hints.seed_of_cell if is_observed else None
+
+    def may_have_drawn(self, result: Any) -> bool:
+        return not isinstance(result, BatchResult) or bool(result.changed)
 
     def __repr__(self) -> str:
         shown = {name: value for name, value in self.inputs[0].items() if name.isidentifier()}
