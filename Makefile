@@ -29,13 +29,13 @@ LOCK := $(RUN) uv pip compile --quiet --universal --python-version 3.11 --all-ex
 unexport PYTHONDONTWRITEBYTECODE
 
 .DELETE_ON_ERROR:
-.PHONY: check check-all check-slow check-long share touched first-seeds format lint types javascript notebooks test other-ways coverage hunt oracle conformance kernels binder newest oldest lock fmt execute images \
+.PHONY: check check-all check-slow check-long core share format lint types javascript notebooks test other-ways coverage hunt oracle conformance kernels binder newest oldest lock fmt execute images \
 	windows conda docs lite bench demo lab package clean
 
-# The tests come last, so that the last line of a good run is theirs.
-check: format lint javascript
-	# mypy uses a single processor, and ends first.
-	$(MAKE) --jobs=2 types test
+# The tests end last, so that the last line of a good run is theirs.
+check: $(READY) $(NODE_READY)
+	# The other tools use a single processor, one after the other.
+	$(MAKE) --jobs=2 test types format lint javascript
 
 check-all: check check-slow check-long
 
@@ -56,17 +56,13 @@ check-slow: $(READY) $(NODE_READY) notebooks other-ways
 check-long: $(READY) $(NODE_READY) $(LARGE_LIBRARIES)/installed
 	PYTHONPATH=$(abspath $(LARGE_LIBRARIES)) $(SLOW) $(LONG_TESTS)
 
-# One share of all tests that `make check` leaves out: the one whose turn it is, or `make share SHARE=3`.
+# Of the tests that `make check` leaves out, those that each run of CI has.
+core: $(READY) $(NODE_READY)
+	$(RUN) scripts.ci_plan core
+
+# One share of the others: the one whose turn it is, or `make share SHARE=3`.
 share: $(READY) $(NODE_READY)
 	$(RUN) scripts.ci_plan share $(SHARE)
-
-# Those of them that test recently changed files. `make touched BASE=main MINUTES=5` sets the change and a time limit.
-touched: $(READY) $(NODE_READY)
-	$(RUN) scripts.ci_plan touched --base="$(BASE)" $(if $(MINUTES),--minutes=$(MINUTES)) $(if $(WITHOUT_SHARE),--without-share)
-
-# The first programs of the oracle, which are also part of other-ways.
-first-seeds: $(READY)
-	$(RUN) pytest -n 2 -m other_way tests/oracle/test_programs.py
 
 $(LARGE_LIBRARIES)/installed: $(READY)
 	$(VENV)/bin/pip install --quiet --upgrade --target $(@D) --constraint constraints.txt torch==2.13.0 jax pint numba \

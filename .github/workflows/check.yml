@@ -22,11 +22,11 @@ jobs:
     container:
       image: python:3.11-bookworm
       options: --init --shm-size=1g
-    timeout-minutes: ${{ github.event_name == 'schedule' && 240 || 60 }}
+    timeout-minutes: ${{ github.event_name == 'schedule' && 240 || 90 }}
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # The history shows which files have changed.
+          fetch-depth: 0 # Without a saved turn, the number of commits selects the share.
       # The checkout belongs to another user than that of the container, and tests call git.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # It installs actionlint, the newest Python, and Python for Windows, which runs in Wine.
@@ -34,11 +34,21 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      # The share of the tests whose turn it is. One that has failed keeps its turn.
+      - uses: actions/cache/restore@v4
+        with:
+          path: build/ci-state
+          key: share-${{ github.run_id }}-${{ github.run_attempt }}
+          restore-keys: share-
       - name: The commands of the README, and the slow checks
         run: .ci/run ${{ github.event_name == 'schedule' && 'all' || '' }}
         env:
-          CI_RUN: ${{ github.run_number }}
-          CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
+          CI_STATE: build/ci-state
+      - uses: actions/cache/save@v4
+        if: always()
+        with:
+          path: build/ci-state
+          key: share-${{ github.run_id }}-${{ github.run_attempt }}
 
   windows:
     runs-on: windows-latest

@@ -1,66 +1,97 @@
-"""CI runs the tests of what a change touches, and every other test in its turn."""
+"""Each run of CI has the same core, and every other test has its turn."""
 
 import os
 import re
+import shutil
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
 
 from scripts import ci_plan
 from scripts.ci_plan import (
-    CHANGE_S,
+    CORE,
     DEALT_BY_TEST,
     ROOT,
     SHARES,
     TARGETS,
-    base_of_change,
-    changed_since,
+    all_test_files,
     files_of,
-    share_in_turn,
+    run_in_turn,
     share_of,
-    sources_of_tests,
-    touched_files,
-    touched_targets,
 )
 
 ALL_SHARES = set(range(1, SHARES + 1))
-DAY_S = 24 * 3600
-START_S = 1_800_000_000
 
 
-def test_consecutive_runs_get_all_shares_in_turn(monkeypatch):
+def commit(repository: Path) -> None:
+    git = ["git", "-c", "user.name=Test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false"]
+    for arguments in (["init"], ["commit", "--allow-empty", "-m", "more"]):
+        subprocess.run([*git, *arguments], cwd=repository, capture_output=True, check=True)
+
+
+def run_after_a_commit(folder: Path, outcome) -> int:
+    """Return the share of a run, whose tests return what `outcome` does."""
+    shares = []
+    commit(folder)
+    run_in_turn(lambda share: shares.append(share) or outcome(), folder / "state" / "share", folder)
+    return shares[0]
+
+
+def test_runs_that_pass_get_all_shares_in_turn(tmp_path):
+    assert {run_after_a_commit(tmp_path, lambda: True) for _ in range(SHARES)} == ALL_SHARES
+
+
+def test_a_share_keeps_its_turn_until_it_has_passed(tmp_path):
+    with pytest.raises(SystemExit):
+        run_after_a_commit(tmp_path, sys.exit)
+
+    shares = [run_after_a_commit(tmp_path, lambda passes=passes: passes) for passes in (False, False, True, True)]
+
+    assert shares == [2, 2, 2, 3]
+
+
+def test_without_a_readable_turn_the_commits_decide(tmp_path):
+    (tmp_path / "state").mkdir()
     shares = set()
-    for number in range(100, 100 + SHARES):
-        monkeypatch.setenv("CI_RUN", str(number))
-        shares.add(share_in_turn(ROOT))
+    for _ in range(SHARES):
+        (tmp_path / "state" / "share").write_text("none")
+        shares.add(run_after_a_commit(tmp_path, lambda: True))
 
     assert shares == ALL_SHARES
 
 
-def test_without_a_counter_so_do_the_commits_of_one_moment(tmp_path, monkeypatch):
-    monkeypatch.delenv("CI_RUN", raising=False)
-    shares = set()
-    for number in range(SHARES):
-        commit(tmp_path, str(number), START_S)
-        shares.add(share_in_turn(tmp_path))
+@pytest.mark.parametrize(
+    "test",
+    [
+        "tests/stored/test_hits.py::test_the_cached_results_of_a_release_are_hits[ef127d35-processes]",
+        "tests/promises/test_loops.py::test_a_rate_counts_items[map-lambda-threads-singly]",
+        "tests/promises/test_loops.py::test_a_rate_counts_items[map-lambda-processes-singly]",
+        "tests/oracle/test_programs.py::test_programs_give_the_results_of_plain_python[1]",
+        "tests/notebook/parallel/test_parallel_loops.py::test_drawn_loops_give_the_result_of_python[few]",
+        "tests/browser/test_first_workflow.py::test_the_first_cell_of_the_readme_runs_its_loop_as_parallel_steps",
+        "tests/notebook/test_dask_cell.py::test_the_same_cell_runs_locally_and_on_dask",
+    ],
+)
+def test_the_core_has_the_fixtures_the_promises_both_oracles_and_the_main_job(test):
+    file, _, name = test.partition("[")[0].partition("::")
 
-    assert shares == ALL_SHARES
+    assert share_of(test) == CORE
+    assert file in files_of(CORE, all_test_files())
+    assert f"def {name}(" in (ROOT / file).read_text(encoding="utf-8")
 
 
-def test_every_share_has_the_tests_of_both_magics_in_a_kernel():
-    files = ["tests/notebook/parallel/test_parallel_kernel.py", "tests/notebook/test_step_output.py"]
+def test_what_the_core_leaves_out_of_its_files_is_in_a_share():
+    on_dask = ["test_loops.py::test_it[map-lambda-dask-singly]", "test_arguments.py::test_it[10-submit-dask]"]
 
-    for share in ALL_SHARES:
-        assert files_of(share, files) == files
-        assert all(ci_plan.is_in_share(f"{file}::test_it", share) for file in files)
+    for test in (*ci_plan.NOT_IN_CORE, *(f"tests/promises/{name}" for name in on_dask)):
+        assert share_of(test) in ALL_SHARES
+        assert test.partition("::")[0] in files_of(share_of(test), all_test_files())
 
 
 def test_each_test_file_is_in_a_share_or_in_a_target_of_one():
-    sources = sources_of_tests()
-    run = {file for share in ALL_SHARES for file in files_of(share, sources)}
+    run = {file for share in ALL_SHARES for file in files_of(share, all_test_files())}
     for target in TARGETS:
         assert target.share in ALL_SHARES
         run.update(re.findall(r"tests/\S+", " ".join(target.arguments)))
@@ -70,92 +101,18 @@ def test_each_test_file_is_in_a_share_or_in_a_target_of_one():
 
 def test_only_the_tests_of_the_longest_files_are_separated():
     def shares_in(file):
-        return {share_of(f"{file}::test_it[{number}]") for number in range(100)}
+        return {share_of(f"{file}::test_it[dask-{number}]") for number in range(100)}
 
     assert shares_in(DEALT_BY_TEST[0]) == ALL_SHARES
     assert shares_in("tests/test_cli.py") == {share_of("tests/test_cli.py")}
 
 
 def test_the_paths_and_targets_of_the_plan_exist():
-    prefixes = [*ci_plan.LONG, *ci_plan.IN_EVERY_SHARE, *DEALT_BY_TEST]
-    for source, tests in ci_plan._ALSO_TESTED_IN.items():
-        prefixes += [source, *tests]
+    starts = [*ci_plan.LONG, *ci_plan.IN_CORE, *ci_plan.NOT_IN_CORE, *DEALT_BY_TEST]
     for target in TARGETS:
-        prefixes += target.touched_by
         assert f"\n{target.arguments[0]}:" in (ROOT / "Makefile").read_text(encoding="utf-8")
 
-    assert [prefix for prefix in prefixes if not any(ROOT.glob(f"{prefix}*"))] == []
-
-
-SOURCES = {
-    "tests/browser/test_tabs.py": "",
-    "tests/docs/test_pages.py": "",
-    "tests/test_imported.py": "from mpreg_lab.view.formats import (\n    sizes,\n    times,\n)",
-    "tests/test_other.py": "from mpreg_lab.view.formats.times_of_day import noon",
-    "tests/view/test_colours.py": "from tests.dags import chain",
-    "tests/workflow/test_times.py": "",
-}
-
-
-def test_changed_tests_come_first_then_those_that_name_a_changed_module_then_those_of_its_folder():
-    changed = ["mpreg_lab/view/formats/times.py", "tests/docs/test_pages.py"]
-
-    found = touched_files(changed, SOURCES, 1)
-
-    assert found[0] == "tests/docs/test_pages.py"
-    assert set(found[1:3]) == {"tests/test_imported.py", "tests/workflow/test_times.py"}
-    assert set(found[3:]) == {"tests/view/test_colours.py", "tests/browser/test_tabs.py"}
-
-
-@pytest.mark.parametrize(
-    ("changed", "expected"),
-    [
-        ("docs/guide/loops.md", ["tests/docs/test_pages.py"]),
-        ("tests/browser/lab.py", ["tests/browser/test_tabs.py"]),
-        ("tests/dags.py", ["tests/view/test_colours.py"]),
-        ("LICENSE", []),
-    ],
-)
-def test_pages_and_helpers_touch_the_tests_that_use_them(changed, expected):
-    assert touched_files([changed], SOURCES, 1) == expected
-
-
-def test_a_change_of_everything_begins_with_other_files_in_each_turn():
-    sources = dict.fromkeys(sources_of_tests(), "")
-
-    first = {touched_files(list(sources), sources, share)[0] for share in ALL_SHARES}
-
-    assert len(first) == SHARES
-
-
-def test_a_change_of_the_system_layer_touches_windows():
-    assert [target.arguments[0] for target in touched_targets(["mpreg_lab/system/forks.py"])] == ["windows"]
-    assert touched_targets(["docs/guide/loops.md"]) == []
-
-
-def commit(repository: Path, file: str, time_s: int) -> str:
-    (repository / file).touch()
-    git = ["git", "-c", "user.name=Test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false"]
-    environment = os.environ | {"GIT_COMMITTER_DATE": f"@{time_s} +0000"}
-    for arguments in (["init"], ["add", file], ["commit", "-m", file], ["rev-parse", "HEAD"]):
-        done = subprocess.run([*git, *arguments], cwd=repository, env=environment, capture_output=True, check=True)
-    return done.stdout.decode().strip()
-
-
-def test_the_change_is_what_follows_the_base_or_else_the_last_hours(tmp_path):
-    commit(tmp_path, "old", START_S - CHANGE_S)
-    recent = commit(tmp_path, "recent", START_S - CHANGE_S + 1)
-    commit(tmp_path, "last", START_S)
-
-    assert changed_since(tmp_path, base_of_change(tmp_path, recent)) == ["last"]
-    for unknown in ("", "0" * 40, "1" * 40):
-        assert changed_since(tmp_path, base_of_change(tmp_path, unknown)) == ["last", "recent"], unknown
-
-
-def test_without_an_earlier_commit_all_files_have_changed(tmp_path):
-    commit(tmp_path, "only", START_S)
-
-    assert changed_since(tmp_path, base_of_change(tmp_path)) == ["only"]
+    assert [start for start in starts if not (ROOT / start.partition("::")[0]).exists()] == []
 
 
 def run_pytest(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
@@ -183,44 +140,35 @@ def passed(done: subprocess.CompletedProcess[str]) -> list[str]:
     return re.findall(r"PASSED (\S+)", done.stdout)
 
 
-def test_pytest_runs_the_chosen_files_in_their_order_and_a_share_or_the_rest(tmp_path):
+def test_pytest_runs_the_chosen_files_in_their_order_or_those_of_a_share(tmp_path):
     for name in "abc":
         (tmp_path / f"test_{name}.py").write_text("def test_it(): ...")
     (tmp_path / "test_not_chosen.py").write_text("raise ImportError")
     files, share = "--files=test_c.py,test_b.py,test_a.py", share_of("test_a.py")
 
     inside = run_pytest(tmp_path, files, f"--share={share}")
-    outside = run_pytest(tmp_path, files, f"--without-share={share}")
+    whole = run_pytest(tmp_path, files)
 
     assert (inside.returncode, passed(inside)) == (0, ["test_a.py::test_it"])
-    assert (outside.returncode, passed(outside)) == (0, ["test_c.py::test_it", "test_b.py::test_it"])
-    assert "left out" not in inside.stdout + outside.stdout
+    assert (whole.returncode, passed(whole)) == (0, [f"test_{name}.py::test_it" for name in "cba"])
 
 
-USES_UP_THE_TIME = """
-import pathlib, pytest
+@pytest.mark.parametrize(("failing", "status"), [("nothing", 0), ("check", 1), ("core", 1), ("share", 1)])
+def test_a_run_goes_on_after_a_failed_part_and_fails_at_the_end(failing, status, tmp_path):
+    shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
+    commands = {"first": "true", "check": "make check"}
+    readme = "".join(f"<!-- command: {name} -->\n```sh\n{line}\n```\n" for name, line in commands.items())
+    (tmp_path / "README.md").write_text(readme)
+    programs = tmp_path / "build" / "actionlint" / "bin"
+    programs.mkdir(parents=True)
+    make = f'echo "$1" >> made; [ "$1" != {failing} ]'
+    for name, text in {"dpkg": "true", "micromamba": "true", "actionlint": "true", "make": make}.items():
+        (programs / name).write_text(f"#!/bin/sh\n{text}\n")
+        (programs / name).chmod(0o755)
+    environment = os.environ | {"PATH": f"{programs}{os.pathsep}{os.environ['PATH']}"}
 
-@pytest.fixture(scope="module")
-def server():
-    yield
-    pathlib.Path("stopped").touch()
+    done = subprocess.run(["bash", ".ci/run"], cwd=tmp_path, env=environment, capture_output=True, check=False)
 
-def test_first(server, pytestconfig):
-    pytestconfig.option.begin_before = 0
-    assert {passes}
-
-def test_second(server): ...
-def test_third(server): ...
-"""
-
-
-@pytest.mark.parametrize(("passes", "status"), [(True, 0), (False, 1)])
-def test_late_tests_are_left_out_and_named_and_the_others_decide_the_status(passes, status, tmp_path):
-    (tmp_path / "test_late.py").write_text(USES_UP_THE_TIME.format(passes=passes))
-
-    done = run_pytest(tmp_path, "--files=test_late.py", f"--begin-before={time.time() + DAY_S}")
-
-    assert done.returncode == status, done.stdout
-    assert "2 of 3 tests" in done.stdout
-    assert "test_late.py: 2" in done.stdout
-    assert (tmp_path / "stopped").exists()
+    assert done.returncode == status
+    assert (tmp_path / "made").read_text().split() == ["check", "notebooks", "core", "share"]
+    assert (f"make {failing}  FAILED" in done.stdout.decode()) == bool(status)
