@@ -65,18 +65,23 @@ def steady(
 
 
 def read_arguments(
-    iterables: Sequence[Iterable[Any]], *, is_pickled: bool, keeps_first: bool, shares_values: bool = False
+    iterables: Sequence[Iterable[Any]],
+    originals: Originals,
+    *,
+    is_pickled: bool,
+    keeps_first: bool,
+    shares_values: bool = False,
 ) -> tuple[FlatArguments, Exception | None]:
     """Return the arguments of all calls. Raises WorkflowError if the iterables may be endless.
 
     Args:
+        originals: Remembers the copies that calls get in spite of `shares_values`.
         keeps_first: Whether the exception of an iterable is returned with the items before it, if there are any.
     """
     width = len(iterables)
     most = most_mapped(iterables)
     if width == 1 and type(whole := iterables[0]) is range:
         return FlatArguments(whole, 1), None  # A list would have an object for each number.
-    originals = Originals()
     steady_iterables = steady(iterables, is_pickled=is_pickled, shares_values=shares_values, originals=originals)
     if width == 1:
         found: Iterable[Any] = steady_iterables[0]
@@ -94,7 +99,7 @@ def read_arguments(
         values.clear()  # The traceback keeps this frame.
         raise too_many_calls(most)
     try:
-        return FlatArguments(originals.restored(values), width), failure
+        return FlatArguments(originals.restored(values, len(values) // width), width), failure
     finally:
         del failure  # Its traceback refers to this frame.
 

@@ -90,9 +90,12 @@ class Originals:
         self._originals[id(original)] = original
         self._expose(original)
 
-    def restored(self, items: list[Any]) -> list[Any]:
-        """Return the items with the unchanged originals in place of their copies, and forget the noted objects."""
-        return self._restored(items, self._changed())
+    def restored(self, items: list[Any], stop: int) -> list[Any]:
+        """Return the items of `stop` calls, with the unchanged originals in place of their copies. See `release`."""
+        as_copies = self._changed()
+        if as_copies:
+            self._reads.append(_Read(stop, False, {}, self._digests_of_copies(as_copies)))
+        return self._restored(items, as_copies)
 
     def begin_read(self, ended: int) -> None:
         """Prepare a refill of the buffer, after the first `ended` calls have ended."""
@@ -115,8 +118,7 @@ class Originals:
         self._changes_items |= bool(as_copies)
         if self._originals:
             lent = {key: original for key, original in self._originals.items() if is_held and key not in as_copies}
-            copies = [(copy, fingerprint(copy).digest) for copy, key, _ in self._copies if key in as_copies]
-            self._reads.append(_Read(stop, is_held, lent, copies))
+            self._reads.append(_Read(stop, is_held, lent, self._digests_of_copies(as_copies)))
         self._overlapping_reads = max(0, self._overlapping_reads - 1)
         self._check_exposed()
         return self._restored(list(chain.from_iterable(calls)), as_copies)
@@ -132,6 +134,9 @@ class Originals:
                     "iterator changed an item after yielding it. Yield a new object for each item",
                     CopyWarning,
                 )
+
+    def _digests_of_copies(self, keys: set[int]) -> list[tuple[Any, bytes]]:
+        return [(copy, fingerprint(copy).digest) for copy, key, _ in self._copies if key in keys]
 
     def _expose(self, original: Any) -> None:
         if not self._has_warned_of_overlap and id(original) not in self._exposed:

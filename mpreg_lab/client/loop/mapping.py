@@ -286,7 +286,11 @@ class Mapping:
                 else:
                     # `Executor.map` raises the exception of an iterable at once, and its callers expect that there.
                     calls, self._error = read_arguments(
-                        iterables, is_pickled=is_pickled, keeps_first=self._waits, shares_values=shares_values
+                        iterables,
+                        self._originals,
+                        is_pickled=is_pickled,
+                        keeps_first=self._waits,
+                        shares_values=shares_values,
                     )
                 before_s = runtime.process_time()
                 self._add(calls)

@@ -11,10 +11,11 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from mpreg_lab import LocalCluster
+from mpreg_lab import LocalCluster, parallel_map
 from mpreg_lab.values.copies.reducers import CopyWarning
 from mpreg_lab.values.shared_memory import SHARED_BYTES
 
+SHARING = {"threads": True, "share_values": True}
 reads = []
 
 
@@ -267,10 +268,26 @@ def test_one_warning_names_the_changes_of_calls_to_an_object_that_the_generator_
             record["number"] = number
             yield record
 
-    for buffersize in (2, 20):
+    for buffersize in (None, 2, 20):
         with pytest.warns(CopyWarning, match="Yield a new object") as warned:
             list(sharing.map(mark, reusing(), buffersize=buffersize))
         assert len(warned) == 1
+
+
+def test_a_warning_tells_of_a_lost_change_if_the_generator_changes_only_a_late_item(sharing):
+    def linked(records):
+        for number, record in enumerate(records):
+            if number == 7:
+                records[6]["next"] = 7
+            yield record
+
+    for call in (lambda items: list(sharing.map(mark, items)), lambda items: parallel_map(mark, items, **SHARING)):
+        records = [{} for _ in range(9)]
+
+        with pytest.warns(CopyWarning, match="Yield a new object"):
+            call(linked(records))
+
+        assert ["done" in record for record in records] == [number != 6 for number in range(9)]
 
 
 def test_the_exception_of_a_generator_follows_the_items_before_it(sharing):
