@@ -15,14 +15,15 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 from functools import partial
-from itertools import chain, islice
-from types import FrameType, FunctionType
+from itertools import chain, islice, product
+from types import FrameType, FunctionType, GeneratorType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop, loop_of_method
-from mpreg_lab.parallel_loops.worker.tasks import Arguments, run_task
+from mpreg_lab.parallel_loops.worker.tasks import Arguments, as_call, run_task
 from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.values.inspection.libraries import module_of
 
 from .options import CellOptions
 
@@ -43,6 +44,8 @@ _TASKS_BYTES = 64 << 20
 """So many tasks are made ahead. Those of `LeaveOneOut` would otherwise need memory for the square of the rows."""
 _PARTS_PER_SLOT = 4
 """Bagging makes one task for each job. With more, the notebook can measure the first."""
+_OF_CONTAINERS = (product, *(type(iter(each)) for each in ([], (), range(0), {}, {}.values(), {}.items())))
+"""The iterators that run no code for an item."""
 _Task = tuple[Any, tuple[Any, ...], dict[str, Any]]
 
 
@@ -191,6 +194,8 @@ class _Parallel:
         __tracebackhide__ = True
         token = _call.set(None)  # Only the outermost tasks are parallel.
         try:
+            if type(tasks) is GeneratorType and _runs_foreign_code(_variables_of(tasks).get(".0", iter(()))):
+                return self._one_by_one(tasks)
             results: list[Any] = []
             rest = iter(tasks)
             while True:
@@ -198,30 +203,66 @@ class _Parallel:
                 functions = {getattr(task[0], "function", None) for task in ahead}
                 if has_drawn or len(ahead) < 2 or len(functions) > 1 or None in functions:
                     return results + self._plain(chain(ahead, rest))
-                results += self._in_loop(ahead)
+                results += self._in_loop(ahead[0][0], *_separated(ahead))
         finally:
             _call.reset(token)
 
-    def _in_loop(self, tasks: list[_Task]) -> list[Any]:
+    def _one_by_one(self, tasks: GeneratorType[_Task, Any, Any]) -> list[Any]:
+        """Let the loop read the tasks. It finds out whether a splitter changes what earlier tasks have received."""
+        __tracebackhide__ = True
+        variables = _variables_of(tasks)
+        outer = {id(variables[name]) for name in tasks.gi_code.co_freevars if name in variables}
+        first = list(islice(tasks, 1))
+        if not first or not hasattr(first[0][0], "function"):
+            return self._plain(chain(first, tasks))
+        common = {key: value for key, value in _arguments_of(first[0]).items() if id(value) in outer}
+        items = (_without(common, _arguments_of(task)) for task in chain(first, tasks))
+        return self._in_loop(first[0][0], items, common)
+
+    def _in_loop(self, delayed: Any, items: Iterable[Arguments], common: Arguments) -> list[Any]:
         __tracebackhide__ = True
         name, subject, cell, frame = self._call
-        function = tasks[0][0].function
-        items, common = _separated(tasks)
-        by_item = dict(zip(map(id, items), tasks, strict=True))
+        function = delayed.function
         line = frame.f_lineno
         place = ast.Pass(lineno=line, end_lineno=line, col_offset=0, end_col_offset=0)
-        node = loop_of_method(place, "task", "one_task(task_function, task, training_data)")
+        value = "one_task(task_function, task, training_data)"
+        private: dict[str, Any] = {"one_task": run_task, "task_function": function, "training_data": common}
+        if type(items) is not list:  # The splitter must not change the variables that the model reads either.
+            value = f"[model, {value}][1]"
+            private["model"] = subject
+        node = loop_of_method(place, "task", value)
         # What is remembered of a loop goes by its text, which must differ for each call.
         node.iter = ast.Constant(f"{frame.f_code.co_filename} {line} {type(subject).__name__} {function.__name__}")
         site = cell.make_site(WrittenLoop("comprehension", node, library_call=name))
-        private: dict[str, Any] = {"one_task": run_task, "task_function": function, "training_data": common}
 
         def in_notebook(some: Iterable[Arguments]) -> list[Any]:
             __tracebackhide__ = True
-            return self._plain(by_item[id(item)] for item in some)
+            return self._plain((delayed, *as_call(common | item)) for item in some)
 
         results: list[Any] = site.collect(site.source(items), in_notebook, frame=frame, **private)
         return results
+
+
+def _variables_of(generator: Any) -> dict[str, Any]:
+    return {} if generator.gi_frame is None else dict(generator.gi_frame.f_locals)
+
+
+def _runs_foreign_code(source: Any) -> bool:
+    """Whether reading an iterator can run other code than that of scikit-learn, as a splitter of the user does."""
+    if type(source) in (enumerate, zip):
+        return any(_runs_foreign_code(each) for each in source.__reduce__()[1] if type(each) is not int)
+    if type(source) is not GeneratorType:
+        return type(source) not in _OF_CONTAINERS and not _is_of_array(source)
+    modules = [] if source.gi_frame is None else [str(source.gi_frame.f_globals.get("__name__"))]
+    variables = _variables_of(source)
+    if "self" in variables:  # A subclass can inherit `split`.
+        modules.append(module_of(type(variables["self"])))
+    is_foreign = not all(module.startswith("sklearn.") for module in modules)
+    return is_foreign or (".0" in variables and _runs_foreign_code(variables[".0"]))
+
+
+def _is_of_array(source: Any) -> bool:
+    return type(source).__name__ == "iterator" and any(hasattr(each, "flat") for each in source.__reduce__()[1])
 
 
 def _read_ahead(tasks: Iterator[_Task]) -> tuple[list[_Task], bool]:
@@ -253,6 +294,14 @@ def _read_ahead(tasks: Iterator[_Task]) -> tuple[list[_Task], bool]:
 
 def _separated(tasks: list[_Task]) -> tuple[list[Arguments], Arguments]:
     """Return the arguments of each task, and those that are the same object in all. Nodes get these only once."""
-    every: list[Arguments] = [dict([*enumerate(args), *kwargs.items()]) for _, args, kwargs in tasks]
+    every = list(map(_arguments_of, tasks))
     common = {key: value for key, value in every[0].items() if all(each.get(key, each) is value for each in every)}
-    return [{key: value for key, value in each.items() if key not in common} for each in every], common
+    return [_without(common, each) for each in every], common
+
+
+def _arguments_of(task: _Task) -> Arguments:
+    return dict([*enumerate(task[1]), *task[2].items()])
+
+
+def _without(common: Arguments, arguments: Arguments) -> Arguments:
+    return {key: value for key, value in arguments.items() if key not in common or common[key] is not value}

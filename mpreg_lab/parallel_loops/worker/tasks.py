@@ -14,6 +14,11 @@ def run_task(function: Callable[..., Any], own: Arguments, common: Arguments) ->
     """Call a function with the arguments of one task, and those that all tasks have."""
     __tracebackhide__ = True
     # A task changes its own arguments, and returns what is needed of them, because joblib gives it copies too.
-    arguments = common | copy.deepcopy(own)
+    args, keywords = as_call(common | copy.deepcopy(own))
+    return function(*args, **keywords)
+
+
+def as_call(arguments: Arguments) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Return the positional arguments and the keywords."""
     keywords = {key: value for key, value in arguments.items() if isinstance(key, str)}
-    return function(*[arguments[position] for position in range(len(arguments) - len(keywords))], **keywords)
+    return tuple(arguments[position] for position in range(len(arguments) - len(keywords))), keywords

@@ -48,6 +48,62 @@ def test_tasks_that_draw_from_the_seeded_generator_keep_their_numbers(notebook):
         compare(notebook, f"found = cross_val_score(RandomForestRegressor(2), X, y, cv={splits})")
 
 
+SPLITTER = """
+from sklearn.model_selection import BaseCrossValidator, validation_curve
+state = dict(fold=0, fits=0)
+class Shifted(Slow):
+    def fit(self, X, y):
+        {in_fit}
+        return super().fit(X, y)
+class Splitter:
+    def get_n_splits(self, *args, **kwargs):
+        return 5
+    def split(self, X, y=None, groups=None):
+        rows, mask = [], np.zeros(12, bool)
+        for end in range(2, 12, 2):
+            test = [end, end + 1]
+            {in_split}
+class Inheriting(BaseCrossValidator):
+    get_n_splits = Splitter.get_n_splits
+    def _iter_test_indices(self, X, y, groups):
+        for end in range(2, 12, 2):
+            y[:end] += 1
+            yield [end, end + 1]
+"""
+FRESH = "yield np.arange(end), test"
+SCORES = "found = cross_val_score(Shifted(), X, y, cv=Splitter())"
+
+
+@pytest.mark.parametrize("flags", ["", "--always"])
+def test_each_task_gets_its_split_and_its_data_as_in_python(notebook, flags):
+    growing = "rows += [end - 2, end - 1]; yield rows, test"
+    for in_split, in_fit, cell in (
+        (growing, "pass", SCORES),
+        (
+            growing,
+            "pass",
+            "found = validation_curve(Slow(), X, y, param_name='alpha', param_range=[1, 2], cv=Splitter())",
+        ),
+        ("mask[:end] = True; yield mask, test", "pass", SCORES),
+        ("rows += [end - 2, end - 1]; yield (rows if end > 4 else [0, 1]), test", "pass", SCORES),
+        (f"X[:end] *= 2; {FRESH}", "pass", SCORES),
+        (f"state['fold'] = end; {FRESH}", "y = y + state['fold']", SCORES),
+        ("yield np.arange(2 + state['fits']), test", "state['fits'] += 1", SCORES),
+        (f"print(end); {FRESH}", "print(len(y))", SCORES),
+        ("yield np.random.permutation(12)[:end], test", "y = y + np.random.rand()", SCORES),
+        (FRESH, "pass", SCORES.replace("Splitter", "Inheriting")),
+    ):
+        seen = notebook.compare(SETUP + SPLITTER.format(in_split=in_split, in_fit=in_fit), cell, flags)
+
+        assert (seen.error, "may differ" in seen.said) == (None, False), in_split
+
+
+def test_a_splitter_that_changes_nothing_keeps_the_later_tasks_parallel(notebook):
+    seen = notebook.compare(SETUP + SPLITTER.format(in_split=FRESH, in_fit="pass"), SCORES)
+
+    assert (seen.error, seen.here, seen.reasons) == (None, 1, ())
+
+
 def test_a_choice_of_the_user_wins(notebook):
     for call in (
         "found = cross_val_score(Slow(), X, y, cv=2, n_jobs=1)",
