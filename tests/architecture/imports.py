@@ -170,6 +170,7 @@ RUNTIME_USERS = (
 
 RUNTIME_EXCEPTIONS = {
     ("parallel_loops.earlier_cells", "random"),  # It watches the generator of the user.
+    ("system.regional", "time"),  # It reads the time zone, and no clock.
     *(("node.peers.membership", "random"), ("node.peers.roster", "random"), ("system.clock", "time")),
     *[(f"cluster.dask_pool.agent.{module}", "threading") for module in ("held", "host", "pipe")],
     *(("cluster.dask_pool.agent.host", "queue"), ("cluster.dask_pool.agent.host", "time")),

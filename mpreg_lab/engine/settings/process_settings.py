@@ -22,6 +22,7 @@ from mpreg_lab.engine.figures import is_in_kernel, painter
 from mpreg_lab.inline_figures import Formats, current_formats
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.support.patches import Patch, Patches, after_import
+from mpreg_lab.system import regional
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import imported
 from mpreg_lab.values.packing.code_pickling import code_pickler
@@ -54,7 +55,8 @@ def read() -> str:
     float_format = None if imported("pandas") is None else adapter("pandas").float_format()
     sources = list(warnings.filters), handlers, parameters, hasattr(builtins, "display"), imports, of_jax, float_format
     formats = current_formats()
-    if not has_same_levels or (sources, formats) != _last[0]:
+    region = regional.mark()
+    if not has_same_levels or (sources, formats, region) != _last[0]:
         root.isEnabledFor(_UNUSED_LEVEL)
         settings = {
             "loggers": _read_loggers(),
@@ -66,10 +68,11 @@ def read() -> str:
             "display": sources[3] and DISPLAY_KEY,
             "kernel": is_in_kernel(),
             "figures": formats,
+            "regional": regional.read(),
             "assignments": assignments.texts,
             "withheld": unfinished_imports.withheld.copy(),
         }
-        _last = (sources, formats), json.dumps(settings)
+        _last = (sources, formats, region), json.dumps(settings)
     return _last[1]
 
 
@@ -149,6 +152,7 @@ class Follower:
         """Apply the parts of a result of `read` that have changed. Others stay as steps have left them."""
         before, self._settings = self._settings, json.loads(text)
         now = self._settings
+        regional.follow(now["regional"], before.get("regional"))
         if now["assignments"] != before["assignments"]:
             assignments.use(now["assignments"])
         for module, folders in now["withheld"].items():

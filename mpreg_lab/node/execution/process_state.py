@@ -22,6 +22,7 @@ from mpreg_lab.errors import NoStepError
 from mpreg_lab.step_context import current_step
 from mpreg_lab.support.patches import Patch, after_import
 from mpreg_lab.system.environment import DIRECTORY_SETTERS, key_of, set_variable, variables
+from mpreg_lab.system.regional import use_zone_of_environment
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.copies.step_warnings import warn_of_step
 from mpreg_lab.workflow.steps.notices import NoticeKind
@@ -114,8 +115,11 @@ class ProcessState:
         with self._lock:
             self._running.pop(step, None)
             if self._changed:
+                had_own_zone = b"TZ" in self._changed
                 self._changed = {part: left for part, steps in self._changed.items() if (left := steps - {step})}
                 self._restore()
+                if had_own_zone and b"TZ" not in self._changed:
+                    use_zone_of_environment()
 
     def _restore(self) -> None:
         """Reset all parts that no running step has changed. They are compared, as native code can change them too."""

@@ -1,0 +1,51 @@
+"""The time zone and the locale of a process. The C library keeps both, so the environment does not pass them on."""
+
+from __future__ import annotations
+
+import locale
+import os
+import sys
+import time
+from typing import Any
+
+_zone: tuple[object, list[Any]] = None, []
+"""`time.tzname`, which each call of `tzset` creates anew, and the description of its zone."""
+_CATEGORIES = ("LC_COLLATE", "LC_MONETARY", "LC_NUMERIC", "LC_TIME")
+"""Python sets `LC_CTYPE` from the environment when it starts, and these only when the program asks for it."""
+
+
+def mark() -> object:
+    """Return something that is quick to read, and changes with `read`."""
+    return _time_zone(), locale.setlocale(locale.LC_ALL)
+
+
+def _time_zone() -> list[Any]:
+    """Zones with equal names can differ in their history, so `TZ` counts too, but only after a call of `tzset`."""
+    global _zone  # it mirrors state of the process
+    if time.tzname is not _zone[0]:
+        _zone = time.tzname, [*time.tzname, time.timezone, os.environ.get("TZ")]
+    return _zone[1]
+
+
+def read() -> dict[str, Any]:
+    """Return the settings as plain data."""
+    locales = {name: locale.setlocale(getattr(locale, name)) for name in _CATEGORIES}
+    return {"zone": _time_zone(), "locales": locales}
+
+
+def follow(wanted: dict[str, Any], before: dict[str, Any] | None) -> None:
+    """Apply the parts of a result of `read` that have changed. This process must already have the environment."""
+    if wanted["zone"] != (_time_zone() if before is None else before["zone"]):
+        use_zone_of_environment()
+    for name, value in wanted["locales"].items():
+        if value != ("C" if before is None else before["locales"][name]):
+            try:
+                locale.setlocale(getattr(locale, name), value)
+            except locale.Error:  # Another machine can lack it.
+                sys.stderr.write(f"this node does not have the locale {value!r}, which the program uses for {name}\n")
+
+
+def use_zone_of_environment() -> None:
+    """Read `TZ` again. On Windows, a running process cannot change its zone."""
+    if sys.platform != "win32":
+        time.tzset()
