@@ -49,6 +49,11 @@ class Conflicts:
                 )
             elif kind == "kept generator":
                 return Conflict(Reason(0, f"draws from the generator that {name!r} has cached", variable=name))
+            elif kind == "finalizer":
+                return Conflict(Reason(0, f"keeps a {name}, which is cleaned up on its node", Cause.RESULT))
+            elif kind == "cached object":
+                if self._prepared.is_in_function and not self._prepared.options.independent:
+                    return Conflict(Reason(0, f"keeps objects that {name!r} has cached", Cause.CHECK))
             elif kind == "setting":
                 return Conflict(Reason(0, f"changes {name}", Cause.SETTING))
             elif kind == "value":

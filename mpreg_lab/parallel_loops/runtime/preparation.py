@@ -17,6 +17,7 @@ from mpreg_lab.engine.calling.guards import CHECKS_ITSELF
 from mpreg_lab.engine.tracking.watch import paths_for_native_code
 from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FOLDERS, GENERATORS, is_own_function
 from mpreg_lab.parallel_loops.analysis.division import Division, Stage, divide, lines_in, sets_module, times_both_stages
+from mpreg_lab.parallel_loops.analysis.kept_handles import kept_handle
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
 from mpreg_lab.parallel_loops.analysis.rewriting import ADD, NAMED
 from mpreg_lab.parallel_loops.analysis.stages import PLAN, RUN, Origin, compile_work, earlier_input_names
@@ -37,6 +38,7 @@ from .reach import Reach
 from .seed_streams import seeds_of_user
 from .sent_work import SentWork
 from .sets import SetFlow
+from .unsent_state import active_patch, called_setter, changed_cache
 
 
 class StaysError(Exception):
@@ -100,7 +102,11 @@ class Prepared:
             self._prepare(levels, context, options, origin)
 
     def _prepare(self, levels: list[ast.For], context: LoopContext, options: CellOptions, origin: Origin) -> None:
+        # First, because the patch can replace a function that sending needs.
+        if (reason := active_patch(context.scope, origin.file)) is not None:
+            raise StaysError(reason)
         self.levels = levels
+        self.is_in_function = bool(getattr(origin.line, "function", ""))
         self.options = options
         self.origin = origin
         self.targets = {name for level in levels for name in bound_by(level.target)}
@@ -125,6 +131,8 @@ class Prepared:
         self.earlier_names = earlier_input_names(self.division) if options.cache else ()
         globals_ = context.scope.notebook
         libraries = self.libraries | self._imported_by_work()
+        if self.is_in_function:
+            self._check_function(libraries)
         is_remote = not options.is_on_this_machine(globals_)
         self.library_settings = LibrarySettings(
             context.scope, origin.file, libraries, on_threads=context.on_threads, is_remote=is_remote
@@ -132,6 +140,18 @@ class Prepared:
         if (
             reason := self.library_settings.missing_for(libraries) or self.lost_among(self._check.attached)
         ) is not None:
+            raise StaysError(reason)
+
+    def _check_function(self, libraries: frozenset[str]) -> None:
+        """Raise StaysError if the loop seems to need this process. The user has not chosen it for the nodes."""
+        if name := kept_handle(self.levels[0], self._own_functions()):
+            raise StaysError(Reason(0, f"keeps the result of {name}(), which belongs to its process", Cause.RESULT))
+        if self.context.on_threads or self.options.independent:
+            return
+        names = self._check.names | mentions(self.function.__code__).names
+        scope, file = self.context.scope, self.origin.file
+        reason = called_setter(scope, file, libraries, names)
+        if (reason := reason or changed_cache(scope, file, self._check.memoized.values())) is not None:
             raise StaysError(reason)
 
     def _values(self, names: Iterable[str]) -> dict[str, Any]:
@@ -232,9 +252,12 @@ class Prepared:
                 return Reason(0, f"reads the attribute {name!r} of a table, which a copy does not have", Cause.SETTING)
         return None
 
-    def _imported_by_work(self) -> set[str]:
+    def _own_functions(self) -> list[FunctionType]:
         parts = Parts(only_code).follow(self.function) if self.options.independent else self._check.parts
-        functions = [self.function, *filter(is_own_function, parts.references)]
+        return list(filter(is_own_function, parts.references))
+
+    def _imported_by_work(self) -> set[str]:
+        functions = [self.function, *self._own_functions()]
         return {module.partition(".")[0] for each in functions for _, module, _ in mentions(each.__code__).imports}
 
     def paths_for_native_code(self) -> list[str]:

@@ -11,8 +11,9 @@ import sys
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from enum import Enum
 from functools import partial
-from types import BuiltinMethodType, MethodType, ModuleType, SimpleNamespace
+from types import BuiltinMethodType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any
 
 from mpreg_lab.engine.calling.change_check import ChangeCheck
@@ -25,7 +26,11 @@ _HOLDERS = (list, tuple, dict, deque, SimpleNamespace, partial, MethodType, Buil
 
 
 class LateState:
-    """The modules that the work imports itself, and the values of its memoized functions and cached properties."""
+    """The modules that the work imports itself, and the values of its memoized functions and cached properties.
+
+    Attributes:
+        cached_objects: The objects in these values that can change, by their addresses, each with its function's name.
+    """
 
     def __init__(self, check: ChangeCheck) -> None:
         self._check = check
@@ -33,6 +38,7 @@ class LateState:
         self._imports = _missing_imports(check)
         self._misses: dict[int, int] = {}
         self._held = ExitStack()
+        self.cached_objects: dict[int, tuple[str, Any]] = {}
 
     @contextmanager
     def watching(self) -> Iterator[None]:
@@ -66,7 +72,11 @@ class LateState:
             (each.name, each.kind) for check in self._of_modules for each in check.changes()
         ]
         for check in (self._check, *self._of_modules):
-            found += [(name, "kept generator") for name, values in self._cached(check) if _has_generator(values)]
+            for name, values in self._cached(check):
+                if _has_generator(values):
+                    found.append((name, "kept generator"))
+                kept = {address: entry for address, entry in self.cached_objects.items() if entry[0] != name}
+                self.cached_objects = kept | {id(each): (name, each) for each in _changeable_in(values)}
         return found
 
     def _cached(self, check: ChangeCheck) -> Iterator[tuple[str, list[Any]]]:
@@ -107,6 +117,24 @@ def _has_generator(level: list[Any]) -> bool:
         seen.update(new)
         level = gc.get_referents(*new.values())
     return False
+
+
+def _changeable_in(level: list[Any]) -> Iterable[Any]:
+    """Return the objects in some values for which it matters whether code has them or a copy."""
+    seen: dict[int, Any] = {}
+    while level:
+        wanted = {kind for kind in set(map(type, level)) if _can_change(kind) or issubclass(kind, tuple)}
+        new = {id(each): each for each in level if type(each) in wanted and id(each) not in seen}
+        seen |= new
+        searched = set(filter(_is_searched, wanted))
+        level = gc.get_referents(*(each for each in new.values() if type(each) in searched))
+    return [each for each in seen.values() if not isinstance(each, tuple)]
+
+
+def _can_change(kind: Any) -> bool:
+    """Whether the objects of a class are neither code, nor values that their content identifies."""
+    is_code = kind is object or issubclass(kind, type | ModuleType | FunctionType | Enum)
+    return not is_code and kind.__hash__ in (None, object.__hash__) and kind is not type(None)
 
 
 def _is_searched(kind: type) -> bool:

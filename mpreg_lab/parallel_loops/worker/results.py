@@ -8,10 +8,12 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import product
 from types import CellType, FunctionType
 from typing import Any, NamedTuple
+from weakref import getweakrefcount
 
 from mpreg_lab.engine.tracking.outside import Outside
 from mpreg_lab.values.comparing.sharing import attached_to
 from mpreg_lab.values.comparing.snapshots import LEAVES
+from mpreg_lab.values.copies.handles import has_finalizer, is_resource_class
 from mpreg_lab.values.inspection.libraries import imported
 from mpreg_lab.values.packing.pickling import pack_value
 from mpreg_lab.values.unpickling import load_with
@@ -143,6 +145,10 @@ class Packer:
         self._owners = {id(value): position for position, places in inputs.items() for value in places.objects()}
         self.error: BaseException | None = None
         """The exception that ends the batch. It travels on its own."""
+        self.cached_objects: Mapping[int, tuple[str, Any]] = {}
+        """See `LateState`."""
+        self.bound: dict[str, str] = {}
+        """What ties the last value to this process: a "finalizer", a "destructor" or a "cached object", with a name."""
 
     def pack(self, value: Any, *, allows_gradients: bool = False) -> Packed:
         """Pickle a value. Raises any exception if that is not possible."""
@@ -152,6 +158,9 @@ class Packer:
         # The second list grows while it is pickled, which pickle only notices if it has several items.
         functions: list[Any] = [None, None]
         tables: dict[int, Any] = {}
+        kinds: set[type] = set()
+        cached_objects = self.cached_objects
+        bound = self.bound = {}
 
         def number_of(part: Any) -> int | None:
             kind = type(part)
@@ -161,6 +170,14 @@ class Packer:
                 return number
             reference = self._reference_to(part, functions)
             if reference is None:
+                if kind not in kinds:
+                    kinds.add(kind)
+                    if is_resource_class(kind) and hasattr(kind, "__del__"):
+                        bound["destructor"] = kind.__name__
+                if getweakrefcount(part) and _has_foreign_finalizer(part):
+                    bound["finalizer"] = kind.__name__
+                if cached_objects and id(part) in cached_objects:
+                    bound["cached object"] = cached_objects[id(part)][0]
                 if not allows_gradients and hasattr(kind, "grad_fn") and part.grad_fn is not None:
                     raise CannotReturnError("the gradients of a tensor do not flow between processes")
                 if kind.__name__ == "DataFrame" and id(part) not in tables:
@@ -215,6 +232,11 @@ class Packer:
         whole, offset = found
         # The data comes along, because the notebook's array can have another layout than its copy.
         return "view", position, places.path_of(whole), whole.strides, offset, view.strides, view.copy()
+
+
+def _has_foreign_finalizer(value: Any) -> bool:
+    """Those of arrays release memory, and those of cookie jars are ours. A copy needs neither."""
+    return has_finalizer(value) and not hasattr(value, "__array_interface__") and not hasattr(value, "set_cookie")
 
 
 def _match(match: re.Match[Any]) -> tuple[Any, ...] | None:

@@ -14,6 +14,7 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.loop_batches import LoopBatch
 from mpreg_lab.engine.output import current_output
+from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.loop_settings import Assigned
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.engine.tracking.hooks import current_ledgers
@@ -389,7 +390,11 @@ class _Running:
         packer = self._packer()
         self._began_s += runtime.monotonic() - began_s  # Only the first batch pays for the places of the variables.
         packer.error = error if isinstance(error, Exception) else None
+        if self._loaded.late_state is not None:
+            packer.cached_objects = self._loaded.late_state.cached_objects
         traces, unsendable = _packed(self._traces, packer)
+        if traces is not None and packer.bound and (problem := self._note_bound(packer)):
+            traces, unsendable = None, ("", problem)
         # The functions in the scope refer to it, and the node uses its variables again only when they are free.
         if error is None:  # Otherwise, a debugger may want them.
             self._scope.clear()
@@ -408,6 +413,24 @@ class _Running:
             times_s=self._times_s,
             cpu_s=self._cpu_s,
         )
+
+    def _note_bound(self, packer: Packer) -> str:
+        """Report the results whose copies are not equivalent. Return why the notebook must make them itself."""
+        finalized = packer.bound.get("finalizer")
+        # A temporary variable often has a cached model, or an object whose `__del__` has nothing left to do.
+        needed = [entry for trace in self._traces for entry in trace if entry[0] not in (Event.OTHERS, Event.MISSING)]
+        _tried(needed, packer, allows_gradients=True)
+        if name := packer.bound.get("cached object"):
+            self._changed.append((name, "cached object"))
+        finalized = finalized or packer.bound.get("destructor")
+        if not finalized:
+            return ""
+        if program.is_here or any(each and each.irreversible for each in self._outside):
+            self._changed.append((finalized, "finalizer"))
+            return ""
+        for trace in self._traces:  # They must be cleaned up before the notebook makes the same files again.
+            trace.clear()
+        return f"a {finalized} is cleaned up when its process no longer uses it"
 
 
 def _packed(traces: list[Trace], packer: Packer) -> tuple[Packed | None, tuple[str, str] | None]:

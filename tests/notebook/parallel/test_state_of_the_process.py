@@ -62,3 +62,166 @@ def test_a_loop_has_the_locale_that_its_function_has_set(notebook):
         locale.setlocale(locale.LC_TIME, before)
 
     assert (seen.error, seen.here) == (None, 0)
+
+
+HANDLES = """
+import subprocess, sys, tempfile, weakref
+from pathlib import Path
+def folder(n):
+    made = tempfile.TemporaryDirectory(dir=".")
+    return {"folder": made, "path": made.name, "n": slow(n)}
+class Scratch:
+    def __init__(self, n):
+        self.path = os.path.abspath(f"scratch {slow(n)}")
+        Path(self.path).touch()
+class Deleted(Scratch):
+    def __del__(self):
+        os.remove(self.path)
+def unseen_folder(n):
+    made = getattr(tempfile, "Temporary" + "Directory")(dir=".")
+    return {"folder": made, "path": made.name, "n": slow(n)}
+def finalized(n):
+    made = Scratch(n)
+    weakref.finalize(made, os.remove, made.path)
+    return {"made": made, "path": made.path}
+def deleted(n, kinds=(Deleted,)):
+    made = kinds[0](n)
+    return {"made": made, "path": made.path}
+def used_up(n):
+    with tempfile.TemporaryDirectory() as name:
+        return {"path": os.path.dirname(name), "n": slow(n)}
+def after_command(n):
+    subprocess.run([sys.executable, "-S", "-c", ""])
+    return unseen_folder(n)
+def all_of(make):
+    return [make(n) for n in range(3)]
+def folders():
+    return [folder(n) for n in range(3)]
+def start(n):
+    process = subprocess.Popen([sys.executable, "-S", "-c", f"open('started', 'a').write('{n}')"])
+    return process
+def processes():
+    found = {}
+    for n in range(3):
+        found[n] = start(n)
+    return found
+def codes():
+    return [slow(start(n).wait()) for n in range(1, 2)]
+"""
+
+
+@pytest.mark.filterwarnings("ignore:Implicitly cleaning up:ResourceWarning")
+def test_what_a_function_returns_is_not_cleaned_up_on_a_node(notebook):
+    for call, here in (
+        ("folders()", 3),
+        ("all_of(unseen_folder)", 3),
+        ("all_of(finalized)", 3),
+        ("all_of(deleted)", 3),
+        ("[finalized(n) for n in range(3)]", 3),
+        ("all_of(used_up)", 0),
+    ):
+        notebook.begin(HANDLES)
+
+        seen = notebook.run(f"%%mpreg_parallel --always\n_made = {call}")
+
+        exist = [(notebook.folder / each["path"]).exists() for each in notebook.shell.user_ns["_made"]]
+        notebook.run("del _made; import gc; gc.collect()")
+        assert (exist, seen.here, "may differ" in seen.said) == ([True] * 3, here, False), call
+
+
+def test_a_finalizer_gets_a_warning_if_its_iteration_cannot_be_repeated(notebook):
+    notebook.begin(HANDLES)
+
+    seen = notebook.run("%%mpreg_parallel --always\nall_of(after_command);")
+
+    assert (seen.error, "may differ" in seen.said, "TemporaryDirectory" in seen.said) == (None, True, True)
+
+
+def test_a_function_returns_its_processes_and_starts_each_once(notebook):
+    notebook.begin(HANDLES)
+
+    kept = notebook.run("%%mpreg_parallel --always\n_found = processes()")
+    ended = notebook.run("print([each.wait() for each in _found.values()])")
+    awaited = notebook.run("%%mpreg_parallel --always\ncodes()")
+
+    assert (kept.error, ended.printed, sorted(ended.files["started"].decode())) == (None, "[0, 0, 0]\n", [*"012"])
+    assert (awaited.error, awaited.here) == (None, 0)
+
+
+CACHED = """
+import functools
+class Account:
+    pass
+@functools.{cache}
+def account(name):
+    return {made}
+def opened():
+    found = []
+    for name in "abc":
+        each = account(name)
+        found.append((slow(1), {kept}))
+    return [second for _, second in found]
+"""
+
+
+def test_a_function_returns_the_objects_that_later_calls_get_from_a_cache(notebook):
+    for cache, made, kept, here in (
+        ("cache", "{'balance': 0}", "each", 3),
+        ("lru_cache(8)", "Account()", "each", 3),
+        ("cache", "name, {'history': []}", "each[1]['history']", 3),
+        ("cache", "np.zeros(2)", "each", 3),
+        ("cache", "{'balance': 0}", "each['balance']", 0),
+        ("cache", "name, 2", "each[1]", 0),
+    ):
+        cell = f"first = opened()[0]\neach = account('a')\nprint(first is {kept})"
+
+        seen = notebook.compare(CACHED.format(cache=cache, made=made, kept=kept), cell)
+
+        assert (seen.printed, seen.here) == ("True\n", here), (made, kept)
+
+
+def test_a_function_uses_the_cached_objects_that_are_changed(notebook):
+    for before, line in (
+        ("account('b')['balance'] = 5", "pass"),
+        ("chosen = account('b')\nchosen.update(balance=5)", "pass"),
+        ("", "account(name)['balance'] += 1"),
+    ):
+        setup = CACHED.format(cache="cache", made="{'balance': 0}", kept="balance(name)")
+        setup += f"def balance(name):\n  {line}\n  return account(name)['balance']\n{before}"
+
+        assert notebook.compare(setup, "found = opened(), account('a')").error is None
+
+
+PATCHED = """
+import json
+from unittest import mock
+def text(x):
+    return json.dumps(slow(x))
+def texts():
+    return [text(x) for x in range(3)]
+"""
+
+
+def test_a_loop_runs_in_order_for_as_long_as_a_patch_holds(notebook):
+    for patch in ('patch("json.dumps", return_value="x")', 'patch.object(json, "dumps", mock.Mock(wraps=str))'):
+        cell = f"with mock.{patch} as _dumps:\n  inside = texts()\nprint(_dumps.call_count)\nafter = texts()"
+
+        seen = notebook.compare(PATCHED, cell)
+
+        assert (seen.printed, seen.here) == ("3\n", 3), patch
+
+
+def test_a_function_keeps_a_setting_that_it_has_made_with_a_call(notebook):
+    setup = """
+        import calendar
+        def week(month):
+            return slow(month), calendar.monthcalendar(2020, month)[0]
+        def weeks(function):
+            calendar.setfirstweekday(6)
+            found = [function(month) for month in range(1, 4)]
+            calendar.setfirstweekday(0)
+            return found
+    """
+
+    assert notebook.compare(setup, "found = weeks(week)").here == 3
+    assert notebook.compare(setup, "found = weeks(slow)").here == 0

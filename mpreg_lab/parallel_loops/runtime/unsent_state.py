@@ -1,0 +1,100 @@
+"""Finds state of this process that the nodes lack: a patch, a setting made by a call, or a changed object in a cache.
+
+Only texts show where to look, so this is a guess. A wrong match keeps a loop in order.
+"""
+
+from __future__ import annotations
+
+import gc
+import linecache
+import re
+import sys
+from collections.abc import Collection, Iterable, Iterator
+from functools import lru_cache
+from types import ModuleType
+
+from mpreg_lab.engine.settings.loop_settings import library_of
+from mpreg_lab.parallel_loops import earlier_cells
+from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.parallel_loops.scope import Scope
+from mpreg_lab.values.inspection.libraries import is_library, module_of
+from mpreg_lab.workflow.steps.attributes import attribute_of
+
+from .library_settings import users_of
+
+_PATCH = re.compile(r"\bpatch[.(]")
+_SETTER = re.compile(r"(?m)(?:^|[;:]) *((?:\w+\.)*(?:set(?!attr\b)|register|add_)\w*)\(")
+_CHANGE = r"(?:\[[^\]]*\]|\.\w+)*(?:(?:\[[^\]]*\]|\.\w+) *[-+*/|]?=(?!=)|\.(?:append|extend|add|update|pop)\()"
+"""What follows an object in a statement that changes it."""
+_LEAVES_RESULTS_ALONE = re.compile("seed|thread|log|verbos|progress", re.I)
+_FOLLOWED = frozenset(
+    (
+        *("numpy", "pandas", "matplotlib", "seaborn", "sklearn", "torch", "jax", "decimal", "locale", "logging"),
+        *("random", "sys", "os", "posix", "atexit", "multiprocessing", "IPython", "mpreg_lab"),
+    )
+)
+"""The nodes get the settings of these packages, or have their own."""
+
+
+def active_patch(scope: Scope, file: str) -> Reason | None:
+    """Return why a loop must stay where a patch of the user holds, and where a mock can record its calls."""
+    kind = getattr(sys.modules.get("unittest.mock"), "_patch", None)
+    texts = [] if kind is None else [text for text in _texts(scope, file) if _PATCH.search(text)]
+    # Nothing lists the patches of `with` and of decorators. The search takes some hundredths of a second.
+    for each in gc.get_referrers(kind) if texts else ():
+        if type(each) is kind and hasattr(each, "temp_original"):
+            named = re.compile(rf"""[."']{re.escape(each.attribute)}["']|\b{re.escape(each.attribute)}=""")
+            if any(map(named.search, texts)):
+                return Reason(0, f"runs while mock.patch replaces {each.attribute!r}", Cause.CLUSTER)
+    return None
+
+
+def called_setter(scope: Scope, file: str, libraries: Collection[str], names: Collection[str]) -> Reason | None:
+    """Return why the work may miss a call such as `calendar.setfirstweekday(6)`.
+
+    Args:
+        libraries, names: The packages that the work uses, and the names in its code. It may make the call itself.
+    """
+    for path in sorted({path for text in _texts(scope, file) for path in _setters_in(text)}):
+        first, *attributes = path.split(".")
+        if path.rpartition(".")[2] in names:
+            continue
+        *owners, setter = _along(scope.variables.get(first, scope.notebook.get(first)), attributes)
+        if not callable(setter) or not all(isinstance(owner, ModuleType) for owner in owners):
+            continue
+        library = library_of(owners[-1].__name__ if owners else module_of(setter))
+        is_unsent = library not in (*_FOLLOWED, "builtins") and is_library(library)
+        if is_unsent and not users_of(library).isdisjoint(libraries):
+            return Reason(0, f"may need the effect of {path}(), which is not sent to the nodes", Cause.CHECK)
+    return None
+
+
+def changed_cache(scope: Scope, file: str, memoized: Iterable[object]) -> Reason | None:
+    """Return why the work may need the notebook's own objects from a `functools.cache`. Each node fills another."""
+    for name in sorted(str(getattr(function, "__name__", "")) for function in memoized):
+        call = rf"\b{re.escape(name)}\((?:[^()]|\([^()]*\))*\)"
+        for text in _texts(scope, file):
+            variables = re.findall(rf"\b(\w+) *= *(?:\w+\.)*{call}", text) if name in text else None
+            if variables is not None and re.search(f"(?:{_any_of(call, variables)}){_CHANGE}", text):
+                return Reason(0, f"uses {name!r}, whose cached objects other lines change", Cause.CHECK)
+    return None
+
+
+def _any_of(call: str, variables: list[str]) -> str:
+    return "|".join([call, *(rf"(?<![\w.]){variable}" for variable in variables)])
+
+
+def _along(value: object, attributes: list[str]) -> Iterator[object]:
+    yield value
+    for attribute in attributes:
+        value = attribute_of(value, attribute)
+        yield value
+
+
+def _texts(scope: Scope, file: str) -> list[str]:
+    return [*earlier_cells.texts_of(scope.notebook), "".join(linecache.getlines(file))]
+
+
+@lru_cache(1024)
+def _setters_in(text: str) -> tuple[str, ...]:
+    return tuple(path for path in _SETTER.findall(text) if not _LEAVES_RESULTS_ALONE.search(path))
