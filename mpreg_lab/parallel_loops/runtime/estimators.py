@@ -44,7 +44,8 @@ _TASKS_BYTES = 64 << 20
 """So many tasks are made ahead. Those of `LeaveOneOut` would otherwise need memory for the square of the rows."""
 _PARTS_PER_SLOT = 4
 """Bagging makes one task for each job. With more, the notebook can measure the first."""
-_OF_CONTAINERS = (product, *(type(iter(each)) for each in ([], (), range(0), {}, {}.values(), {}.items())))
+_EMPTY: tuple[Iterable[Any], ...] = [], (), range(0), {}, {}.values(), {}.items()
+_OF_CONTAINERS = (product, *(type(iter(each)) for each in _EMPTY))
 """The iterators that run no code for an item."""
 _Task = tuple[Any, tuple[Any, ...], dict[str, Any]]
 

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Collection, Iterable, Iterator
 from functools import lru_cache
 from types import ModuleType
+from typing import Any
 
 from mpreg_lab.engine.settings.loop_settings import library_of
 from mpreg_lab.parallel_loops import earlier_cells
@@ -84,7 +85,7 @@ def _any_of(call: str, variables: list[str]) -> str:
     return "|".join([call, *(rf"(?<![\w.]){variable}" for variable in variables)])
 
 
-def _along(value: object, attributes: list[str]) -> Iterator[object]:
+def _along(value: object, attributes: list[str]) -> Iterator[Any]:
     yield value
     for attribute in attributes:
         value = attribute_of(value, attribute)
