@@ -14,6 +14,7 @@ from typing import Any, TextIO
 from mpreg_lab.inline_figures import current_formats, displayed_forms
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.values.copies.step_warnings import issuing
+from mpreg_lab.workflow.steps.log_records import LOG_MARK, LOGGED, deliver
 from mpreg_lab.workflow.steps.notices import NOTICE_MARK, is_repeat, parts_of, without_notices
 from mpreg_lab.workflow.steps.text import (
     DISPLAY_MARK,
@@ -145,7 +146,10 @@ def _notebook_display() -> Any:
 
 def _replay(printed: str) -> None:
     """Write the output of a step. Outside of a notebook, what it wrote to standard error goes there."""
-    if NOTICE_MARK in printed and is_in_step():
+    if LOG_MARK in printed and len(parts := LOGGED.split(printed)) > 1:
+        for position, part in enumerate(parts):
+            (deliver if position % 2 else _replay)(part)
+    elif NOTICE_MARK in printed and is_in_step():
         # The notices of an inner loop stay data, so that the outer one shows each of them once.
         for part, notice in parts_of(printed):
             with issuing(notice):

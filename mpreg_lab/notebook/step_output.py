@@ -23,6 +23,7 @@ from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps import names
 from mpreg_lab.workflow.steps.blocks import Missing
 from mpreg_lab.workflow.steps.containers import find
+from mpreg_lab.workflow.steps.log_records import deliver
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, without_notices
 from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, MARKED, OPEN_FIGURE_MARK, figure_mark, unmarked
 
@@ -154,6 +155,7 @@ class StepOutput:
             self._open = ""
         self._open += mark + figures
         self._show(printed)
+        deliver(printed)  # The records in text for which the cell has no room.
 
     def _show(self, printed: str) -> None:
         for position, part in enumerate(FIGURE.split(terminal.without_repeats(printed, self._notes))):

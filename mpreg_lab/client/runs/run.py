@@ -62,6 +62,7 @@ from mpreg_lab.workflow.plan import (
 )
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepRecord, StepStatus
 from mpreg_lab.workflow.scheduling.fallbacks import LeftOutError, fallbacks_for, with_fallbacks
+from mpreg_lab.workflow.steps.log_records import deliver
 from mpreg_lab.workflow.steps.names import by_name
 from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, figure_mark
 
@@ -443,7 +444,14 @@ class Run(SavedRun):
                 raise
         if self.after_wait is not None and not self._owner.here:
             self._complete(timeout)
+        self._deliver_records()
         return True
+
+    def _deliver_records(self) -> None:
+        """Pass what the steps have logged to the handlers. A cell does that as it writes their output."""
+        if (printed := self.record.table.printed) and not self.cell[0]:
+            for _, text in sorted(printed.copy().items()):
+                deliver(text)
 
     def _complete(self, timeout: float | None) -> None:
         if (after_wait := self.after_wait) is not None and (timeout is None or timeout > 0):
@@ -472,6 +480,7 @@ class Run(SavedRun):
                 return self.done
         if self.after_wait is not None:
             await in_a_thread(lambda: self._complete(timeout))
+        self._deliver_records()
         return True
 
     async def ended(self) -> Run:

@@ -236,8 +236,10 @@ def _journal_in(path: str) -> journal.Journal:
 
 
 def _for_this_machine(text: str) -> str:
-    """Return settings in which a log file whose folder does not exist here is replaced by the output of the step."""
+    """Return settings without the copies of handlers whose folder is missing here. The program gets their records."""
     settings = json.loads(text)
-    for handler in [handler for *_, handlers in settings["loggers"].values() for handler in handlers or ()]:
-        handler[0] = handler[0] if Path(handler[0]).parent.is_dir() else "stderr"
+    for _, _, copies, _ in settings["logging"]["loggers"].values():
+        for position, copy in enumerate(copies or ()):
+            if copy is not None and not Path(copy[0]).parent.is_dir():
+                copies[position] = None
     return json.dumps(settings)

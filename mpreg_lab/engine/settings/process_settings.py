@@ -8,7 +8,6 @@ from __future__ import annotations
 import builtins
 import io
 import json
-import logging
 import re
 import sys
 import warnings
@@ -29,11 +28,10 @@ from mpreg_lab.values.packing.code_pickling import code_pickler
 from mpreg_lab.values.unpickling import load_with
 from mpreg_lab.workflow.steps.text import DISPLAY_KEY
 
-from . import unfinished_imports
+from . import log_settings, unfinished_imports
 from .assignments import assignments
 
 _NO_FORMAT = "node processes cannot use display.float_format of pandas"
-_UNUSED_LEVEL = -7
 
 _last: tuple[object, str] = None, ""
 """What the settings were last read from, and their text."""
@@ -42,25 +40,26 @@ _last: tuple[object, str] = None, ""
 def read() -> str:
     """Return the settings of this process as JSON. Takes a few microseconds if they are unchanged."""
     global _last  # it mirrors state of the process
-    root, matplotlib = logging.root, imported("matplotlib")
+    matplotlib = imported("matplotlib")
     parameters = {} if matplotlib is None else adapter("matplotlib").parameters()
-    # Walking all loggers would take too long for each call. Setting any level clears the cache of each.
-    has_same_levels = _UNUSED_LEVEL in vars(root).get("_cache", ())
-    handlers = (
-        [(each, each.level, each.formatter) for each in root.handlers],
-        len(vars(logging).get("_handlerList", ())),
-    )
+    of_logging = log_settings.sources()
     imports = assignments.texts, len(unfinished_imports.withheld)
     of_jax = {} if imported("jax") is None else adapter("jax").options()
     float_format = None if imported("pandas") is None else adapter("pandas").float_format()
-    sources = list(warnings.filters), handlers, parameters, hasattr(builtins, "display"), imports, of_jax, float_format
+    sources = (
+        list(warnings.filters),
+        of_logging,
+        parameters,
+        hasattr(builtins, "display"),
+        imports,
+        of_jax,
+        float_format,
+    )
     formats = current_formats()
     region = regional.mark()
-    if not has_same_levels or (sources, formats, region) != _last[0]:
-        root.isEnabledFor(_UNUSED_LEVEL)
+    if (sources, formats, region) != _last[0]:
         settings = {
-            "loggers": _read_loggers(),
-            "disabled": root.manager.disable,
+            "logging": log_settings.read(),
             "warnings": [_read_filter(*each) for each in sources[0]],
             "matplotlib": {} if matplotlib is None else adapter("matplotlib").changed_parameters(parameters),
             "jax": of_jax,
@@ -88,36 +87,6 @@ def _pickled_format(function: object) -> str | None:
     return b64encode(file.getvalue()).decode()
 
 
-def _read_loggers() -> dict[str, tuple[int, bool, list[Any] | None]]:
-    found = {}
-    for name, logger in {"": logging.root, **logging.root.manager.loggerDict}.items():
-        # A library with its own class of loggers must be the one that creates them.
-        if logger is logging.root or type(logger) is logging.Logger:
-            # A module adds its handlers when it is imported, on a node too.
-            is_own = name == "__main__" or name.partition(".")[0] not in sys.modules
-            handlers = list(dict.fromkeys(filter(None, map(_read_handler, logger.handlers)))) if is_own else None
-            if logger.level or handlers:
-                found[name] = logger.level, logger.propagate, handlers
-    return found
-
-
-def _read_handler(handler: logging.Handler) -> tuple[Any, ...] | None:
-    """Return where a handler writes, its level and its format. Unknown kinds become handlers for standard error."""
-    if isinstance(handler, logging.NullHandler):
-        return None
-    if type(handler) is logging.FileHandler:
-        target = handler.baseFilename
-    elif type(handler) is logging.StreamHandler:
-        target = "stdout" if getattr(handler.stream, "name", "") in ("<stdout>", "stdout") else "stderr"
-    else:
-        return "stderr", handler.level, None, None, "%"
-    formatter = handler.formatter
-    if formatter is None or type(formatter) is not logging.Formatter:
-        return target, handler.level, None, None, "%"
-    style = {logging.StrFormatStyle: "{", logging.StringTemplateStyle: "$"}.get(type(formatter._style), "%")
-    return target, handler.level, formatter._fmt, formatter.datefmt, style
-
-
 def _read_filter(action: str, message: Any, category: Any, module: Any, line: int) -> tuple[Any, ...]:
     patterns = [
         each and (re.escape(each) + "$" if isinstance(each, str) else each.pattern) for each in (message, module)
@@ -137,7 +106,7 @@ class Follower:
     """Applies the settings in a node process."""
 
     def __init__(self) -> None:
-        self._settings: dict[str, Any] = {"loggers": {}, "matplotlib": {}, "jax": {}, "assignments": {}}
+        self._settings: dict[str, Any] = {"matplotlib": {}, "jax": {}, "assignments": {}}
         self._parameters: Iterable[str] = ()
         self._matplotlib: Any = None
         after_import("matplotlib", self._set_parameters)
@@ -157,11 +126,7 @@ class Follower:
             assignments.use(now["assignments"])
         for module, folders in now["withheld"].items():
             unfinished_imports.stand_in(module, folders)
-        logging.disable(now["disabled"])
-        for name in before["loggers"].keys() | now["loggers"].keys():
-            old = before["loggers"].get(name, [0, True, None])
-            if (new := now["loggers"].get(name, [0, True, old[2] and []])) != old:
-                _set_logger(logging.getLogger(name), *new, had_handlers=bool(old[2]))
+        log_settings.apply(before.get("logging"), now["logging"])
         if now["warnings"] != before.get("warnings"):
             _set_filters(now["warnings"])
         if now["matplotlib"] != before["matplotlib"] and self._matplotlib is not None:
@@ -206,35 +171,6 @@ def _replace_display(module: Any) -> list[Patch]:
 _WITH_DISPLAY = ("IPython.display", "IPython.core.display_functions", "IPython.core.display")
 """IPython 7 defines the function in the last one."""
 _imported_display = Patches(dict.fromkeys(_WITH_DISPLAY, _replace_display))
-
-
-class _Stream:
-    """Writes to what is standard output or standard error at that moment, which captures the output of steps."""
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(getattr(sys, self._name), name)
-
-
-def _set_logger(logger: logging.Logger, level: int, propagates: bool, handlers: Any, *, had_handlers: bool) -> None:
-    logger.setLevel(level)
-    if handlers or had_handlers:
-        for handler in logger.handlers:
-            handler.close()
-        logger.handlers, logger.propagate = [_handler(*each) for each in handlers or ()], propagates
-
-
-def _handler(target: str, level: int, text: str | None, dates: str | None, style: Any) -> logging.Handler:
-    handler: logging.Handler
-    if target in ("stdout", "stderr"):
-        handler = logging.StreamHandler(_Stream(target))
-    else:
-        handler = logging.FileHandler(target, encoding="utf-8", delay=True)
-    handler.setLevel(level)
-    handler.setFormatter(logging.Formatter(text, dates, style, validate=False))
-    return handler
 
 
 class _Category(type):

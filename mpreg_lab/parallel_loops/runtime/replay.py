@@ -15,6 +15,7 @@ from mpreg_lab.parallel_loops.earlier_cells import note_seeds
 from mpreg_lab.parallel_loops.worker.places import is_constant, set_state
 from mpreg_lab.parallel_loops.worker.trace import Event, Trace
 from mpreg_lab.workflow.steps.blocks import set_generators
+from mpreg_lab.workflow.steps.log_records import deliver
 
 from .prefetch import Iteration, RanAhead
 
@@ -165,6 +166,8 @@ class Player:
                 sys.stdout.write(value)
             case Event.STDERR:
                 self._write_error(value)
+            case Event.LOG:
+                deliver(value)
             case Event.MISSING:
                 self._namespace.update(value[0])
                 self._forget(value[1])

@@ -41,6 +41,7 @@ class Event(IntEnum):
     BEHIND = 14  # The work has gone on, and the notebook only gets the variables that the next statement reads.
     REMOVAL = 15  # A function that deletes or moves, with its paths and keywords. No cached trace has it.
     CAUGHT = 16  # The name of an exception that the work has handled by itself. No cached trace has this either.
+    LOG = 17  # The mark of a log record.
 
 
 Trace = list[tuple[int, Any]]
@@ -178,6 +179,10 @@ class Recorder:
     def display(self, values: tuple[Any, ...], options: Mapping[str, Any]) -> None:
         """Take the place of `display`."""
         self.trace.append((Event.DISPLAY.value, (_as_it_is(values), dict(options))))
+
+    def log(self, mark: str) -> None:
+        """Take a log record. It only reaches its handlers if the iteration is replayed."""
+        self.trace.append((Event.LOG.value, mark))
 
     def show_figures(self) -> None:
         """Take the place of `plt.show`."""

@@ -52,6 +52,7 @@ from mpreg_lab.workflow.record import (
     StepStatus,
     StepTable,
 )
+from mpreg_lab.workflow.steps.log_records import records_in
 from mpreg_lab.workflow.steps.step_options import RAISE
 
 from .attempts import Attempts
@@ -170,6 +171,7 @@ class RunScheduler:
         self._stack_of = stack_of
         self._steps = self.rows.steps
         self._table = self.record.table
+        self._logged: dict[int, str] = {}  # the log records of the earlier attempts of each step
         self._missing: list[int] = self._table.new_column()  # the number of results that each step waits for
         self._left = count
         self._missing.extend(list(map(len, plan.needs)))
@@ -288,7 +290,7 @@ class RunScheduler:
         key, table = event.key, self._table
         if self.attempts.is_current(key, event.attempt) and not self._missing[key]:
             if event.printed:
-                table.printed[key] = event.printed
+                table.printed[key] = self._logged.get(key, "") + event.printed
             if event.progress is not None:
                 table.progress[key] = event.progress
             self.record.changed(key, event.now_s)
@@ -357,7 +359,8 @@ class RunScheduler:
         known_s = now_s if event.known_s is None else event.known_s
         table.known_s[key] = known_s
         if event.printed:
-            table.printed[key] = event.printed  # Before the status, because `map` prints it when the step is done.
+            # Before the status, because `map` prints it when the step is done.
+            table.printed[key] = self._logged.get(key, "") + event.printed
         if event.cached:
             table.status[key], table.node[key] = StepStatus.CACHED, node
             table.attempts[key] = len(table.earlier.get(key, ()))
@@ -527,7 +530,7 @@ class RunScheduler:
             return
         table.started_s[key], table.ended_s[key] = event.started_s, event.ended_s
         if event.printed:
-            table.printed[key] = event.printed
+            table.printed[key] = self._logged.get(key, "") + event.printed
         if event.usage is not None:
             table.usage[key] = event.usage
         if OUR_FAULT in event.kinds:
@@ -1064,7 +1067,10 @@ class RunScheduler:
         attempt = Attempt(node, table.sent_s[key] or 0.0, event.started_s, event.now_s, event.failure)
         table.earlier[key] = (*table.earlier.get(key, ()), attempt)
         table.status[key] = _RETRYING
-        table.printed.pop(key, None)
+        # The output of a failed attempt is discarded, but what it has logged has happened.
+        reported = table.printed.pop(key, "")
+        if logged := records_in(self._logged.get(key, "") + event.printed if event.printed else reported):
+            table.printed[key] = self._logged[key] = logged
         self.record.changed(key, event.now_s)
         # After a timeout, the step still occupies its node until the Abort has been carried out. Retry it afterwards.
         if due_s <= event.now_s and not isinstance(event.error, StepTimeoutError):

@@ -17,7 +17,7 @@ NOTICE_MARK = "\x1b_4"
 FINDINGS_MARK = f"{NOTICE_MARK}="
 DATA = re.compile(f"{NOTICE_MARK}[A-Za-z0-9+/=]*\x1b\\\\")
 """The part of a notice that users do not see."""
-_LINE = re.compile(f"(?:\x1b_2\x1b\\\\)?{NOTICE_MARK}(?!=)([A-Za-z0-9+/=]*)\x1b\\\\.*\n")
+_LINE = re.compile(f"(?:\x1b_2\x1b\\\\)?{NOTICE_MARK}(?![=/])([A-Za-z0-9+/=]*)\x1b\\\\.*\n")
 """A notice with its sentence, and with `text.ERROR_MARK` if that is for standard error."""
 
 
@@ -38,6 +38,7 @@ class NoticeKind(StrEnum):
     SHARED_GENERATORS = "shared generators"
     IMPORTED_MODULES = "imported modules"
     COSTLY_COPIES = "costly copies"
+    LOST_RECORDS = "lost records"
     FINDINGS = "findings"
     """It has no sentence, and is none of the notices of its step: see `findings.py`."""
     WARNING = "warning"
