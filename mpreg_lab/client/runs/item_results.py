@@ -44,11 +44,12 @@ class ItemResults:
         items = []
         is_loading = False
         for position, (step, variables) in enumerate(members):
-            if step.status.succeeded and step.name not in self._results:
-                if not is_loading:
-                    self._load(step)
+            # Each field of a step in a loop is a search among its ranges, so few of them are read.
+            step_name = step.name
+            if step_name not in self._results and not is_loading and step.status.succeeded:
+                self._load(step)
                 is_loading = runtime.monotonic() > until_s
-            items.append(Item(position, step, variables, self._results.get(step.name, {})))
+            items.append(Item(position, step, variables, self._results.get(step_name, {})))
         return ItemTable(name, items, total, is_loading=is_loading)
 
     def _members(self, record: RunRecord, name: str) -> tuple[int, Sequence[tuple[StepRecord, Mapping[str, Cell]]]]:
