@@ -2,6 +2,7 @@
 
 `make check` tests each claim on threads, and shares a few clusters of processes for what is special about those. The
 other ways are websockets, Dask, and processes that start for one test: each costs as much as fifty tests on threads.
+The tests of costly.txt get the mark too, which keeps `make check` near five minutes.
 """
 
 from __future__ import annotations
@@ -10,10 +11,11 @@ import inspect
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from functools import cache
+from pathlib import Path
 
 import pytest
 
-__all__ = ["mark_other_ways"]
+__all__ = ["COSTLY", "mark_other_ways"]
 
 _ABOUT_PROCESSES = (
     "tests/cluster/sending/",
@@ -25,6 +27,7 @@ _ABOUT_PROCESSES = (
 
 _START_PROGRAMS = (
     "tests/cluster/cache/test_file_inputs.py::test_a_process_without_cached_steps",
+    "tests/cluster/loops/test_loop_places.py",
     "tests/cluster/memory/test_large_values.py::test_a_step_fails_if_its_node_has_no_memory_for_an_input",
     "tests/cluster/processes/test_standalone.py",
     "tests/cluster/processes/test_start.py",
@@ -33,6 +36,8 @@ _START_PROGRAMS = (
     "tests/oracle/test_programs.py",
     "tests/scripts/",
     "tests/simulation/test_simulation.py",
+    "tests/stored/test_hits.py::test_cached",
+    "tests/stored/test_hits.py::test_the_cached",
     "tests/stored/test_several_programs.py",
     "tests/system/test_forks.py",
     "tests/test_cli",
@@ -41,6 +46,11 @@ _START_PROGRAMS = (
     "tests/test_patches.py",
 )
 """The ids of tests that start a Python or a cluster of their own begin like this."""
+
+_LINES = Path(__file__).with_name("costly.txt").read_text(encoding="utf-8").splitlines()
+COSTLY = frozenset(line for line in _LINES if not line.startswith("#"))
+"""The ids of tests, without their parameters."""
+_MANY_VARIANTS = 4
 
 
 def mark_other_ways(items: Iterable[pytest.Item]) -> None:
@@ -51,13 +61,14 @@ def mark_other_ways(items: Iterable[pytest.Item]) -> None:
             continue
         if _needs_another_way(item):
             item.add_marker("other_way")
-        elif hasattr(item, "callspec"):
+        else:
             variants[item.nodeid.partition("[")[0]].append(item)
-    for all_of_a_test in variants.values():
-        others = [item for item in all_of_a_test if _is_variant_in_another_way(item)]
-        if len(others) < len(all_of_a_test):
-            for item in others:
-                item.add_marker("other_way")
+    for name, all_of_a_test in variants.items():
+        staying = [item for item in all_of_a_test if not _is_variant_in_another_way(item)] or all_of_a_test
+        if name in COSTLY:
+            staying = staying[:1] if len(staying) >= _MANY_VARIANTS else []
+        for item in set(all_of_a_test).difference(staying):
+            item.add_marker("other_way")
 
 
 def _needs_another_way(item: pytest.Item) -> bool:
@@ -74,6 +85,8 @@ def _starts_processes(test: Callable[..., object]) -> bool:
 
 
 def _is_variant_in_another_way(item: pytest.Item) -> bool:
+    if not hasattr(item, "callspec"):
+        return False
     words = item.callspec.id.split("-")
     if "ws" in words or "dask" in words:
         return True
