@@ -124,7 +124,7 @@ class Batch(LoopBatch):
         return earlier, Batch(inputs, self.wants_temporaries)
 
     def earlier_seed(self, function: FunctionType) -> int | None:
-        is_observed = any(type(value) is Plan and value.is_checked for value in function.__globals__.values())
+        is_observed = any(type(value) is Plan and value.is_checked for value in function.__globals__.copy().values())
         return self.mpreg_hints.seed_of_cell if is_observed else None
 
     def may_have_drawn(self, result: Any) -> bool:
