@@ -19,6 +19,8 @@ _RUN_OVERHEAD_S = 0.03
 """What the first and the last message of a loop cost, during which no node works."""
 _START_OVERHEAD_S = 0.45
 """What starting a cluster costs the notebook itself. It runs iterations during the rest of the start."""
+_PREPARED_START_S = 0.15
+"""The same if a template is ready, and the notebook has imported the code of clusters."""
 _MARGIN = 2
 """On a slow or busy machine, our costs are this many times their estimates."""
 LEAST_GAIN = 0.15
@@ -94,6 +96,7 @@ class Costs:
         load_s: Loading the variables on one node.
         check_s: Checking them after one batch.
         spare_s: What is left of the cell's budget.
+        is_prepared: Whether a cluster could start without imports.
     """
 
     left: int
@@ -107,6 +110,7 @@ class Costs:
     load_s: float = 0.0
     check_s: float = 0.0
     spare_s: float = BLIND_BUDGET_S
+    is_prepared: bool = False
 
     @property
     def in_order_s(self) -> float:
@@ -144,7 +148,7 @@ def _is_worth_start(costs: Costs) -> bool:
         # A loop this brief would notice a start in vain, and no batch has confirmed the cost of its data yet.
         notebook_s, node_s, load_s = map(_with_margin, (costs.notebook_s, costs.node_s, costs.load_s))
         costs = replace(costs, notebook_s=notebook_s, node_s=node_s, load_s=load_s)
-    return costs.in_order_s - costs.parallel_s >= _START_OVERHEAD_S
+    return costs.in_order_s - costs.parallel_s >= (_PREPARED_START_S if costs.is_prepared else _START_OVERHEAD_S)
 
 
 def _with_margin(cost_s: float) -> float:

@@ -86,6 +86,11 @@ def test_a_cluster_starts_if_the_gain_covers_what_that_costs_the_notebook(total_
     assert policy.decide(Costs(100, 2, 2, total_s / 100), NodeState.ABSENT) is decision
 
 
+@pytest.mark.parametrize(("total_s", "decision"), [(0.3, Decision.STAY), (0.5, Decision.START)])
+def test_a_smaller_gain_is_enough_if_the_start_is_prepared(total_s, decision):
+    assert policy.decide(Costs(100, 2, 2, total_s / 100, is_prepared=True), NodeState.ABSENT) is decision
+
+
 @pytest.mark.parametrize(("prepare_s", "decision"), [(9, Decision.SEND), (11, Decision.STAY)])
 def test_a_preparation_may_take_a_tenth_of_the_loop(prepare_s, decision):
     assert policy.decide(Costs(100, 8, 8, 1.0, prepare_s=prepare_s), NodeState.READY) is decision

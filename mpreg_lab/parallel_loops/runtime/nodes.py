@@ -90,6 +90,15 @@ class Nodes:
         return usable_processors() if self.are_on_this_machine else usable_processors() + self.slots
 
     @property
+    def are_prepared(self) -> bool:
+        """Whether their start would need no imports, neither in this process nor in theirs."""
+        if self._has_begun or "mpreg_lab.cluster.processes" not in sys.modules:
+            return False
+        from mpreg_lab.cluster.templates import is_template_ready
+
+        return is_template_ready()
+
+    @property
     def use_cache(self) -> bool:
         """Whether the flag or the cluster caches the iterations."""
         cluster = self._options.running_cluster(self._globals)

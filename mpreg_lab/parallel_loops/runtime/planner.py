@@ -104,7 +104,8 @@ class Planner:
         return memory
 
     def _costs(self) -> Costs:
-        return self.meter.costs(self.left, self._nodes.slots, self._nodes.processors)
+        costs = self.meter.costs(self.left, self._nodes.slots, self._nodes.processors)
+        return replace(costs, is_prepared=True) if self._nodes.are_prepared else costs
 
     # --- before the first iteration ---
 
