@@ -215,6 +215,7 @@ def _libraries_of(values: Iterable[object]) -> set[str]:
             continue
         seen.add(id(value))
         kind = type(value)
+        module: object
         if kind is FunctionType and isinstance(value, FunctionType):
             module = value.__module__
             if module == "__main__":
@@ -286,7 +287,7 @@ def is_template_importing() -> bool:
 def is_template_ready() -> bool:
     """Whether there is an early template, and it has imported all that it was told."""
     with _lock:
-        process = _early and _early.process
+        process = None if _early is None else _early.process
         return process is not None and not process.is_importing() and not process.has_ended()
 
 
