@@ -8,6 +8,7 @@ This module must import little, so that the template imports while this process 
 
 from __future__ import annotations
 
+import functools
 import json
 import os
 import sys
@@ -238,8 +239,15 @@ def _names_in(code: CodeType) -> Iterator[str]:
 def _begin() -> _Early:
     global _early  # there is one for the process
     _early = early = _Early()
+    _discard_at_exit()
     runtime.Thread(target=_keep, args=(early,), name="mpreg-template", daemon=True).start()
     return early
+
+
+@functools.cache
+def _discard_at_exit() -> None:
+    """Not on import, which must change nothing in the process."""
+    runtime.before_exit(discard_template)
 
 
 def _keep(early: _Early) -> None:
@@ -328,4 +336,3 @@ def _leave_to_parent() -> None:
 
 
 after_fork(_leave_to_parent)
-runtime.before_exit(discard_template)

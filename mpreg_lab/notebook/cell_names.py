@@ -310,7 +310,7 @@ class CellNames:
         remedy = self._remedy(name, source)
         # nbval compares this line with the one that 0.7.0 has saved.
         if _is_imported(source.cell.outcome.values.get(name)) and not is_in_nbval():
-            remedy = "move its import to an ordinary cell"
+            remedy = "move its import to an ordinary cell, add --assign to %%mpreg_workflow, or use %%mpreg_parallel"
         terminal.say(f"{name!r} belongs to a workflow cell, and is not a variable. To use it, {remedy}")
 
     def _remedy(self, name: str, source: _Source) -> str:

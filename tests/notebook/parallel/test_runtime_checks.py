@@ -50,11 +50,12 @@ def test_standard_error_is_replayed_in_order(notebook):
     assert (seen.here, seen.said) == (0, "even\nodd\neven\n")
 
 
-def test_work_with_a_lasting_effect_is_not_repeated_for_a_result_that_cannot_be_sent(notebook):
-    notebook.begin("""
+def test_work_with_a_lasting_effect_is_not_repeated_for_a_result_that_cannot_be_sent(notebook, tmp_path):
+    # A later iteration can still write after the cell has failed, so the next test must have another folder.
+    notebook.begin(f"""
         mode = "a"
         def book(i):
-            with open(f"{i}.log", mode) as log:
+            with open(f"{tmp_path.as_posix()}/{{i}}.log", mode) as log:
                 log.write("booked")
             return (n for n in [slow(i)])
     """)
@@ -62,7 +63,7 @@ def test_work_with_a_lasting_effect_is_not_repeated_for_a_result_that_cannot_be_
     seen = notebook.run("%%mpreg_parallel --always\nout = [book(i) for i in range(3)]")
 
     assert isinstance(seen.error, UnserialisableResultError)
-    assert (seen.here, seen.files["0.log"]) == (0, b"booked")
+    assert (seen.here, (tmp_path / "0.log").read_bytes()) == (0, b"booked")
 
 
 def test_a_line_in_the_notebook_that_changes_what_the_work_reads_is_noticed_in_time(notebook):
