@@ -97,10 +97,10 @@ def test_large_results_of_futures_and_of_ended_runs_are_handed_over(way):
 def test_a_run_that_starts_while_its_input_is_handed_over_gets_it(tmp_path, monkeypatch):
     fetching, started, fetch = threading.Event(), threading.Event(), Sender.fetch
 
-    async def slow_fetch(*arguments):
+    async def slow_fetch(*arguments, **keywords):
         fetching.set()
         await asyncio.to_thread(started.wait, PATIENCE_S)
-        return await fetch(*arguments)
+        return await fetch(*arguments, **keywords)
 
     with launched({"a": [], "b": []}, "ws") as cluster, ThreadPoolExecutor(1) as pool:
         cluster.register(gated)
