@@ -121,8 +121,7 @@ class Node:
         self.name = name
         self.cluster_id = cluster_id
         self._functions = FunctionTable(BUILTINS if slots else (), INTERNAL)
-        self.loading_s = 0.0
-        """The processor time for loading its functions, and the libraries that they use."""
+        self._loading_s = 0.0
         self.dispatcher = dispatcher or Dispatcher(WorkerThreads(), StateLock())
         self._lock = self.dispatcher.lock
         self.router = make_router(lock=self._lock)
@@ -309,6 +308,16 @@ class Node:
         self.mpreg.changed()
         self.watchers.changed()
 
+    @property
+    def loading_s(self) -> float:
+        """The processor time for loading its functions, and the libraries that they use."""
+        return self._loading_s
+
+    @loading_s.setter
+    def loading_s(self, total_s: float) -> None:
+        self._loading_s = total_s
+        self.calls.executor.caller.interrupts = total_s > _QUICK_START_S
+
     def _got_busy(self) -> None:
         """Called when the node starts working after being idle."""
         if self.watchers:
@@ -376,7 +385,6 @@ class Node:
             for name, function in functions.items():
                 self.register(function, name=name, resources=message.resources.get(name, ()))
             self.loading_s += took_s
-            self.calls.executor.caller.interrupts = self.loading_s > _QUICK_START_S
             return Done(message.u)
 
         self.background.reply(peer, message.u, registered())

@@ -128,7 +128,7 @@ class NodeCalls:
             functions.get,
             peers.itself.slots,
             self._report,
-            busy,
+            self._got_busy,
             node=self._name,
             cache=cache,
             share_values=share_values,
@@ -142,6 +142,7 @@ class NodeCalls:
         self._received: dict[RunId, set[int]] = {}
         """The numbers of the Calls messages that other nodes have sent, to detect duplicates."""
         self._next_trim_s = 0.0
+        self._awaits_idle = False
 
     @property
     def handlers(self) -> Mapping[type, Callable[[Peer, Any], None]]:
@@ -235,6 +236,21 @@ class NodeCalls:
             for peer in {origin.peer for origin in self._origins.values()}:
                 if peer is not None:
                     self._lock.send(partial(peer.post, Notice(notice)))
+
+    def _got_busy(self) -> None:
+        self._busy()
+        if self.memory.owns_process and not self._awaits_idle:
+            self._awaits_idle = True
+            self._lock.send(lambda: self._lock.loop.call_later(_TRIM_S, self._return_memory_if_idle))
+
+    def _return_memory_if_idle(self) -> None:
+        """Return what the calls have freed. While further calls run, they use it again."""
+        with self._lock:
+            self._awaits_idle = is_working = bool(self.executor.unfinished)
+        if is_working:
+            self._lock.loop.call_later(_TRIM_S, self._return_memory_if_idle)
+        else:
+            self._return_memory()
 
     def _return_memory_soon(self) -> None:
         if (now_s := runtime.monotonic()) >= self._next_trim_s:
