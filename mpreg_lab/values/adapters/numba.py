@@ -1,14 +1,20 @@
-"""Numba. Its functions are pickled by a pickler of its own, and compiled again where they are loaded or called."""
+"""Numba. Its functions are pickled by a pickler of its own, and compiled again where they are loaded or called.
+
+Numba reads a global variable when it compiles a signature. If the variable has been assigned since, the function
+travels with the earlier values, and is compiled with them. Otherwise, its pickle is that of Numba.
+"""
 
 from __future__ import annotations
 
 import functools
 import io
 import sys
+from types import FunctionType
 from typing import Any
 
 from mpreg_lab.values.copies.class_rules import Rules
 from mpreg_lab.values.copies.reducers import is_generator_class, reducer_of
+from mpreg_lab.values.inspection.bytecode import with_inner
 from mpreg_lab.values.unpickling import loads
 
 
@@ -38,9 +44,66 @@ def _pickler() -> Any:
         # `rand` is a method of a global generator. Numba cannot compile a call of that method of a copy.
         if is_generator_class(type(value)) and (reducer := reducer_of(type(value))) is not None:
             return reducer(value)
+        if rules_for(type(value)) is not None and _has_outdated_globals(value):
+            return _reduce_with_frozen_globals(value)
         return base.reducer_override(self, value)
 
     return type("Pickler", (base,), {"reducer_override": reducer_override})
+
+
+def _frozen_globals(function: Any) -> list[tuple[Any, dict[str, Any]]]:
+    """Return each compiled signature with the global variables that it has read."""
+    dispatcher = getattr(function, "_dispatcher", function)
+    names = {name for code in with_inner(dispatcher.py_func.__code__) for name in code.co_names}
+    read_global = sys.modules["numba.core.ir"].Global
+    found = []
+    for compiled in list(dispatcher.overloads.values()):
+        blocks = getattr(compiled.type_annotation, "blocks", {})  # Code from Numba's cache on disk has none.
+        values = [getattr(statement, "value", None) for block in blocks.values() for statement in block.body]
+        frozen = {each.name: each.value for each in values if type(each) is read_global and each.name in names}
+        found.append((compiled.signature, frozen))
+    return found
+
+
+def _has_outdated_globals(function: Any) -> bool:
+    source = _source(function)[0]
+    return any(
+        source.__globals__.get(name, source.__builtins__.get(name)) is not value
+        for _, frozen in _frozen_globals(function)
+        for name, value in frozen.items()
+    )
+
+
+def _reduce_with_frozen_globals(function: Any) -> tuple[Any, ...]:
+    states = function._reduce_states()
+    states["siglist" if "siglist" in states else "sigs"] = []  # Numba would compile these with the present values.
+    is_closed = states.get("frozen", False)
+    if is_closed:
+        states["frozen"] = False
+    rebuild, arguments = sys.modules["numba.core.serialize"].custom_reduce(function._reduce_class(), states)
+    return rebuild, arguments, (_frozen_globals(function), is_closed), None, None, compile_with_frozen_globals
+
+
+def compile_with_frozen_globals(function: Any, state: tuple[list[tuple[Any, dict[str, Any]]], bool]) -> None:
+    """Compile the signatures of a function that has just been loaded, each with its own global variables."""
+    signatures, is_closed = state
+    is_ufunc = hasattr(function, "_dispatcher")
+    compiler = function._dispatcher if is_ufunc else function._compiler
+    source = compiler.py_func
+    try:
+        for signature, frozen in signatures:
+            variables = source.__globals__ | frozen
+            compiler.py_func = FunctionType(source.__code__, variables, None, source.__defaults__, source.__closure__)
+            if is_ufunc:
+                function.add(signature)
+            else:
+                can_compile, function._can_compile = function._can_compile, True
+                function.compile(signature)
+                function._can_compile = can_compile
+    finally:
+        compiler.py_func = source
+    if is_closed:
+        function.disable_compile()
 
 
 def restore_function(_kind: type, data: bytes) -> Any:

@@ -42,3 +42,23 @@ def test_a_function_can_be_defined_again(notebook, decorator):
 
         assert (seen.error, seen.here, seen.reasons) == (None, 0, ())
         assert notebook.shell.user_ns["out"] == list(range(offset, offset + 4))
+
+
+@pytest.mark.parametrize("decorator", ["njit", "njit('int64(int64)')", "vectorize", "vectorize(['int64(int64)'])"])
+def test_a_function_keeps_the_globals_and_the_functions_that_it_was_compiled_with(notebook, decorator):
+    notebook.begin(f"""
+        from numba import njit, vectorize
+        FACTOR, OFFSET = 2, 100
+        inner = njit(lambda i: i * FACTOR)
+        @{decorator}
+        def compiled(i):
+            return inner(i) + OFFSET
+        compiled(0)
+        FACTOR, OFFSET = 3, 500
+        inner = njit(lambda i: -i)
+    """)
+
+    seen = notebook.run(LOOP)
+
+    assert (seen.error, seen.here, seen.reasons) == (None, 0, ())
+    assert notebook.shell.user_ns["out"] == [100, 102, 104, 106]
