@@ -248,7 +248,11 @@ def call_of(
 
 def _call(function: Callable[..., Any], args: Any, kwargs: Any, debugger: Pdb | None = None) -> Any:
     """Call a function, and run its coroutine if it is async. With a debugger, stop at its first line."""
-    value = function(*args, **kwargs) if debugger is None else debugger.runcall(function, *args, **kwargs)
+    if debugger is None:
+        value = function(*args, **kwargs)
+    else:
+        with _keeping_trace_function():
+            value = debugger.runcall(function, *args, **kwargs)
     if not inspect.iscoroutine(value):
         return value
     with _no_running_loop():
@@ -265,11 +269,19 @@ def _call(function: Callable[..., Any], args: Any, kwargs: Any, debugger: Pdb | 
 async def _traced(coroutine: Coroutine[Any, Any, Any], debugger: Pdb) -> Any:
     """Like `runcall`, for a coroutine."""
     debugger.reset()
-    sys.settrace(debugger.trace_dispatch)
-    try:
+    with _keeping_trace_function():
+        sys.settrace(debugger.trace_dispatch)
         return await coroutine
+
+
+@contextmanager
+def _keeping_trace_function() -> Iterator[None]:
+    """Restore the trace function of coverage or of another debugger, which pdb removes when it ends."""
+    previous = sys.gettrace()
+    try:
+        yield
     finally:
-        sys.settrace(None)
+        sys.settrace(previous)
 
 
 @contextmanager
@@ -309,7 +321,8 @@ def post_mortem(debugger: Pdb, error: BaseException) -> None:
 
     debugger.get_stack = stack_at_start  # type: ignore[method-assign]
     debugger.reset()
-    debugger.interaction(None, traceback)
+    with _keeping_trace_function():
+        debugger.interaction(None, traceback)
 
 
 def _text(error: BaseException | None) -> str:

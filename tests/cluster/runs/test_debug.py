@@ -339,3 +339,19 @@ def test_a_saved_failure_contains_the_items_of_a_memory_map(tmp_path: Path):
     (tmp_path / "a.npy").unlink()
 
     assert Run.load_failure(tmp_path / "x.failure").arguments["values"].tolist() == [1, 2]
+
+
+@pytest.mark.parametrize("name", ["bad", "pages[0]"])
+def test_the_debugger_leaves_an_earlier_trace_function_in_place(run: Run, debug: Debug, name: str):
+    def trace(*_):
+        return None
+
+    previous = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        debug(lambda: run.debug(name), "c")
+        after = sys.gettrace()
+    finally:
+        sys.settrace(previous)
+
+    assert after is trace
