@@ -9,6 +9,8 @@ import json
 import re
 import sys
 from base64 import b64decode
+from collections.abc import Callable
+from functools import partial
 from typing import Any, TextIO
 
 from mpreg_lab.inline_figures import current_formats, displayed_forms
@@ -53,10 +55,21 @@ _ADVICE = (
 )
 _NOT_ASCII = re.compile("[^ -~]")
 
+message_keepers: list[Callable[[str, Callable[[], object]], None]] = []
+"""Each is told of a warning or of advice that is about to be shown, with a function that shows it again."""
+
 
 def say(text: str, stream: TextIO | None = None) -> None:
     """Write a message and a line end. Control codes in it are shown, so the terminal does not execute them."""
+    if stream is not None and stream is sys.stderr:
+        _keep(text, lambda: write(plain(text) + "\n", sys.stderr))
     write(plain(text) + "\n", stream)
+
+
+def _keep(text: str, show: Callable[[], object]) -> None:
+    if message_keepers and not is_in_step():
+        for keep in message_keepers:
+            keep(text, show)
 
 
 def advise(text: str) -> None:
@@ -70,7 +83,9 @@ def advise(text: str) -> None:
     from html import escape  # Nodes do not need it.
 
     text = plain(text)
-    display({"text/plain": text, "text/html": _ADVICE.format(escape(text))}, raw=True)
+    show = partial(display, {"text/plain": text, "text/html": _ADVICE.format(escape(text))}, raw=True)
+    _keep(text, show)
+    show()
 
 
 def write(text: str, stream: TextIO | None = None) -> None:
@@ -155,6 +170,9 @@ def _replay(printed: str) -> None:
             with issuing(notice):
                 _write_streams(part)
     else:
+        for part, notice in parts_of(printed) if NOTICE_MARK in printed else ():
+            if notice is not None:
+                _keep(part, partial(_write_streams, part))
         _write_streams(printed)
 
 

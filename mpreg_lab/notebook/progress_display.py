@@ -5,8 +5,8 @@ from __future__ import annotations
 import contextvars
 import threading
 import time
-from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from IPython.display import display
@@ -21,6 +21,7 @@ from mpreg_lab.view.summaries.progress import ProgressLine
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.text import plain
 
+from . import kept_output
 from .current_cell import release_with_cell
 from .parallel.details import LoopDetails
 from .run_display import CellOutput, RunDisplay, in_progress
@@ -54,7 +55,7 @@ def show_progress(progress: Progress, shell: InteractiveShell) -> None:
         shell.events.register("post_run_cell", end)
         _current.append(shown)
         release_with_cell(shown.release)
-        shown.display()
+        _display_in_cell(shown)
     _current[0].follow(progress)
 
 
@@ -67,7 +68,16 @@ def conclude(verdict: Verdict, loops: Mapping[str, Progress]) -> None:
         shown = ProgressDisplay(list(loops.values())[-1])
         shown.conclude(verdict, loops)
         release_with_cell(shown.release)
-        shown.display()
+        _display_in_cell(shown)
+
+
+def _display_in_cell(shown: ProgressDisplay) -> None:
+    """Display the line above the prints of the cell if it has a place there, and again after `clear_output`."""
+    kept = kept_output.current
+    shown.display([] if kept is None else kept.take_places())
+    if kept is not None:
+        kept.show_line = shown.display
+        kept.watch()
 
 
 def show_own_line(progress: Progress) -> None:
@@ -102,12 +112,16 @@ class ProgressDisplay:
         self.box.add_class("mpreg-details")
         self._hint = ""
 
-    def display(self) -> None:
-        """Add the line to the current cell."""
+    def display(self, places: Sequence[Any] = ()) -> None:
+        """Add the line to the current cell, or put it into two of its outputs, which are given by their handles."""
         # The containers of ipywidgets 7 cannot return this. It has no text, because the output below has it.
         view = {"version_major": 2, "version_minor": 0, "model_id": self.box.model_id}
-        display({"application/vnd.jupyter.widget-view+json": view, "text/plain": ""}, raw=True)  # type: ignore[no-untyped-call]
-        self.update()
+        show = places[0].update if places else display
+        show({"application/vnd.jupyter.widget-view+json": view, "text/plain": ""}, raw=True)
+        with self._lock:
+            self._saved, self._saved_status = CellOutput(), ""
+            self._saved._handle = places[1] if places else None
+            self.update()
 
     def follow(self, progress: Progress) -> None:
         """Show this progress from now on."""

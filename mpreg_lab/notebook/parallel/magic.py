@@ -19,10 +19,12 @@ from itertools import count
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
+from mpreg_lab.client.frontend import frontend
 from mpreg_lab.errors import MagicError, MpregError
-from mpreg_lab.notebook import settings
+from mpreg_lab.notebook import kept_output, settings
 from mpreg_lab.notebook.command_line import Command, Parameter, number_above_zero, signed, whole
 from mpreg_lab.support.frames import importing_much
+from mpreg_lab.support.timed_output import is_wanted
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -175,6 +177,7 @@ class Transformers(ast.NodeTransformer):
         self._add_builtins({_MARK: _say_not_rewritten})
         shell.events.register("post_run_cell", self._after_cell)
         undo.callback(shell.events.unregister, "post_run_cell", self._after_cell)
+        kept_output.install(shell, undo)  # After the last words of a cell.
 
     def _remove(self) -> None:
         if self in self._shell.ast_transformers:  # Another extension may have replaced the list.
@@ -249,6 +252,7 @@ class Transformers(ast.NodeTransformer):
             self._running = Cell(_options_in(flags, self._shell), self._shell.user_ns, self._add_site)
             if self._report is not None:  # That cell runs this one.
                 self._report.sampler.stop()
+            _make_room_for_progress()
             self._report = Report(written, self._shell.user_ns, began_s)
             if self._running.options.seed is not None:
                 self._seed_until_end_of_cell(self._running.options.seed, cell)
@@ -294,6 +298,12 @@ class Transformers(ast.NodeTransformer):
         for name, value in values.items():
             setattr(builtins, name, value)
             self._undo.callback(vars(builtins).pop, name, None)
+
+
+def _make_room_for_progress() -> None:
+    if (kept := kept_output.current) is not None and is_wanted() and frontend().has_widgets():
+        kept.wants_places = kept.show_line is None
+        kept.watch()
 
 
 def _hide_mark(flags: str) -> None:

@@ -8,6 +8,7 @@ from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
+from mpreg_lab.notebook import kept_output
 from mpreg_lab.parallel_loops.runtime import loop
 from mpreg_lab.support.frames import importing_much
 from mpreg_lab.support.timed_output import is_in_nbval, is_wanted
@@ -50,7 +51,6 @@ class Report:
         cell.progresses.clear()  # The cell's loops are kept long after its end, and would keep these logs.
 
     def _say_gain(self, cell: Cell, gain: Gain, samples: dict[Stack, float], took_s: float) -> None:
-        from mpreg_lab import terminal
         from mpreg_lab.client.frontend import frontend
         from mpreg_lab.parallel_loops.runtime import progress
 
@@ -67,18 +67,17 @@ class Report:
             conclude(verdict, cell.progresses)
         else:
             verdict = gain.verdict(took_s, self._own_s)
-            terminal.advise(str(verdict))
+            _advise(str(verdict))
         if verdict.is_gain or cell.is_explained or took_s < 2 * loop.SLOW_S:
             return
         if gain.took_s >= took_s / 2:
-            terminal.advise(f"line {cell.slowest_line}: {gain.why_none()}")
+            _advise(f"line {cell.slowest_line}: {gain.why_none()}")
         else:
             others = {stack: time_s for stack, time_s in samples.items() if not _is_parallel(stack)}
             self._explain(cell, others, took_s)
 
     def _explain(self, cell: Cell, samples: dict[Stack, float], took_s: float) -> None:
         busy = (runtime.process_time() - self._processor_s) / took_s
-        from mpreg_lab import terminal
         from mpreg_lab.system.machine import usable_processors
 
         from .slow_lines import SlowCell, explain
@@ -87,7 +86,15 @@ class Report:
             self._statements, self._variables, samples, took_s, busy, usable_processors(), cell.refused, cell.stayed_s
         )
         if not is_in_nbval() and (text := explain(slow)):
-            terminal.advise(text)
+            _advise(text)
+
+
+def _advise(text: str) -> None:
+    """Say something about the speed, unless that would erase the last output of the cell."""
+    from mpreg_lab import terminal
+
+    if kept_output.current is None or not kept_output.current.is_clear_waiting:
+        terminal.advise(text)
 
 
 def _is_parallel(stack: Stack) -> bool:
