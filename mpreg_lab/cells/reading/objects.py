@@ -20,6 +20,7 @@ from typing import Any
 
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.system.installed import is_installed
+from mpreg_lab.values.inspection.moved_code import line_in_file
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.blocks import is_local, parts_in
 
@@ -363,9 +364,17 @@ def _is_own(definition: Any) -> bool:
 @functools.lru_cache(1024)
 def definition_of(code: CodeType, _file: str) -> Definition | None:
     """Return the syntax tree of a function, or None. Equal code can come from different files."""
+    linecache.checkcache(code.co_filename)
+    is_reloaded = code.co_qualname.startswith("__autoreload_class__.")  # Its line may have a method of another class.
+    found = None if is_reloaded else _definition_at(code, code.co_firstlineno)
+    if found is None and (line := line_in_file(code)) is not None:
+        return _definition_at(code, line)
+    return found
+
+
+def _definition_at(code: CodeType, line: int) -> Definition | None:
     try:
-        linecache.checkcache(code.co_filename)
-        lines = linecache.getlines(code.co_filename)[code.co_firstlineno - 1 :]
+        lines = linecache.getlines(code.co_filename)[line - 1 :]
         # `getsource` resolves the paths of all modules, which takes 0.2 s with large libraries. Archives need it.
         text = "".join(inspect.getblock(lines)) if lines else inspect.getsource(code)
         tree = parse_module(f"if 1:\n{text}" if text[0].isspace() else text, "<function>")

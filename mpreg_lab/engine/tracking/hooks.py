@@ -75,11 +75,13 @@ class Origin(NamedTuple):
         through: The functions and modules of the standard library that it has passed.
         frame: The innermost frame outside of the standard library.
         own: Whether that frame runs code of the user.
+        is_shared_cache: Whether it belongs to a cache on disk that is made for several processes.
     """
 
     through: frozenset[str]
     frame: FrameType | None
     own: bool
+    is_shared_cache: bool = False
 
     @property
     def is_glob(self) -> bool:
@@ -153,7 +155,8 @@ def report(handler: Handler, frame: FrameType | None, *args: Any) -> None:
     token = _is_reporting.set(True)
     try:
         for ledger in ledgers:
-            handler(ledger, origin, *args)
+            if ledger.sees_shared_caches or not origin.is_shared_cache:
+                handler(ledger, origin, *args)
     except Exception as error:  # noqa: BLE001 - the function of the user must not fail because it is observed
         for ledger in ledgers:
             ledger.problem = f"its files could not be observed: {error!r}"
@@ -217,11 +220,13 @@ def _origin(frame: FrameType | None) -> Origin | None:
     """Return where an operation comes from. None if it belongs to an import, or to the work of this package."""
     through: set[str] = set()
     first, own = None, False
+    is_shared_cache = False
     while frame is not None:
         module = frame.f_globals.get("__name__")
         module = module if type(module) is str else ""
         if module.startswith(_HOUSEKEEPING) and is_library(module):
             return None
+        is_shared_cache |= module == "joblib._store_backends"
         if module in _REPLACING:
             pass
         elif module.startswith("mpreg_lab."):
@@ -235,7 +240,7 @@ def _origin(frame: FrameType | None) -> Origin | None:
             else:
                 first, own = frame, not is_library(module)
         frame = frame.f_back
-    return Origin(frozenset(through), first, own or first is None)
+    return Origin(frozenset(through), first, own or first is None, is_shared_cache and not own)
 
 
 # --- audit events ---

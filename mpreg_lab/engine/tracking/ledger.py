@@ -74,6 +74,9 @@ class Ledger:
         memoized: Receives the inputs that are added while one of these functions is running. None: at any time.
     """
 
+    sees_shared_caches = True
+    """Whether it receives the operations of `joblib.Memory` on its files."""
+
     def __init__(self, writer: Callable[[str], str], outputs: Collection[str] = ()) -> None:
         self._writer, self._earlier_outputs = writer, outputs
         self._declared: dict[str, str] = {}  # the declared paths, and what stands for them

@@ -48,6 +48,8 @@ def stamp_of(path: str) -> Stamp:
 class OutsideLedger(Ledger):
     """Receives the operations that a ledger of the cache does, but only notes their paths."""
 
+    sees_shared_caches = False
+
     def __init__(self) -> None:
         super().__init__(str)
         self._read: dict[str, Stamp] = {}

@@ -10,22 +10,21 @@ import dis
 import inspect
 import sys
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
-from types import CodeType, ModuleType
+from types import CodeType
 from typing import Any
 
-from mpreg_lab.view.formats.style import listed
 from mpreg_lab.view.formats.tracebacks import library_of
 from mpreg_lab.view.summaries.gain import seconds
 
 from .sampling import Call, Stack
 
 _NOTABLE_SHARE = 0.05
-"""A statement with less of the cell's time is not worth a step of its own."""
+"""Samples that cover less of the cell's time say nothing about it."""
 _DOMINANT_SHARE = 0.75
-"""If one statement has more, running the others beside it gains too little."""
+"""A loop with this share of the cell's time is the cause."""
 _WAITING = 0.1
 _PARALLEL = 1.5
 """The numbers of busy processors below which a cell has waited, and above which it was parallel."""
@@ -39,6 +38,7 @@ _PARAMETERS = {
     "n_jobs": "Pass n_jobs=-1 to {name}() to use all processors",
 }
 _WITH_MAP = _START + " workers=cluster.map to {name}()"
+_IN_COPIES = "If it calls your functions in other processes, what they store in variables is lost"
 
 
 @dataclass(frozen=True)
@@ -79,14 +79,6 @@ def explain(cell: SlowCell) -> str:
     stack = _heaviest(samples)
     if any(call.module.startswith("mpreg_lab.client.") for call in stack):
         return ""
-    apart = _independent(cell, [each for each in times_s if times_s[each] >= _NOTABLE_SHARE * cell.took_s])
-    apart_s = sum(map(times_s.__getitem__, apart))
-    if slowest in apart and times_s[slowest] < _DOMINANT_SHARE * apart_s and cell.busy < _PARALLEL:
-        lines = listed([str(statement.lineno) for statement in apart], 8)
-        return (
-            f"lines {lines} took {seconds(apart_s)} of {seconds(cell.took_s)}, one after another. They seem to be "
-            "independent: %%mpreg_workflow --assign runs such statements at the same time."
-        )
     line_s = sum(time_s for each, time_s in samples.items() if each[0].line == stack[0].line)
     calls = [call for call in stack[1:] if not call.module.startswith("mpreg_lab.")]
     return f"line {stack[0].line} took {seconds(line_s)} of {seconds(cell.took_s)}{_cause(cell, slowest, calls)}."
@@ -119,35 +111,6 @@ def _heaviest(samples: Mapping[Stack, float]) -> Stack:
         found = following
 
 
-def _independent(cell: SlowCell, slow: Sequence[ast.stmt]) -> list[ast.stmt]:
-    """Return the largest set of slow statements that have equally many slow ones to wait for."""
-    depths: dict[str, int] = {}
-    levels: defaultdict[int, list[ast.stmt]] = defaultdict(list)
-    for statement in cell.statements:
-        names = [node for node in ast.walk(statement) if isinstance(node, ast.Name)]
-        is_update = isinstance(statement, ast.AugAssign)
-        read = [name.id for name in names if isinstance(name.ctx, ast.Load) or is_update]
-        depth = max((depths.get(name, 0) for name in read), default=0)
-        if statement in slow and not isinstance(statement, ast.Import | ast.ImportFrom):
-            levels[depth].append(statement)
-            depth += 1
-        for name in _changed_by(statement):
-            if not isinstance(cell.variables.get(name), ModuleType):
-                depths[name] = depth
-    return max(levels.values(), key=len, default=[])
-
-
-def _changed_by(statement: ast.stmt) -> Iterable[str]:
-    for node in ast.walk(statement):
-        match node:
-            case ast.Name(name, ast.Store()) | ast.Call(ast.Attribute(ast.Name(name))):
-                yield name
-            case ast.Attribute(ast.Name(name), ctx=ast.Store()) | ast.Subscript(ast.Name(name), ctx=ast.Store()):
-                yield name
-            case ast.Expr(ast.Call(args=[ast.Name(name), *_])):  # As in `train(model)`.
-                yield name
-
-
 def _cause(cell: SlowCell, statement: ast.stmt, calls: Sequence[Call]) -> str:
     """Return the rest of the sentence about the slowest line, and the remedy."""
     if calls and "importlib" in calls[0].module:
@@ -156,7 +119,7 @@ def _cause(cell: SlowCell, statement: ast.stmt, calls: Sequence[Call]) -> str:
     if cell.busy >= _PARALLEL or any(map(_waits_for_pool, calls)):
         return f"{place}, which is parallel already. More processes would not help"
     if remedy := _parameter_to_pass(cell, calls):
-        return f"{place}, whose loop is inside a library. {remedy}"
+        return f"{place}, whose loop is inside a library. {remedy}. {_IN_COPIES}"
     for call in calls:
         if not _is_own(call):
             break

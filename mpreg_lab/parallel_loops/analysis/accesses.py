@@ -30,7 +30,7 @@ from mpreg_lab.values.inspection.texts import names_in
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
 from .liveness import bound_by, unconditional_in
-from .switches import Switches, truth_of
+from .switches import Switches, truth_of, with_guards_as_branches
 
 FIGURE, FILES, OUTPUT, PROCESS = "<figure>", "<files>", "<output>", "<process>"
 """The state outside of variables: pyplot's figures, files with a fixed path, the frontend, and identities."""
@@ -41,6 +41,7 @@ GENERATORS = {f"<{module}>": module for module in GLOBAL_GENERATORS}
 
 _FILE_NAME = re.compile(r".*[./].*")
 _OPENS_FILE = re.compile(r"open(_file|_group)?|\w*(File|Dataset|Store|Writer)")
+_OF_DISTRIBUTION = re.compile(r"rvs|(log)?(pdf|pmf|cdf|sf)|ppf|isf")
 _ABSENT: Any = object()
 
 
@@ -62,6 +63,7 @@ class Accesses:
         in_methods: Those that all other functions read.
         rebinds: The variables that functions assign.
         changes: The variables whose objects it changes. `deep` has those of which it changes a part.
+        suspected: Those of them that only have a method called whose result is not used.
         fits: The variables whose models it fits.
         seeds: The global generators that it seeds.
         figure_acts: "opens", "draws", "saves" and "closes", in the order of the text.
@@ -74,6 +76,7 @@ class Accesses:
     rebinds: set[str] = field(default_factory=set)
     changes: set[str] = field(default_factory=set)
     deep: set[str] = field(default_factory=set)
+    suspected: set[str] = field(default_factory=set)
     fits: set[str] = field(default_factory=set)
     seeds: set[str] = field(default_factory=set)
     figure_acts: list[str] = field(default_factory=list)
@@ -88,6 +91,7 @@ class Accesses:
         self.rebinds |= other.rebinds
         self.changes |= other.changes
         self.deep |= other.deep
+        self.suspected |= other.suspected
         self.fits |= other.fits
         self.seeds |= other.seeds
         self.figure_acts += other.figure_acts
@@ -291,7 +295,8 @@ def _body_of(function: FunctionType, switches: Switches | None = None) -> Access
         assigned = {name for statement in _statements_of(definition) for name in bound_by(statement)}
         syntax.switches = switches.values_in(function, assigned)
     accesses = Accesses()
-    for statement in _statements_of(definition):
+    statements = _statements_of(definition)
+    for statement in statements if switches is None else with_guards_as_branches(statements):
         accesses.add(syntax.accesses(statement))
     return accesses
 
@@ -566,6 +571,8 @@ class _Syntax:
         elif conventions.changes_object(name) or (is_unused and not self._is_function and _may_change(name)):
             accesses.change(owner)
             accesses.deep.update(filter(None, [variable]))
+            if not conventions.changes_object(name):
+                accesses.suspected.add(variable)
 
     def _call_figures(self, call: ast.Call, name: str, origin: str, accesses: Accesses) -> None:
         is_of_pyplot = bool(conventions.of_pyplot(origin))
@@ -632,6 +639,8 @@ def _has_number(owner: Any, name: str) -> bool:
 
 def _may_change(method: str) -> bool:
     """Whether a method whose result is not used is there to change its object."""
+    if _OF_DISTRIBUTION.fullmatch(method):
+        return False
     return not (conventions.only_reads(method) or conventions.sends(method) or conventions.writes_file(method))
 
 

@@ -202,7 +202,25 @@ def divide(body: Sequence[ast.stmt], targets: Collection[str], context: LoopCont
     is_hopeful = not context.on_threads and not gains
     plain_body = [WithoutAnnotations().visit(statement) for statement in copied_tree(list(body))]
     other = _settled_division(plain_body, targets, replace(context, is_hopeful=is_hopeful))
-    return other if other._cost_in_order() < division._cost_in_order() else division
+    if other._cost_in_order() < division._cost_in_order():
+        return other
+    _correct_blame(division, body, targets, context)
+    return division
+
+
+def _correct_blame(
+    division: Division, body: Sequence[ast.stmt], targets: Collection[str], context: LoopContext
+) -> None:
+    """Replace the reason of a line whose plot seems to be switched off."""
+    slowest = division.slowest_in_order
+    if slowest is None or slowest.reason is None or slowest.reason.variable != FIGURE:
+        return
+    hopeful = _settled_division(body, targets, replace(context, is_hopeful=True))
+    if FIGURE in hopeful.variables.carried:
+        return
+    other = hopeful.slowest_in_order
+    unchecked = Reason(slowest.reason.line, "calls a function with a branch that is not checked for side effects")
+    slowest.reason = other.reason if other is not None and other.reason is not None else unchecked
 
 
 class WithoutAnnotations(ast.NodeTransformer):

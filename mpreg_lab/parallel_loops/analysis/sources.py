@@ -15,6 +15,7 @@ from typing import Any
 
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.values.inspection.bytecode import with_inner
+from mpreg_lab.values.inspection.moved_code import first_line, line_in_file
 
 _Scope = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
 
@@ -55,7 +56,7 @@ class Source:
         flags = self.code.co_flags & __future__.annotations.compiler_flag
         with warnings.catch_warnings(action="ignore"):  # The user has seen them when the function was defined.
             whole = compile(module, self.code.co_filename, "exec", flags, dont_inherit=True)
-        place = self.code.co_name, self.code.co_firstlineno
+        place = _place_of(self.definition)
         return next(code for code in with_inner(whole) if (code.co_name, code.co_firstlineno) == place)
 
 
@@ -71,18 +72,22 @@ def _source_in(text: str, code: CodeType, _file: str) -> Source | None:
     try:
         statements = _statements_of(text)
         imports = tuple(node for node, around in statements if not around and not isinstance(node, _Scope))
-        for node, around in statements:
-            if isinstance(node, ast.FunctionDef) and _place_of(node) == (code.co_name, code.co_firstlineno):
-                # IPython compiles each statement of a cell on its own, without the imports.
-                sources = (Source(code, node, around, known) for known in ((), imports))
-                return next((source for source in sources if source.compiled(node.body) == code), None)
+        functions = {_place_of(node): (node, around) for node, around in statements if type(node) is ast.FunctionDef}
+        if (found := functions.get((code.co_name, code.co_firstlineno))) is not None:
+            # IPython compiles each statement of a cell on its own, without the imports.
+            for known in ((), imports):
+                source = Source(code, *found, known)
+                if source.compiled(source.definition.body) == code:
+                    return source
+        if (found := functions.get((code.co_name, line_in_file(code) or 0))) is not None:
+            return Source(code, *found, imports)
     except (SyntaxError, ValueError):
         pass
     return None
 
 
 def _place_of(definition: ast.FunctionDef) -> tuple[str, int]:
-    return definition.name, min([definition.lineno, *(node.lineno for node in definition.decorator_list)])
+    return definition.name, first_line(definition)
 
 
 @lru_cache(16)

@@ -85,6 +85,15 @@ def truth_of(test: ast.expr, values: Mapping[str, Any]) -> bool | None:
     return None if value is _UNKNOWN else bool(value)
 
 
+def with_guards_as_branches(body: list[ast.stmt]) -> list[ast.stmt]:
+    """Return a body in which the statements after `if not show: return` are the `else` of that test."""
+    for position, statement in enumerate(body):
+        match statement:
+            case ast.If(test, [*_, ast.Return()] as guarded, []):
+                return [*body[:position], ast.If(test, guarded, with_guards_as_branches(body[position + 1 :]))]
+    return body
+
+
 def _value_of(node: ast.expr, values: Mapping[str, Any]) -> Any:
     if isinstance(node, ast.Constant):
         return node.value

@@ -308,7 +308,8 @@ class LoopVariables:
             if isinstance(statement, ast.AugAssign) and isinstance(statement.target, ast.Name):
                 self.changed |= {statement.target.id} & self.carried.keys()
         for name in sorted(self.changed - self.given):
-            self.carried.setdefault(name, f"uses {name!r}, which the loop changes")
+            changes = "may change" if name in self.whole.suspected else "changes"
+            self.carried.setdefault(name, f"uses {name!r}, which the loop {changes}")
         for name in sorted(self.whole.reads - self.own_state):
             value = self._outer(name)
             if name in _STATE:

@@ -62,8 +62,13 @@ def remedy_for(reason: Reason) -> str:
         return "Draw the numbers in a line of their own, or make a generator in each iteration"
     if reason.text.startswith("uses the order"):
         return f"Convert the set to a list before the loop, for example with sorted({reason.variable})"
-    if "cannot be" in reason.text:
-        return f"Create {reason.variable!r} in the function that uses it"
+    if "cannot be checked" in reason.text:
+        return _REMEDIES[Cause.CHECK]
+    if "cannot be" in reason.text:  # A new widget, file or iterator would not have the state of this one.
+        return (
+            f"If the loop only needs a value of {reason.variable!r}, read that value before the loop. "
+            "If it needs a connection, open one in the function that uses it"
+        )
     if reason.text == f"changes {reason.variable!r}":  # The check has found that, and the text does not show it.
         return "If that change does not affect the results, as when a tokenizer or a model is used, add --independent"
     return f"If the iterations are independent, do the slow work in a line that does not use {reason.variable!r}"
@@ -137,7 +142,7 @@ def _remedy_at(line: int, reason: Reason) -> str:
         return remedy_for(reason)
     if reason.variable in GENERATORS:
         return f"The loop is inside {line.library_call}(). Give the models a random_state"
-    return f"The loop is inside {line.library_call}(). To run the loop in parallel anyway, set n_jobs"
+    return f"The loop is inside {line.library_call}()"
 
 
 def _cause(line: int, reason: Reason, loop: str = "it") -> str:

@@ -416,6 +416,11 @@ class ParallelRun:
         """Run an iteration again, and return to the notebook if the error that it has handled does not occur here."""
         __tracebackhide__ = True
         iteration = self.waiting[0]
+        if sys.gettrace() is not None:
+            self._run_again(returned, variables)
+            text = f"has caught {returned.handled} on a node, and a debugger or coverage prevents the check of that"
+            self._go_back(Reason(0, text, Cause.CHECK), has_begun=True, first=iteration)
+            return
         with handled_errors(until=returned.handled) as names:
             self._run_again(returned, variables)
         if returned.handled not in names:

@@ -31,12 +31,13 @@ def has_handler(code: CodeType) -> bool:
 def handled_errors(most_events: float = math.inf, until: str = "") -> Iterator[list[str]]:
     """Collect the names of the exceptions that reach a function of the user with a handler, in this thread.
 
+    The thread must have no trace function, because a debugger or a measurement of coverage would lose its own.
+
     Args:
         until: The name after which no further one is needed.
     """
     names: list[str] = []
     events = 0
-    previous = sys.gettrace()  # That of a debugger, or of a measurement of coverage.
 
     def trace(frame: FrameType, event: str, argument: Any) -> Any:
         nonlocal events
@@ -45,14 +46,17 @@ def handled_errors(most_events: float = math.inf, until: str = "") -> Iterator[l
         if is_error and not is_library(frame.f_globals.get("__name__", "builtins")) and has_handler(frame.f_code):
             names.append(argument[0].__name__)
         if events > most_events or (is_error and until in names[-1:]):
-            sys.settrace(previous)
+            stop()
             frame.f_trace = None
             return None
         return trace
+
+    def stop() -> None:
+        if sys.gettrace() is trace:  # `breakpoint()` may have replaced it.
+            sys.settrace(None)
 
     sys.settrace(trace)
     try:
         yield names
     finally:
-        if sys.gettrace() is trace:
-            sys.settrace(previous)
+        stop()

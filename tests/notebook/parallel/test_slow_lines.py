@@ -80,13 +80,11 @@ def test_a_brief_cell_says_nothing(said):
     assert said("a = load(1)") == ""
 
 
-def test_only_independent_statements_are_a_job_for_a_workflow(said):
-    text = said("a = load(1)\nn = 2\nb = load(n)\nc = load(a + b)")
+def test_statements_are_not_called_independent(said):
+    text = said("np.save('a', load(1))\nb = load(np.load('a.npy'))")
 
-    assert text.startswith("lines 2, 4 took 2.0 s of 3.0 s")
-    assert "%%mpreg_workflow" in text
-    for cell in ("a = load(1)\nn = a + 1\nb = load(n)", "a = []\na.append(load(1))\nb = load(a)"):
-        assert "independent" not in said(cell)
+    assert "took 1.0 s of 2.0 s in load()" in text
+    assert "independent" not in text
 
 
 def test_a_loop_with_too_few_items_is_not_called_unreachable(said):
@@ -102,6 +100,7 @@ def test_the_slow_line_is_named_with_its_reason(said):
         ("list(map(load, [1, 2]))", 1, "map() calls its function in order"),
         ("pd.Series([1, 2]).groupby([0, 1]).transform(load)", 1, "transform() calls its function in order"),
         (solving, 1, "workers=cluster.map to differential_evolution()"),
+        (solving, 1, "what they store in variables is lost"),
         ("load(load(1))", 0.11, "in load(), and has no loop"),
         ("load(load(1))", 0.09, "mostly waited"),
         ("load(load(1))", 1.49, "in load(), and has no loop"),
