@@ -59,7 +59,8 @@ def _frozen_globals(function: Any) -> list[tuple[Any, dict[str, Any]]]:
     found = []
     for compiled in list(dispatcher.overloads.values()):
         blocks = getattr(compiled.type_annotation, "blocks", {})  # Code from Numba's cache on disk has none.
-        values = [getattr(statement, "value", None) for block in blocks.values() for statement in block.body]
+        statements = [statement for block in blocks.values() for statement in block.body]
+        values: list[Any] = [getattr(statement, "value", None) for statement in statements]
         frozen = {each.name: each.value for each in values if type(each) is read_global and each.name in names}
         found.append((compiled.signature, frozen))
     return found

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from mpreg_lab import LocalCluster
+from mpreg_lab import LocalCluster, parallel_map
 from tests.cluster.ledger import until
 
 pytestmark = pytest.mark.slow
@@ -38,10 +38,10 @@ def test_an_idle_node_returns_what_its_calls_have_freed():
         os.kept_by_test = parts[-1]  # The end of the heap stays in use.
         return os.getpid()
 
-    with LocalCluster(1, processes=True) as cluster:
-        [pid] = cluster.map(work, [1])
+    with LocalCluster(1, processes=True):
+        [pid] = parallel_map(work, [1])
         before_mb = resident_mb(pid)
-        list(cluster.map(work, [8000]))
+        parallel_map(work, [8000])
 
         until(lambda: resident_mb(pid) < before_mb + 100)
 

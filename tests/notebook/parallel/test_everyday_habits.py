@@ -86,17 +86,17 @@ def test_the_files_of_a_function_that_joblib_caches_still_count(notebook):
 
 
 def test_a_trace_function_sees_an_iteration_that_the_notebook_repeats(notebook):
-    notebook.begin("def number(x):\n  try:\n    return int(x)\n  except ValueError:\n    return slow(0)")
+    notebook.begin("def read_digit(x):\n  try:\n    return int(x)\n  except ValueError:\n    return slow(0)")
     called = []
     previous = sys.gettrace()
 
     def trace(frame, _event, _argument):
-        if frame.f_code.co_name == "number":
+        if frame.f_code.co_name == "read_digit":
             called.append(frame.f_locals["x"])
 
     sys.settrace(trace)
     try:
-        notebook.run("%%mpreg_parallel --always\nout = [number(x) for x in 'a12']")
+        notebook.run("%%mpreg_parallel --always\nout = [read_digit(x) for x in 'a12']")
         after = sys.gettrace()
     finally:
         sys.settrace(previous)
