@@ -3,12 +3,11 @@
 import importlib
 import os
 import sys
-import time
 from pathlib import Path
 
 import pytest
 
-from mpreg_lab import LocalCluster, parallel_map
+from mpreg_lab import LocalCluster
 from tests.cluster.ledger import until
 
 pytestmark = pytest.mark.slow
@@ -33,15 +32,15 @@ def test_an_idle_node_returns_what_its_calls_have_freed():
         return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") >> 20
 
     def work(count):
-        time.sleep(2.5 if count > 1 else 0)  # The end of the earlier loop returns memory too.
         parts = [b"x" * (40_000 + n % 2) for n in range(count)]
         os.kept_by_test = parts[-1]  # The end of the heap stays in use.
         return os.getpid()
 
-    with LocalCluster(1, processes=True):
-        [pid] = parallel_map(work, [1])
+    # The run stays open, because discarding its results would return memory too.
+    with LocalCluster(1, processes=True) as cluster, cluster.open_run("open"):
+        pid = cluster.submit(work, 1).result()
         before_mb = resident_mb(pid)
-        parallel_map(work, [8000])
+        cluster.submit(work, 8000).result()
 
         until(lambda: resident_mb(pid) < before_mb + 100)
 
