@@ -134,7 +134,7 @@ class ParallelRun:
     def _costs(self) -> Costs:
         unread = self.reader.unread
         costs = self.meter.costs(unread, self._nodes.slots, self._nodes.processors)
-        return replace(costs, left=costs.left + len(self.waiting))
+        return replace(costs, left=costs.left + len(self.waiting), is_prepared=self._nodes.are_prepared)
 
     # --- until the nodes take over ---
 
