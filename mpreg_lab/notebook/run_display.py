@@ -215,7 +215,9 @@ class RunDisplay:
         self._replace(*start_rerun(self._run, False, step, False, None), f"Re-run from {line(step)}")
 
     def _rerun_failed(self) -> None:
-        self._replace(*start_rerun(self._run, True, None, False, None), "Re-run of the failed steps")
+        is_cancelled = self._run.record.status is RunStatus.CANCELLED
+        said = "Continued after the cancellation" if is_cancelled else "Re-run of the failed steps"
+        self._replace(*start_rerun(self._run, True, None, False, None), said)
 
     def _rerun_outdated(self) -> None:
         self._replace(*start_rerun(self._run, False, None, True, None), "Re-run of the outdated steps")

@@ -50,7 +50,7 @@ def test_a_batch_with_equal_errors_is_inspected_and_repaired(lab: Lab):
     expect(view.locator(".mpreg-steps tbody tr")).to_have_count(200)
     view.get_by_role("searchbox").fill("missing pages[24")
     expect(view.locator(".mpreg-steps .mpreg-link")).to_have_text(["pages[247] (i=247)"])
-    headings = ["", "Step", "Status", "Function", "Node", "Waited", "Ran", "Error"]
+    headings = ["", "Step", "Status", "Function", "Node", "Queued", "Ran", "Error"]
     expect(view.locator(".mpreg-steps th:visible")).to_have_text(headings)
 
     lab.run_cell(2)

@@ -61,6 +61,7 @@ def column(view: Locator, position: int) -> Locator:
 def visit_tabs(lab: Lab, output: Locator, name: str) -> None:
     """Open the details of a loop, and each tab. Results stays open."""
     output.get_by_role("button", name="Details", exact=True).click()
+    expect(output.get_by_role("tab", selected=True)).to_have_text("Results")
     for tab in ("Graph", "Timeline", "Latency", "Iterations", "Events", "Results"):
         expect(open_tab(output, tab)).not_to_contain_text(INTERNALS, use_inner_text=True)
         lab.screenshot(f"{name}_{tab.lower()}", output)
@@ -157,7 +158,7 @@ def sweep():
     visit_tabs(lab, output, "search")
     output.locator(".mpreg-loops button").first.click()
     expect(output.locator(".mpreg-stage-lines")).to_contain_text("found = score(depth)")
-    expect(output.get_by_role("tab", name="Graph")).to_have_attribute("aria-selected", "true")
+    expect(output.get_by_role("tab", name="Results")).to_have_attribute("aria-selected", "true")
     expect(open_tab(output, "Results")).to_contain_text("13332")
     lab.screenshot("loop_in_function", output)
 

@@ -9,7 +9,8 @@ import pytest
 from mpreg_lab.notebook.widgets.run_view import RunView
 from mpreg_lab.types import FunctionName, NodeName
 from mpreg_lab.view.drawing.bars import MOST_BARS, Window
-from mpreg_lab.view.drawing.charts import WHOLE, latency, timeline
+from mpreg_lab.view.drawing.charts import WHOLE, timeline
+from mpreg_lab.view.drawing.latency import latency
 from mpreg_lab.view.reports.state import Wanted, estimate
 from mpreg_lab.view.summaries.step_pages import StepQuery, step_page
 from mpreg_lab.view.summaries.step_states import MOST_LISTED
@@ -65,10 +66,11 @@ def test_a_queue_adds_nothing_to_the_time_of_the_slots():
     assert 0.9 * share.total_s < share.running_s <= share.total_s <= 6 * fan.now_s
 
 
-def test_an_outlier_keeps_its_dot():
+def test_an_outlier_keeps_its_bar():
     (function,) = latency(loop(5000)).functions
 
-    assert (function.count, function.p99_s, function.runs_s) == (5000, ITEM_S, (ITEM_S, 1.0))
+    assert (function.count, function.p99_s, function.max_s) == (5000, ITEM_S, 1.0)
+    assert [(bar.count, bar.failed) for bar in function.bars] == [(4999, 1), (1, 0)]
 
 
 def test_merged_bars_count_all_items_and_keep_slow_and_failed_ones_apart():
@@ -117,7 +119,7 @@ def test_steps_are_filtered_and_sorted():
         (StepQuery(descending=True, limit=2), [3009, 3008], 3010),
         (StepQuery(order="Ran", descending=True, limit=2), [SLOW, 0], 3010),
         (StepQuery(order="Memory", limit=2), [LARGE, 0], 3010),
-        (StepQuery(order="Waited", limit=3), [0, 250, 1], 3010),
+        (StepQuery(order="Queued", limit=3), [0, 250, 1], 3010),
         (StepQuery("keyerror PRICE"), [FAILED], 1),
         (StepQuery("done 123]", "Ran"), [1123, 2123, SLOW], 3),
         (StepQuery("queued 123]"), [], 0),
@@ -141,7 +143,8 @@ def test_no_tab_names_or_sends_all_items(monkeypatch: pytest.MonkeyPatch):
         assert len(json.dumps([view.scene, view.state, view.detail])) < 400_000, tab
         assert set(map(int, view.detail["plans"])) <= set(view.state["steps"]["row"]), tab
 
-    assert view.detail["slowest"][0] == {"row": SLOW, "name": "parse[123]", "value": "'<b>123'", "ran_s": 1.0}
+    slowest = {"row": SLOW, "name": "parse[123]", "value": "'<b>123'", "ran_s": 1.0, "node": "a", "failed": False}
+    assert view.detail["slowest"][0] == slowest
     assert view.detail["plans"]["40000"]["name"] == "parse[40000] ('<b>40000')"
     assert {(SLOW, "done", 1.0), (FAILED, "failed", round(ITEM_S, 6))} <= set(view.state["squares"]["0"])
 

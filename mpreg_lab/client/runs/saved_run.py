@@ -16,7 +16,7 @@ from mpreg_lab.errors import DebugError, MpregError, SavedRunError, UnknownStepE
 from mpreg_lab.protocol.messages import Message, RunDone, RunUpdate
 from mpreg_lab.support import files
 from mpreg_lab.support.public import public_dir
-from mpreg_lab.support.timed_output import is_in_nbval
+from mpreg_lab.support.timed_output import is_in_nbval, may_change_output
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.view.formats.style import line
@@ -226,9 +226,13 @@ class SavedRun:
         """Return a timeline with one lane per node, as a matplotlib Figure. It shows when steps waited and ran."""
         return _figures().timeline(self._drawn)
 
-    def latency(self) -> Any:
-        """Return a breakdown of the time of each step, and percentiles by function, as a matplotlib Figure."""
-        return _figures().latency(self._drawn)
+    def latency(self, *, by_node: bool = False) -> Any:
+        """Return a histogram of each function's run times, and where the time went, as a matplotlib Figure.
+
+        Args:
+            by_node: Whether each function has a row for each node. Otherwise, only those with a slow node have.
+        """
+        return _figures().latency(self._drawn, by_node=by_node)
 
     def compare(self, other: SavedRun) -> Comparison:
         """Compare this run with another one: steps that are slower or faster, added or removed, or have another status.
@@ -398,9 +402,10 @@ class SavedRun:
         results = visible_results(record, self.shown_results(), has_output=self._has_output)
         if self.plain:
             return {"text/plain": run_text(record, results)}
+        is_timed = may_change_output(record.duration_s or 0.0)
         with DRAWING:
             # nbval may compare it with the output of a release that had no charts.
-            html = run_html(record, results, is_folded=self._is_folded, has_charts=not is_in_nbval())
+            html = run_html(record, results, is_folded=self._is_folded, has_charts=not is_in_nbval(), is_timed=is_timed)
         return {"text/plain": repr(self), "text/html": html}
 
     def _call_of(self, name: str | None, function: Callable[..., Any] | None) -> StepCall:

@@ -24,6 +24,7 @@ class LoopDetails:
         self._record = self._read()
         self._due_s = 0.0
         self.view = RunView(self._record, self._record.results, stack=self._stack, items=self._results_page)
+        self.view.first_tab = "Results"  # The graph of a loop is one box.
 
     def _read(self) -> IterationsRecord:
         return IterationsRecord(self.log, runtime.time() - self.log.began_at)

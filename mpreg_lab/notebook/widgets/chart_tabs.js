@@ -1,12 +1,12 @@
 // @ts-check
-// The tabs with charts over time: the timeline of a run and the latencies of its functions.
+// The tab Timeline, and the parts that all charts over time share.
 // Positions are percentages of the axis, so nothing is drawn again when the width changes.
 
-import { createButton, createTable, element, statusMark, svgElement } from "./dom.js";
-import { capitalized, formatDuration } from "./text.js";
+import { createButton, element, statusMark, svgElement } from "./dom.js";
+import { formatDuration } from "./text.js";
 
-/** @import { Bar, FaultBand, FunctionLatency, Lane, LoadLayer, Outage, Span, Tick } from "./run_messages.d.ts" */
-/** @import { Latency, Timeline } from "./run_messages.d.ts" */
+/** @import { Bar, FaultBand, Lane, LoadLayer, Outage, Span, Tick } from "./run_messages.d.ts" */
+/** @import { Timeline } from "./run_messages.d.ts" */
 /** @import { RunView } from "./run_view.js" */
 
 const BAR_ROW_HEIGHT = 22;
@@ -19,14 +19,6 @@ const SHORTEST_WINDOW_S = 1e-5;
 const DRAG_PX = 5;
 const SPAN_LAYERS = { waiting: 0, travelling: 1, running: 2 };
 const MARKED = ["failed", "retrying", "cancelled"];
-/** @type {Record<string, string>} */
-const PHASES = {
-  queued: "The step was ready and a slot was free, but it had not begun: imports, a limit or a delay",
-  "in transit": "Its call or its result was being sent",
-  computing: "The function used a processor",
-  waiting: "The function had begun, and waited for a service, a file, a lock or a free processor",
-  running: "The function ran, and its processor time is not known",
-};
 
 /**
  * @param {number} part
@@ -58,12 +50,12 @@ function createAxis(ticks, end_s) {
  * @param {string} symbolClass
  * @param {string} style
  */
-function legendItem(text, symbolClass, style = "") {
+export function legendItem(text, symbolClass, style = "") {
   return element("span", {}, element("i", { class: symbolClass, style }), text);
 }
 
 /** @param {string} name */
-function laneName(name) {
+export function laneName(name) {
   return element("div", { class: "mpreg-lane-name", title: name }, name);
 }
 
@@ -407,133 +399,4 @@ export class TimelineTab {
       hasBars && timeline.critical.length ? legendItem("critical path", "mpreg-key-critical") : null,
     );
   }
-}
-
-export class LatencyTab {
-  /** @param {RunView} run */
-  constructor(run) {
-    this.run = run;
-    this.element = element("div", { class: "mpreg-page" });
-    /** @type {Latency | null | undefined} */
-    this.shown = undefined;
-  }
-
-  update() {
-    const { latency } = this.run.detail;
-    if (this.shown === latency) return;
-    this.shown = latency;
-    const longest = Math.max(0, ...(latency?.bars ?? []).map(({ name }) => name.length));
-    this.element.style.setProperty("--longest-name", `${7 * longest + 12}px`);
-    if (!latency) this.element.replaceChildren(this.run.createPending());
-    else if (latency.functions.length)
-      this.element.replaceChildren(this.createCalls(latency), ...createShares(latency), ...this.createSlowest());
-    else this.element.replaceChildren(element("p", { class: "mpreg-muted" }, "No step has run yet."));
-  }
-
-  createSlowest() {
-    const rows = this.run.detail.slowest.map(({ row, name, value, ran_s }) =>
-      element(
-        "tr",
-        {},
-        element("td", { class: "mpreg-name" }, this.run.createStepLink(row, name)),
-        element("td", { class: "mpreg-number" }, formatDuration(ran_s)),
-        element("td", { title: value }, value),
-      ),
-    );
-    if (!rows.length) return [];
-    return [
-      element("div", { class: "mpreg-head mpreg-section" }, element("b", {}, `Slowest ${this.run.scene.noun}s`)),
-      createTable("mpreg-slowest", [capitalized(this.run.scene.noun), "Ran", "Value"], [false, true, false], rows),
-    ];
-  }
-
-  /** @param {Latency} latency */
-  createCalls({ functions, ticks, numbers }) {
-    const max_s = Math.max(...functions.map((latency) => latency.max_s));
-    const { lines, labels } = createAxis(ticks, max_s);
-    const columns = Object.entries(numbers);
-    /** @param {(heading: string, texts: string[]) => string} read */
-    const createNumbers = (read) =>
-      element(
-        "div",
-        { class: "mpreg-numbers" },
-        ...columns.map(([heading, texts]) =>
-          element("span", { class: "mpreg-number", "data-column": heading }, read(heading, texts)),
-        ),
-      );
-    const headings = createNumbers((heading) => heading);
-    const rows = functions.map((latency, row) =>
-      this.createCallRow(
-        latency,
-        max_s,
-        createNumbers((_, texts) => texts[row]),
-      ),
-    );
-    return element(
-      "div",
-      { class: "mpreg-chart mpreg-with-numbers" },
-      element("div", { class: "mpreg-lane mpreg-latency mpreg-muted" }, element("div"), element("div"), headings),
-      element("div", { class: "mpreg-rows" }, lines, ...rows),
-      labels,
-    );
-  }
-
-  /**
-   * @param {FunctionLatency} latency
-   * @param {number} max_s
-   * @param {HTMLElement} numbers
-   */
-  createCallRow(latency, max_s, numbers) {
-    const { colour } = this.run.coloursOf(latency.function);
-    /** @param {number} at_s */
-    const left = (at_s) => `left:${percent(at_s, max_s)}`;
-    const track = element(
-      "div",
-      { class: "mpreg-track", style: `--mpreg-colour:${colour}` },
-      element("i", {
-        class: "mpreg-stem",
-        style: `width:${percent(latency.max_s, max_s)}`,
-      }),
-      ...latency.runs_s.map((run_s) => element("i", { class: "mpreg-dot", style: left(run_s) })),
-      latency.p50_s !== null ? element("i", { class: "mpreg-median", style: left(latency.p50_s) }) : null,
-    );
-    return element("div", { class: "mpreg-lane mpreg-latency" }, laneName(latency.function), track, numbers);
-  }
-}
-
-/**
- * How the time of each function divides into phases.
- *
- * @param {Latency} latency
- */
-function createShares({ bars, phases }) {
-  /** @param {string} phase */
-  const classOf = (phase) => `mpreg-share-${phase.replace(" ", "-")}`;
-  const max_s = Math.max(...bars.map((bar) => bar.total_s));
-  const rows = bars.map(({ name, parts, text }) => {
-    const pieces = Object.entries(parts).map(([phase, phase_s]) =>
-      element("i", {
-        class: classOf(phase),
-        style: `width:${percent(phase_s, max_s)}`,
-        title: `${phase}: ${formatDuration(phase_s)}`,
-      }),
-    );
-    return element(
-      "div",
-      { class: "mpreg-lane mpreg-latency" },
-      laneName(name),
-      element("div", { class: "mpreg-track mpreg-stack" }, ...pieces),
-      element("span", { class: "mpreg-share-text" }, text),
-    );
-  });
-  const legend = phases.map((phase) => Object.assign(legendItem(phase, classOf(phase)), { title: PHASES[phase] }));
-  return [
-    element(
-      "div",
-      { class: "mpreg-head mpreg-section" },
-      element("b", {}, "Where the time went"),
-      element("div", { class: "mpreg-legend" }, ...legend),
-    ),
-    element("div", { class: "mpreg-chart mpreg-with-numbers" }, ...rows),
-  ];
 }

@@ -3,7 +3,8 @@
 
 const SVG = "http://www.w3.org/2000/svg";
 // A name in a reason. Other backticks are text of the user, as in the name of a file. Also in view/reports/html.py.
-const NAME = /(?<=^|[;:] |[`)], |argument )`([^`]+)`(?= changed| (?:was|is|are|may|cannot|discards) | \(\d|, `| and \d)/m;
+const NAME =
+  /(?<=^|[;:] |[`)], |argument )`([^`]+)`(?= changed| (?:was|is|are|may|cannot|discards) | \(\d|, `| and \d)/m;
 
 /**
  * Attributes by name; functions are event listeners. An attribute that is null, undefined or false is left out.

@@ -2,6 +2,7 @@
 // The tab with the dependency graph. Python computes where everything is; this draws it, and marks what is pointed at.
 
 import { arrowHeads, createButton, element, onActivationKey, setText, statusMark, svgElement } from "./dom.js";
+import { createFoot } from "./fan_out_foot.js";
 import { edgesAlong, linksOf, nextBox, related, scrollInto } from "./graph_geometry.js";
 import { boxStatus, longest, SUCCEEDED } from "./steps.js";
 import { countsText, failureText, formatClock, formatDuration } from "./text.js";
@@ -34,6 +35,19 @@ const DIRECTIONS = /** @type {const} */ ({
   ArrowDown: [0, 1],
 });
 
+const FEW_BOXES = 40; // PAGE_BOXES in view/drawing/graph.py.
+const LEAST_SCALE = 0.6;
+const PAGE_STEP_PX = 20; // A scroll bar that comes or goes should seldom move the boxes.
+
+/**
+ * The width that the boxes of a graph can use in a view.
+ *
+ * @param {number} viewWidth
+ */
+export function pageWidth(viewWidth) {
+  return Math.floor((viewWidth - 2 * MARGIN - 2) / PAGE_STEP_PX) * PAGE_STEP_PX;
+}
+
 export class GraphTab {
   /**
    * @param {RunView} run
@@ -57,7 +71,7 @@ export class GraphTab {
     this.highlighted = null;
     /** @type {number | null} */
     this.openedBox = null;
-    this.longest_s = TIMED_FROM_S; // Of the steps that have boxes of their own.
+    this.longest_s = TIMED_FROM_S; // Of the fan-outs, and of the steps that have boxes of their own.
     this.failureKey = "";
     /** @type {Set<number>} The steps whose results of an earlier run are outdated. */
     this.outdated = new Set();
@@ -144,10 +158,11 @@ export class GraphTab {
       class: "mpreg-node-mark",
       transform: `translate(${x + 9} ${middle - 8})`,
     });
-    const clock = svgElement("text", { class: "mpreg-clock", x: x + width, y: y - 5 });
+    const clock = svgElement("text", { class: "mpreg-clock", x: x + width, y: y - 4 });
     const progress = svgElement("rect", { class: "mpreg-share", x: x + 8, y: y + height - 5, width: 0, height: 3 });
     const title = svgElement("title");
     const squares = tiles ? this.createTiles(node.count, tiles) : [];
+    const foot = tiles ? createFoot(node, tiles) : null;
     const unfold = () => this.run.toggleFold(index);
     const canUnfold = this.scene.folds.some((fold) => fold.closed && fold.steps[0] === node.steps[0]);
     const group = svgElement(
@@ -164,6 +179,7 @@ export class GraphTab {
       mark,
       ...lines.map(createLine),
       ...squares.map((square) => square.element),
+      foot?.element,
       canUnfold ? foldSign("M-4 0H4M0 -4V4", x + width - 14, y + 13, "Show these steps", unfold) : null,
       tiles ? null : progress,
       clock,
@@ -175,6 +191,7 @@ export class GraphTab {
       progress,
       title,
       squares,
+      foot,
       canUnfold,
       look: "",
       status: /** @type {StepStatus | null} */ (null),
@@ -432,7 +449,12 @@ export class GraphTab {
     const whole = Math.min(width, MAX_HEIGHT / this.height);
     if (whole >= SMALL_SCALE) return whole;
     const tall = TALL_HEIGHT / this.height;
-    return Math.max(0.6, tall >= SMALL_SCALE ? Math.min(width, tall, TALL_SCALE) : width);
+    // A small graph is never clipped by a narrow window. A large one would be unreadable, so it is scrolled.
+    const least = this.boxes.length <= FEW_BOXES ? (this.run.width - 2) / this.width : LEAST_SCALE;
+    return Math.max(
+      Math.min(LEAST_SCALE, least > 0 ? least : LEAST_SCALE),
+      tall >= SMALL_SCALE ? Math.min(width, tall, TALL_SCALE) : width,
+    );
   }
 
   fitAll() {
@@ -510,7 +532,8 @@ export class GraphTab {
 
   update() {
     const alone = this.scene.nodes.flatMap((node) => (node.tiles ? [] : node.steps));
-    this.longest_s = longest(this.run.state.steps.ran_s, alone, TIMED_FROM_S);
+    const fanOuts_s = Object.values(this.run.detail.fan_outs).map(({ took_s }) => took_s);
+    this.longest_s = longest(this.run.state.steps.ran_s, alone, Math.max(TIMED_FROM_S, ...fanOuts_s));
     this.outdated = new Set(this.run.state.outdated);
     this.warned = new Set(this.run.state.warned);
     this.scene.nodes.forEach((node, i) => {
@@ -536,10 +559,13 @@ export class GraphTab {
     const status = boxStatus(this.scene, state, index);
     const counts = node.tiles && new Map(Object.entries(state.members[index] ?? {}));
     if (counts) this.updateTiles(index);
+    const fanOut = counts ? this.run.detail.fan_outs[node.steps[0]] : undefined;
+    box.foot?.show(fanOut);
     const progress = counts ? null : state.progress[node.steps[0]];
     const look = this.lookOf(status, counts ? box.squares.map(({ step }) => step) : node.steps);
     const hasWarned = this.warned.has(node.steps[0]);
-    const facts = [counts ? countsText(counts) : look, progress?.text, hasWarned ? "has warned" : ""];
+    const retried = fanOut?.retried ? fanOut.each : "";
+    const facts = [counts ? countsText(counts) : look, progress?.text, retried, hasWarned ? "has warned" : ""];
     const text = `${node.name}: ${facts.filter(Boolean).join(", ")}`;
     const shade = counts ? 0 : (ran_s[node.steps[0]] ?? 0) / this.longest_s;
     const key = `${look} ${text} ${progress?.share} ${shade.toFixed(2)}`;

@@ -3,9 +3,10 @@
 // view/drawing/graph.py, `state` and `detail`, see view/reports/state.py), and this draws it. What the user does is sent to Python in
 // custom messages.
 
-import { LatencyTab, percent, TimelineTab } from "./chart_tabs.js";
+import { percent, TimelineTab } from "./chart_tabs.js";
 import { createButton, element, setText, statusMark, withCode } from "./dom.js";
-import { GraphTab } from "./graph_tab.js";
+import { GraphTab, pageWidth } from "./graph_tab.js";
+import { LatencyTab } from "./latency_tab.js";
 import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
 import { LastResult } from "./results.js";
 import { ResultsTab } from "./results_tab.js";
@@ -28,6 +29,7 @@ import { capitalized, formatClock, formatTimeLeft } from "./text.js";
  * @property {Encoded} state A RunState.
  * @property {Encoded} detail A RunDetail.
  * @property {string[]} actions
+ * @property {keyof typeof TABS} [first_tab]
  * @property {boolean} folds_when_done
  * @property {{ count?: number, text?: string, outdated?: boolean }} reruns
  */
@@ -64,6 +66,7 @@ const TABS = {
 const TAB_NAMES = /** @type {(keyof typeof TABS)[]} */ (Object.keys(TABS));
 
 const CLOCK_INTERVAL_MS = 200;
+const RESIZE_DELAY_MS = 200;
 const ANSWER_TIMEOUT_MS = 4000;
 const NO_ANSWER =
   "The kernel has not answered yet. It may be busy; if it was restarted, this run is lost: run the cell again.";
@@ -132,6 +135,7 @@ export class RunView {
     this.width = 0;
     this.frame = 0;
     this.timer = 0;
+    this.resizeTimer = 0;
     this.isDisconnected = false;
     this.disconnectedText = DISCONNECTED;
     /** @type {Map<number, { onAnswer: (answer: Answer) => void, timeout: number }>} */
@@ -144,10 +148,17 @@ export class RunView {
     this.statusMark = element("span", { class: "mpreg-head-mark" });
     this.headline = element("span", { class: "mpreg-headline", role: "status" });
     this.clock = element("span", { class: "mpreg-elapsed" });
+    this.incidents = element("span", { class: "mpreg-incidents", hidden: true });
     this.timeLeft = element("span", { class: "mpreg-time-left" });
     this.rerunNote = element("span", { class: "mpreg-time-left", hidden: true });
     this.outdatedButton = createButton("mpreg-button mpreg-small-button", "Re-run outdated", () =>
-      this.rerunOutdated(),
+      this.rerun("rerun_outdated", this.outdatedButton),
+    );
+    this.continueButton = createButton(
+      "mpreg-button mpreg-small-button",
+      "Continue",
+      () => this.rerun("rerun_failed", this.continueButton),
+      { title: "Run the steps that have no result; the others are reused" },
     );
     this.cancelButton = createButton("mpreg-button mpreg-cancel", "Cancel", () => this.cancel());
     this.kernelNote = element("div", { class: "mpreg-kernel-note", role: "status", hidden: true });
@@ -195,8 +206,10 @@ export class RunView {
         this.headline,
         this.clock,
         this.timeLeft,
+        this.incidents,
         this.rerunNote,
         this.outdatedButton,
+        this.continueButton,
         this.cancelButton,
         this.foldButton,
       ),
@@ -234,6 +247,8 @@ export class RunView {
     this.resizeObserver = new ResizeObserver(([entry]) => this.resize(entry.contentRect.width));
     this.resizeObserver.observe(this.main);
     this.selectTab("Graph");
+    const firstTab = model.get("first_tab") ?? "Graph";
+    if (firstTab !== "Graph") this.selectTab(firstTab);
     this.resize(this.main.clientWidth);
     this.update();
   }
@@ -245,6 +260,7 @@ export class RunView {
     for (const { timeout } of this.questions.values()) clearTimeout(timeout);
     cancelAnimationFrame(this.frame);
     clearInterval(this.timer);
+    clearTimeout(this.resizeTimer);
     this.resizeObserver.disconnect();
     this.stopFollowingTheme();
     this.savedOutputs.show();
@@ -304,20 +320,26 @@ export class RunView {
   updateRerun() {
     const { count = 0, text = "", outdated = false } = this.model.get("reruns");
     this.outdatedButton.hidden = !outdated || this.state.status === "running";
+    this.continueButton.hidden = this.state.status !== "cancelled" || !this.actions.includes("rerun_failed");
     if (this.runCount === count) return;
     this.runCount = count;
     this.panel.forgetAnswers();
     this.rerunNote.hidden = !text;
     setText(this.rerunNote, text);
-    this.outdatedButton.disabled = false;
+    this.outdatedButton.disabled = this.continueButton.disabled = false;
     this.resetCancelButton();
   }
 
-  rerunOutdated() {
-    this.outdatedButton.disabled = true;
-    this.ask("rerun_outdated", 0, ({ error }) => {
+  /**
+   * @param {Rerun} kind
+   * @param {HTMLButtonElement} button
+   */
+  rerun(kind, button) {
+    button.disabled = true;
+    this.ask(kind, 0, ({ error }) => {
       if (!error) return;
-      this.outdatedButton.disabled = false;
+      button.disabled = false;
+      this.rerunNote.hidden = false;
       setText(this.rerunNote, error);
     });
   }
@@ -336,6 +358,8 @@ export class RunView {
     setText(this.partial, partial);
     this.partial.hidden = !partial;
     setText(this.headline, headline);
+    setText(this.incidents, this.state.incidents);
+    this.incidents.hidden = !this.state.incidents;
     if (this.reasonsText !== this.detail.reasons) this.reasons.replaceChildren(withCode(this.detail.reasons));
     this.reasonsText = this.detail.reasons;
     this.reasons.hidden = !this.reasonsText;
@@ -458,6 +482,13 @@ export class RunView {
     if (!width || width === this.width) return;
     this.width = width;
     if (this.graph.scale === null) this.graph.fitWidth();
+    clearTimeout(this.resizeTimer);
+    this.resizeTimer = setTimeout(() => {
+      // Python lays out the graph for this width. Without a kernel, the graph is only scaled.
+      try {
+        sendMessage(this.model, { kind: "width", px: pageWidth(width) });
+      } catch {}
+    }, RESIZE_DELAY_MS);
   }
 
   // --- folding: Python computes the new graph ---
@@ -557,6 +588,9 @@ export class RunView {
     this.panel.update();
     this.graph.resize();
     this.graph.showOpened();
+    // A tab that was drawn again meanwhile has a new control with the same key.
+    const key = this.focusBefore?.isConnected ? null : this.focusBefore?.getAttribute("data-key");
+    if (key) this.focusBefore = this.tab.element.querySelector(`[data-key="${CSS.escape(key)}"]`);
     if (this.focusBefore instanceof HTMLElement || this.focusBefore instanceof SVGElement) {
       this.focusBefore.focus({ preventScroll: true });
     }

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 import traitlets
 
-from mpreg_lab.view.drawing.graph import LIVE_STATES, Drawing, is_too_wide, page_scene, picture
+from mpreg_lab.view.drawing.graph import LIVE_STATES, PAGE_BOXES, WIDE_PX, Drawing, is_too_wide, page_scene, picture
 from mpreg_lab.view.drawing.legend import LOOKS, outdated_results
 from mpreg_lab.view.formats.style import counted, line, view_css
 from mpreg_lab.view.formats.tracebacks import trace_parts
@@ -36,6 +36,7 @@ _SMALL_STEPS = 100
 _ALL_DETAILS_S = 0.01
 """If a run took this long per step, computing all details at its end adds little. They then need no kernel."""
 _DETAIL_EVERY_S = 0.5
+_NARROWEST_PX, _WIDEST_PX = 200, 1200
 _REST = 50
 """Work that reads all rows is repeated after this multiple of its processor time."""
 
@@ -89,11 +90,11 @@ class RunView(View):
 
     _esm = script("run_view.js")
     # Text, because anywidget keeps every widget whose style is a file.
-    _css = (
-        source("run_view.css")
-        + source("results_tab.css")
-        + view_css(".mpreg-run", {state: LOOKS[state].colours for state in LIVE_STATES})
-    )
+    _css = "".join(map(source, ("run_view.css", "results_tab.css", "latency_tab.css", "fan_out_foot.css")))
+    _css += view_css(".mpreg-run", {state: LOOKS[state].colours for state in LIVE_STATES})
+
+    _last_page_px = WIDE_PX
+    """The width that a page has reported last. The next view begins with it, so that its graph need not move."""
 
     scene = traitlets.Dict().tag(sync=True, to_json=_as_text)
     """A Picture: the layout of the graph. Set when the steps are known, and when fan-outs are collapsed or expanded."""
@@ -105,6 +106,8 @@ class RunView(View):
     """A RunDetail."""
     actions = traitlets.List(traitlets.Unicode()).tag(sync=True)
     """The requests that Python can answer, such as `cancel` and `fetch`. The page shows buttons for them."""
+    first_tab = traitlets.Unicode("Graph").tag(sync=True)
+    """The tab that a new page shows."""
     folds_when_done = traitlets.Bool().tag(sync=True)
     reruns = traitlets.Dict().tag(sync=True)
     """The number of re-runs from this view, `count`, and a note about the last one, `text`.
@@ -147,6 +150,7 @@ class RunView(View):
         self._broken = False
         self._is_closed = False
         self._drawn: Drawing | None = None
+        self._page_px = RunView._last_page_px
         self._has_grown = False
         self._chosen: dict[str, bool] = {}
         """Whether the folds that the user has collapsed or expanded are closed."""
@@ -246,13 +250,27 @@ class RunView(View):
             # The last choice comes last, because it has priority.
             earlier = {name: was_closed for name, was_closed in self._chosen.items() if name not in names}
             self._chosen = earlier | dict.fromkeys(names, closed)
-            self._drawn = None
-            # As in `update`.
-            with self.hold_sync():
-                self._place()
-                if self._count > MOST_LISTED:
-                    self._show_details()  # Its plans name their boxes.
-                self._show_state()
+            self._place_again()
+
+    def fit(self, page_px: float) -> None:
+        """Lay out the graph for a page of this width."""
+        with self._lock:
+            has_changed = page_px != self._page_px
+            RunView._last_page_px = self._page_px = page_px
+            # The layout of one box, or of very many, hardly depends on the page.
+            if has_changed and not self._is_closed and self._drawn and 1 < len(self._drawn.nodes) <= PAGE_BOXES:
+                headline = self.state["headline"]  # It may say what the cell does before its run begins.
+                with self.hold_sync():
+                    self._place_again()
+                    self.state = {**self.state, "headline": headline}
+
+    def _place_again(self) -> None:
+        self._drawn = None
+        # As in `update`.
+        with self.hold_sync():
+            self._place()
+            self._show_details()  # They have the facts of the boxes.
+            self._show_state()
 
     def look(self, view: str, wanted: Wanted) -> None:
         """Send the details that a view of this widget shows, now and whenever they change."""
@@ -263,7 +281,8 @@ class RunView(View):
                 return
             self._refresh()
             has_all = len(self._record.table) <= _SMALL_STEPS or (self._has_all_details and not wanted.steps)
-            if has_all and not self._withholds_values and wanted.window == before.window:
+            is_same_part = wanted.window == before.window and wanted.calls == before.calls
+            if has_all and not self._withholds_values and is_same_part:
                 return
             if not self._is_placed:
                 self._place()
@@ -280,11 +299,13 @@ class RunView(View):
                 self._cancel()
             case {"kind": "fold", "names": list(names), "closed": bool(closed)}:
                 self.fold({name for name in names if isinstance(name, str)}, closed=closed)
+            case {"kind": "width", "px": int(px)}:
+                self.fit(float(min(max(px, _NARROWEST_PX), _WIDEST_PX)))
             case {"kind": "time"} if self.state:
                 with self._lock, self.hold_sync():
                     self._show_state()
             case {"kind": "look", "view": str(view), "parts": list(parts), "steps": list(steps)}:
-                given = {name: content[name] for name in ("listed", "window", "query") if name in content}
+                given = {name: content[name] for name in ("listed", "window", "query", "calls") if name in content}
                 given |= {"parts": parts, "steps": [step for step in steps if type(step) is int]}
                 with contextlib.suppress(msgspec.ValidationError):
                     self.look(view, msgspec.convert(given, Wanted))
@@ -369,7 +390,7 @@ class RunView(View):
         record = self._record
         self._count, self._groups = len(record.table), (record.other_groups, record.items)
         self._broken = has_surrogates("".join(_names(record)))
-        self._drawn = page_scene(record, self._chosen, self._drawn)
+        self._drawn = page_scene(record, self._chosen, self._drawn, self._page_px)
         workflow = self._workflow() if self._count <= _SMALL_STEPS and not self._withholds_values else None
         self.scene = self._sendable(picture(record, workflow, self._drawn))
         self._folded = {i: box.steps for i, box in enumerate(self._drawn.nodes) if box.tiles}
@@ -414,6 +435,7 @@ class RunView(View):
                 wanted.listed | view.listed,
                 view.window if "Timeline" in view.parts else wanted.window,
                 view.query if "Steps" in view.parts else wanted.query,
+                view.calls if "Latency" in view.parts else wanted.calls,
             )
         # A user who looks at a chart accepts more load.
         with self._detailing.working(_DETAIL_EVERY_S, _REST / 2 if wanted.parts else _REST):

@@ -220,7 +220,7 @@ export class StepPanel {
     /** @type {[string, number | null, string, number | null][]} */
     const rows = [
       ["Queued", ready_s[step], "", null],
-      ["Sent", sent_s[step], "waited", queued_s[step]],
+      ["Sent", sent_s[step], "queued for", queued_s[step]],
       ["Started", started_s[step], "in transit", travel_s[step]],
       ["Finished", ended_s[step], "ran", ran_s[step]],
     ];

@@ -28,7 +28,7 @@ const STEP_COLUMNS = [
   { name: "Node", kind: "", text: (run, step) => run.state.steps.node[step] ?? "" },
   { name: "Resources", kind: "", text: (run, step) => run.index.plans[step].resources.join(", ") },
   { name: "Attempts", kind: "mpreg-number", text: (run, step) => attemptsText(run.state.steps.attempts[step]) },
-  { name: "Waited", kind: "mpreg-number", text: (run, step) => formatKnownDuration(run.state.steps.queued_s[step]) },
+  { name: "Queued", kind: "mpreg-number", text: (run, step) => formatKnownDuration(run.state.steps.queued_s[step]) },
   { name: "Ran", kind: "mpreg-number", text: ranText },
   {
     name: "Memory",
@@ -47,7 +47,7 @@ const STEP_COLUMNS = [
 const SORT_VALUES = {
   Step: (_, step) => step,
   Attempts: (run, step) => run.state.steps.attempts[step],
-  Waited: (run, step) => run.state.steps.queued_s[step],
+  Queued: (run, step) => run.state.steps.queued_s[step],
   Ran: (run, step) => (run.state.steps.status[step] === "running" ? run.elapsed_s(step) : run.state.steps.ran_s[step]),
   Memory: (run, step) => run.detail.steps[step]?.memory_bytes,
 };

@@ -1,22 +1,19 @@
-"""The timeline and the latencies of a run, as data and as SVG: when steps waited and ran on each node, and faults."""
+"""The timeline of a run, as data and as SVG: when steps waited and ran on each node, and faults."""
 
 from __future__ import annotations
 
 import math
 import re
-from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from html import escape
 from itertools import groupby
-from statistics import quantiles
 from typing import Any, Literal
 
 import msgspec
 
-from mpreg_lab.types import FunctionName, NodeName, StepName
+from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.view.formats.style import MARK_PATH, PALETTE, duration, function_colours, line, shorten, text_width
-from mpreg_lab.view.summaries.slot_times import Share, shares
-from mpreg_lab.view.summaries.stretches import has_dependencies, slowest, stretches, value_counts
+from mpreg_lab.view.summaries.stretches import has_dependencies, slowest, value_counts
 from mpreg_lab.workflow.record import (
     Attempt,
     FaultKind,
@@ -168,14 +165,15 @@ def ticks(end_s: float) -> tuple[Tick, ...]:
     steps_s = (power, 2 * power, 5 * power, 10 * power) if end_s <= 60 else (*_LONG_TICKS_S, end_s)
     step_s = next(s for s in steps_s if s * _TICKS >= end_s * 0.999)
     count = math.floor(end_s / step_s * 1.000001)
-    return Tick(0.0, "0"), *(Tick(i * step_s, _round_duration(i * step_s)) for i in range(1, count + 1))
+    return Tick(0.0, "0"), *(Tick(i * step_s, round_duration(i * step_s)) for i in range(1, count + 1))
 
 
 _TICKS = 6
 _LONG_TICKS_S = (10.0, 20.0, 30.0, 60.0, 120.0, 300.0, 600.0, 1200.0, 1800.0, 3600.0, 7200.0, 21600.0, 86400.0)
 
 
-def _round_duration(seconds: float) -> str:
+def round_duration(seconds: float) -> str:
+    """Format a duration without needless zeros: `1.5 s`, `2 min`."""
     return re.sub(r"\.?0+(?= )", "", text) if "." in (text := duration(seconds)) else text.removesuffix(" 0 s")
 
 
@@ -353,102 +351,6 @@ def _with_ends(faults: tuple[FaultNote, ...], end_s: float) -> Iterable[tuple[Fa
         yield fault, min(next(later, end_s), end_s)
 
 
-class FunctionLatency(msgspec.Struct, frozen=True):
-    """The run times of one function in seconds. Only the last attempt of each ended step counts.
-
-    Attributes:
-        p50_s, p90_s, p99_s: None if there are too few calls for this percentile.
-        runs_s: The run times, sorted. Of many, only those whose dots would not cover each other.
-    """
-
-    function: FunctionName
-    count: int
-    p50_s: float | None
-    p90_s: float | None
-    p99_s: float | None
-    max_s: float
-    runs_s: tuple[float, ...]
-
-
-class TimeBar(msgspec.Struct, frozen=True):
-    """A bar of "Where the time went".
-
-    Attributes:
-        parts: The seconds of each phase that is large enough to be seen.
-        text: The total, and the percentages of the two largest phases.
-    """
-
-    name: str
-    total_s: float
-    parts: dict[str, float]
-    text: str
-
-
-class Latency(msgspec.Struct, frozen=True):
-    """The latencies of a run. Functions are in the order of the workflow."""
-
-    functions: tuple[FunctionLatency, ...]
-    by_function: tuple[Share, ...]
-    ticks: tuple[Tick, ...]
-    """From 0 to the slowest call."""
-    numbers: dict[str, list[str]]
-    """The columns beside the chart, by their headings. Each has a text for each function."""
-    bars: tuple[TimeBar, ...]
-    phases: tuple[str, ...]
-    """Those that the bars have, for the legend."""
-
-
-def latency(record: RunRecord) -> Latency:
-    """Return the latencies of all steps that have run and ended."""
-    calls: dict[FunctionName, list[float]] = {}
-    for stretch in stretches(record.table):
-        if stretch.has_run:
-            calls.setdefault(stretch.function, []).extend(stretch.ran_s)
-    functions = tuple([_function(name, runs) for name, runs in calls.items()])
-    by_function = shares(record)
-    bars = tuple(map(_time_bar, by_function))
-    phases = tuple([phase for phase in _PHASES if any(phase in bar.parts for bar in bars)])
-    axis = ticks(max((f.max_s for f in functions), default=0.0))
-    return Latency(functions, by_function, axis, _numbers(functions), bars, phases)
-
-
-def _numbers(functions: Sequence[FunctionLatency]) -> dict[str, list[str]]:
-    if all(f.count == 1 for f in functions):
-        return {"time": [duration(f.max_s) for f in functions]}
-    columns = {"calls": [f"{f.count:,}" for f in functions]}
-    for heading in ("p50", "p90", "p99", "max"):
-        times_s = [getattr(f, f"{heading}_s") for f in functions]
-        columns[heading] = ["" if time_s is None else duration(time_s) for time_s in times_s]
-    return {heading: texts for heading, texts in columns.items() if any(texts)}
-
-
-def _time_bar(share: Share) -> TimeBar:
-    total_s = share.total_s
-    parts = {phase: part_s for phase, part_s in share.phases.items() if part_s > _LEAST_SHARE * total_s}
-    largest = sorted(parts, key=parts.__getitem__, reverse=True)[:2]
-    texts = [f"{parts[phase] / total_s:.0%} {phase}" for phase in largest]
-    return TimeBar(share.name, total_s, parts, ", ".join([duration(total_s), *texts]))
-
-
-_LEAST_SHARE = 0.005
-"""A smaller phase would read as 0%."""
-_FEWEST_CALLS = {50: 3, 90: 10, 99: 100}
-"""With fewer calls, a percentile says no more than the maximum."""
-_DOTS = 100
-
-
-def _function(name: FunctionName, runs: list[float]) -> FunctionLatency:
-    runs.sort()
-    cuts = quantiles(runs, n=100, method="inclusive") if len(runs) > 1 else []
-    p50_s, p90_s, p99_s = (cuts[rank - 1] if len(runs) >= fewest else None for rank, fewest in _FEWEST_CALLS.items())
-    dots = runs
-    if len(runs) > _DOTS:
-        # By distance and not by rank, so that each outlier has a dot.
-        places = {bisect_right(runs, runs[-1] * (dot / _DOTS)) - 1 for dot in range(_DOTS + 1)}
-        dots = [runs[at] for at in sorted(places) if at >= 0]
-    return FunctionLatency(name, len(runs), p50_s, p90_s, p99_s, runs[-1], tuple(dots))
-
-
 # --- SVG ----------------------------------------------------------------------------------------------------------
 
 WIDTH = 760
@@ -467,14 +369,6 @@ _STYLE = (
     ".o{font-size:10px;text-anchor:end}.m{fill:none;stroke-width:2;stroke-linecap:round;stroke-linejoin:round}"
 )
 _MARKED = (StepStatus.FAILED, StepStatus.RETRYING, StepStatus.CANCELLED)
-_PHASES = {
-    "queued": "#a9b2bd",
-    "in transit": "#e69f00",
-    "computing": "#0072b2",
-    "waiting": "#7fb9dd",
-    "running": "#009e73",
-}
-"""The colours of the parts of a step's time."""
 
 
 class Chart:
@@ -503,9 +397,9 @@ class Chart:
             self.add("path", class_="g", d=f"M{x:g} {top:g}V{bottom:g}")
             self.add("text", tick.label, class_="c", x=x, y=bottom + 14)
 
-    def label(self, text: str, top: float) -> None:
-        short = escape(shorten(text, self.left - 12, _TEXT_PX))
-        self._parts.append(f'<text class="b" x="0" y="{top + 14:g}">{short}<title>{escape(text)}</title></text>')
+    def label(self, text: str, top: float, x: float = 0) -> None:
+        short = escape(shorten(text, self.left - 12 - x, _TEXT_PX))
+        self._parts.append(f'<text class="b" x="{x:g}" y="{top + 14:g}">{short}<title>{escape(text)}</title></text>')
 
     def legend(self, colours: Mapping[str, str], y: float) -> None:
         x = float(self.left)
@@ -634,55 +528,6 @@ def _draw_text(
     name = line(record.label(bar.step) or record.title(bar.step)) if bar.count == 1 else f"{bar.count:,} steps"
     if text_width(name, _TEXT_PX) < x + width - left - 3:
         chart.add("text", name, x=left, y=top + 12, fill=ink_on(colour))
-
-
-def latency_svg(record: RunRecord) -> str:
-    """Draw the durations of each function's calls, and how the time of its steps divides."""
-    drawn, colours = latency(record), _colours(record)
-    right = WIDTH - _NUMBERS_PX
-    widest_px = max((text_width(line(bar.name), _TEXT_PX) for bar in drawn.bars), default=0.0)
-    # The names are bold, and so a tenth wider.
-    left = round(min(max(LEFT, 1.1 * widest_px + 16), right - _SHORTEST_AXIS_PX))
-    chart = Chart(max((f.max_s for f in drawn.functions), default=0.0), right, left)
-    top = 22.0
-    chart.axis(18, top + len(drawn.functions) * ROW)
-    for column, (heading, texts) in enumerate(drawn.numbers.items()):
-        x = right + 52 + 54 * column
-        chart.add("text", heading, class_="r", x=x, y=12)
-        for row, text in enumerate(texts):
-            chart.add("text", text, class_="r", x=x, y=top + row * ROW + 15)
-    for f in drawn.functions:
-        middle, colour = top + ROW / 2, colours[f.function]
-        dots = "".join(f"M{chart.x(run_s):g} {middle:g}h0" for run_s in f.runs_s)
-        chart.label(line(f.function), top + 1)
-        chart.add(
-            "path", d=f"M{left} {middle:g}H{chart.x(f.max_s):g}", stroke=colour, stroke_opacity=0.4, stroke_width=2
-        )
-        chart.add("path", d=dots, stroke=colour, stroke_opacity=0.6, stroke_width=8, stroke_linecap="round")
-        if f.p50_s is not None:
-            chart.add("path", d=f"M{chart.x(f.p50_s):g} {middle - 8:g}v16", stroke=colour, stroke_width=2.5)
-        top += ROW
-    top += 48
-    chart.add("text", "Where the time went", class_="b", x=0, y=top)
-    chart.legend({phase: _PHASES[phase] for phase in drawn.phases}, top)
-    longest_s = max((bar.total_s for bar in drawn.bars), default=0.0)
-    for row, bar in enumerate(drawn.bars):
-        _draw_time_bar(chart, bar, top + 10 + row * ROW, longest_s)
-    return chart.document(top + 14 + len(drawn.bars) * ROW, "Latency")
-
-
-_NUMBERS_PX = 270
-_SHORTEST_AXIS_PX = 180
-
-
-def _draw_time_bar(chart: Chart, bar: TimeBar, top: float, longest_s: float) -> None:
-    chart.label(line(bar.name), top)
-    left = chart.left
-    for phase, part_s in bar.parts.items():
-        width = (chart.right - chart.left) * part_s / longest_s
-        chart.add("rect", x=round(left, 1), y=top + 4, width=round(width, 1), height=14, fill=_PHASES[phase])
-        left += width
-    chart.add("text", bar.text, x=chart.right + 12, y=top + 15)
 
 
 def _colours(record: RunRecord) -> dict[str, str]:

@@ -12,7 +12,18 @@ from typing import Any
 import msgspec
 
 from mpreg_lab.types import FunctionName
-from mpreg_lab.view.formats.style import BOLD, counted, function_colours, line, shorten_end, state_css, text_width, wrap
+from mpreg_lab.view.formats.style import (
+    BOLD,
+    PALETTE,
+    counted,
+    duration,
+    function_colours,
+    line,
+    shorten_end,
+    state_css,
+    text_width,
+    wrap,
+)
 from mpreg_lab.view.formats.values import Argument, arguments
 from mpreg_lab.view.summaries.cell_lines import code_of
 from mpreg_lab.view.summaries.outlook import Freshness
@@ -21,10 +32,12 @@ from mpreg_lab.view.summaries.row_texts import warned_rows
 from mpreg_lab.view.summaries.step_states import MOST_LISTED
 from mpreg_lab.view.summaries.stretches import has_dependencies, value_counts
 from mpreg_lab.workflow.model import Workflow
-from mpreg_lab.workflow.record import RunRecord, StepStatus
+from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
 from mpreg_lab.workflow.steps.text import plain
 
 from .charts import INK, ink_on
+from .fan_outs import FOOT_PX, HISTOGRAM_PX, FanOutFacts, fan_out_facts
+from .fitting import NARROW_GAP, Needs, fitted, wrapped
 from .layout import Box, Direction, Edge, Layout, Point, Size, depths, extended, layers, layout, topological
 from .legend import EARLIER_OUTDATED, LOOKS, Shape, State, explained, shown_states, tally
 
@@ -151,7 +164,10 @@ _WIDTHS = (140.0, 172.0, 204.0)
 """All boxes of a graph have one of these widths: the first one at which no text needs to be shortened."""
 _NARROW_WIDTHS = (92.0, 108.0, 124.0, 140.0, 156.0, 172.0, 188.0, 204.0)
 """The same for each layer, in a graph that would otherwise be wider than the page."""
-_NARROW_GAP = 28.0
+_FITTED_WIDTHS = tuple(map(float, range(92, 325, 8)))
+"""The widths of boxes that are fitted to a page."""
+_WRAPPED_PX = 204.0
+"""A box does not become wider than this if the page has no room."""
 _MEMBER_PX = 124.0
 """The minimum width of a step of an expanded fan-out, whose name is displayed above it."""
 _CODE_PX = 140.0
@@ -161,7 +177,7 @@ _HEIGHT = 44.0
 _ABOVE_TEXT = 14.0
 _PAGE_PX = (816.0, 410.0)
 """The space for the graph in a notebook, on a screen of 1280 by 800 px."""
-_WIDE_PX = 1066.0
+WIDE_PX = 1066.0
 """The width of that space if the file browser is closed."""
 
 _FOLD_FROM = (13, 7, 2)
@@ -245,15 +261,24 @@ class Drawing(Scene, frozen=True):
 
     layout: Layout
     folds: list[Fold]
+    page_px: float | None
+    """See `page_scene`."""
 
 
-def page_scene(record: RunRecord, folded: Mapping[str, bool] | None = None, before: Drawing | None = None) -> Drawing:
+def page_scene(
+    record: RunRecord,
+    folded: Mapping[str, bool] | None = None,
+    before: Drawing | None = None,
+    page_px: float | None = None,
+) -> Drawing:
     """Lay out the graph from left to right or from top to bottom, so that it needs less scaling on a page.
 
     Args:
         folded: Whether the folds with these names are closed. Others are closed if they have more than 12 steps, or if
             the graph would have more than 40 boxes. If it still has more than 300, the first ones are closed, too.
         before: The previous scene. If the run has only grown since then, its boxes stay where they are.
+        page_px: The width of the page. Texts then use its free space, and boxes have room for times. None: the plain
+            layout, which must not change between releases, because nbval compares its picture in saved notebooks.
     """
     found = folds(record)
     for least in _FOLD_FROM:
@@ -268,10 +293,14 @@ def page_scene(record: RunRecord, folded: Mapping[str, bool] | None = None, befo
         every = boxes(record, closed)
     edges = edges_between(record, every)
     contents = [_content(record, box) for box in every]
+    if page_px is not None:
+        contents = [msgspec.structs.replace(content, is_fitted=True) for content in contents]
     if before and _has_grown(before, every) and not _is_crowded(before, contents):
         width = min(node.width for node in before.nodes)
-        sizes = [content.size(max(width, _width([content], _NARROW_WIDTHS))) for content in contents]
+        sizes = [content.size(max(width, min(content.needs().best_px, _WRAPPED_PX))) for content in contents]
         drawing = extended(before.layout, sizes, edges)
+    elif page_px is not None and 0 < len(contents) <= PAGE_BOXES:
+        drawing = fitted([content.needs() for content in contents], edges, page_px)
     else:
         drawing = _placed(contents, edges)
     nodes = tuple(
@@ -287,12 +316,13 @@ def page_scene(record: RunRecord, folded: Mapping[str, bool] | None = None, befo
         tuple(sorted(range(len(nodes)), key=places.__getitem__)),
         drawing,
         found,
+        page_px,
     )
 
 
-def is_too_wide(scene: Scene) -> bool:
+def is_too_wide(scene: Drawing) -> bool:
     """Return whether a graph must be scaled down to fit the width of a page."""
-    return scene.width > _WIDE_PX
+    return scene.width > (scene.page_px or WIDE_PX)
 
 
 def _has_grown(before: Drawing, every: Sequence[Fold]) -> bool:
@@ -328,7 +358,7 @@ def _placed(contents: Sequence[_Content], edges: Sequence[Edge]) -> Layout:
         members = {n: [content for content, at in zip(contents, layer, strict=True) if at == n] for n in set(layer)}
         widths = {n: _width(members[n], _NARROW_WIDTHS) for n in members}
         narrow = [content.size(widths[at]) for content, at in zip(contents, layer, strict=True)]
-        right = layout(narrow, edges, "right", _NARROW_GAP)
+        right = layout(narrow, edges, "right", NARROW_GAP)
     return max(right, layout(sizes, edges), key=_scale)
 
 
@@ -344,7 +374,7 @@ def _room(width: float) -> float:
 def _scale(drawing: Layout) -> float:
     width, height = _PAGE_PX
     # From top to bottom, a pipeline would leave most of the page empty.
-    width = _WIDE_PX if drawing.direction == "right" else width
+    width = WIDE_PX if drawing.direction == "right" else width
     return min(1.0, width / max(1.0, drawing.width), height / max(1.0, drawing.height))
 
 
@@ -358,6 +388,35 @@ class _Content(msgspec.Struct, frozen=True):
     least_px: float = 0.0
     is_code: bool = False
     """Whether the texts are the code of a line. The cell above has all of it, so they may be shortened."""
+    is_fitted: bool = False
+    """Whether the lines below are wrapped, and a fold has room for its facts."""
+
+    def lines_below(self, width: float) -> tuple[str, ...]:
+        if self.is_fitted:
+            return tuple([part for text in self.below for part in wrapped(text, _room(width), SUBLABEL_PX)])
+        return tuple([shorten_end(text, _room(width), SUBLABEL_PX) for text in self.below])
+
+    def needs(self) -> Needs:
+        """Return the widths at which the texts are whole."""
+        name_px = text_width(self.name, LABEL_PX * BOLD) + (_SIGN_PX if self.columns else _TEXT_RIGHT)
+        below_px = max((text_width(text, SUBLABEL_PX) + _TEXT_RIGHT for text in self.below), default=0.0)
+        floor_px = max(self.least_px, _WIDTHS[0] if self.columns else 0.0)
+        widths = [width for width in _FITTED_WIDTHS if width >= floor_px]
+        best_px = next((width for width in widths if width >= TEXT_LEFT + max(name_px, below_px)), widths[-1])
+        whole = (width for width in widths if width >= min(best_px, _WRAPPED_PX) or self._is_whole(width))
+        return Needs(next(whole), best_px, self.size)
+
+    def _is_whole(self, width: float) -> bool:
+        """Return whether no text is shortened, and none below the name needs more than two lines."""
+        if not _Content(self.name, (), self.columns).fits(width):
+            return False
+        parts = [wrapped(text, _room(width), SUBLABEL_PX, breaks_names=False) for text in self.below]
+        return all(len(lines) <= 2 and not any(each.endswith("…") for each in lines) for lines in parts)
+
+    @property
+    def foot_px(self) -> float:
+        """The height below the tiles."""
+        return _TILES_BELOW + FOOT_PX * self.is_fitted
 
     def lines(self, width: float) -> tuple[str, ...]:
         return wrap(self.name, width - TEXT_LEFT - (_SIGN_PX if self.columns else _TEXT_RIGHT), LABEL_PX * BOLD)
@@ -383,7 +442,7 @@ class _Content(msgspec.Struct, frozen=True):
         return [text for text in self.below if text_width(text, SUBLABEL_PX) <= _room(_WIDTHS[-1])]
 
     def text_height(self, width: float) -> float:
-        return max(_HEIGHT, (len(self.lines(width)) + len(self.below)) * LINE_PX + _ABOVE_TEXT)
+        return max(_HEIGHT, (len(self.lines(width)) + len(self.lines_below(width))) * LINE_PX + _ABOVE_TEXT)
 
     def size(self, width: float) -> Size:
         """Return the size of a box that is at least this wide."""
@@ -391,11 +450,11 @@ class _Content(msgspec.Struct, frozen=True):
             return width, self.text_height(width)
         size_px = min(_TILE_PX, _TILES_PX / self.columns)
         width = max(width, self.columns * size_px + 2 * _TILES_LEFT)
-        return width, self.text_height(width) + self.rows * size_px + _TILES_BELOW
+        return width, self.text_height(width) + self.rows * size_px + self.foot_px
 
     def tile_px(self, width: float, height: float) -> float:
         """Return the size of a tile, including the gap, in a box of this size."""
-        below_px = height - self.text_height(width) - _TILES_BELOW
+        below_px = height - self.text_height(width) - self.foot_px
         return min((width - 2 * _TILES_LEFT) / self.columns, below_px / self.rows, _TILE_PX)
 
 
@@ -491,7 +550,7 @@ def _node(record: RunRecord, fold: Fold, content: _Content, box: Box) -> Picture
     return PictureNode(
         line(fold.name if tiles else record.title(record.table.names[fold.steps[0]]), 500),
         content.lines(box.width),
-        tuple(shorten_end(text, _room(box.width), SUBLABEL_PX) for text in content.below),
+        content.lines_below(box.width),
         box.x,
         box.y,
         box.width,
@@ -501,6 +560,15 @@ def _node(record: RunRecord, fold: Fold, content: _Content, box: Box) -> Picture
         len(fold.steps),
         tiles,
     )
+
+
+def box_facts(record: RunRecord, scene: Scene) -> dict[int, FanOutFacts]:
+    """Return the facts of each box of several steps, by its first row."""
+    return {
+        node.steps[0]: fan_out_facts(record, node.steps, node.tiles.steps, node.width - 2 * _TILES_LEFT)
+        for node in scene.nodes
+        if node.tiles
+    }
 
 
 def curve(points: Sequence[Point], direction: Direction = "down") -> str:
@@ -533,6 +601,9 @@ def _number(value: float) -> str:
 # --- SVG ----------------------------------------------------------------------------------------------------------
 
 _MARGIN = 12.0
+_TIME_PX = 6.0
+"""The further space for the times above the first boxes."""
+_TIMED_FROM_S = 0.01
 _ARROW = 8.0
 _ROUND = 7.0
 _DENSE_PX = 6.0
@@ -563,10 +634,10 @@ _STYLE = (
 )
 
 
-def svg(scene: Scene, record: RunRecord, *, title: str = "Workflow", states: Sequence[State] | None = None) -> str:
+def svg(scene: Drawing, record: RunRecord, *, title: str = "Workflow", states: Sequence[State] | None = None) -> str:
     """Return a standalone SVG document, coloured by the states of the steps.
 
-    It contains no times, nodes or ids, so equal states result in equal documents.
+    Unless the scene is fitted to a page, it contains no times, nodes or ids, so equal states result in equal documents.
 
     Args:
         states: The state of each step. None: its status in the record.
@@ -575,7 +646,7 @@ def svg(scene: Scene, record: RunRecord, *, title: str = "Workflow", states: Seq
     total = Counter(states)
     legend, legend_px = _svg_legend(explained(total), scene.height + _LEGEND_PX, any(n.tiles for n in scene.nodes))
     width = _number(max(scene.width, legend_px) + 2 * _MARGIN)
-    height = _number(scene.height + _LEGEND_PX * bool(legend) + 2 * _MARGIN)
+    height = _number(scene.height + _LEGEND_PX * bool(legend) + 2 * _MARGIN + _TIME_PX * (scene.page_px is not None))
     counts = [Counter(states[step] for step in node.steps) for node in scene.nodes]
     description = f"Dependency graph of {counted(len(states), 'step')}{f': {_states(total)}' if total else ''}"
     has_results = [all(map(_has_result, count)) for count in counts]
@@ -583,15 +654,19 @@ def svg(scene: Scene, record: RunRecord, *, title: str = "Workflow", states: Seq
     is_partial = record.partial
     warned = set(warned_rows(record.table))
     waits = [not (has_results[edge.source] or (is_partial and has_results[edge.target])) for edge in scene.edges]
+    is_timed = scene.page_px is not None
+    facts = box_facts(record, scene) if is_timed else {}
+    top = _MARGIN + _TIME_PX * is_timed
     parts = [
         '<svg xmlns="http://www.w3.org/2000/svg" role="img" aria-labelledby="t d" '
-        f'width="{width}" height="{height}" viewBox="{-_MARGIN:g} {-_MARGIN:g} {width} {height}">',
+        f'width="{width}" height="{height}" viewBox="{-_MARGIN:g} {-top:g} {width} {height}">',
         f'<title id="t">{escape(plain(title))}</title><desc id="d">{escape(description)}</desc>',
         f"<style>{_STYLE}{_colours(counts)}</style>",
         '<defs><marker id="a" viewBox="0 0 8 8" refX="7" refY="4" markerWidth="8" markerHeight="8" '
         f'markerUnits="userSpaceOnUse" orient="auto"><path d="M0 .5L7.5 4L0 7.5Z" fill="{EDGE}"/></marker></defs>',
         *(f'<path class="e{" w" * w}" d="{edge.path}"/>' for edge, w in zip(scene.edges, waits, strict=True)),
         *(_svg_node(node, count, record, states) for node, count in zip(scene.nodes, counts, strict=True)),
+        *(_svg_times(node, record, facts.get(node.steps[0])) for node in scene.nodes if is_timed),
         *(_svg_warning(node) for node in scene.nodes if warned and not warned.isdisjoint(node.steps)),
         *legend,
         "</svg>",
@@ -644,7 +719,40 @@ def _svg_node(node: PictureNode, counts: Counter[State], record: RunRecord, stat
 
 def box_tally(counts: Mapping[Any, int], width: float) -> str:
     """Return the text above a box of this width whose steps have different states."""
-    return tally(counts, width + _NARROW_GAP / 2, SUBLABEL_PX)
+    return tally(counts, width + NARROW_GAP / 2, SUBLABEL_PX)
+
+
+def _svg_times(node: PictureNode, record: RunRecord, facts: FanOutFacts | None) -> str:
+    """Draw the time of a step above its box, or the facts of a fan-out below its tiles, as fan_out_foot.js does."""
+    right = node.x + node.width
+    if facts is None or node.tiles is None:
+        ran_s = StepRecord(record.table, node.steps[0]).ran_s or 0.0
+        return _svg_text(duration(ran_s), "n r", (right, node.y - 3.5)) if ran_s >= _TIMED_FROM_S else ""
+    left, right, text_y = node.x + _TILES_LEFT, right - _TILES_LEFT, node.y + node.height - _TILES_BELOW
+    parts = [_svg_text(facts.took, "n", (left, text_y)), _svg_text(facts.each, "n r", (right, text_y))]
+    bottom, pitch = text_y - LINE_PX + 1, (right - left) / facts.columns
+    for bar in facts.bars:
+        height = max(2.0, bar.height * HISTOGRAM_PX)
+        failed_px = max(2.0, height * bar.failed / bar.count) if bar.failed else 0.0
+        for status, part_px in ((StepStatus.DONE, height), (StepStatus.FAILED, failed_px)):
+            area = left + bar.index * pitch, bottom - height, max(1.0, pitch - 1), part_px
+            parts += [_svg_rectangle(area, PALETTE[status].light.stroke)] if part_px else []
+    parts.append(_svg_rectangle((left, bottom, right - left, 0.6), EDGE))
+    tiles, amber = node.tiles, PALETTE[StepStatus.RETRYING].light.stroke
+    for position in facts.retried_tiles:
+        row, column = divmod(position, tiles.columns)
+        x, y = (start + n * (tiles.size_px + tiles.gap_px) for start, n in ((tiles.x, column), (tiles.y, row)))
+        parts.append(_svg_rectangle((x, y, tiles.size_px, tiles.size_px / 2), amber))
+    return f"<g>{''.join(parts)}</g>"
+
+
+def _svg_text(text: str, classes: str, at: Point) -> str:
+    return f'<text class="{classes}" x="{_number(at[0])}" y="{_number(at[1])}">{text}</text>' if text else ""
+
+
+def _svg_rectangle(area: tuple[float, float, float, float], colour: str) -> str:
+    x, y, width, height = map(_number, area)
+    return f'<rect x="{x}" y="{y}" width="{width}" height="{height}" fill="{colour}"/>'
 
 
 def _svg_warning(node: PictureNode) -> str:

@@ -161,13 +161,29 @@ def item_text(value: Any) -> str:
     return clip(text, _ITEM_WIDTH)
 
 
-def call_text(step: Step | None) -> str:
-    """Return the arguments of a step in one line. For an item of a loop, that is its value."""
+def call_text(step: Step | None, *, with_results: bool = True) -> str:
+    """Return the arguments of a step in one line. For an item of a loop, that is its value.
+
+    Args:
+        with_results: Whether to include the arguments that contain results of other steps, which are not known here.
+    """
     if step is None:
         return ""
-    texts = [item_text(value) for value in _written_args(step)[:_FEW_ITEMS]]
-    texts += [f"{name}={item_text(value)}" for name, value in islice(step.kwargs.items(), _FEW_ITEMS)]
+    named = [("", value) for value in _written_args(step)[:_FEW_ITEMS]]
+    named += [(f"{name}=", value) for name, value in islice(step.kwargs.items(), _FEW_ITEMS)]
+    texts = [name + item_text(value) for name, value in named if with_results or not _shows_result(value)]
     return line(", ".join(texts), _ITEM_WIDTH)
+
+
+def _shows_result(value: Any) -> bool:
+    found: list[Ref] = []
+
+    def note(ref: Ref) -> str:
+        found.append(ref)
+        return ""
+
+    short_text(value, _ITEM_WIDTH, {Ref: note})
+    return bool(found)
 
 
 def _written_args(step: Step) -> tuple[Any, ...]:

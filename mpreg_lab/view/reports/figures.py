@@ -16,8 +16,10 @@ from matplotlib.figure import Figure
 from matplotlib.patches import FancyBboxPatch, PathPatch
 from matplotlib.path import Path
 
-from mpreg_lab.view.drawing.charts import INK, latency_svg, timeline_svg
-from mpreg_lab.view.drawing.graph import page_scene, svg
+from mpreg_lab.view.drawing.charts import INK, timeline_svg
+from mpreg_lab.view.drawing.graph import WIDE_PX, page_scene, svg
+from mpreg_lab.view.drawing.latency_svg import latency_svg
+from mpreg_lab.view.summaries.incidents import incidents
 from mpreg_lab.workflow.record import RunRecord
 
 from .state import headline
@@ -70,7 +72,9 @@ class RunFigure(Figure):
 
 def graph(record: RunRecord) -> RunFigure:
     """Draw the dependency graph, coloured by state."""
-    return RunFigure(f"graph, {headline(record)}", svg(page_scene(record), record), headline(record))
+    head = "; ".join(filter(None, (headline(record), incidents(record))))
+    picture = svg(page_scene(record, page_px=WIDE_PX), record)
+    return RunFigure(f"graph, {headline(record)}", picture, head)
 
 
 def timeline(record: RunRecord) -> RunFigure:
@@ -78,9 +82,9 @@ def timeline(record: RunRecord) -> RunFigure:
     return RunFigure(f"timeline, {headline(record)}", timeline_svg(record), "Timeline")
 
 
-def latency(record: RunRecord) -> RunFigure:
+def latency(record: RunRecord, *, by_node: bool = False) -> RunFigure:
     """Draw the run times of each function, and how the time of its steps divides."""
-    return RunFigure(f"latency, {headline(record)}", latency_svg(record), "Latency by function")
+    return RunFigure(f"latency, {headline(record)}", latency_svg(record, by_node=by_node), "Latency by function")
 
 
 class _Pen:

@@ -10,8 +10,9 @@ from itertools import count, islice
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from mpreg_lab.view.drawing.charts import FAULT_MARK, latency_svg, timeline_svg, when
+from mpreg_lab.view.drawing.charts import FAULT_MARK, timeline_svg, when
 from mpreg_lab.view.drawing.graph import page_scene, svg
+from mpreg_lab.view.drawing.latency_svg import latency_svg
 from mpreg_lab.view.drawing.legend import shown_states
 from mpreg_lab.view.drawing.sweep_svg import sweep_svg
 from mpreg_lab.view.formats.full_tables import MOST_COLUMNS, MOST_ROWS, full_table
@@ -20,6 +21,7 @@ from mpreg_lab.view.formats.tracebacks import folded_trace, own_frame, trace_par
 from mpreg_lab.view.formats.values import PICTURES, POLICY, Preview, data_uri, is_picture, rendered, result_preview
 from mpreg_lab.view.summaries.cell_lines import code_of
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
+from mpreg_lab.view.summaries.incidents import incidents
 from mpreg_lab.view.summaries.iterations import IterationsRecord
 from mpreg_lab.view.summaries.outlook import FRESHNESS_MARK, Outlook, reason_rows
 from mpreg_lab.view.summaries.reasons import reason_of, reasons_without_time, time_saved
@@ -41,6 +43,7 @@ _UNSCROLLED = 12
 """Tables with more rows have a scroll bar."""
 _CHARTED = 2000
 """Runs with more steps are saved without a timeline, because each bar adds 60 bytes to the notebook."""
+_PAGE_PX = 930.0
 _TEXT = 2000
 """The maximum number of characters of a result, of a traceback, and of the output of a step."""
 _MONO = "margin:4px 0;white-space:pre-wrap;word-break:normal"
@@ -86,7 +89,7 @@ def run_page(record: RunRecord, results: Mapping[str, object], source: str = "")
         is_open = " open" * (text.count("\n") < _OPEN_LINES)
         summary = "Source" if source else "Outline"
         head.append(f"<details{is_open}><summary>{summary}</summary><pre>{escape(text)}</pre></details>")
-    body = f"<header>{''.join(head)}</header>{run_html(record, results, rich=True)}"
+    body = f"<header>{''.join(head)}</header>{run_html(record, results, rich=True, is_timed=True)}"
     return _PAGE.format(policy=escape(POLICY), title=title, style=_STYLE, body=body)
 
 
@@ -118,6 +121,7 @@ def run_html(
     outlook: Outlook | None = None,
     is_folded: bool = False,
     has_charts: bool = True,
+    is_timed: bool = False,
 ) -> str:
     """Render the headline, graph, errors, results and collapsed details of a run.
 
@@ -130,6 +134,7 @@ def run_html(
         outlook: Which steps would run, if the run has not begun.
         is_folded: Whether a run that has succeeded shows only its first line until it is clicked.
         has_charts: Whether the results of fan-outs are plotted.
+        is_timed: Whether the graph has times. Otherwise, it is the same in each run and each release, for nbval.
 
     Returns:
         One `<div class="mpreg-run-static">`. Data that differs between runs is in an `<img class="mpreg-timing" …>` or
@@ -139,13 +144,15 @@ def run_html(
     labelled = labelled_results(record, results, in_full=rich)
     plotted = results if has_charts else {}
     failures = failure_groups(record)
-    time = "" if record.duration_s is None else f" {timing(took(record))}"
+    # One element for both: incidents differ between runs, and nbval would count a second one as a difference.
+    time_and_incidents = " · ".join(filter(None, (took(record), incidents(record))))
+    time = f" {timing(time_and_incidents)}" if time_and_incidents else ""
     head = outlook.headline if outlook else headline(record) if begun else planned(record)
     first_line = f"<b>{escape(head)}</b>{time}"
     parts = [
         f'<div style="{_WARNING}">{escape(lacking)}</div>' if (lacking := partial_line(record)) else "",
         _why(record) if begun else "",
-        _graph(record, outlook) if steps else "",
+        _graph(record, outlook, is_timed=is_timed) if steps else "",
         _reasons(record, outlook.reasons) if outlook else "",
         *(_error(record, group) for group in failures[:_RESULTS]),
         _more(len(failures) - _RESULTS, "error"),
@@ -174,13 +181,14 @@ def timing(text: str) -> str:
     return f'<span class="mpreg-timing">{escape(text)}</span>'
 
 
-def _graph(record: RunRecord, outlook: Outlook | None) -> str:
+def _graph(record: RunRecord, outlook: Outlook | None, *, is_timed: bool) -> str:
     states = outlook.states if outlook else shown_states(record)
     names = record.table.names[:50]
     first = [f"{line(code_of(record, name))} {state}" for name, state in zip(names, states, strict=False)]
     told = listed([*first, *record.table.names[50:]], 50, "step")
-    picture = data_uri(svg(page_scene(record), record, states=states))
-    return f'<div style="margin-top:4px"><img alt="Dependency graph: {escape(told)}" src="{picture}"></div>'
+    picture = data_uri(svg(page_scene(record, page_px=_PAGE_PX if is_timed else None), record, states=states))
+    marked = 'class="mpreg-timing" ' * is_timed
+    return f'<div style="margin-top:4px"><img {marked}alt="Dependency graph: {escape(told)}" src="{picture}"></div>'
 
 
 def _why(record: RunRecord) -> str:

@@ -16,28 +16,38 @@ from mpreg_lab.types import FunctionName, NodeName, StepName
 from mpreg_lab.view.drawing.bars import Window
 from mpreg_lab.view.drawing.charts import (
     WHOLE,
-    Latency,
     Timeline,
     critical_rows,
     fault_before,
-    latency,
     timeline,
 )
-from mpreg_lab.view.drawing.graph import MOST_LINKS, PictureStep, Scene, box_tally, group_status, picture_steps
+from mpreg_lab.view.drawing.fan_outs import FanOutFacts
+from mpreg_lab.view.drawing.graph import (
+    MOST_LINKS,
+    PictureStep,
+    Scene,
+    box_facts,
+    box_tally,
+    group_status,
+    picture_steps,
+)
+from mpreg_lab.view.drawing.latency import Latency, latency
 from mpreg_lab.view.drawing.layout import neighbours, topological
 from mpreg_lab.view.drawing.legend import outdated_results
 from mpreg_lab.view.drawing.sweeps import SweepChart
 from mpreg_lab.view.formats.style import clip, counted, duration, line, listed
 from mpreg_lab.view.formats.tracebacks import TracePart, own_frame, trace_parts
 from mpreg_lab.view.formats.values import PICTURES, Argument, Preview, arguments, call_text, is_picture, result_preview
+from mpreg_lab.view.summaries.call_times import Call, CallRange, slowest_calls
 from mpreg_lab.view.summaries.cell_lines import code_of, visible_results
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
 from mpreg_lab.view.summaries.gain import NOTABLE_START_S
+from mpreg_lab.view.summaries.incidents import incidents
 from mpreg_lab.view.summaries.reasons import cache_texts, changed_lines, reason_of, reasons_line
 from mpreg_lab.view.summaries.row_texts import alignment_warnings, warned_rows
 from mpreg_lab.view.summaries.step_pages import StepPage, StepQuery, instead, step_page
 from mpreg_lab.view.summaries.step_states import MOST_LISTED, Square, StepColumns, step_columns
-from mpreg_lab.view.summaries.stretches import Stretch, has_dependencies, slowest, stretches, value_counts
+from mpreg_lab.view.summaries.stretches import Stretch, has_dependencies, stretches, value_counts
 from mpreg_lab.view.summaries.tables import (
     EventRow,
     attempts,
@@ -67,6 +77,8 @@ _TEXT_LIMIT = 400_000
 _RESULTS = 50
 _EVENTS = 500
 _SLOWEST = 10
+_MOST_CALLS = 500
+"""The list of a histogram's bar has at most so many."""
 
 
 def headline(record: RunRecord, counts: Counter[StepStatus] | None = None) -> str:
@@ -152,6 +164,7 @@ class RunState(msgspec.Struct, frozen=True):
     now_s: float
     duration_s: float | None
     took: str
+    incidents: str
     partial: str
     """See `partial_line`."""
     left_s: float | None
@@ -240,12 +253,14 @@ class Result(msgspec.Struct, frozen=True):
 
 
 class SlowStep(msgspec.Struct, frozen=True):
-    """One of the slowest steps. `value` is its item, or its parameters."""
+    """A call in a list of the tab Latency. `value` is its item, or its parameters."""
 
     row: int
     name: str
     value: str
     ran_s: float
+    node: str
+    failed: bool
 
 
 class RunDetail(msgspec.Struct, frozen=True):
@@ -261,6 +276,8 @@ class RunDetail(msgspec.Struct, frozen=True):
         timeline, latency, events: None if no page shows them. See Wanted.
         events: The last 500 events. `earlier_events` is the number of omitted ones.
         slowest: The slowest steps, if `latency` is there and a function has several.
+        chosen, chosen_calls: The bar of a histogram that a page has chosen, and its slowest calls.
+        fan_outs: The facts of each box of several steps, by its first row as a string.
         has_memory: Whether the tab Steps needs its column for memory, although the first rows may not.
         page: The rows of the tab Steps, for a large run.
         plans: For a large run, the steps that a page shows, by index as a string. Otherwise, the picture has all.
@@ -277,6 +294,9 @@ class RunDetail(msgspec.Struct, frozen=True):
     events: tuple[EventRow, ...] | None
     earlier_events: int
     slowest: list[SlowStep]
+    chosen: CallRange | None
+    chosen_calls: list[SlowStep]
+    fan_outs: dict[str, FanOutFacts]
     has_memory: bool
     page: StepPage | None
     plans: dict[str, PictureStep] = {}
@@ -291,6 +311,7 @@ class Wanted(msgspec.Struct, frozen=True):
         everything: Whether to include all parts and steps anyway.
         listed: The rows that the panel of a box lists.
         window: The part of the timeline. None: all of it.
+        calls: The bar of a histogram whose calls are listed.
     """
 
     parts: frozenset[str] = frozenset()
@@ -299,6 +320,7 @@ class Wanted(msgspec.Struct, frozen=True):
     listed: frozenset[int] = frozenset()
     window: Window | None = None
     query: StepQuery = StepQuery()
+    calls: CallRange | None = None
 
 
 _EVERYTHING = Wanted(everything=True)
@@ -337,6 +359,7 @@ def state(
             now_s=record.now_s,
             duration_s=record.duration_s,
             took=took(record),
+            incidents=incidents(record),
             partial=partial_line(record),
             left_s=None if rest is None else round(rest.left_s, 3),
             at_least=rest is not None and rest.at_least,
@@ -416,6 +439,8 @@ def detail(
     path = critical_rows(record) if has_path else []
     latencies = latency(record) if wants("Latency") else None
     has_several = latencies is not None and any(function.count > 1 for function in latencies.functions)
+    chosen = None if latencies is None else wanted.calls
+    chosen_calls = [] if chosen is None else slowest_calls(table, min(chosen.limit, _MOST_CALLS), chosen)
     found = RunDetail(
         steps={str(row): found for row, found in steps.items() if found is not None},
         reasons=reasons_line(record),
@@ -427,7 +452,10 @@ def detail(
         latency=latencies,
         events=tuple(map(_printable, events)) or None,
         earlier_events=earlier_events,
-        slowest=_slow_steps(record, step_at) if has_several else [],
+        slowest=_named(record, slowest_calls(table, _SLOWEST), step_at) if has_several else [],
+        chosen=chosen,
+        chosen_calls=_named(record, chosen_calls, step_at),
+        fan_outs={} if scene is None else {str(row): facts for row, facts in box_facts(record, scene).items()},
         has_memory=wants("Steps") and any(usage.memory_bytes is not None for usage in table.usage.values()),
         page=page,
     )
@@ -456,14 +484,17 @@ def _results(
     return found
 
 
-def _slow_steps(record: RunRecord, step_at: Callable[[int], Step | None]) -> list[SlowStep]:
+def _named(record: RunRecord, calls: Sequence[Call], step_at: Callable[[int], Step | None]) -> list[SlowStep]:
+    table = record.table
     found = []
-    for ran_s, row in slowest(record.table, _SLOWEST):
-        name = record.table.names[row]
+    for call in calls:
+        name = table.names[call.row]
         value = line(record.label(name), 200)
-        if record.table.has_ranges or not value:  # The label of a long text or of an object is only its type.
-            value = call_text(step_at(row)) or value
-        found.append(SlowStep(row, line(code_of(record, name)), value, ran_s))
+        if table.has_ranges or not value:  # The label of a long text or of an object is only its type.
+            value = call_text(step_at(call.row), with_results=False) or value
+        if not value and len(needs := table.needs[call.row]) == 1:  # It continues an item of another fan-out.
+            value = line(record.label(table.names[needs[0]]), 200)
+        found.append(SlowStep(call.row, line(code_of(record, name)), value, call.ran_s, call.node, call.failed))
     return found
 
 
@@ -472,6 +503,8 @@ def _linked_rows(
 ) -> Iterator[int]:
     """Yield the steps that the charts, the results and the panel refer to."""
     table = record.table
+    for function in () if found.latency is None else found.latency.functions:
+        yield from (dot.call.row for dot in function.dots)
     for lane in () if found.timeline is None else found.timeline.lanes:
         yield from (bar.key for bar in lane.bars if bar.count == 1)
     for result in found.results:

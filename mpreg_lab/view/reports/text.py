@@ -11,12 +11,14 @@ from textwrap import wrap
 
 import msgspec
 
-from mpreg_lab.view.drawing.charts import FAULT_MARK, fault_before, latency, timeline, when
+from mpreg_lab.view.drawing.charts import FAULT_MARK, fault_before, timeline, when
 from mpreg_lab.view.drawing.graph import Fold, boxes, edges_between, folds, group_status
+from mpreg_lab.view.drawing.latency import FunctionLatency, latency
 from mpreg_lab.view.drawing.layout import Edge, layers, neighbours
 from mpreg_lab.view.formats.style import ANSI, MARK, clip, counted, duration, line, listed
 from mpreg_lab.view.formats.values import Preview, result_preview
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
+from mpreg_lab.view.summaries.incidents import incidents
 from mpreg_lab.view.summaries.reasons import reasons_line, untracked_line
 from mpreg_lab.view.summaries.tables import labelled_results
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus, consequential
@@ -42,8 +44,9 @@ def run_text(record: RunRecord, results: Mapping[str, object], width: int = 80, 
     """Render a run in lines of at most `width` characters, without a line feed at the end."""
     width = max(60, width)
     time = "" if record.duration_s is None else f" in {took(record)}"
+    notes = incidents(record), partial_line(record), reasons_line(record)
     sections = [
-        [headline(record) + time, *wrap(partial_line(record), width), *wrap(reasons_line(record), width)],
+        [headline(record) + time, *chain.from_iterable(wrap(note, width) for note in notes)],
         _graph(record, width),
         *(_error(record, group, width) for group in failure_groups(record)),
         *(
@@ -191,7 +194,7 @@ def _table(rows: Sequence[Sequence[str]], numeric: Sequence[bool], width: int) -
 def _steps(record: RunRecord, width: int) -> list[str]:
     if not record.steps:
         return []
-    head = ("", "Step", "Node", "State", "Attempts", "Waited", "Ran", "CPU time")
+    head = ("", "Step", "Node", "State", "Attempts", "Queued", "Ran", "CPU time")
     folded = folds(record) if len(record.steps) > _FOLD_ABOVE else ()
     hidden = {key for fold in folded for key in fold.steps if record.table.status[key] is StepStatus.DONE}
     shown = list(islice((step for key, step in enumerate(record.steps.values()) if key not in hidden), 50))
@@ -258,7 +261,21 @@ def _latencies(record: RunRecord, width: int) -> list[str]:
         texts = ["" if seconds is None else duration(seconds) for seconds in (f.p50_s, f.p90_s, f.max_s)]
         numbers = "".join(f"{text:>10}" for text in texts)
         lines.append(f"{name:{room}}  {_painted(f'{_bar(f.p50_s or f.max_s, most_s, bars):{bars}}', '34')}{numbers}")
+        lines += [clip(f"  {text}", width) for text in (*_histogram(f), *f.notes)]
     return [_painted(head.rstrip(), "2"), *lines]
+
+
+def _histogram(function: FunctionLatency) -> list[str]:
+    """Return a line with a character for each bar, between the ends of its axis. Empty for a few calls."""
+    if function.scale is None:
+        return []
+    edges_s = function.scale.edges_s
+    heights = {bar.index: max(1, round(8 * bar.height)) for bar in function.bars}
+    # Two bars share a character if there are many.
+    every = 1 + (len(edges_s) - 1) // 36
+    parts = [range(first, first + every) for first in range(0, len(edges_s) - 1, every)]
+    shape = "".join(_HEIGHTS[max(heights.get(index, 0) for index in part)] for part in parts)
+    return [f"{duration(edges_s[0])} {shape} {duration(edges_s[-1])}{', log' * function.scale.is_log}"]
 
 
 def _bar(value: float, most: float, width: int) -> str:

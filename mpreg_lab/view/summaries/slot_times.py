@@ -49,7 +49,7 @@ class Share(msgspec.Struct):
             "queued": self.waiting_s,
             "in transit": self.travelling_s,
             "computing": self.computing_s,
-            "waiting": max(0.0, self.running_s - self.computing_s - self.unmeasured_s),
+            "blocked": max(0.0, self.running_s - self.computing_s - self.unmeasured_s),
             "running": self.unmeasured_s,
         }
 

@@ -70,11 +70,11 @@ def _with_values(
     table: StepTable, stretch: Stretch, rows: Sequence[int], query: StepQuery, first: object
 ) -> Iterable[tuple[Any, int]]:
     """Yield some rows of a stretch with their values, given that of the first one."""
-    if len(rows) == 1 or query.order not in ("Ran", "Waited"):
+    if len(rows) == 1 or query.order not in ("Ran", "Queued"):
         yield from zip(repeat(first), rows[: query.limit])
         return
     values = stretch.ran_s
-    if query.order == "Waited":
+    if query.order == "Queued":
         values = map(float(table.ready_s[rows[0]] or 0.0).__rsub__, stretch.started_s)
     pairs = zip(values, stretch.rows, strict=True)
     yield from compress(pairs, map(set(rows).__contains__, stretch.rows))
@@ -127,7 +127,7 @@ _TEXTS: dict[str, Callable[[StepRecord], Any]] = {
 }
 _NUMBERS: dict[str, Callable[[StepRecord], Any]] = {
     "Attempts": lambda step: step.attempts,
-    "Waited": lambda step: step.queued_s,
+    "Queued": lambda step: step.queued_s,
     "Ran": lambda step: step.ran_s,
     "Memory": lambda step: step.usage.memory_bytes,
 }

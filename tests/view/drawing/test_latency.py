@@ -3,15 +3,19 @@
 import numpy as np
 import pytest
 
-from mpreg_lab.view.drawing.charts import latency, latency_svg
+from mpreg_lab.view.drawing.latency import latency
+from mpreg_lab.view.drawing.latency_svg import latency_svg
 from mpreg_lab.workflow.record import RunRecord, Usage
 from tests.view import runs
 
 
 def test_percentiles_are_those_of_numpy():
-    score = latency(runs.fan(100)).functions[1]
+    record = runs.fan(100)
+    runs_s = [record.steps[name].ran_s for name in record.groups[0].steps]
 
-    assert [score.p50_s, score.p90_s, score.p99_s] == pytest.approx(np.percentile(score.runs_s, [50, 90, 99]))
+    score = latency(record).functions[1]
+
+    assert [score.p50_s, score.p90_s, score.p99_s] == pytest.approx(np.percentile(runs_s, [50, 90, 99]))
 
 
 def test_each_function_has_its_own_latency():
@@ -20,7 +24,7 @@ def test_each_function_has_its_own_latency():
     assert list(functions) == ["split", "score", "best_of"]
     assert functions["score"].count == 11
     assert functions["score"].p50_s == pytest.approx(0.02 + 0.0131 * 5)
-    assert functions["score"].max_s == functions["score"].runs_s[-1]
+    assert functions["score"].max_s == functions["score"].dots[-1].call.ran_s
 
 
 def test_the_parts_of_a_steps_time_add_up_to_all_of_it():
@@ -50,11 +54,11 @@ def test_the_processor_time_of_several_threads_fills_at_most_the_running_time():
 
 def test_a_percentile_needs_enough_calls():
     for count, percentiles in [(2, ""), (3, "p50"), (9, "p50"), (10, "p50 p90"), (99, "p50 p90"), (100, "p50 p90 p99")]:
-        numbers = latency(runs.fan(count)).numbers
+        found = latency(runs.fan(count))
 
-        assert list(numbers) == ["calls", *percentiles.split(), "max"]
-        assert not any(numbers[heading][0] for heading in percentiles.split())  # The first function has one call.
-    assert list(latency(runs.pipeline()).numbers) == ["time"]
+        assert list(found.columns) == ["calls", *percentiles.split(), "max"]
+        assert found.functions[0].numbers.keys().isdisjoint(percentiles.split())  # It has one call.
+    assert latency(runs.pipeline()).columns == ("time",)
 
 
 def test_the_legend_the_bars_and_the_percentages_agree():
@@ -65,9 +69,9 @@ def test_the_legend_the_bars_and_the_percentages_agree():
 
     measured, unmeasured, *_ = found.bars
     assert set(found.phases) == {phase for bar in found.bars for phase in bar.parts}
-    assert (measured.parts["computing"], measured.parts["waiting"]) == pytest.approx((0.003, 0.009))
-    assert f"{0.009 / sum(measured.parts.values()):.0%} waiting" in measured.text
-    assert "waiting" not in unmeasured.parts
+    assert (measured.parts["computing"], measured.parts["blocked"]) == pytest.approx((0.003, 0.009))
+    assert f"{0.009 / sum(measured.parts.values()):.0%} blocked" in measured.text
+    assert "blocked" not in unmeasured.parts
 
 
 def test_the_figure_has_room_for_a_long_name():

@@ -5,7 +5,7 @@ import re
 import numpy as np
 import pytest
 
-from mpreg_lab.view.drawing.charts import latency_svg
+from mpreg_lab.view.drawing.latency_svg import latency_svg
 from mpreg_lab.view.reports import figures
 from tests.view import runs
 

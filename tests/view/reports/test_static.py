@@ -12,7 +12,8 @@ from matplotlib.figure import Figure
 
 from mpreg_lab.client.history import SavedRun
 from mpreg_lab.types import FunctionName, NodeName, StepName
-from mpreg_lab.view.drawing.charts import latency_svg, timeline_svg
+from mpreg_lab.view.drawing.charts import timeline_svg
+from mpreg_lab.view.drawing.latency_svg import latency_svg
 from mpreg_lab.view.reports.html import run_html
 from mpreg_lab.view.reports.text import graph_rows, run_text
 from mpreg_lab.workflow.events import Ended, Failed, Finished, Opened, happen, record_of
