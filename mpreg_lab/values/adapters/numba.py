@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import io
 import sys
+from collections.abc import Iterable, Iterator
 from types import FunctionType
 from typing import Any
 
@@ -59,11 +60,20 @@ def _frozen_globals(function: Any) -> list[tuple[Any, dict[str, Any]]]:
     found = []
     for compiled in list(dispatcher.overloads.values()):
         blocks = getattr(compiled.type_annotation, "blocks", {})  # Code from Numba's cache on disk has none.
-        statements = [statement for block in blocks.values() for statement in block.body]
-        values: list[Any] = [getattr(statement, "value", None) for statement in statements]
+        values = _assigned_in(blocks.values())
         frozen = {each.name: each.value for each in values if type(each) is read_global and each.name in names}
         found.append((compiled.signature, frozen))
     return found
+
+
+def _assigned_in(blocks: Iterable[Any]) -> Iterator[Any]:
+    """Yield the values that some blocks of Numba's intermediate code assign, also inside loops of `prange`."""
+    for block in blocks:
+        for statement in block.body:
+            if type(statement).__name__ == "Assign":
+                yield statement.value
+            elif type(statement).__name__ == "Parfor":
+                yield from _assigned_in([statement.init_block, *statement.loop_body.values()])
 
 
 def _has_outdated_globals(function: Any) -> bool:

@@ -62,3 +62,24 @@ def test_a_function_keeps_the_globals_and_the_functions_that_it_was_compiled_wit
 
     assert (seen.error, seen.here, seen.reasons) == (None, 0, ())
     assert notebook.shell.user_ns["out"] == [100, 102, 104, 106]
+
+
+@pytest.mark.parametrize("later", [2, 3])
+def test_a_function_with_a_loop_of_prange_is_sent_with_its_globals(notebook, later):
+    notebook.begin(f"""
+        from numba import njit, prange
+        FACTOR = 2
+        @njit(parallel=True)
+        def compiled(n):
+            total = 0
+            for _ in prange(n):
+                total += FACTOR
+            return total
+        compiled(0)
+        FACTOR = {later}
+    """)
+
+    seen = notebook.run(LOOP)
+
+    assert (seen.error, seen.here, seen.reasons) == (None, 0, ())
+    assert notebook.shell.user_ns["out"] == [0, 2, 4, 6]
