@@ -16,11 +16,12 @@ from typing import Any
 from mpreg_lab.cells.reading.scopes import Definition
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.support.parsing import parse_module
 
 from .closures import captured_around, is_within, kept_in
 from .division import obstacle_in
 from .liveness import bound_by
-from .rewriting import RETURNED, WrittenLoop, place_of, rewrite
+from .rewriting import RETURNED, SITES, WrittenLoop, place_of, rewrite
 from .sources import Source, source_of
 
 _SEE_THE_FRAME = ("locals", "vars", "eval", "exec", "breakpoint", "get_ipython")
@@ -52,31 +53,40 @@ def rewritten_code(
     body = ast.Module(copied_tree(source.definition.body), [])
     body = rewrite(body, lambda loop: register(_in_function(loop, source)), callees, _local_names(source))
     if constructs:
-        _make_constructor(body, source)
+        _make_constructor(body, source, callees)
     try:
         return source.compiled(body.body)
     except SyntaxError:
         raise NotRewrittenError("cannot be compiled with rewritten loops") from None
 
 
-def _make_constructor(body: ast.Module, source: Source) -> None:
+def _make_constructor(body: ast.Module, source: Source, callees: int) -> None:
     """Let an `__init__` create and return its object. A function around it would take the place of its caller."""
     code, definition = source.code, source.definition
-    returns = list(_returns_in(body))
-    if any(getattr(each.value, "value", each.value) is not None for each in returns):
-        raise NotRewrittenError("is a constructor that returns a value")
-    name = code.co_varnames[0] if code.co_argcount else ""
+    name = code.co_varnames[0] if code.co_argcount else getattr(definition.args.vararg, "arg", "")
     shared = {each for node in ast.walk(definition) if isinstance(node, ast.Nonlocal) for each in node.names}
     if not name or name in shared.union(*map(bound_by, definition.body)):
         raise NotRewrittenError("is a constructor that does not keep its object in its first parameter")
-    made = ast.Name(name, ast.Load())
-    for statement in returns:
-        statement.value = made
-    creation = ast.Assign(
-        [ast.Name(name, ast.Store())], ast.Call(ast.Attribute(made, "__new__", ast.Load()), [made], [])
-    )
-    body.body.insert(0, ast.copy_location(creation, definition.body[0]))
-    body.body.append(ast.copy_location(ast.Return(made), definition.body[-1]))
+    made = name if code.co_argcount else f"{name}[0]"
+    new = f"{made}.__new__({made})"
+    creation = f"{name} = {new}" if code.co_argcount else f"{name} = {new}, *{name}[1:]"
+    for statement in set(_returns_in(body)):
+        if statement.value is None:
+            statement.value = _parsed_at(statement, made).value
+        else:
+            call = _parsed_at(statement, f"{SITES}[{callees}].initialised({made})").value
+            call.args.append(statement.value)
+            statement.value = call
+    body.body.insert(0, _parsed_at(definition.body[0], creation))
+    body.body.append(_parsed_at(definition.body[-1], f"return {made}"))
+
+
+def _parsed_at(place: ast.stmt, text: str) -> Any:
+    """Return a statement that has the lines of another one."""
+    statement = parse_module(text).body[0]
+    for node in ast.walk(statement):
+        ast.copy_location(node, place)
+    return statement
 
 
 def frame_reader_in(definition: ast.FunctionDef) -> str:

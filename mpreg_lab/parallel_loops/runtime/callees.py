@@ -88,6 +88,14 @@ class Callees:
         copy = self._copy_of(call)
         return called if copy is None else MethodType(copy, called)
 
+    @staticmethod
+    def initialised(made: Any, returned: object) -> Any:
+        """Return the object of a rewritten `__init__`, whose `return` has this value."""
+        __tracebackhide__ = True
+        if returned is not None:
+            raise TypeError(f"__init__() should return None, not {type(returned).__name__!r}")
+        return made
+
     def _copy_of(self, function: Any, *, constructs: bool = False) -> Callable[..., Any] | None:
         if type(function) is not FunctionType:
             return None

@@ -360,6 +360,31 @@ def test_a_constructor_sees_its_own_caller(notebook):
     assert notebook.shell.user_ns["inner"].found[:2] == (5, 3)
 
 
+def test_a_constructor_that_passes_its_call_on_has_parallel_loops(notebook):
+    setup = """
+        import sys
+        class Base:
+            def __init__(self, n):
+                self.values = [slow(x) for x in range(n)]
+        class Child(Base):
+            def __init__(self, n):
+                self.caller = sys._getframe(1).f_globals["__name__"]
+                return super().__init__(n)
+        def passed_on(function):
+            def wrapper(*args, **options):
+                args[0].caller = sys._getframe(1).f_globals["__name__"]
+                return function(*args, **options)
+            return wrapper
+        class Decorated:
+            __init__ = passed_on(Base.__init__)
+    """
+
+    for kind in ("Child", "Decorated"):
+        seen = notebook.compare(setup, f"found = vars({kind}(3))")
+
+        assert (seen.error, seen.here) == (None, 0), kind
+
+
 def test_an_unusual_constructor_behaves_as_in_python(notebook):
     for definition in (
         "def __init__(self): return 1",
