@@ -22,6 +22,7 @@ from mpreg_lab.values.copies.reducers import is_generator_class, library_generat
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 
+_VALUES = (type(None), int, float, str, bytes, tuple, frozenset)
 _HOLDERS = (list, tuple, dict, deque, SimpleNamespace, partial, MethodType, BuiltinMethodType)
 
 
@@ -134,7 +135,11 @@ def _changeable_in(level: list[Any]) -> Iterable[Any]:
 def _can_change(kind: Any) -> bool:
     """Whether the objects of a class are neither code, nor values that their content identifies."""
     is_code = kind is object or issubclass(kind, type | ModuleType | FunctionType | Enum)
-    return not is_code and kind.__hash__ in (None, object.__hash__) and kind is not type(None)
+    if is_code or issubclass(kind, _VALUES):
+        return False
+    # A class of the user often has a hash of its name or number, and other attributes that change.
+    is_open = kind.__setattr__ is object.__setattr__ and not is_library(module_of(kind))
+    return is_open or kind.__hash__ in (None, object.__hash__)
 
 
 def _is_searched(kind: type) -> bool:

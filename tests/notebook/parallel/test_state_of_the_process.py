@@ -149,9 +149,15 @@ def test_a_function_returns_its_processes_and_starts_each_once(notebook):
 
 
 CACHED = """
-import functools
+import dataclasses, functools
 class Account:
     pass
+class Keyed:
+    def __hash__(self):
+        return 1
+@dataclasses.dataclass(frozen=True)
+class Frozen:
+    name: str
 @functools.{cache}
 def account(name):
     return {made}
@@ -168,6 +174,7 @@ def test_a_function_returns_the_objects_that_later_calls_get_from_a_cache(notebo
     for cache, made, kept, here in (
         ("cache", "{'balance': 0}", "each", 3),
         ("lru_cache(8)", "Account()", "each", 3),
+        ("cache", "Keyed()", "each", 3),
         ("cache", "name, {'history': []}", "each[1]['history']", 3),
         ("cache", "np.zeros(2)", "each", 3),
         ("cache", "{'balance': 0}", "each['balance']", 0),
@@ -178,6 +185,14 @@ def test_a_function_returns_the_objects_that_later_calls_get_from_a_cache(notebo
         seen = notebook.compare(CACHED.format(cache=cache, made=made, kept=kept), cell)
 
         assert (seen.printed, seen.here) == ("True\n", here), (made, kept)
+
+
+def test_a_function_may_return_copies_of_cached_objects_that_are_frozen(notebook):
+    setup = CACHED.format(cache="cache", made="Frozen(name)", kept="each")
+
+    seen = notebook.compare(setup, "print(opened())")
+
+    assert (seen.error, seen.here) == (None, 0)
 
 
 def test_a_function_uses_the_cached_objects_that_are_changed(notebook):
