@@ -41,7 +41,10 @@ class Stretch(NamedTuple):
         """The duration of each step. They must have run."""
         if len(self.rows) == 1:
             return (max(0.0, self.ended_s[0] - self.started_s[0]),)
-        return map(sub, self.ended_s, self.started_s)
+        started_s, ended_s = self.started_s, self.ended_s
+        if type(started_s) is Times and type(ended_s) is Times and started_s.origin_s == ended_s.origin_s:
+            return map(sub, ended_s.offsets, started_s.offsets)  # Adding the origin to each takes most of the time.
+        return map(sub, ended_s, started_s)
 
 
 def stretches(table: StepTable) -> Iterator[Stretch]:
