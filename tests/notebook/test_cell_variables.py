@@ -58,6 +58,14 @@ def test_a_list_that_is_one_step_has_a_table_and_a_chart(cell):  # noqa: F811
     assert [mark.text for mark in page_of(ran, key="ys").chart.marks] == ["x=1: result 3", "x=2: result 6"]
 
 
+def test_a_fan_out_of_data_types_has_a_report_and_a_table(cell, shell):  # noqa: F811
+    run(shell, "import numpy as np\ndef kind(x):\n    return np.dtype(f'i{x}')")
+    ran = cell("kinds = [kind(x) for x in xs]", "")
+
+    assert "int16" in ran.to_html()
+    assert [row.texts[2] for row in page_of(ran).items.rows] == ["int8", "int16"]
+
+
 def test_a_fan_out_of_figures_shows_them(cell, shell):  # noqa: F811
     run(shell, "from matplotlib.figure import Figure\ndef draw(x):\n    return Figure(figsize=(1, 1)).subplots()")
     ran = cell("plots = [draw(x) for x in xs]")

@@ -29,6 +29,13 @@ def cells_of(name: str, value: Any) -> dict[str, Cell]:
         return {name: value}
     if kind.__name__ == "float64" and kind.__module__ == "numpy":
         return {name: float(value)}
+    try:
+        return _cells_of(name, value)
+    except Exception:  # noqa: BLE001 - a table must not end the user's loop, or keep a view from appearing
+        return {name: kind.__name__}
+
+
+def _cells_of(name: str, value: Any) -> dict[str, Cell]:
     if parts := _parts_of(name, value):
         return {heading: cell_of(part) for heading, part in parts}
     cells = {name: cell_of(value)}
@@ -74,8 +81,7 @@ def cell_of(value: Any, *, is_part: bool = False) -> Cell:
         return _cut(value)
     package = str(kind.__module__).partition(".")[0]
     if package == "numpy" and getattr(value, "shape", None) == ():
-        is_number = value.dtype.kind in "biuf" and value.dtype.char != "g"
-        return cell_of(value.item() if is_number else str(value))
+        return _numpy_scalar(value)
     if package in _WITH_SHORT_TEXT or kind in (complex, range):
         return _text_of(value)
     if issubclass(kind, Enum):
@@ -93,6 +99,14 @@ def cell_of(value: Any, *, is_part: bool = False) -> Cell:
         label = cell_of(value.name, is_part=True) if kind.__name__ == "Series" else None
         return f"{kind.__name__} of {shape or 1}" + ("" if label is None else f" ({label})")
     return _model_text(value) if package == "sklearn" else kind.__name__
+
+
+def _numpy_scalar(value: Any) -> Cell:
+    if type(value).__name__ == "MaskedConstant":  # Its `item` is 0.
+        return None
+    dtype = getattr(value, "dtype", None)  # A dtype has an empty shape too.
+    is_number = dtype is not None and dtype.kind in "biuf" and dtype.char != "g"
+    return cell_of(value.item() if is_number else str(value))
 
 
 def _model_text(model: Any) -> str:

@@ -42,6 +42,10 @@ def test_a_value_becomes_a_few_small_cells():
         ([Touchy()], {"x": "[Touchy]"}),
         ("z" * 1000, {"x": "z" * 99 + "…"}),
         (10**5000, {"x": "int"}),
+        (np.dtype("f8"), {"x": "float64"}),
+        ({"type": np.dtype("i4"), "n": 1}, {"type": "int32", "n": 1}),
+        (np.ma.masked, {"x": None}),
+        (type("Odd", (tuple,), {"_fields": 2})((1, 2)), {"x": "Odd"}),
     ]:
         assert cells_of("x", value) == cells
 
