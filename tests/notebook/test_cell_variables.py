@@ -46,6 +46,21 @@ def test_the_variables_are_listed_once_in_the_order_of_the_cell(cell, flags):  #
     assert page_of(ran, key="d").value.preview.rows == (("k", "2"), ("n", "2"))
 
 
+def test_sorting_the_results_afterwards_does_not_move_them_to_other_parameters(cell):  # noqa: F811
+    ran = cell("ys = [scale(x, 3) for x in xs]", "")
+    before = ran.to_html()
+    ran["ys"].sort(reverse=True)
+
+    assert ran.to_html() == before
+    assert ran["ys"] == [6, 3]
+
+    joined = cell("random.seed(1)\nys = [scale(x, 3) + 0 * random.random() for x in xs]")
+    joined["ys"].sort(reverse=True)
+    page = page_of(joined, key="ys")
+
+    assert (page.chart, page.value.preview.text) == (None, "[6.0, 3.0]")
+
+
 def test_a_variable_without_a_value_says_why(cell):  # noqa: F811
     ran = cell("a = scale(None)\nb = scale(a)")
 

@@ -214,10 +214,11 @@ class Run(SavedRun):
 
     def _shown(self, name: str) -> Any:
         step = StepName(name)
-        if step in self._arrived.values:
-            return self._arrived.values[step]
+        # Not the caller's list. If that was sorted, its results would stand beside the wrong parameters.
         if step not in self._arrived.payloads and self.record.group(step) is not None:
             return list(map(self._shown, self._steps_of(step)))
+        if step in self._arrived.values:
+            return self._arrived.values[step]
         try:
             payload = self._arrived.payloads.get(step)
             # The run would keep the caller's copy in memory, while the payload can move to disk.

@@ -32,6 +32,7 @@ from mpreg_lab.workflow.steps.blocks import Missing
 
 from .item_results import ItemResults
 from .run import Run
+from .run_results import is_modified
 from .saved_run import DRAWING
 
 _MOST_VARIABLES = 100
@@ -175,6 +176,9 @@ class RunVariables:
         if not parameters or step is None or not step.status.succeeded or self._is_remote(step.name):
             return None
         results = _read(self._payload(step.name))
+        taken = self._run._arrived.taken.get(chosen.key)
+        if taken is not None and is_modified(results, taken):  # The caller may have sorted it.
+            return None
         columns = without_keys(parameters)
         if type(results) is not list or any(len(column) != len(results) for column in columns.values()):
             return None
