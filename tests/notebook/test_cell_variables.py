@@ -127,3 +127,14 @@ def test_a_large_value_stays_on_its_node(monkeypatch):
         )
         assert max(reply.size_bytes, *received, 0) < 10_000
         assert "big" not in ran._arrived.payloads
+
+
+@pytest.mark.slow
+def test_a_list_that_is_one_step_says_why_it_is_gone_after_the_cluster_has_stopped(cell, shell):  # noqa: F811
+    run(shell, "%mpreg stop\n%mpreg start 1 --processes")
+    ran = cell("random.seed(1)\nys = [scale(x) + random.random() for x in xs]\nz = scale(ys)", "")
+    run(shell, "%mpreg stop")
+    page = page_of(ran, key="ys")
+
+    assert "before the cluster was stopped" in page.note
+    assert [each.name for each in page.variables] == ["ys", "z"]

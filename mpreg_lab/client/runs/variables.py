@@ -175,7 +175,10 @@ class RunVariables:
         step = self._step(chosen.key)
         if not parameters or step is None or not step.status.succeeded or self._is_remote(step.name):
             return None
-        results = _read(self._payload(step.name))
+        try:
+            results = _read(self._payload(step.name))
+        except Exception:  # noqa: BLE001  # unpickling, or the cluster has ended; `_value` shows the cause
+            return None
         taken = self._run._arrived.taken.get(chosen.key)
         if taken is not None and is_modified(results, taken):  # The caller may have sorted it.
             return None
