@@ -81,10 +81,14 @@ def _size(value: Any) -> str:
     shape = getattr(value, "shape", None) if hasattr(type(value), "shape") else None
     if isinstance(shape, tuple) and shape:
         return _TIMES.join(f"{length:,}" for length in shape)
+    if shape == ():
+        value = str(value) if _has_times(value) else value.item()
+        if type(value) is str:
+            return line(value, 24)
     if isinstance(value, float):
         return f"{value:.{_DIGITS}g}"
     if isinstance(value, Number) or shape == ():
-        return line(short_text(value.item() if shape == () else value, 24), 24)
+        return line(short_text(value, 24), 24)
     if isinstance(value, (str, bytes, bytearray)):
         return counted(len(value), "character" if isinstance(value, str) else "byte")
     if isinstance(value, (list, tuple, set, frozenset, Mapping)):
@@ -94,6 +98,11 @@ def _size(value: Any) -> str:
     if type(value).__module__.startswith("PIL.") and hasattr(value, "size"):
         return _TIMES.join(map(str, value.size))
     return ""
+
+
+def _has_times(value: Any) -> bool:
+    """Whether NumPy holds dates or durations. Its `item` and `tolist` turn those in nanoseconds into integers."""
+    return _kind(value)[0] == "numpy" and value.dtype.kind in "mM"
 
 
 def _kind(value: object) -> tuple[str, str]:
@@ -177,11 +186,12 @@ def _of_array(found: Excerpt, array: Any, first_row: int, count: int) -> Excerpt
     width = array.shape[-1] if array.ndim > 1 else 1
     row_count = array.size // width
     first_row = max(0, min(first_row, row_count - 1))
+    has_times = _has_times(array)
     rows = []
     for row in range(first_row, min(first_row + count, row_count)):
         index = _index_of(row, outer)
         cells = array[index][:MOST_COLUMNS] if array.ndim > 1 else array[row : row + 1]
-        rows.append((", ".join(map(str, index)), *map(_cell_text, cells.tolist())))
+        rows.append((", ".join(map(str, index)), *map(_cell_text, map(str, cells) if has_times else cells.tolist())))
     names = [str(at) for at in range(min(width, MOST_COLUMNS))] if array.ndim > 1 else ["value"]
     columns = array.reshape(row_count, width).T[:MOST_COLUMNS] if array.ndim <= 2 and not image else ()
     numeric = (True, *[array.dtype.kind in "iufc"] * len(names))

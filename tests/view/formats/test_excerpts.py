@@ -32,6 +32,17 @@ def test_the_histograms_of_a_table_count_all_its_rows():
     assert excerpt.types[:2] == ["", "int64"]
 
 
+def test_dates_and_durations_are_not_shown_as_their_numbers():
+    days = np.array(["2020-01-02", "NaT"], "datetime64[ns]")
+    texts = "2020-01-02T00:00:00.000000000", "NaT"
+
+    assert excerpt_of(days, 0, 2).preview.rows == (("0", texts[0]), ("1", texts[1]))
+    assert excerpt_of(days.reshape(1, 2), 0, 2).preview.rows == (("0", *texts),)
+    assert excerpt_of(np.array([5], "timedelta64[ns]"), 0, 1).preview.rows == (("0", "5 nanoseconds"),)
+    assert excerpt_of(days[0], 0, 0).size.startswith("2020-01-02")
+    assert excerpt_of(np.float32(0.1), 0, 0).size == "0.1"
+
+
 def test_an_image_is_a_small_picture_with_its_colours():
     photo = np.zeros((960, 1920, 3), np.uint8)
     photo[:, 960:] = 200, 100, 0
