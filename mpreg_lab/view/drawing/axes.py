@@ -33,8 +33,8 @@ class Axis(msgspec.Struct, frozen=True):
 
 
 def value_text(cell: Cell) -> str:
-    """Return the value of a parameter as a short text."""
-    return number_text(cell) if type(cell) is float else line(str(cell), 40)
+    """Return the value of a parameter as a short text, with as many digits as in its table."""
+    return number_text(cell, 6) if type(cell) is float else line(str(cell), 40)
 
 
 def round_step(width: float) -> float:

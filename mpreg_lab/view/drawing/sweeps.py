@@ -239,8 +239,10 @@ def _summary(points: Sequence[_Point], chosen: ChartColumns) -> str:
     ends = {"Highest": max(means, key=lambda pair: pair[0]), "Lowest": min(means, key=lambda pair: pair[0])}
     if ends["Highest"][0] == ends["Lowest"][0]:
         return ""
-    texts = (f"{word} {number_text(mean)} at {_place_text(group, chosen)}." for word, (mean, group) in ends.items())
-    return " ".join(texts)
+    digits = 4 if number_text(ends["Highest"][0]) != number_text(ends["Lowest"][0]) else 8
+    return " ".join(
+        f"{word} {number_text(mean, digits)} at {_place_text(group, chosen)}." for word, (mean, group) in ends.items()
+    )
 
 
 def _note(plot: _Plot, results: Sequence[object]) -> str:

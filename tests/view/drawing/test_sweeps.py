@@ -70,6 +70,15 @@ def test_a_heat_map_has_all_its_cells_before_their_results():
     assert [(mark.items, mark.label) for mark in chart.marks] == [([1], "2"), ([3], ""), ([0], "1"), ([2], "")]
 
 
+def test_close_parameters_and_results_read_differently():
+    grid = chart_of([1, 2, 3, 4], beta=[0.99999, 0.999999] * 2, year=[2019.25, 2019.25, 2019.5, 2019.5])
+    close = chart_of([0.99991, 0.99993], rate=[0.1 + 0.2, 1 / 3])
+
+    assert [label.text for label in grid.x.labels] == ["0.99999", "0.999999"]
+    assert sorted(label.text for label in grid.y.labels) == ["2019.25", "2019.5"]
+    assert close.summary == "Highest 0.99993 at rate=0.333333. Lowest 0.99991 at rate=0.3."
+
+
 def test_the_score_is_plotted_until_the_user_chooses_other_columns():
     results = [{"fit_time": n / 2, "train_score": 1.0, "test_score": n / 10} for n in range(3)]
 
