@@ -18,7 +18,8 @@ from .item_tables import TIME, ChartQuery, Columns, is_numeric
 MOST_NAMES = 30
 """A chart has at most this many bars, and a heat map this many rows and columns."""
 
-_REPLICATE = re.compile(r"(\w+_)?(seed|fold|split|rep|replicate|replica|repeat|repetition|trial|run)|random_state|rng")
+_REPLICATE = re.compile(r"(\w+_)?(seed|fold|rep|replicate|replica|repeat|repetition|trial|run)|split|random_state|rng")
+"""`split` has no prefix, because `min_samples_split` is a parameter of a model."""
 _INDEX = re.compile(r"_*|i|j|idx|index|item")
 _MANY_REPLICATES = 30
 """Fewer items that are only numbered are plotted in their order."""

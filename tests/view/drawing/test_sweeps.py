@@ -33,6 +33,9 @@ def test_the_parameters_decide_the_kind_of_the_chart():
         ({"depth": [1, 2, 3, None]}, "bars", "result by depth"),
         ({"model": "abcd"}, "bars", "result by model"),
         ({"model": "aabb", "C": [1, 10, 1, 10]}, "heat map", "result by C and model"),
+        ({"min_samples_split": [2, 4, 8, 16]}, "line", "result by min_samples_split"),
+        ({"validation_split": [0.1, 0.2, 0.3, 0.4]}, "line", "result by validation_split"),
+        ({"split": range(4)}, "histogram", "histogram of result"),
         ({"seed": range(4)}, "histogram", "histogram of result"),
         ({}, "histogram", "histogram of result"),
     ]:
