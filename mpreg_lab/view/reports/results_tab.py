@@ -13,6 +13,7 @@ import msgspec
 from mpreg_lab.view.drawing.sweeps import SweepChart, sweep_chart
 from mpreg_lab.view.formats.cells import cells_of
 from mpreg_lab.view.formats.excerpts import Excerpt
+from mpreg_lab.view.formats.style import counted
 from mpreg_lab.view.summaries.item_tables import (
     ChartQuery,
     Item,
@@ -96,6 +97,9 @@ def page_of_items(table: ItemTable, query: ItemQuery, variables: Sequence[Variab
     columns = matching(columns_of(table.items), query.words)
     items = item_page(table, query, columns)
     chart = sweep_chart(columns, query.chart)
+    if chart is not None and len(table.items) < table.total:  # Its highest result may not be that of the loop.
+        lacking = f"It covers only {len(table.items):,} of {counted(table.total, table.noun)}."
+        chart = msgspec.structs.replace(chart, note=f"{lacking} {chart.note}".strip())
     return ResultsPage(list(variables), table.name, items, chart, is_loading=table.is_loading)
 
 

@@ -127,3 +127,10 @@ def test_the_filter_applies_to_the_chart_and_a_selection_to_the_table():
     assert page_of_items(table, ItemQuery()).items.spreads[2:] == [None, Spread([1, 1, 2], "1", "3")]
     assert numbers(selected=frozenset([1, 3])) == [1, 3]
     assert numbers(selected=frozenset([3]), limit=2) == [0, 1, 3]
+
+
+def test_the_chart_says_if_it_lacks_some_items_of_a_loop():
+    items = items_of([1, 2, 3], depth=[1, 2, 3])
+
+    assert page_of_items(ItemTable("scores", items, 3), ItemQuery()).chart.note == ""
+    assert page_of_items(ItemTable("scores", items, 4), ItemQuery()).chart.note == "It covers only 3 of 4 items."
