@@ -15,10 +15,7 @@ from mpreg_lab.system import IN_BROWSER
 _NOT_THEIRS = str(Path(__file__).parent)
 _CELL = re.compile(r"[\\/]ipykernel_\d+[\\/]\d+\.py$|^<ipython-input-")
 
-UNSENDABLE_REMEDY = (
-    "Create such objects inside the function or with per_node, or give the loop threads=True. "
-    "If only a value is needed, as of a slider, pass that value"
-)
+UNSENDABLE_REMEDY = "Create such objects inside the function or with per_node, or give the loop threads=True"
 """What to do about a lock, a connection or a client that cannot reach another process."""
 
 
