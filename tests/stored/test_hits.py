@@ -12,7 +12,7 @@ from mpreg_lab.parallel_loops.worker.trace import Event
 from tests.stored.hits import FOLDERS, WAYS, answers_in, fixture_of, run_in
 
 RELEASES = ["66c23634", "8728cc5a", "1be54e67", "ef127d35"]
-WITH_ITERATIONS = ["1be54e67", "format-2", "ef127d35"]
+WITH_ITERATIONS = ["1be54e67", "format-2", "ef127d35", "format-3"]
 """A fixture for each release and each format of cached iterations."""
 
 
@@ -48,7 +48,7 @@ def test_cached_iterations_are_hits_after_assignments_to_libraries(release, tmp_
 
 
 def test_a_new_field_or_event_of_cached_iterations_gets_a_new_format():
-    assert (FORMAT, len(BatchResult._fields), len(Outside._fields), max(Event)) == (2, 11, 5, 16)
+    assert (FORMAT, len(BatchResult._fields), len(Outside._fields), max(Event)) == (3, 11, 5, 17)
     assert f"format-{FORMAT}" in WITH_ITERATIONS
 
 

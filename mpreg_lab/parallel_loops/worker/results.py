@@ -21,7 +21,7 @@ from mpreg_lab.values.unpickling import load_with
 from .places import Places, follow
 from .rows import Row, RowReader
 
-FORMAT = 2
+FORMAT = 3
 """The cache stores a `BatchResult`. Increment this, once per release, if it or its traces get a new field or event.
 
 A new field needs a default, because earlier formats are still read. Format 1 is the plain tuple, without a number.
