@@ -57,6 +57,8 @@ class RunVariables:
         self.items = ItemResults(run)
         self._headings: dict[str, Excerpt] = {}
         """The type and size of each result that was looked at."""
+        self._rows: dict[str, int] = {}
+        """Those of the first items of a loop. Looking one up by its name would make a step of each item."""
 
     def page(self, record: RunRecord, query: ResultsQuery) -> ResultsPage:
         """Return the list and the chosen variable.
@@ -152,6 +154,8 @@ class RunVariables:
         table = self.items.table(record, name)
         page = page_of_items(table, query.items, variables)
         steps = [item.step for item in table.items[:PICTURES] if item.step and item.step.status.succeeded]
+        if record.items is not None:
+            self._rows.update((step.name, step._key) for step in steps)
         if steps and steps[0].name not in self._headings:
             self._headings[steps[0].name] = self._heading(steps[0].name)
         if not steps or not self._headings[steps[0].name].is_picture:
@@ -214,7 +218,7 @@ class RunVariables:
     # --- loading ---
 
     def _step(self, name: str) -> StepRecord | None:
-        key = self._run.plan.keys.get(StepName(name))
+        key = self._rows[name] if name in self._rows else self._run.plan.keys.get(StepName(name))
         table = self._run.record.table
         return StepRecord(table, key) if key is not None and key < len(table) else None
 
