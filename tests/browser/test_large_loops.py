@@ -147,4 +147,7 @@ def test_a_fan_out_has_true_times_and_can_be_sorted_in_both_themes_and_on_a_narr
             open_tab(view, tab)
             boxes = view.evaluate(LABEL_BOXES)
             assert boxes
-            assert all(left["right"] < right["left"] for left, right in pairwise(boxes)), (width, tab)
+            # Latency has an axis for its histogram, and one for its dots below that.
+            neighbours = [(left, right) for left, right in pairwise(boxes) if right["top"] < left["bottom"]]
+            assert neighbours
+            assert all(left["right"] < right["left"] for left, right in neighbours), (width, tab)
