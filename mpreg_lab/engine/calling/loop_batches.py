@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from types import FunctionType
 from typing import Any
 
-from mpreg_lab.engine.settings.loop_settings import Assigned
+from mpreg_lab.engine.settings.library_values import Assigned
 
 
 class LoopBatch(ABC):

@@ -21,7 +21,7 @@ from mpreg_lab.types import RunId
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import PLAIN_OPTIONS, changed_options, imported
 
-from .loop_settings import OF_LOOP, loop_settings
+from .library_values import OF_LOOP, loop_settings
 
 Options = Mapping[str, Any]
 

@@ -20,7 +20,7 @@ from weakref import WeakKeyDictionary
 from mpreg_lab import runtime
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.assignments import assignments
-from mpreg_lab.engine.settings.loop_settings import settings_in_key
+from mpreg_lab.engine.settings.library_values import settings_in_key
 from mpreg_lab.engine.settings.seeds import seed_of
 from mpreg_lab.engine.tracking import Inputs
 from mpreg_lab.protocol.lookups import KeyArgument, KeyPart

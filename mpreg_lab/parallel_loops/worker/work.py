@@ -15,7 +15,8 @@ from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.loop_batches import LoopBatch
 from mpreg_lab.engine.output import current_output
 from mpreg_lab.engine.program import program
-from mpreg_lab.engine.settings.loop_settings import Assigned
+from mpreg_lab.engine.settings.library_follower import in_earlier_plan, with_assigned
+from mpreg_lab.engine.settings.library_values import Assigned
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.engine.tracking.hooks import current_ledgers
 from mpreg_lab.engine.tracking.network_errors import noticing_network_errors
@@ -29,7 +30,6 @@ from mpreg_lab.workflow.steps.blocks import with_globals
 
 from .handlers import MOST_EVENTS, handled_errors, has_handler
 from .late_state import LateState
-from .library_variables import in_earlier_plan, with_assigned
 from .loaded import LoadedWork, running
 from .native_calls import reporting_paths
 from .own_items import OwnItems

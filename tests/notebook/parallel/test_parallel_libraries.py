@@ -9,7 +9,7 @@ import reprlib
 import pandas as pd
 import pytest
 
-from mpreg_lab.engine.settings.loop_settings import current_assignments
+from mpreg_lab.engine.settings.library_values import current_assignments
 from mpreg_lab.parallel_loops.runtime.library_settings import LibrarySettings
 from mpreg_lab.parallel_loops.scope import Scope
 from tests.notebook.parallel.comparing import open_notebook

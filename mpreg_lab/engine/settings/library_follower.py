@@ -12,9 +12,10 @@ from types import ModuleType
 from typing import Any
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.settings.loop_settings import Assigned, current_assignments
 from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.values.unpickling import load_with
+
+from .library_values import Assigned, current_assignments
 
 _ABSENT: Any = object()
 
