@@ -101,7 +101,7 @@ LIBRARIES = {
     "joblib": ("cluster.joblib_backend",),
     "jupyter_client": ("notebook",),
     "marshal": (),
-    "matplotlib": ("engine.pyplot", "notebook", "parallel_loops.runtime.replay", "view.reports.figures"),
+    "matplotlib": ("engine.pyplot", "notebook", "parallel_loops.runtime.replaying.replay", "view.reports.figures"),
     "msgpack": ("cluster.dask_pool.agent.pipe",),
     "nest_asyncio2": ("notebook.waiting",),
     "numpy": (*_APPLY, "examples.ml_inference", "testing", "view"),

@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from mpreg_lab.parallel_loops.runtime import meter as meter_module
-from mpreg_lab.parallel_loops.runtime.meter import Meter, Stopwatch
+from mpreg_lab.parallel_loops.runtime.planning import meter as meter_module
+from mpreg_lab.parallel_loops.runtime.planning.meter import Meter, Stopwatch
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from mpreg_lab.parallel_loops.runtime.weights import Weight
+from mpreg_lab.parallel_loops.runtime.planning.weights import Weight
 from mpreg_lab.system.machine import free_memory_bytes
 
 

@@ -46,7 +46,7 @@ _BOOKKEEPING = tuple(
 _CALLERS = (
     "mpreg_lab.engine.",
     "mpreg_lab.parallel_loops.worker.",
-    "mpreg_lab.parallel_loops.runtime.head_start",
+    "mpreg_lab.parallel_loops.runtime.running.head_start",
     "mpreg_lab.parallel_loops.runtime.loop",
     "mpreg_lab.node.execution.caller",
     "mpreg_lab.node.execution.awaiting",

@@ -15,13 +15,13 @@ from mpreg_lab.client.cache.outdated import Cluster
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
 from mpreg_lab.parallel_loops.analysis.rewriting import ADD, NAMED, WrittenLoop
 from mpreg_lab.parallel_loops.analysis.stages import Origin, compile_expression, compile_statement, compile_unpacking
-from mpreg_lab.parallel_loops.runtime.items import Sources, repeatable
-from mpreg_lab.parallel_loops.runtime.logbook import name_of_run
-from mpreg_lab.parallel_loops.runtime.nodes import Nodes
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
-from mpreg_lab.parallel_loops.runtime.planner import Planner
-from mpreg_lab.parallel_loops.runtime.prefetch import Iteration, Prefetcher
-from mpreg_lab.parallel_loops.runtime.preparation import Prepared
+from mpreg_lab.parallel_loops.runtime.planning.planner import Planner
+from mpreg_lab.parallel_loops.runtime.preparing.nodes import Nodes
+from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
+from mpreg_lab.parallel_loops.runtime.reading.items import Sources, repeatable
+from mpreg_lab.parallel_loops.runtime.reading.prefetch import Iteration, Prefetcher
+from mpreg_lab.parallel_loops.runtime.reporting.logbook import name_of_run
 from mpreg_lab.parallel_loops.scope import Scope
 from mpreg_lab.parallel_loops.worker.work import Batch
 from mpreg_lab.view.formats.style import counted, line, listed

@@ -18,11 +18,11 @@ from mpreg_lab.parallel_loops.analysis.rewriting import ADD, NAMED, WrittenLoop,
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext
 from mpreg_lab.parallel_loops.earlier_cells import seeded_generators
 from mpreg_lab.parallel_loops.reasons import Reason
-from mpreg_lab.parallel_loops.runtime import messages
-from mpreg_lab.parallel_loops.runtime.logbook import staged_lines
-from mpreg_lab.parallel_loops.runtime.nodes import Nodes
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
-from mpreg_lab.parallel_loops.runtime.preparation import why_in_order
+from mpreg_lab.parallel_loops.runtime.preparing.nodes import Nodes
+from mpreg_lab.parallel_loops.runtime.preparing.preparation import why_in_order
+from mpreg_lab.parallel_loops.runtime.reporting import messages
+from mpreg_lab.parallel_loops.runtime.reporting.logbook import staged_lines
 from mpreg_lab.parallel_loops.scope import Scope
 from mpreg_lab.support.parsing import parse_module
 

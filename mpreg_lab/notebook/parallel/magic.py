@@ -29,8 +29,8 @@ from mpreg_lab.support.timed_output import is_wanted
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
+    from mpreg_lab.parallel_loops.runtime.entry_points.site import Cell
     from mpreg_lab.parallel_loops.runtime.options import CellOptions
-    from mpreg_lab.parallel_loops.runtime.site import Cell
 
     from .report import Report
 
@@ -241,7 +241,7 @@ class Transformers(ast.NodeTransformer):
         with importing_much():
             from mpreg_lab.cells.reading.trees import copied_tree
             from mpreg_lab.parallel_loops.analysis.rewriting import CLOCK, SITES, rewrite
-            from mpreg_lab.parallel_loops.runtime.site import Cell
+            from mpreg_lab.parallel_loops.runtime.entry_points.site import Cell
 
             from .report import Report
             from .shown_values import lines_with_values, reason_for
@@ -280,7 +280,7 @@ class Transformers(ast.NodeTransformer):
     def _seed_until_end_of_cell(self, seed: int, cell: ast.Module) -> None:
         from mpreg_lab.cells.reading.seeds import seeded_in
         from mpreg_lab.parallel_loops.earlier_cells import known_seeds
-        from mpreg_lab.parallel_loops.runtime.seed_streams import SeedStreams
+        from mpreg_lab.parallel_loops.runtime.preparing.seed_streams import SeedStreams
 
         text = ast.unparse(cell)
         streams = SeedStreams(seed, known_seeds(self._shell.user_ns))

@@ -16,7 +16,7 @@ from mpreg_lab.support.timed_output import is_in_nbval, is_wanted
 from .sampling import Sampler, Stack
 
 if TYPE_CHECKING:
-    from mpreg_lab.parallel_loops.runtime.site import Cell
+    from mpreg_lab.parallel_loops.runtime.entry_points.site import Cell
     from mpreg_lab.view.summaries.gain import Gain
 
 
@@ -52,7 +52,7 @@ class Report:
 
     def _say_gain(self, cell: Cell, gain: Gain, samples: dict[Stack, float], took_s: float) -> None:
         from mpreg_lab.client.frontend import frontend
-        from mpreg_lab.parallel_loops.runtime import progress
+        from mpreg_lab.parallel_loops.runtime.reporting import progress
 
         if not is_wanted():
             return
@@ -104,7 +104,7 @@ def _is_parallel(stack: Stack) -> bool:
 def _offer_debugger(error: BaseException) -> None:
     """Name the debugger after an exception that has no note about it, because no node was involved."""
     from mpreg_lab import terminal
-    from mpreg_lab.parallel_loops.runtime.messages import HOW_TO_DEBUG
+    from mpreg_lab.parallel_loops.runtime.reporting.messages import HOW_TO_DEBUG
     from mpreg_lab.values.packing.error_pickling import notes_of
 
     is_failure = isinstance(error, Exception) and not isinstance(error, CancelledError)

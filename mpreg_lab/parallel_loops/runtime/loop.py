@@ -16,22 +16,22 @@ from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.parallel_loops.analysis.rewriting import ADD
 from mpreg_lab.parallel_loops.analysis.stages import Origin, compile_expression, compile_plain, compile_unpacking
 from mpreg_lab.parallel_loops.reasons import Cause, Reason, unreadable
+from mpreg_lab.parallel_loops.runtime.planning.budget import Budget
+from mpreg_lab.parallel_loops.runtime.planning.meter import Meter, Stopwatch
+from mpreg_lab.parallel_loops.runtime.planning.planner import Planner
+from mpreg_lab.parallel_loops.runtime.preparing.nodes import Nodes
+from mpreg_lab.parallel_loops.runtime.reading.items import Sources, iterator_of, repeatable
+from mpreg_lab.parallel_loops.runtime.reporting import messages
+from mpreg_lab.parallel_loops.runtime.reporting.logbook import Logbook
 from mpreg_lab.parallel_loops.scope import Scope
 
-from . import messages
-from .budget import Budget
-from .items import Sources, iterator_of, repeatable
-from .logbook import Logbook
-from .meter import Meter, Stopwatch
-from .nodes import Nodes
 from .options import CellOptions
-from .planner import Planner
 
 if TYPE_CHECKING:
-    from .lazy_items import LazySource
-    from .parallel_run import ParallelRun
-    from .preparation import Prepared
-    from .progress import LoopProgress
+    from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
+    from mpreg_lab.parallel_loops.runtime.reading.lazy_items import LazySource
+    from mpreg_lab.parallel_loops.runtime.reporting.progress import LoopProgress
+    from mpreg_lab.parallel_loops.runtime.running.parallel_run import ParallelRun
 
 SLOW_S = 1.0
 """A loop that runs in order for so long says why."""
@@ -225,7 +225,7 @@ class Loop:
         self._is_complete = True
 
     def _in_parallel(self, items: Iterator[Any]) -> Iterator[Iterator[Iterable[Any]] | None]:
-        from .lazy_items import LazySource  # Most loops never need it.
+        from mpreg_lab.parallel_loops.runtime.reading.lazy_items import LazySource  # Most loops never need it.
 
         prepared = self.planner.prepared
         assert prepared is not None
@@ -348,8 +348,8 @@ class Loop:
     ) -> ParallelRun:
         """Return the parallel run of the prepared loop."""
         # Most loops never need these.
-        from .parallel_run import Course, ParallelRun
-        from .prefetch import Prefetcher
+        from mpreg_lab.parallel_loops.runtime.reading.prefetch import Prefetcher
+        from mpreg_lab.parallel_loops.runtime.running.parallel_run import Course, ParallelRun
 
         planner = self.planner
         prepared = planner.prepared

@@ -22,8 +22,8 @@ from mpreg_lab.cluster.templates import discard_template
 from mpreg_lab.notebook.settings import reset
 from mpreg_lab.parallel_loops import earlier_cells
 from mpreg_lab.parallel_loops.reasons import UNREADABLE
-from mpreg_lab.parallel_loops.runtime.history import forget_loops
 from mpreg_lab.parallel_loops.runtime.loop import Loop
+from mpreg_lab.parallel_loops.runtime.planning.history import forget_loops
 
 PRELUDE = """
 import os, random

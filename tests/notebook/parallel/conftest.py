@@ -4,7 +4,10 @@ import os
 
 import pytest
 
-from mpreg_lab.parallel_loops.runtime import dispatch, loop, meter, nodes, preparation
+from mpreg_lab.parallel_loops.runtime import loop
+from mpreg_lab.parallel_loops.runtime.planning import meter
+from mpreg_lab.parallel_loops.runtime.preparing import nodes, preparation
+from mpreg_lab.parallel_loops.runtime.running import dispatch
 from tests.notebook.parallel.comparing import open_notebook
 
 

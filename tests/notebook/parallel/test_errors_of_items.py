@@ -5,7 +5,8 @@ import itertools
 import pytest
 
 from mpreg_lab.parallel_loops import policy
-from mpreg_lab.parallel_loops.runtime import dispatch, prefetch
+from mpreg_lab.parallel_loops.runtime.reading import prefetch
+from mpreg_lab.parallel_loops.runtime.running import dispatch
 
 
 @pytest.mark.parametrize("items", ["map(make, range(40))", "list(map(make, range(40)))"])

@@ -6,7 +6,10 @@ from unittest import mock
 import pytest
 
 from mpreg_lab.parallel_loops.analysis.rewriting import CLOCK
-from mpreg_lab.parallel_loops.runtime import callees, logbook, loop, planner, site
+from mpreg_lab.parallel_loops.runtime import loop
+from mpreg_lab.parallel_loops.runtime.entry_points import callees, site
+from mpreg_lab.parallel_loops.runtime.planning import planner
+from mpreg_lab.parallel_loops.runtime.reporting import logbook
 
 SETUP = """
 def brief(i):

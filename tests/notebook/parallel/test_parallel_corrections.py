@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from mpreg_lab.parallel_loops.runtime.planner import Planner
+from mpreg_lab.parallel_loops.runtime.planning.planner import Planner
 
 SOLVER = """
 class Base:

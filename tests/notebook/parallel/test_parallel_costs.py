@@ -10,7 +10,10 @@ import pytest
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.analysis.rewriting import CLOCK
-from mpreg_lab.parallel_loops.runtime import callees, dispatch, loop, planner, site
+from mpreg_lab.parallel_loops.runtime import loop
+from mpreg_lab.parallel_loops.runtime.entry_points import callees, site
+from mpreg_lab.parallel_loops.runtime.planning import planner
+from mpreg_lab.parallel_loops.runtime.running import dispatch
 from mpreg_lab.support.frames import without_collections
 from mpreg_lab.values.comparing import snapshots
 

@@ -7,7 +7,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from mpreg_lab.parallel_loops.runtime import returned
+from mpreg_lab.parallel_loops.runtime.replaying import returned
 
 MEETING = """
 import shutil, subprocess, sys, time

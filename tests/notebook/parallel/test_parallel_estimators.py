@@ -4,7 +4,7 @@ from unittest import mock
 
 import pytest
 
-from mpreg_lab.parallel_loops.runtime import estimators
+from mpreg_lab.parallel_loops.runtime.entry_points import estimators
 
 SETUP = """
 import joblib

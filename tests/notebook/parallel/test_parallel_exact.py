@@ -7,7 +7,7 @@ import textwrap
 import pytest
 
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
-from mpreg_lab.parallel_loops.runtime.messages import remedy_for
+from mpreg_lab.parallel_loops.runtime.reporting.messages import remedy_for
 
 _numbers = itertools.count()
 

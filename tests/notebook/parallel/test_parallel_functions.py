@@ -6,8 +6,9 @@ import traceback
 
 import pytest
 
-from mpreg_lab.parallel_loops.runtime import callees, loop
-from mpreg_lab.parallel_loops.runtime.planner import Planner
+from mpreg_lab.parallel_loops.runtime import loop
+from mpreg_lab.parallel_loops.runtime.entry_points import callees
+from mpreg_lab.parallel_loops.runtime.planning.planner import Planner
 
 SETUP = """
 import functools

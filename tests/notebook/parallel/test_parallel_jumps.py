@@ -2,7 +2,7 @@
 
 import pytest
 
-from mpreg_lab.parallel_loops.runtime.parallel_run import ParallelRun
+from mpreg_lab.parallel_loops.runtime.running.parallel_run import ParallelRun
 
 SETUP = """
 out, done, n, items, rng = [], {2: 0}, 0, iter([1, 2, 3, 1, 4, 5, 6, 7]), np.random.default_rng(1)

@@ -10,7 +10,7 @@ import pandas as pd
 import pytest
 
 from mpreg_lab.engine.settings.library_values import current_assignments
-from mpreg_lab.parallel_loops.runtime.library_settings import LibrarySettings
+from mpreg_lab.parallel_loops.runtime.preparing.library_settings import LibrarySettings
 from mpreg_lab.parallel_loops.scope import Scope
 from tests.notebook.parallel.comparing import open_notebook
 

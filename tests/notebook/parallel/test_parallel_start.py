@@ -9,7 +9,7 @@ import psutil
 import pytest
 
 from mpreg_lab import running_clusters
-from mpreg_lab.parallel_loops.runtime import nodes
+from mpreg_lab.parallel_loops.runtime.preparing import nodes
 from tests.notebook.parallel.comparing import open_notebook
 
 GATE = """

@@ -11,7 +11,8 @@ from concurrent.futures import CancelledError
 import pytest
 
 from mpreg_lab import Run
-from mpreg_lab.parallel_loops.runtime import logbook, loop
+from mpreg_lab.parallel_loops.runtime import loop
+from mpreg_lab.parallel_loops.runtime.reporting import logbook
 from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.view.summaries.item_tables import ItemQuery, item_page
 

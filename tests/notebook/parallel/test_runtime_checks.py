@@ -11,8 +11,8 @@ import pytest
 
 from mpreg_lab.engine.tracking.outside import Outside
 from mpreg_lab.errors import UnserialisableResultError
-from mpreg_lab.parallel_loops.runtime.reach import Reach
-from mpreg_lab.parallel_loops.runtime.shared_files import SharedFiles
+from mpreg_lab.parallel_loops.runtime.preparing.reach import Reach
+from mpreg_lab.parallel_loops.runtime.replaying.shared_files import SharedFiles
 from mpreg_lab.parallel_loops.worker import results
 
 FIGURES = "import matplotlib.pyplot as plt\nplt.close('all')\nout = []\n"

@@ -7,7 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from mpreg_lab.notebook.parallel import report, sampling
-from mpreg_lab.parallel_loops.runtime import loop, site
+from mpreg_lab.parallel_loops.runtime import loop
+from mpreg_lab.parallel_loops.runtime.entry_points import site
 from tests.notebook.parallel.comparing import open_notebook
 
 SETUP = """

@@ -18,6 +18,8 @@ from mpreg_lab.parallel_loops.analysis.accesses import GENERATORS, Cost
 from mpreg_lab.parallel_loops.analysis.jumps import SKIP, STOP
 from mpreg_lab.parallel_loops.analysis.stages import compile_expression, compile_statement, input_name
 from mpreg_lab.parallel_loops.reasons import Cause, Reason, unreadable
+from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
+from mpreg_lab.parallel_loops.runtime.preparing.reach import has_identity
 from mpreg_lab.parallel_loops.worker.places import Places, is_constant
 from mpreg_lab.parallel_loops.worker.rows import Row, RowReader, is_same_constant
 from mpreg_lab.parallel_loops.worker.work import InVariables
@@ -30,8 +32,6 @@ from mpreg_lab.workflow.steps.blocks import generator_states, set_generators
 
 from .forecast import Forecast
 from .lazy_items import LazySource, has_iterator
-from .preparation import Prepared
-from .reach import has_identity
 
 _ITEM_REUSED = Reason(0, "gets its items from a generator that changes them later", Cause.ITEMS)
 

@@ -15,21 +15,20 @@ from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.errors import MpregError, RunCancelledError
 from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.policy import Costs
+from mpreg_lab.parallel_loops.runtime.planning.meter import Mean, Meter
+from mpreg_lab.parallel_loops.runtime.preparing.nodes import Nodes
+from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
+from mpreg_lab.parallel_loops.runtime.preparing.seed_streams import seed_of_next_loop
+from mpreg_lab.parallel_loops.runtime.preparing.sent_work import SentBatch
+from mpreg_lab.parallel_loops.runtime.reading.prefetch import Prefetcher
+from mpreg_lab.parallel_loops.runtime.reporting.logbook import Logbook, name_of_run, staged_lines
+from mpreg_lab.parallel_loops.runtime.reporting.messages import HOW_TO_DEBUG
+from mpreg_lab.parallel_loops.runtime.reporting.progress import LoopProgress
 from mpreg_lab.parallel_loops.worker.results import BatchNote, BatchResult
 from mpreg_lab.parallel_loops.worker.work import Batch, Hints
 from mpreg_lab.values.comparing.snapshots import SharedWalks
 from mpreg_lab.values.packing.error_pickling import notes_of
 from mpreg_lab.workflow.loop_log import LoggedBatch
-
-from .logbook import Logbook, name_of_run, staged_lines
-from .messages import HOW_TO_DEBUG
-from .meter import Mean, Meter
-from .nodes import Nodes
-from .prefetch import Prefetcher
-from .preparation import Prepared
-from .progress import LoopProgress
-from .seed_streams import seed_of_next_loop
-from .sent_work import SentBatch
 
 _JUDGED_AFTER_S = 0.15
 """A loop returns to the notebook at the earliest after this time, counted from its first result."""

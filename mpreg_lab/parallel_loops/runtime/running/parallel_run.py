@@ -30,24 +30,24 @@ from mpreg_lab.parallel_loops.analysis.accesses import Cost
 from mpreg_lab.parallel_loops.analysis.stages import PLAN, compile_replay
 from mpreg_lab.parallel_loops.policy import Costs, Decision, NodeState
 from mpreg_lab.parallel_loops.reasons import Cause, Conflict, Reason
+from mpreg_lab.parallel_loops.runtime.planning.meter import Meter, Stopwatch
+from mpreg_lab.parallel_loops.runtime.planning.weights import item_pass_s
+from mpreg_lab.parallel_loops.runtime.preparing.nodes import POLL_S, Nodes
+from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared, reason_of
+from mpreg_lab.parallel_loops.runtime.reading.prefetch import Iteration, Prefetcher
+from mpreg_lab.parallel_loops.runtime.replaying.conflicts import Conflicts
+from mpreg_lab.parallel_loops.runtime.replaying.replay import Player
+from mpreg_lab.parallel_loops.runtime.replaying.returned import Returned, iterations_of, reason_for_error
+from mpreg_lab.parallel_loops.runtime.replaying.shared_files import outdated_reads, short, spoiled_input
+from mpreg_lab.parallel_loops.runtime.reporting import messages
+from mpreg_lab.parallel_loops.runtime.reporting.logbook import Logbook
 from mpreg_lab.parallel_loops.worker.handlers import handled_errors
 from mpreg_lab.parallel_loops.worker.results import BatchNote
 from mpreg_lab.parallel_loops.worker.trace import Event
 from mpreg_lab.parallel_loops.worker.work import Batch
 from mpreg_lab.values.packing.error_pickling import add_note, message_of, notes_of
 
-from . import messages
-from .conflicts import Conflicts
 from .head_start import HeadStart
-from .logbook import Logbook
-from .meter import Meter, Stopwatch
-from .nodes import POLL_S, Nodes
-from .prefetch import Iteration, Prefetcher
-from .preparation import Prepared, reason_of
-from .replay import Player
-from .returned import Returned, iterations_of, reason_for_error
-from .shared_files import outdated_reads, short, spoiled_input
-from .weights import item_pass_s
 
 if TYPE_CHECKING:
     from .dispatch import Dispatcher

@@ -13,14 +13,13 @@ from itertools import islice
 from types import FunctionType, ModuleType
 from typing import Any
 
+from mpreg_lab.parallel_loops.runtime.preparing.reach import is_of_process
 from mpreg_lab.parallel_loops.worker.rows import RowReader
 from mpreg_lab.values.comparing.snapshots import CONTAINERS, LEAVES
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library, module_of
-
-from .reach import is_of_process
 
 _LEAF_S = 0.15e-6
 _CONTAINER_S = 1.2e-6

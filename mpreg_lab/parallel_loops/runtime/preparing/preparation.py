@@ -23,6 +23,7 @@ from mpreg_lab.parallel_loops.analysis.rewriting import ADD, NAMED
 from mpreg_lab.parallel_loops.analysis.stages import PLAN, RUN, Origin, compile_work, earlier_input_names
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext, figures_among
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.parallel_loops.worker import work
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Parts
@@ -33,7 +34,6 @@ from mpreg_lab.values.payload import CannotTravelError
 from mpreg_lab.workflow.steps.blocks import STANDS_FOR, with_globals
 
 from .library_settings import LibrarySettings
-from .options import CellOptions
 from .reach import Reach
 from .seed_streams import seeds_of_user
 from .sent_work import SentWork

@@ -6,12 +6,12 @@ from mpreg_lab.engine.tracking.outside import Outside
 from mpreg_lab.engine.tracking.watch import are_observed
 from mpreg_lab.parallel_loops.analysis.accesses import FIGURE
 from mpreg_lab.parallel_loops.reasons import Cause, Conflict, Reason
+from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared, changes, draws_from
+from mpreg_lab.parallel_loops.runtime.preparing.seed_streams import seeds_of_user
 from mpreg_lab.parallel_loops.worker.results import BatchResult
 from mpreg_lab.parallel_loops.worker.trace import Event, Trace
 
-from .preparation import Prepared, changes, draws_from
 from .replay import has_open_figures
-from .seed_streams import seeds_of_user
 from .shared_files import SharedFiles
 
 _DRAWS_UNSEEN = Reason(0, "draws on the open figure", variable=FIGURE)

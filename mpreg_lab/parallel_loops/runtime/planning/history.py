@@ -14,12 +14,12 @@ from typing import Any
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.parallel_loops.analysis.accesses import is_own_function
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
 from .meter import Meter
-from .options import CellOptions
 
 _MOST_REMEMBERED = 256
 _MOST_VISITED = 2000

@@ -12,17 +12,16 @@ from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
 from mpreg_lab.parallel_loops.analysis.division import Division, Stage, lines_in
+from mpreg_lab.parallel_loops.runtime.planning.meter import Stopwatch
 from mpreg_lab.view.formats.cells import cells_of
 from mpreg_lab.workflow.loop_log import Cells, LoggedBatch, LoggedIteration, LoopLog, StagedLine, Timings
 
-from .meter import Stopwatch
 from .outcomes import Outcomes, variables_in, variables_of_task
 
 if TYPE_CHECKING:
+    from mpreg_lab.parallel_loops.runtime.reading.prefetch import Iteration
     from mpreg_lab.parallel_loops.worker.results import BatchResult
     from mpreg_lab.workflow.record import RunRecord
-
-    from .prefetch import Iteration
 
 MOST_ENTRIES = 2000
 _BRIEFEST_S = 200e-6

@@ -21,11 +21,10 @@ from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop, loop_of_method
+from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.parallel_loops.worker.tasks import Arguments, as_call, run_task
 from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.values.inspection.libraries import module_of
-
-from .options import CellOptions
 
 _CALLS = (
     *("fit", "fit_transform", "fit_predict", "cross_validate", "cross_val_score", "cross_val_predict"),

@@ -13,13 +13,13 @@ from mpreg_lab.engine.tracking.unseen import NATIVE_CLIENTS
 from mpreg_lab.errors import NodeLostError, StepTimeoutError
 from mpreg_lab.parallel_loops.analysis.accesses import FOLDERS
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
 from mpreg_lab.parallel_loops.scope import ScopeKind
 from mpreg_lab.parallel_loops.worker.results import BatchResult, unpack
 from mpreg_lab.parallel_loops.worker.trace import Event, Trace
 from mpreg_lab.values.packing.error_pickling import message_of
 from mpreg_lab.workflow.steps.blocks import Missing, with_globals
 
-from .preparation import Prepared
 from .shared_files import outdated_reads
 
 _BRIEF_FAILURE_S = 5.0

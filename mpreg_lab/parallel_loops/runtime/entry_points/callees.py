@@ -15,11 +15,10 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.parallel_loops.analysis.accesses import is_own_function
 from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop
+from mpreg_lab.parallel_loops.runtime.options import CellOptions
+from mpreg_lab.parallel_loops.runtime.planning.budget import Budget
+from mpreg_lab.parallel_loops.runtime.planning.meter import Stopwatch
 from mpreg_lab.support.frames import is_top_level
-
-from .budget import Budget
-from .meter import Stopwatch
-from .options import CellOptions
 
 _MOST_CALLS = 20
 _PERIOD_S = 0.1

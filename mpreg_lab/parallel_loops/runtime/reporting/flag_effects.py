@@ -6,10 +6,9 @@ import sys
 
 from mpreg_lab import terminal
 from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop
+from mpreg_lab.parallel_loops.runtime.loop import Loop
+from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.support.timed_output import is_in_nbval
-
-from .loop import Loop
-from .options import CellOptions
 
 
 class FlagEffects:

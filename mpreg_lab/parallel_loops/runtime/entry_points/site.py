@@ -16,25 +16,26 @@ from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.analysis.rewriting import NAMED, WrittenLoop, assigned_by, loop_of_method
 from mpreg_lab.parallel_loops.analysis.stages import ENTRANCE, HAS_ENDED, Origin
 from mpreg_lab.parallel_loops.reasons import Reason
+from mpreg_lab.parallel_loops.runtime.loop import Loop, Nest
+from mpreg_lab.parallel_loops.runtime.options import CellOptions
+from mpreg_lab.parallel_loops.runtime.planning import history
+from mpreg_lab.parallel_loops.runtime.planning.budget import Budget
+from mpreg_lab.parallel_loops.runtime.planning.meter import Stopwatch
+from mpreg_lab.parallel_loops.runtime.reading.items import Sources
+from mpreg_lab.parallel_loops.runtime.reporting.flag_effects import FlagEffects
 from mpreg_lab.parallel_loops.scope import Scope, ScopeKind
 from mpreg_lab.support.frames import is_top_level
 from mpreg_lab.values.inspection.libraries import imported
 from mpreg_lab.workflow.loop_log import LoopLog
 
-from . import history, tables
-from .budget import Budget
+from . import tables
 from .callees import Callees
-from .flag_effects import FlagEffects
-from .items import Sources
-from .loop import Loop, Nest
-from .meter import Stopwatch
-from .options import CellOptions
 
 if TYPE_CHECKING:
+    from mpreg_lab.parallel_loops.runtime.reporting.progress import LoopProgress
     from mpreg_lab.view.summaries.gain import Gain
 
     from .frames import FunctionFrame
-    from .progress import LoopProgress
 
 _Comprehension = Callable[[Iterable[Any]], Any]
 

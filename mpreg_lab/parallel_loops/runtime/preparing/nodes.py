@@ -13,10 +13,9 @@ from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
 from mpreg_lab.parallel_loops.policy import NodeState
+from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.support.frames import importing_much
 from mpreg_lab.system.machine import usable_processors
-
-from .options import CellOptions
 
 if TYPE_CHECKING:
     from mpreg_lab.client.options import CallOptions

@@ -15,13 +15,13 @@ from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.parallel_loops.analysis.accesses import is_own_function
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
+from mpreg_lab.parallel_loops.runtime.preparing.reach import Reach
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 
-from .preparation import Prepared
-from .reach import Reach
 from .source_effects import SourceLedger
 
 _REMOVE_FILES = frozenset(("unlink", "rmtree", "rmdir", "TemporaryDirectory", "NamedTemporaryFile", "chdir"))

@@ -9,8 +9,7 @@ from contextlib import contextmanager
 from mpreg_lab.engine.tracking import hooks
 from mpreg_lab.engine.tracking.ledger import Writing
 from mpreg_lab.engine.tracking.outside import OutsideLedger, stamp_of
-
-from .shared_files import short
+from mpreg_lab.parallel_loops.runtime.replaying.shared_files import short
 
 
 class SourceLedger(OutsideLedger):

@@ -11,11 +11,10 @@ from typing import Any, NamedTuple
 
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.parallel_loops.analysis.accesses import is_trivial
+from mpreg_lab.parallel_loops.runtime.loop import Loop
+from mpreg_lab.parallel_loops.runtime.planning.meter import Stopwatch
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import module_of
-
-from .loop import Loop
-from .meter import Stopwatch
 
 _FUNCTION, _ARGS, _KWARGS, _NAMED = "applied_function", "applied_args", "applied_kwargs", "with_group_name"
 

@@ -18,8 +18,7 @@ from mpreg_lab.engine.tracking import hooks
 from mpreg_lab.engine.tracking.outside import Outside, OutsideLedger
 from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.policy import Costs, Decision
-
-from .nodes import POLL_S, Nodes, sharing_the_interpreter
+from mpreg_lab.parallel_loops.runtime.preparing.nodes import POLL_S, Nodes, sharing_the_interpreter
 
 
 class HeadStart:

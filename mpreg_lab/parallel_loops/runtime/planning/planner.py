@@ -19,6 +19,9 @@ from mpreg_lab.parallel_loops.analysis.stages import Origin
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext
 from mpreg_lab.parallel_loops.policy import Bottleneck, Costs, Decision, NodeState
 from mpreg_lab.parallel_loops.reasons import Cause, Reason, unreadable
+from mpreg_lab.parallel_loops.runtime.options import CellOptions
+from mpreg_lab.parallel_loops.runtime.preparing.nodes import Nodes
+from mpreg_lab.parallel_loops.runtime.reading.items import Sources, expected_length, repeatable
 from mpreg_lab.parallel_loops.scope import Scope
 from mpreg_lab.support.frames import importing_much
 from mpreg_lab.system.machine import free_memory_bytes
@@ -26,14 +29,11 @@ from mpreg_lab.values.comparing.fingerprint import only_references
 
 from . import history
 from .budget import Budget
-from .items import Sources, expected_length, repeatable
 from .meter import PASSES_TO_PREPARE, Meter
-from .nodes import Nodes
-from .options import CellOptions
 from .weights import Weight, item_pass_s
 
 if TYPE_CHECKING:
-    from .preparation import Prepared
+    from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
 
 _MOST_UNMEASURED = 1000
 """A longer loop is measured first, if it has options for each item but no slow call, or if it is an inner loop."""
@@ -277,8 +277,8 @@ class Planner:
     def _prepare(self) -> bool:
         """Divide the loop with the present variables. Return whether it can run in parallel."""
         # These import the worker and the pickling of code, which most loops never need.
-        from .preparation import Prepared, StaysError
-        from .seed_streams import followed_seeds
+        from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared, StaysError
+        from mpreg_lab.parallel_loops.runtime.preparing.seed_streams import followed_seeds
 
         options = self._options
         self.reason = self._memory.reason
