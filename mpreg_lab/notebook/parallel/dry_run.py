@@ -11,12 +11,12 @@ from typing import Any
 
 from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.engine.settings.earlier_cells import seeded_generators
 from mpreg_lab.parallel_loops.analysis.accesses import AccessReader
 from mpreg_lab.parallel_loops.analysis.division import divide
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
 from mpreg_lab.parallel_loops.analysis.rewriting import ADD, NAMED, WrittenLoop, function_in, rewrite
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext
-from mpreg_lab.parallel_loops.earlier_cells import seeded_generators
 from mpreg_lab.parallel_loops.reasons import Reason
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.parallel_loops.runtime.preparing.nodes import Nodes

@@ -279,7 +279,7 @@ class Transformers(ast.NodeTransformer):
 
     def _seed_until_end_of_cell(self, seed: int, cell: ast.Module) -> None:
         from mpreg_lab.cells.reading.seeds import seeded_in
-        from mpreg_lab.parallel_loops.earlier_cells import known_seeds
+        from mpreg_lab.engine.settings.earlier_cells import known_seeds
         from mpreg_lab.parallel_loops.runtime.preparing.seed_streams import SeedStreams
 
         text = ast.unparse(cell)

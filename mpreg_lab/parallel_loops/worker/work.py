@@ -37,7 +37,7 @@ from .places import Path, Places, follow, is_constant, is_same_state, shallow_st
 from .removals import GuardingLedger, NeedsNotebook, under_imported_names
 from .results import BatchResult, Packed, Packer, note_with
 from .rows import Row
-from .seeding import SeedWatch
+from .seeding import BatchSeeds
 from .trace import Event, Recorder, Trace
 
 _MOST_RESULT_BYTES = 32 << 20
@@ -187,7 +187,7 @@ class _Running:
         self._process = ProcessMarks(generators=()) if plan.is_checked else None
         self._recorder = Recorder(self._scope, plan.temporaries, plan.certain)
         self._own_items = OwnItems()
-        self._seeds = SeedWatch(plan.seeds)
+        self._seeds = BatchSeeds(plan.seeds)
         self._places: dict[int, Places] = {}
         self._traces: list[Trace] = []
         self._outside: list[Outside | None] = []

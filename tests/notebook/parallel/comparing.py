@@ -19,8 +19,8 @@ from IPython.utils.capture import capture_output
 
 from mpreg_lab import running_clusters
 from mpreg_lab.cluster.templates import discard_template
+from mpreg_lab.engine.settings import earlier_cells
 from mpreg_lab.notebook.settings import reset
-from mpreg_lab.parallel_loops import earlier_cells
 from mpreg_lab.parallel_loops.reasons import UNREADABLE
 from mpreg_lab.parallel_loops.runtime.loop import Loop
 from mpreg_lab.parallel_loops.runtime.planning.history import forget_loops

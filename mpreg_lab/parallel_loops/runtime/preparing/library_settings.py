@@ -13,10 +13,10 @@ from contextlib import contextmanager
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
+from mpreg_lab.engine.settings import earlier_cells
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.engine.settings.library_places import OF_THE_KERNEL, assigned_to_libraries
 from mpreg_lab.engine.settings.library_values import Assigned, library_of, loop_settings
-from mpreg_lab.parallel_loops import earlier_cells
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.scope import Scope
 from mpreg_lab.values.comparing.fingerprint import combined

@@ -11,7 +11,7 @@ from pkgutil import resolve_name
 from types import FunctionType
 from typing import Any
 
-from mpreg_lab.parallel_loops.earlier_cells import note_seeds
+from mpreg_lab.engine.settings.earlier_cells import note_seeds
 from mpreg_lab.parallel_loops.runtime.reading.prefetch import Iteration, RanAhead
 from mpreg_lab.parallel_loops.worker.places import is_constant, set_state
 from mpreg_lab.parallel_loops.worker.trace import Event, Trace

@@ -1,0 +1,135 @@
+"""Observes whether running code seeds a global random generator, or draws from it as it has found it.
+
+Both magics use this around the work on their nodes. A draw is a change of the generator's state. A seed is a call of
+its seeding function, which is replaced while a watch is open. Neither depends on the name of the code that does it.
+
+A process has one generator of each library, so draws of other threads count for every open watch. A seed only counts
+for the watch of its context. A seeding function that was imported by name before the watch began looks like a draw.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Collection
+from contextvars import ContextVar
+from typing import Any
+
+from mpreg_lab.engine.settings.process_settings import is_importing
+from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
+from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.values.inspection.libraries import imported
+
+_watches: list[SeedWatch] = []
+_current: ContextVar[SeedWatch | None] = ContextVar("mpreg_seed_watch", default=None)
+
+
+class SeedWatch:
+    """Watches the global generators between `start` and `stop`. All its sets have the names of their modules.
+
+    Reading a state takes longer than a brief call. So a batch reads it after each call only if it has been seeded.
+
+    Args:
+        expected: The generators that the text of the code seeds.
+
+    Attributes:
+        active: These generators, and those that the code was seen to seed.
+        seeded: Those that it has left with a seed of its own.
+        drawn: Those from which it has drawn without a seed of its own.
+        seeded_by_import: Those that the import of a module has seeded.
+    """
+
+    def __init__(self, expected: Collection[str] = ()) -> None:
+        self.active = set(expected)
+        self.seeded: set[str] = set()
+        self.drawn: set[str] = set()
+        self.seeded_by_import: set[str] = set()
+        self._marks: dict[str, object] = {}
+        self._seeded_now: set[str] = set()
+
+    def start(self) -> None:
+        """Begin with the present states, and notice the seeds of the current context. It may be called again."""
+        if self not in _watches:
+            _watches.append(self)
+        self._marks = {}
+        for name in GLOBAL_GENERATORS:
+            if (module := imported(name)) is not None:
+                self.note_state(name, module)
+        _patches.hold(self)
+        self.enter()
+
+    def enter(self) -> None:
+        """Notice the seeds of the current context too. A watch that has stopped starts again."""
+        if self in _watches:
+            _current.set(self)
+        else:
+            self.start()
+
+    def stop(self) -> None:
+        """Take a last look at the states. It may be called again."""
+        if self not in _watches:
+            return
+        _watches.remove(self)
+        _patches.release(self)
+        if _current.get() is self:
+            _current.set(None)
+        self.end_call()
+        self.drawn.update(filter(self._has_moved, list(self._marks)))
+
+    def end_call(self) -> set[str]:
+        """Return the generators that the last call has seeded. The next call must seed them again."""
+        moved = set(filter(self._has_moved, self.active))
+        self.drawn |= moved - self._seeded_now
+        # Code that restores the state after its seed leaves the notebook's generator alone too.
+        self.seeded |= moved & self._seeded_now
+        seeded = self.seeded & self._seeded_now
+        self._seeded_now = set()
+        return seeded
+
+    def note_state(self, name: str, module: Any) -> None:
+        """Note the first state of a generator."""
+        self._marks.setdefault(name, GLOBAL_GENERATORS[name].mark(module))
+
+    def note_seed(self, name: str) -> None:
+        """Note that a generator is about to be seeded."""
+        if is_importing():  # Each node does that once, and would then draw the numbers of all others.
+            self.seeded_by_import.add(name)
+        self.active.add(name)
+        if name not in self._seeded_now and self._has_moved(name):
+            self.drawn.add(name)
+        self._seeded_now.add(name)
+
+    def _has_moved(self, name: str) -> bool:
+        """Return whether a state has changed since the last look."""
+        module = imported(name)
+        if module is None:
+            return False
+        mark = GLOBAL_GENERATORS[name].mark(module)
+        before = self._marks.get(name, mark)
+        self._marks[name] = mark
+        return mark != before
+
+
+def is_any_watching() -> bool:
+    """Whether a watch is open in this process."""
+    return bool(_watches)
+
+
+def _noting(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(original)
+    def seed(*args: Any, **kwargs: Any) -> Any:
+        watch = _current.get()
+        is_fixed = any(each is not None for each in (*args, *kwargs.values()))
+        if watch is not None and (is_fixed or name in watch.active):
+            watch.note_seed(name)
+        return original(*args, **kwargs)
+
+    return seed
+
+
+def _patch(name: str, module: Any) -> list[Patch]:
+    for watch in _watches.copy():  # The code may just have imported the module.
+        watch.note_state(name, module)
+    return [Patch(module, GLOBAL_GENERATORS[name].seeder, functools.partial(_noting, name))]
+
+
+_patches = Patches({name: functools.partial(_patch, name) for name in GLOBAL_GENERATORS})
