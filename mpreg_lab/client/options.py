@@ -34,8 +34,7 @@ from .blocking import checking_arguments, hide_internal_frames
 from .calls.futures import CallFuture
 from .calls.submitter import Submitter, Submitting
 from .keywords import KEYWORDS, MapArguments, NoResult, Options, lists_options
-from .loop.mapping import Mapping as MapCalls
-from .loop.mapping import MapResults
+from .loop.mapping import MapLoop, MapResults
 from .loop.settings import LoopSettings, hint_for, jobs_among, settings_in
 
 if TYPE_CHECKING:
@@ -43,7 +42,7 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 T = TypeVar("T")
-M = TypeVar("M", bound=MapCalls)
+M = TypeVar("M", bound=MapLoop)
 Item = TypeVar("Item")
 
 
@@ -236,8 +235,8 @@ class CallOptions(Executor, Generic[Result]):
     def _start(
         self, function: str | Callable[..., Any], items: Sequence[Iterable[Any]] | TableBlocks, **how: Any
     ) -> MapResults:
-        """Start a loop. The keywords are those of its Mapping."""
-        return self._mapping(MapCalls, function, items, **how).start()
+        """Start a loop. The keywords are those of `MapLoop`."""
+        return self._mapping(MapLoop, function, items, **how).start()
 
     def _mapping(self, kind: Callable[..., M], function: str | Callable[..., Any], items: Any, **how: Any) -> M:
         with checking_arguments():

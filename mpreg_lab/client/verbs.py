@@ -29,7 +29,7 @@ from .calls.shutdown import cancel_calls, shut_down
 from .calls.starter import CancelledByInterrupt, Starter
 from .history import Runs
 from .keywords import MapArguments, NoResult, Options, lists_options
-from .loop.mapping import Mapping, MapResults
+from .loop.mapping import MapLoop, MapResults
 from .loop.settings import jobs_among
 from .options import CallOptions
 from .runs.rerun import started_run
@@ -254,7 +254,7 @@ class Verbs(Executor, ABC):
         """
         self._check_running()
         self.submitter.check_accepts_calls()
-        return Mapping(
+        return MapLoop(
             self.submitter,
             fn,
             iterables,

@@ -1,4 +1,8 @@
-"""The caller's side of a loop: `map`, and with it `parallel_map` and `apply`.
+"""The caller's side of a loop: `map`, and with it `parallel_map` and `apply`. It may use `runs`, `calls` and `cache`.
 
-`mapping` adds the items to a run and yields their results. It may use `runs`, `calls` and `cache`.
+iterables --> ItemReader --> ItemAdder --> PendingItems --> MapLoop --> MapResults --> caller
+(reading)      (adding)      (pending)        (mapping)
+|                             |
+FanOut                      ItemFailures, ResultsSoFar
+(fan_out)                   (failures)    (finished)
 """

@@ -1,4 +1,8 @@
-"""Collects the results of a loop that an exception or an interrupt has ended."""
+"""Collects the results of a loop that an exception or an interrupt has ended.
+
+An exception gets readers of the runs, and not the loop. Its traceback can refer to the iterator, which must not keep
+the runs alive.
+"""
 
 from __future__ import annotations
 
@@ -8,12 +12,41 @@ from functools import partial
 from itertools import count
 from typing import Any
 
+from mpreg_lab.client.runs.failed_items import results_note, set_note
 from mpreg_lab.client.runs.rows import RowRun
-from mpreg_lab.errors import MpregError
+from mpreg_lab.errors import DebugError, MpregError
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.record import StepTable
 
 from .loop_runs import is_own
+
+
+class ResultsSoFar:
+    """What `results_so_far` reads for one loop.
+
+    Attributes:
+        ranges: The keys of all items. Empty with a buffer, because an endless map would collect them forever.
+    """
+
+    def __init__(self, *, is_endless: bool) -> None:
+        self._is_endless = is_endless
+        self.ranges: list[tuple[RowRun, range]] = []
+        self._finished: Callable[[], dict[int, Any]] | None = None
+        """Takes their place when an exception has ended the loop."""
+
+    def collect(self) -> dict[int, Any]:
+        """Return the results that are finished, by the positions of their items."""
+        if self._is_endless:
+            raise DebugError("results_so_far() cannot read a map with buffersize, which keeps no results. Iterate it")
+        collect = self._finished or finished_results(self.ranges, [], ())
+        return collect()
+
+    def offer(self, error: BaseException, first: Sequence[Any], left_out: Iterable[int]) -> None:
+        """Add the results to the exception that ends the loop. See `finished_results` for the arguments."""
+        if self.ranges:
+            self._finished = finished_results(self.ranges, first, left_out)
+            set_note(error, results_note(self._finished))
+            self.ranges = []
 
 
 def finished_results(

@@ -1,4 +1,8 @@
-"""A `map` for a caller in this package that adds the items, and counts the progress, itself."""
+"""A `map` whose caller adds the items and counts the progress itself. `%%mpreg_parallel` sends its batches with it.
+
+Unlike `map`, it never cancels a call that has begun because another has failed: the call may have made a request, whose
+result the caller needs. A failure is yielded like a result, and the caller decides what it means.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,10 @@ from mpreg_lab.types import StepName
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 
-from .mapping import Mapping, MapResults, _AwaitedStep
+from .failures import ItemFailures
+from .mapping import MapLoop, MapResults
+from .pending import PendingItems
+from .waiting import AwaitedStep
 
 
 class StreamedCall:
@@ -43,16 +50,53 @@ class StreamedCall:
         return 0 if usage is None else usage.out_bytes or 0
 
 
-class Stream(Mapping):
+class _WithdrawnItems(PendingItems):
+    """Pending items of which a failure cancels only those that have not begun."""
+
+    def withdraw(self) -> None:
+        """Cancel the calls that have not begun."""
+        for run, keys in tuple(self.ranges):
+            self._drop_from(run, keys)
+
+    def _stop_after(self, failed_in: RowRun, key: int) -> None:
+        self.stopped_after[failed_in.id] = key
+        is_later = False
+        for run, keys in tuple(self.ranges):
+            if is_later:
+                self._drop_from(run, keys)
+            elif run is failed_in and key in keys:
+                is_later = True
+                self._drop_from(run, range(key + 1, keys.stop))
+
+    def _drop_from(self, run: RowRun, keys: range) -> None:
+        run.queue.drop([key for key in keys if not run.queue.has_ended(key)], unless_started=True)
+
+
+class _YieldedFailures(ItemFailures):
+    """Yields the exception of each failed item."""
+
+    def instead(self, run: RowRun, key: int, position: int, cancel: Callable[[], object]) -> list[Any]:
+        error = run.error_of(key)
+        if error is None:
+            error = CancelledError(f"step {run.table.names[key]!r} was cancelled")
+        run.received(error)
+        return [run.with_own_traceback(error)]
+
+
+class Stream(MapLoop):
     """Calls of a function as it is now. Ask for a result only if an item has been added for it.
 
     A call that has failed yields its exception. The later ones are withdrawn, and those that have begun go on.
 
     Args:
-        name: That of its runs and of their steps.
+        name: The name of its runs, and of the fan-out of their steps.
         packed: Stands for the function in the calls. None: the function is packed like any other.
         while_waiting: Is called now and then during the wait for a result. It may add items.
     """
+
+    _pending: _WithdrawnItems
+    _pending_type = _WithdrawnItems
+    _failures_type = _YieldedFailures
 
     def __init__(
         self,
@@ -69,60 +113,41 @@ class Stream(Mapping):
     ) -> None:
         super().__init__(client, packed or client.offered(function), iterables, **how)
         if packed is not None:  # It hides its classes and modules, so that they are only compared this once.
-            client._prepare((self._step(function),), uses_earlier=False, doing="map()")
-        self._name = self._group = StepName(name)
-        self.progress = progress
-        self._context = self._runs.context = context
+            client._prepare((self._adder.step(function),), uses_earlier=False, doing="map()")
+        fan_out = self._adder.fan_out
+        fan_out.name = fan_out.group = StepName(name)
+        fan_out.progress = self.progress = progress
+        fan_out.runs.context = context
         self._while_waiting: Callable[[], object] | None = while_waiting
 
     def start(self) -> MapResults:
-        if self._client.with_cache(self._options).get("cache"):
-            self._watch_cookies()
+        self._watch_cookies()
         return MapResults(self)
 
     def add(self, items: list[Any], node: str | None = None) -> list[StreamedCall]:
         """Add a call for each item, on a certain node or on any."""
         self._client.check_accepts_calls()
         if node is not None:
-            self._options = self._options | {"node": node}
-        self._add(FlatArguments(items, 1))
-        run, keys = self._ranges[-1]
+            call = self._adder.call
+            call.options = call.options | {"node": node}
+        self._adder.add(FlatArguments(items, 1))
+        run, keys = self._pending.ranges[-1]
         return [StreamedCall(run, key) for key in keys]
 
     def take_back(self) -> None:
         """Let the next item have the position of the last one, and so its seed."""
-        self._runs.close()
-        self._count -= 1
+        fan_out = self._adder.fan_out
+        fan_out.runs.close()
+        fan_out.count -= 1
 
     @property
     def is_stopped(self) -> bool:
         """Whether a call has failed, so that the later ones are cancelled."""
-        return bool(self._stopped_after)
+        return bool(self._pending.stopped_after)
 
     def withdraw(self) -> None:
         """Cancel the calls that have not begun."""
-        for run, keys in tuple(self._ranges):
-            self._drop_from(run, keys)
-
-    def _stop_after(self, failed_in: RowRun, key: int) -> None:
-        self._stopped_after[failed_in.id] = key
-        is_later = False
-        for run, keys in tuple(self._ranges):
-            if is_later:
-                self._drop_from(run, keys)
-            elif run is failed_in and key in keys:
-                is_later = True
-                self._drop_from(run, range(key + 1, keys.stop))
-
-    def _drop_from(self, run: RowRun, keys: range) -> None:
-        run.queue.drop([key for key in keys if not run.queue.has_ended(key)], unless_started=True)
-
-    def _instead(self, run: RowRun, key: int, position: int) -> list[Any]:
-        error = run.error_of(key)
-        if error is None:
-            error = CancelledError(f"step {run.table.names[key]!r} was cancelled")
-        run.received(error)
-        return [run.with_own_traceback(error)]
+        self._pending.withdraw()
 
     def close(self) -> None:
         self._while_waiting = None
@@ -130,7 +155,7 @@ class Stream(Mapping):
 
     @hide_internal_frames
     def _wait(self, run: RowRun, key: int) -> None:
-        step = _AwaitedStep(self.cancel)
+        step = AwaitedStep(self.cancel)
         run.queue.listen(key, step.end)
         while not self.progress.wait(step, step.ended, EVERY_S / 2):
             if self._while_waiting is not None:

@@ -14,7 +14,7 @@ import pytest
 
 import mpreg_lab
 from mpreg_lab import LocalCluster, parse_workflow
-from mpreg_lab.client.loop.mapping import Mapping
+from mpreg_lab.client.loop.mapping import MapLoop
 from mpreg_lab.errors import DebugError
 from mpreg_lab.notebook import NotebookFrontend
 from tests.cluster.ledger import until
@@ -140,7 +140,7 @@ def test_results_after_the_awaited_item_can_be_had(cluster, monkeypatch, kind):
         return item or HELD.wait(30)
 
     HELD.clear()
-    monkeypatch.setattr(Mapping, "_wait", end_wait)
+    monkeypatch.setattr(MapLoop, "_wait", end_wait)
     try:
         with pytest.raises(kind) as raised:
             mpreg_lab.parallel_map(work, [0, 5, 7])

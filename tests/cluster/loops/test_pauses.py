@@ -77,7 +77,7 @@ def test_the_progress_line_names_the_pause_also_in_another_program(cluster):
         for caller in (cluster, client):
             results = caller.options(on_error=None).map("refuse_first", range(5), [QUIET_DELAY_S] * 5)
 
-            until(lambda results=results: "paused for" in results._mapping.progress.line().pace)
+            until(lambda results=results: "paused for" in results._loop.progress.line().pace)
             assert list(cluster.map("refuse_first", [1], [0])) == [1]
             results.close()
 

@@ -68,13 +68,13 @@ def gate(tmp_path, monkeypatch):
 
 def hanging(cluster, gate, **options):
     results = cluster.map(lambda name: parse(name, gate), [f"day {n}" for n in range(20)], **options)
-    until(lambda: len(results_so_far(results)) == 19 and "wait_for_file" in results._mapping.progress.stack())
+    until(lambda: len(results_so_far(results)) == 19 and "wait_for_file" in results._loop.progress.stack())
     return results
 
 
 def test_the_line_names_the_item_instead_of_a_time_left(cluster, gate):
     results = hanging(cluster, gate)
-    progress = results._mapping.progress
+    progress = results._loop.progress
 
     until(lambda: progress.line().stuck and "19 of 20 done" in repr(results))
 
@@ -116,7 +116,7 @@ def test_an_interrupt_shows_the_item_and_its_line(cluster, gate):
     results = hanging(cluster, gate)
 
     def interrupt():
-        until(lambda: results._mapping.progress._place)  # It waits.
+        until(lambda: results._loop.progress._place)  # It waits.
         _thread.interrupt_main()
 
     threading.Thread(target=interrupt, daemon=True).start()

@@ -17,7 +17,7 @@ import pandas as pd
 import pytest
 
 from mpreg_lab import LocalCluster, current_step, parallel_map
-from mpreg_lab.client.loop import mapping
+from mpreg_lab.client.loop import adding
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.node.entry.run_batches import LargeInRanges
 from mpreg_lab.values.items import MOST_BYTES
@@ -336,7 +336,7 @@ def in_ranges(run):
 def test_results_stay_in_their_range_up_to_a_size_and_may_be_changed(process, define):
     work = define("def work(size): return np.zeros(size, 'uint8')", np=np)
     parallel_map(work, [1])
-    for size, stay in ((mapping._RESULT_BYTES - 1000, True), (mapping._RESULT_BYTES, False)):
+    for size, stay in ((adding._RESULT_BYTES - 1000, True), (adding._RESULT_BYTES, False)):
         found = parallel_map(work, [size] * COUNT, chunksize=3)
 
         found[-1] += 1
@@ -346,7 +346,7 @@ def test_results_stay_in_their_range_up_to_a_size_and_may_be_changed(process, de
 
 def test_only_so_many_large_results_wait_in_ranges_and_the_others_can_move_to_disk(process, define, monkeypatch):
     work = define("def work(item): return bytes([item]) * 100_000")
-    monkeypatch.setattr(mapping, "_RANGE_BYTES", 450_000)
+    monkeypatch.setattr(adding, "_RANGE_BYTES", 450_000)
     idle = []
     make_idle = Memory.idle
     monkeypatch.setattr(Memory, "idle", lambda *args: (idle.append(args[1].copy()[0]), make_idle(*args)))

@@ -278,7 +278,7 @@ class Dispatcher:
         notes = notes_of(error)
         kept: list[str] = []
         for note in notes:
-            is_of_batch = note == self._stream.go_on or str(note).startswith(f"in step '{self._name}[")
+            is_of_batch = note == self._stream.failures.go_on or str(note).startswith(f"in step '{self._name}[")
             if isinstance(note, DebugNote):
                 kept.append(DebugNote(HOW_TO_DEBUG, note.get))
             elif not is_of_batch and not isinstance(note, BatchNote | ItemNote | ResultsNote):
