@@ -11,7 +11,8 @@ from typing import Any
 
 from mpreg_lab.cells.reading.objects import is_array
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
-from mpreg_lab.values.comparing.sharing import figure_of, part_at, places_in, shared_parts, with_part
+from mpreg_lab.values.comparing.object_parts import part_at, with_part
+from mpreg_lab.values.comparing.sharing import figure_of, places_in, shared_parts
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import function_name
 from mpreg_lab.workflow.steps.blocks import UNPACKS

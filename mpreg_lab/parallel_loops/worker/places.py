@@ -5,16 +5,13 @@ from __future__ import annotations
 import sys
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import islice
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
+from mpreg_lab.values.comparing.object_parts import Path, Step
 from mpreg_lab.values.comparing.snapshots import LEAVES, plain_data
 from mpreg_lab.values.inspection.libraries import imported, is_library, module_of
 
-Step = tuple[str, Any]
-"""How to get from an object to a part of it: "item", "attribute", "key", "value" or "cell", with an argument."""
-Path = tuple[Step, ...]
 _MANY = 100
 
 
@@ -41,20 +38,6 @@ def is_model(value: Any) -> bool:
 def _is_generator(value: Any) -> bool:
     """Whether a value is a generator of NumPy. An item such as those of `rng.spawn(n)` brings its state back too."""
     return type(value) is getattr(sys.modules.get("numpy.random"), "Generator", None)
-
-
-def follow(root: Any, path: Path) -> Any:
-    """Return the part of an object to which a path leads."""
-    for how, argument in path:
-        if how == "item":
-            root = dict.__getitem__(root, argument) if isinstance(root, dict) else root[argument]
-        elif how == "attribute":
-            root = vars(root)[argument]
-        elif how == "cell":
-            root = root.flat[argument]
-        else:
-            root = next(islice(root if how == "key" else root.values(), argument, None))
-    return root
 
 
 def _parts_of(value: Any) -> Iterable[tuple[Step, Any]] | None:

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from weakref import getweakrefcount
 
 from mpreg_lab.engine.tracking.outside import Outside
+from mpreg_lab.values.comparing.object_parts import part_at
 from mpreg_lab.values.comparing.sharing import attached_to
 from mpreg_lab.values.comparing.snapshots import LEAVES
 from mpreg_lab.values.copies.handles import has_finalizer, is_resource_class
@@ -18,7 +19,7 @@ from mpreg_lab.values.inspection.libraries import imported
 from mpreg_lab.values.packing.pickling import pack_value
 from mpreg_lab.values.unpickling import load_with
 
-from .places import Places, follow
+from .places import Places
 from .rows import Row, RowReader
 
 FORMAT = 3
@@ -271,9 +272,9 @@ def unpack(
             case "row", _:
                 objects.append(Row(*details).series())
             case "input" | "outer", [position, path]:
-                objects.append(follow(outer if position is None else inputs[position], path))
+                objects.append(part_at(outer if position is None else inputs[position], path))
             case "view", [position, path, *layout]:
-                objects.append(_view_of(follow(outer if position is None else inputs[position], path), *layout))
+                objects.append(_view_of(part_at(outer if position is None else inputs[position], path), *layout))
             case "function", [code]:
                 objects.append(FunctionType(code, globals_, closure=tuple(CellType() for _ in code.co_freevars)))
             case "match", [pattern, method, *arguments]:

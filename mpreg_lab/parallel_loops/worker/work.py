@@ -21,6 +21,7 @@ from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.engine.tracking.hooks import current_ledgers
 from mpreg_lab.engine.tracking.network_errors import noticing_network_errors
 from mpreg_lab.engine.tracking.outside import Outside
+from mpreg_lab.values.comparing.object_parts import Path, part_at
 from mpreg_lab.values.comparing.sharing import cells_of
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.packing.error_pickling import message_of, notes_of
@@ -33,7 +34,7 @@ from .late_state import LateState
 from .loaded import LoadedWork, running
 from .native_calls import reporting_paths
 from .own_items import OwnItems
-from .places import Path, Places, follow, is_constant, is_same_state, shallow_state
+from .places import Places, is_constant, is_same_state, shallow_state
 from .removals import GuardingLedger, NeedsNotebook, under_imported_names
 from .results import BatchResult, Packed, Packer, note_with
 from .rows import Row
@@ -289,7 +290,7 @@ class _Running:
         resolved = inputs
         for name, value in inputs.items():
             if type(value) is InVariables:
-                resolved = resolved | {name: follow(self._outer, value.path)}
+                resolved = resolved | {name: part_at(self._outer, value.path)}
             elif type(value) is Row:
                 resolved = resolved | {name: value.series()}
         return resolved

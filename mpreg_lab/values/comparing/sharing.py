@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 from enum import Enum
 from types import FunctionType, ModuleType
 from typing import Any
@@ -67,35 +67,6 @@ def figure_of(value: Any) -> Any:
     if type(value).__name__ == "ndarray" and value.dtype.kind == "O" and value.size:
         value = value.flat[0]
     return attribute_of(value, "figure") if _is_drawing(type(value)) else None
-
-
-def part_at(value: Any, path: Path, resolve: Callable[[Any], Any] = lambda part: part) -> Any:
-    """Return a part of a value. Raises any exception if there is none.
-
-    Args:
-        resolve: Is applied to each object on the way.
-    """
-    for kind, key in path:
-        value = resolve(value)
-        value = value[key] if kind == "item" else vars(value)[key]
-    return resolve(value)
-
-
-def with_part(value: Any, path: Path, part: Any) -> Any:
-    """Replace a part of a value, and return the value. That is a new one if it is a tuple, or the part itself."""
-    if not path:
-        return part
-    kind, key = path[0]
-    holder = value if kind == "item" else vars(value)
-    inner = with_part(holder[key], path[1:], part)
-    if inner is holder[key]:
-        return value
-    if isinstance(holder, tuple):
-        items: Any = list(holder)
-        items[key] = inner
-        return tuple.__new__(type(holder), items)
-    holder[key] = inner
-    return value
 
 
 def _walk(value: Any, closed: Collection[int]) -> Iterator[tuple[Any, Path | None]]:
