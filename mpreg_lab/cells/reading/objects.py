@@ -20,21 +20,17 @@ from typing import Any
 
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.system.installed import is_installed
+from mpreg_lab.values.comparing.object_parts import parts_of
+from mpreg_lab.values.inspection.frontend import is_of_kernel
 from mpreg_lab.values.inspection.moved_code import line_in_file
 from mpreg_lab.workflow.steps.attributes import attribute_of
-from mpreg_lab.workflow.steps.blocks import is_local, parts_in
+from mpreg_lab.workflow.steps.blocks import is_local
 
 from . import conventions
 from .scopes import Definition, global_names
 
-_OF_THE_KERNEL = (
-    "mpreg_lab.",
-    "IPython.core.autocall",
-    "IPython.core.interactiveshell",
-    "IPython.terminal",
-    "ipykernel.",
-)
-"""The modules of objects that refer to all variables."""
+_MOST_PARTS = 100
+"""Of a longer container, only the first items are described. Nodes notice the changes that this misses."""
 
 
 class Trait(IntEnum):
@@ -240,7 +236,7 @@ class Existing:
         kind = type(real)
         if issubclass(kind, ModuleType):
             return str(attribute_of(real, "__name__"))
-        if kind.__name__ in ("RcParams", "_Environ", "Logger") or str(kind.__module__).startswith(_OF_THE_KERNEL):
+        if kind.__name__ in ("RcParams", "_Environ", "Logger") or _belongs_to_kernel(kind):
             return f"{kind.__module__}.{kind.__name__}"
         if kind is re.Pattern:
             return "re.Pattern"
@@ -285,11 +281,16 @@ class Existing:
 
     def _inside(self, real: Any, depth: int) -> Iterator[Any]:
         """Yield the variables, models and code of the user that a value contains."""
-        parts = [real.func, *real.args] if type(real) is functools.partial else parts_in(real)
+        if type(real) is functools.partial:
+            parts = [real.func, *real.args]
+        elif issubclass(type(real), type | ModuleType):
+            return
+        else:
+            parts = [part for _, part in parts_of(real, most=_MOST_PARTS)]
         for inner in parts:
             kind = type(inner)
-            is_of_kernel, has_code, is_own = self._judged(kind)
-            if is_of_kernel or (type(inner) is dict and "__builtins__" in inner):
+            is_kernel, has_code, is_own = self._judged(kind)
+            if is_kernel or (type(inner) is dict and "__builtins__" in inner):
                 continue
             if has_code or id(inner) in self._named:
                 yield inner
@@ -303,7 +304,7 @@ class Existing:
         """Return whether a class is of the kernel, is that of a function or model, and is the user's."""
         if id(kind) not in self._kinds:
             has_code = kind in (FunctionType, MethodType) or defines(kind, "fit")
-            self._kinds[id(kind)] = str(kind.__module__).startswith(_OF_THE_KERNEL), has_code, _is_own(kind)
+            self._kinds[id(kind)] = _belongs_to_kernel(kind), has_code, _is_own(kind)
         return self._kinds[id(kind)]
 
     def _function(self, function: FunctionType) -> Code:
@@ -324,6 +325,11 @@ class Existing:
         if kind.__module__ == self.namespace.get("__name__"):
             return Code(frozenset(), methods=methods)
         return Code(frozenset(), module={}, methods=methods)
+
+
+def _belongs_to_kernel(kind: type) -> bool:
+    """Whether the objects of a class exist once, as the shell, `exit` and a cluster do, and are no data of the user."""
+    return is_of_kernel(kind) or str(kind.__module__).startswith(("mpreg_lab.", "IPython.core.autocall", "ipykernel."))
 
 
 def _leads_to_notebook(definition: Object) -> bool:

@@ -3,16 +3,25 @@
 from __future__ import annotations
 
 import sys
-from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
-from types import SimpleNamespace
+from collections import ChainMap, UserDict, UserList, deque
+from collections.abc import Mapping
+from types import MemberDescriptorType, SimpleNamespace
 from typing import Any, NamedTuple
 
-from mpreg_lab.values.comparing.object_parts import Path, Step
+from mpreg_lab.values.comparing.object_parts import (
+    Path,
+    Step,
+    has_cells,
+    is_of_process,
+    named_parts,
+    parts_of,
+    set_attribute,
+)
 from mpreg_lab.values.comparing.snapshots import LEAVES, plain_data
 from mpreg_lab.values.inspection.libraries import imported, is_library, module_of
 
 _MANY = 100
+_HOLDERS = (SimpleNamespace, UserDict, UserList, ChainMap)
 
 
 def is_constant(value: Any) -> bool:
@@ -40,39 +49,37 @@ def _is_generator(value: Any) -> bool:
     return type(value) is getattr(sys.modules.get("numpy.random"), "Generator", None)
 
 
-def _parts_of(value: Any) -> Iterable[tuple[Step, Any]] | None:
+def _lasting_parts(value: Any) -> list[tuple[Step, Any]] | None:
     """Return the parts of a value that have the same place in each copy of it. None: it cannot be taken apart."""
     kind = type(value)
+    if kind in (list, tuple, dict):
+        return parts_of(value)
     if _is_generator(value):
-        return ()
-    if issubclass(kind, list | tuple | deque):
-        if LEAVES.issuperset(map(type, value)):
-            return ()
-        return [(("item", position), part) for position, part in enumerate(value)]
-    if issubclass(kind, dict):
-        return () if LEAVES.issuperset(map(type, (*value, *value.values()))) else list(_entries(value))
-    if kind.__name__ == "ndarray" and value.dtype.kind == "O":
-        return [(("cell", position), part) for position, part in enumerate(value.flat)]
-    # The attributes of other objects of libraries can differ between copies, and so can those of caches.
-    is_own = not is_library(module_of(kind)) and not isinstance(value, type)
-    if is_own or kind is SimpleNamespace or is_model(value) or hasattr(kind, "named_parameters"):
-        attributes = getattr(value, "__dict__", None)
-        if type(attributes) is dict:
-            return [(("attribute", name), part) for name, part in attributes.items() if not _is_lazy(kind, name)]
+        return []
+    if issubclass(kind, type) or is_of_process(kind):
+        return None
+    if _has_lasting_attributes(value):
+        return [(step, part) for step, part in parts_of(value) if _is_lasting(kind, step)]
+    if issubclass(kind, list | tuple | deque | dict) or has_cells(value):
+        return parts_of(value, with_attributes=False)
     return None
 
 
-def _is_lazy(kind: type, name: str) -> bool:
-    return hasattr(type(getattr(kind, name, None)), "__get__")
+def _has_lasting_attributes(value: Any) -> bool:
+    """Those of other objects of libraries can differ between copies."""
+    kind = type(value)
+    if type(getattr(value, "__dict__", None) if kind.__dictoffset__ else None) is not dict:
+        return not is_library(module_of(kind)) and bool(named_parts(value))
+    return not is_library(module_of(kind)) or kind in _HOLDERS or is_model(value) or hasattr(kind, "named_parameters")
 
 
-def _entries(value: dict[Any, Any]) -> Iterator[tuple[Step, Any]]:
-    for position, (key, part) in enumerate(value.items()):
-        if type(key) in (str, int):
-            yield ("item", key), part
-        else:
-            yield ("key", position), key
-            yield ("value", position), part
+def _is_lasting(kind: type, step: Step) -> bool:
+    """The members of a set have no order, and a copy can lack the value of a `cached_property`."""
+    how, name = step
+    if how != "attribute":
+        return how != "member"
+    descriptor = type(getattr(kind, name, None))
+    return descriptor is MemberDescriptorType or not hasattr(descriptor, "__get__")
 
 
 class _Place(NamedTuple):
@@ -117,13 +124,13 @@ class Places:
                 self._deferred[id(value)] = place
                 continue
             self._places[id(value)] = place
-            parts = _parts_of(value)
+            parts = _lasting_parts(value)
             if parts is None:
                 self._add_leaf(value)
                 continue
             is_in_model = place.is_in_model or is_model(value) or _is_generator(value)
             self.wholes.append((value, is_in_model))
-            todo += [_Place(part, place, step, is_in_model) for step, part in parts if type(part) not in LEAVES]
+            todo += [_Place(part, place, step, is_in_model) for step, part in parts]
 
     def _add_leaf(self, value: Any) -> None:
         self.leaves.append(value)
@@ -175,7 +182,7 @@ def shallow_state(value: Any) -> Any:
     if type(value).__name__ == "ndarray":
         return list(value.flat)
     state = value.__getstate__() if is_model(value) else None
-    return dict(state if type(state) is dict else vars(value))
+    return dict(state) if type(state) is dict else named_parts(value)
 
 
 def is_same_state(first: Any, second: Any) -> bool:
@@ -204,6 +211,10 @@ def set_state(value: Any, state: Any) -> None:
         for position, part in enumerate(state):
             value.flat[position] = part
     else:
-        vars(value).clear()
-        restore = getattr(value, "__setstate__", None) if is_model(value) else None
-        (restore or vars(value).update)(dict(state))
+        if type(value).__dictoffset__:
+            vars(value).clear()
+        if is_model(value) and hasattr(value, "__setstate__"):
+            value.__setstate__(dict(state))
+            return
+        for name, part in state.items():
+            set_attribute(value, name, part)

@@ -1,18 +1,115 @@
 """The parts of an object, and the paths that lead to them. All searches for shared objects use these.
 
 A path leads to the same part in an object and in its copy. Cached iterations and the findings of steps store paths, so
-a kind of step must keep its meaning.
+a kind of step must keep its meaning. Each search has its own limits, but none enters an object of the process.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import gc
+from collections import deque
+from collections.abc import Callable, Iterator
 from itertools import islice
+from types import MemberDescriptorType
 from typing import Any
 
+from mpreg_lab.values.copies.reducers import slots_of
+from mpreg_lab.values.inspection.frontend import is_of_frontend
+from mpreg_lab.values.inspection.libraries import is_library, module_of
+from mpreg_lab.workflow.steps.attributes import attribute_of
+
+from .snapshots import LEAVES
+
 Step = tuple[str, Any]
-"""How to get from an object to a part of it: "item", "attribute", "key", "value" or "cell", with an argument."""
+"""How to get from an object to a part of it, with an argument.
+
+"item" has a position or a key, and "attribute" a name, which can be that of a slot. "cell" has a position in an array
+of objects. "key" and "value" have the position of an entry with an unusual key. "member", of a set, cannot be followed.
+"""
 Path = tuple[Step, ...]
+
+_OF_THE_PROCESS = frozenset(
+    ("logging", "IPython", "ipykernel", "mpreg_lab", "matplotlib", "numba", "tqdm", "threading", "weakref")
+)
+_BASIC = frozenset((list, tuple, dict, set, frozenset, deque))
+
+
+def is_of_process(kind: type) -> bool:
+    """Whether a search must not enter the objects of a class, because they lead to nearly all others."""
+    return module_of(kind).partition(".")[0] in _OF_THE_PROCESS or is_of_frontend(kind)
+
+
+def parts_of(
+    value: Any, *, with_attributes: bool = True, most: int | None = None, skipped: frozenset[type] = LEAVES
+) -> list[tuple[Step, Any]]:
+    """Return the items and attributes of an object, each after its step.
+
+    Args:
+        most: How many items to look at. None: all.
+        skipped: The classes of the parts to leave out.
+    """
+    kind = type(value)
+    if kind in _BASIC:
+        return _items_of(value, most, skipped)
+    if is_of_process(kind):
+        return []
+    parts = _items_of(value, most, skipped)
+    if with_attributes:
+        attributes = named_parts(value).items()
+        parts += [(("attribute", name), part) for name, part in attributes if type(part) not in skipped]
+    return parts
+
+
+def all_parts_of(value: Any) -> list[Any]:
+    """Like `parts_of`, without steps, and with the parts that have none, as those of an iterator or a closure."""
+    if has_cells(value):  # The garbage collector does not look into arrays.
+        return list(value.flat)
+    if is_of_process(type(value)):
+        return []
+    return [part for part in gc.get_referents(value) if type(part) is not dict or "__builtins__" not in part]
+
+
+def named_parts(value: Any) -> dict[str, Any]:
+    """Return the attributes of an object. The slots of a library's class are left out, because many are caches."""
+    attributes = attribute_of(value, "__dict__")
+    found = attributes.copy() if type(attributes) is dict else {}
+    return found if is_library(module_of(type(value))) else found | slots_of(value)
+
+
+def has_cells(value: Any) -> bool:
+    """Whether a value is an array of objects."""
+    return type(value).__name__ == "ndarray" and value.dtype.kind == "O"
+
+
+def _items_of(value: Any, most: int | None, skipped: frozenset[type]) -> list[tuple[Step, Any]]:
+    kind = type(value)
+    if issubclass(kind, dict):
+        # Making the entries takes much longer than this test.
+        if all(skipped.issuperset(map(type, islice(view(value), most))) for view in (dict.keys, dict.values)):
+            return []
+        entries = _entries(list(islice(dict.items(value), most)))
+        return [(step, part) for step, part in entries if type(part) not in skipped]
+    if issubclass(kind, list | tuple | deque):
+        how, items = "item", value
+    elif issubclass(kind, set | frozenset):
+        how, items = "member", value
+    elif has_cells(value):
+        how, items = "cell", value.flat
+    else:
+        return []
+    items = list(islice(items, most))  # At once, because another thread may change it.
+    if skipped.issuperset(map(type, items)):
+        return []
+    return [((how, position), part) for position, part in enumerate(items) if type(part) not in skipped]
+
+
+def _entries(entries: list[tuple[Any, Any]]) -> Iterator[tuple[Step, Any]]:
+    for position, (key, part) in enumerate(entries):
+        if type(key) in (str, int):
+            yield ("item", key), part
+        else:
+            yield ("key", position), key
+            yield ("value", position), part
 
 
 def part_at(value: Any, path: Path, resolve: Callable[[Any], Any] = lambda part: part) -> Any:
@@ -31,7 +128,7 @@ def _part(value: Any, step: Step) -> Any:
     if how == "item":
         return dict.__getitem__(value, argument) if isinstance(value, dict) else value[argument]
     if how == "attribute":
-        return vars(value)[argument]
+        return named_parts(value)[argument]
     if how == "cell":
         return value.flat[argument]
     return next(islice(value if how == "key" else value.values(), argument, None))
@@ -41,14 +138,37 @@ def with_part(value: Any, path: Path, part: Any) -> Any:
     """Replace a part of a value, and return the value. That is a new one if it is a tuple, or the part itself."""
     if not path:
         return part
-    kind, key = path[0]
-    holder = value if kind == "item" else vars(value)
-    inner = with_part(holder[key], path[1:], part)
-    if inner is holder[key]:
+    how, key = path[0]
+    old = _part(value, path[0])
+    new = with_part(old, path[1:], part)
+    if new is old:
         return value
-    if isinstance(holder, tuple):
-        items: Any = list(holder)
-        items[key] = inner
-        return tuple.__new__(type(holder), items)
-    holder[key] = inner
+    if how == "attribute":
+        set_attribute(value, key, new)
+    elif how == "cell":
+        value[_index_of(key, value.shape)] = new
+    elif isinstance(value, tuple):
+        items: Any = list(value)
+        items[key] = new
+        return tuple.__new__(type(value), items)
+    else:
+        value[key] = new
     return value
+
+
+def _index_of(position: int, shape: tuple[int, ...]) -> tuple[int, ...]:
+    """Return the index of a cell. An assignment through `flat` would take a list apart."""
+    index = []
+    for length in reversed(shape):
+        position, rest = divmod(position, length)
+        index.append(rest)
+    return tuple(reversed(index))
+
+
+def set_attribute(value: Any, name: str, part: Any) -> None:
+    """Set one of the `named_parts` of an object, also of a frozen one, without running code of its class."""
+    for base in type(value).__mro__:
+        if type(slot := vars(base).get(name)) is MemberDescriptorType:
+            slot.__set__(value, part)
+            return
+    vars(value)[name] = part

@@ -13,21 +13,19 @@ from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.findings import Path
 
-from .snapshots import LEAVES
+from .object_parts import Step, has_cells, named_parts, parts_of
+from .snapshots import CONTAINERS, LEAVES
 
 _MOST_OBJECTS = 50_000
 """A search ends after so many objects. It goes level by level, so it has seen the outer ones by then."""
-_COLLECTIONS = (deque, set, frozenset)
 _NOT_DATA = (type, FunctionType, ModuleType, Enum)
-_OF_THE_PROCESS = ("mpreg_lab.", "IPython.", "ipykernel.", "logging")
-"""Objects of these modules lead to all variables, or exist once."""
 
 Places = dict[int, tuple[Any, Path | None]]
 """Objects by their addresses, each with its path. None: the way leads through a set or an unusual key."""
 
 
 def places_in(value: Any) -> Places:
-    """Return a value and its parts, as far as code can change them. Arrays and tables have no parts here."""
+    """Return a value and its parts, as far as code can change them. Tables have no parts here."""
     return {id(part): (part, path) for part, path in _walk(value, ()) if _can_change(part)}
 
 
@@ -64,7 +62,7 @@ def attached_to(table: Any) -> dict[str, Any]:
 
 def figure_of(value: Any) -> Any:
     """Return the figure of which a value is a part, or an array of parts. None for other values."""
-    if type(value).__name__ == "ndarray" and value.dtype.kind == "O" and value.size:
+    if has_cells(value) and value.size:
         value = value.flat[0]
     return attribute_of(value, "figure") if _is_drawing(type(value)) else None
 
@@ -80,29 +78,26 @@ def _walk(value: Any, closed: Collection[int]) -> Iterator[tuple[Any, Path | Non
         if id(current) in closed or id(current) in seen or room <= 0:
             continue
         seen.add(id(current))
-        for kind, key, part in _parts_of(current):
-            has_path = path is not None and (type(key) is int or (type(key) is str and key.isprintable()))
-            todo.append((part, (*(path or ()), (kind, key)) if has_path else None))
+        for step, part in _searched_parts(current):
+            todo.append((part, (*path, step) if path is not None and _can_be_reported(step) else None))
             room -= 1
             if room <= 0:
                 break
 
 
-def _parts_of(value: Any) -> Iterator[tuple[Any, Any, Any]]:
-    """Yield the items and attributes of an object, except numbers and texts, each after its kind and its key."""
+def _searched_parts(value: Any) -> list[tuple[Any, Any]]:
     kind = type(value)
+    if kind in CONTAINERS or has_cells(value):
+        return parts_of(value)
     if kind in LEAVES or issubclass(kind, _NOT_DATA) or rules_of(kind).is_container:
-        return
-    if issubclass(kind, dict):
-        if not LEAVES.issuperset(map(type, dict.values(value))):
-            yield from (("item", key, part) for key, part in [*dict.items(value)] if type(part) not in LEAVES)
-    elif (issubclass(kind, list | tuple) or kind in _COLLECTIONS) and not LEAVES.issuperset(map(type, value)):
-        has_order = not isinstance(value, set | frozenset)
-        parts = enumerate(list(value))
-        yield from (("item", at if has_order else None, part) for at, part in parts if type(part) not in LEAVES)
-    attributes = attribute_of(value, "__dict__")
-    if type(attributes) is dict and not module_of(kind).startswith(_OF_THE_PROCESS) and not _is_drawing(kind):
-        yield from (("attribute", name, part) for name, part in [*attributes.items()] if type(part) not in LEAVES)
+        return []
+    return parts_of(value, with_attributes=not _is_drawing(kind))
+
+
+def _can_be_reported(step: Step) -> bool:
+    """Whether findings can have a step, and `with_part` can take it."""
+    how, key = step
+    return how in ("item", "attribute", "cell") and (type(key) is int or (type(key) is str and key.isprintable()))
 
 
 def _is_drawing(kind: type) -> bool:
@@ -117,7 +112,7 @@ def _can_change(value: Any) -> bool:
         return True
     if kind in LEAVES or issubclass(kind, _NOT_DATA) or module_of(kind) == "builtins":
         return False
-    return bool(attribute_of(value, "__dict__")) or rules_of(kind).modifications is not None or _has_identity(kind)
+    return bool(named_parts(value)) or rules_of(kind).modifications is not None or _has_identity(kind)
 
 
 def _has_identity(kind: Any) -> bool:

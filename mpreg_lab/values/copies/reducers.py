@@ -395,13 +395,18 @@ def content_of(native: Any, value: Any) -> tuple[Any, ...]:
 
 def attributes_of(value: Any) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the attributes in the `__dict__` of an object, and those in its slots."""
+    return dict(vars(value)) if type(value).__dictoffset__ else {}, slots_of(value)
+
+
+def slots_of(value: Any) -> dict[str, Any]:
+    """Return those slots of an object that have a value."""
     slots = {}
     for owner in type(value).__mro__:
         for name, slot in vars(owner).copy().items() if "__slots__" in vars(owner) else ():
             if type(slot) is MemberDescriptorType:
                 with suppress(AttributeError):
                     slots[name] = slot.__get__(value)
-    return dict(vars(value)) if type(value).__dictoffset__ else {}, slots
+    return slots
 
 
 def new_subclass(kind: type, native: Any, *args: Any) -> Any:

@@ -26,7 +26,7 @@ Slot = int | str
 """The position or the keyword of an argument, or OWNER."""
 OWNER = "<self>"
 """The object whose method a step calls."""
-Path = tuple[tuple[Literal["item", "attribute"], int | str], ...]
+Path = tuple[tuple[Literal["item", "attribute", "cell"], int | str], ...]
 """The way from a value to one of its parts."""
 
 

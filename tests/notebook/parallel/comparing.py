@@ -1,5 +1,6 @@
 """Runs a cell with and without `%%mpreg_parallel` in an IPython shell, and describes all that a user could see."""
 
+import copyreg
 import os
 import random
 import re
@@ -107,7 +108,8 @@ def described(value, owners, path):
         case types.FunctionType():
             return value.__qualname__, value.__globals__.get("In") is not None
     if type(value).__module__ == "__main__" or hasattr(value, "get_params"):
-        return parts(sorted(vars(value).items()))
+        slots = {name: getattr(value, name) for name in copyreg._slotnames(type(value)) if hasattr(value, name)}
+        return parts(sorted((getattr(value, "__dict__", {}) | slots).items()))
     return _ADDRESS.sub("", repr(value))[:200] if type(value).__module__ == "_io" else type(value).__name__
 
 

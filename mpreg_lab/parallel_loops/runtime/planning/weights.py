@@ -13,8 +13,8 @@ from itertools import islice
 from types import FunctionType, ModuleType
 from typing import Any
 
-from mpreg_lab.parallel_loops.runtime.preparing.reach import is_of_process
 from mpreg_lab.parallel_loops.worker.rows import RowReader
+from mpreg_lab.values.comparing.object_parts import is_of_process
 from mpreg_lab.values.comparing.snapshots import CONTAINERS, LEAVES
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.copies.sizes import estimated_bytes

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import sys
 from collections import deque
 from collections.abc import Iterable
@@ -14,31 +13,14 @@ from weakref import ProxyTypes
 
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.cells.reading.objects import is_array
+from mpreg_lab.values.comparing.object_parts import all_parts_of, has_cells
 from mpreg_lab.values.comparing.snapshots import LEAVES, addresses_of, plain_data
-from mpreg_lab.values.inspection.frontend import is_of_frontend
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 
 _CODE = (type, ModuleType, BuiltinFunctionType, CodeType, Enum)
 _CALLING_ITERATORS = ("map", "filter", "callable_iterator", "starmap", "accumulate", "takewhile", "dropwhile")
 _CONTAINERS = (list, dict, set, deque, bytearray)
-_OF_THE_PROCESS = (
-    "logging",
-    "IPython",
-    "ipykernel",
-    "mpreg_lab",
-    "matplotlib",
-    "numba",
-    "tqdm",
-    "threading",
-    "weakref",
-)
-"""Objects of these packages lead to nearly all others."""
 _MANY = 100
-
-
-def is_of_process(kind: type) -> bool:
-    """Whether a search must not enter the objects of a class, because they lead to nearly all others."""
-    return module_of(kind).partition(".")[0] in _OF_THE_PROCESS or is_of_frontend(kind)
 
 
 class Reach:
@@ -89,7 +71,7 @@ class Reach:
             self.addresses.add(id(value))
             if value.size and not is_array(value.base) and "torch" in sys.modules:  # A tensor can have this memory.
                 self.addresses.add(value.__array_interface__["data"][0])
-            cells = list(value.flat) if is_deep and value.dtype.kind == "O" else []
+            cells = all_parts_of(value) if is_deep and has_cells(value) else []
             return [value.base, *cells] if is_array(value.base) else cells
         if kind is GeneratorType:
             self.generators.append(value)
@@ -113,9 +95,7 @@ class Reach:
             return []
         if isinstance(value, _CONTAINERS) or hasattr(kind, "__next__") or _has_attributes(value):
             self.addresses.add(id(value))
-        if not is_deep or kinds.is_table(value) or is_of_process(kind):
-            return []
-        return [part for part in gc.get_referents(value) if type(part) is not dict or "__builtins__" not in part]
+        return all_parts_of(value) if is_deep and not kinds.is_table(value) else []
 
 
 def _has_attributes(value: Any) -> bool:

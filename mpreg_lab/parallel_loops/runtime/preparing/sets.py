@@ -14,11 +14,10 @@ from types import FunctionType, MethodType
 from typing import Any
 
 from mpreg_lab.cells.reading.objects import definition_of
+from mpreg_lab.values.comparing.object_parts import is_of_process
 from mpreg_lab.values.comparing.sharing import cells_of
 from mpreg_lab.values.comparing.snapshots import LEAVES
 from mpreg_lab.values.copies.reducers import attributes_of
-
-from .reach import is_of_process
 
 _MAKE_SETS = ("set", "frozenset", "union", "intersection", "difference", "symmetric_difference")
 _IGNORE_ORDER = (
