@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import re
 import sys
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from mpreg_lab.client.keywords import KEYWORDS
@@ -17,11 +17,7 @@ from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS
 
 DOCS = Path(__file__).parents[1] / "docs"
 PAGES = (DOCS / "reference/magics.md", DOCS / "reference/options.md")
-_EXPLAINED_ONCE = (
-    "A variable, or the name of a cluster. Default: the newest cluster",
-    "A variable that holds a run, or its number in %mpreg runs. Default: the last run",
-    "Names of nodes",
-)
+_COMMON_FLAGS = ("--help", "-c, --cluster CLUSTER")
 
 
 def outdated() -> dict[Path, str]:
@@ -63,26 +59,22 @@ def _keywords() -> Iterator[str]:
 
 
 def _commands() -> Iterator[str]:
-    """Yield a section for each command. The page explains once the arguments that many of them have."""
+    """Yield a row for each command. `%mpreg help COMMAND` describes its arguments."""
+    rows = []
     for command in COMMANDS.values():
-        yield f"### {command.magic}\n"
-        yield from _command(command, _EXPLAINED_ONCE)
-        if command.more:
-            yield f"```\n{command.more()}\n```\n"
+        flags = [option.written.split(", ")[-1] for option in command.options if option.written not in _COMMON_FLAGS]
+        usage = " ".join([command.usage.removeprefix("%mpreg ").removesuffix(" [options]"), *map("[{}]".format, flags)])
+        rows.append((f"`{usage}`", command.summary))
+    return _table("command", "effect", rows)
 
 
-def _command(command: Command, explained: Collection[str] = ()) -> Iterator[str]:
-    arguments = [each for each in (*command.positionals, *command.options) if each.written != "--help"]
-    own = [argument for argument in arguments if argument.described not in explained]
-    common_options = ["[-c CLUSTER]" for option in command.options if option.described in explained]
-    has_own_options = any(option in own for option in command.options)
-    usage = " ".join([command.usage.removesuffix(" [options]"), *common_options, *["[options]"] * has_own_options])
-    yield f"`{usage}`\n"
+def _command(command: Command) -> Iterator[str]:
+    yield f"`{command.usage}`\n"
     yield f"{command.summary}\n"
-    for argument in own:
-        yield f"- `{argument.written}`: {argument.described}"
-    if own:
-        yield ""
+    for argument in (*command.positionals, *command.options):
+        if argument.written != "--help":
+            yield f"- `{argument.written}`: {argument.described}"
+    yield ""
     if command.examples:
         yield from _table("example", "", ((f"`{line}`", what) for line, what in command.examples.items()))
 
