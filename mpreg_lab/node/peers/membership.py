@@ -4,7 +4,7 @@ A. Das, I. Gupta, A. Motivala: SWIM: Scalable Weakly-consistent Infection-style 
 direct and indirect probes, piggybacked rumours, suspicion and incarnation numbers.
 A. Dadgar, J. Phillips, J. Currey: Lifeguard: Local Health Awareness for More Accurate Failure Detection, 2018: local
 health, suspicions that end sooner when they are shared, and the buddy system.
-docs/internals/membership.md lists the parameters and the differences from the papers.
+docs/internals/membership.md lists the differences from the papers.
 """
 
 from __future__ import annotations

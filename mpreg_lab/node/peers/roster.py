@@ -111,7 +111,7 @@ class Roster:
 
 
 class Timing(msgspec.Struct, frozen=True):
-    """The parameters of the protocol. docs/internals/membership.md explains the values."""
+    """The parameters of the protocol that docs/internals/membership.md describes."""
 
     period_s: float = 0.4
     """The duration of a probe and, in most clusters, the time between probes."""
@@ -127,15 +127,18 @@ class Timing(msgspec.Struct, frozen=True):
     max_health: int = 3
     suspicion_mult: float = 4.0
     least_suspicion_s: float = 2.0
+    """It leaves a suspect time for a refutation."""
     longest_suspicion: float = 2.0
-    """The factor by which a suspicion lasts longer if no other node shares it."""
+    """The factor by which a suspicion lasts longer if no other node shares it: one bad link must exclude no node."""
     confirmations: int = 3
     checks: int = 20
     """About this many nodes probe a newly suspected node immediately, whatever the size of the cluster."""
     silence_s: float = 1.2
     """A node that receives no messages for this long assumes that it is partitioned and suspects all peers."""
     retransmit_mult: int = 4
+    """A rumour is sent this often for each digit of the number of nodes. The digest catches the rest."""
     rumours_a_message: int = 8
+    """It keeps frames small."""
     pause_s: float = 0.1
     """If a timer is this late, the process itself was stopped or starved."""
     stop_s: float = 1.0
