@@ -1,4 +1,13 @@
-"""One execution of a loop: gives the cell the items that run in the notebook, and runs the others."""
+"""One execution of a loop: gives the cell the items that run in the notebook, and runs the others.
+
+A loop alternates between *stretches* and parallel runs. A stretch is a group of consecutive items that the cell's own
+body gets, so these iterations are plain Python. The clock is read once for each stretch, and `Planner` is asked after
+it.
+
+At most one parallel run of a loop is open. The items that it has read but not replayed run in the notebook before any
+further item is read, so none is lost or changes its place. Once a loop has a `reason`, it stays in the notebook. Code
+for nodes is imported only when a loop needs it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The flags of a `%%mpreg_parallel` cell."""
+"""The flags of a `%%mpreg_parallel` cell.
+
+The flags never change during a cell. They are hashable, because what was learned of a loop holds only for the same
+flags. Only `executor` starts a cluster: the other methods describe the one that runs or would start.
+"""
 
 from __future__ import annotations
 

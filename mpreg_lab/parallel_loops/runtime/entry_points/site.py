@@ -1,4 +1,12 @@
-"""What a rewritten cell calls for each of its loops: see `parallel_loops/analysis/rewriting.py`."""
+"""What a rewritten cell calls for each of its loops: see `parallel_loops/analysis/rewriting.py`.
+
+A `Cell` lasts for one execution of the cell, and has a `Site` for each loop in its text and in the functions that it
+has rewritten. A site makes a new `Loop` for each execution of its loop. It holds the state of that execution, so it
+must not be entered again before it has ended.
+
+Watching a loop takes time, so a site that has proved brief *rests*: the cell runs the loop as it was written. All rests
+of inner loops end with the outermost loop. Exceptions leave a site with the traceback that plain Python would give.
+"""
 
 from __future__ import annotations
 

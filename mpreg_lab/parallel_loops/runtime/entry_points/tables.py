@@ -1,6 +1,9 @@
 """`apply` and `map` of pandas as loops. pandas itself calls our function for each item, and builds the result.
 
 So only the items must be known ahead. They are predicted, and each is compared with what pandas really passes.
+
+If a prediction is wrong, that is a conflict like any other, and the rest runs in the notebook. Where pandas would
+replace the function by one of its own, the call is left alone.
 """
 
 from __future__ import annotations

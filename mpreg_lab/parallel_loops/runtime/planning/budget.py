@@ -1,6 +1,14 @@
 """The one budget of a cell for our own time: watching loops, rewriting functions, preparing, and runs that lose.
 
 It only decides where iterations run. It never shortens a check on which a result depends.
+
+A cell starts with a small budget, and earns a share of its running time and what its parallel runs save: see
+`policy.spare_s`. Imports are not charged, because a kernel needs them only once. While the budget is spent:
+
+- Brief inner loops run as they were written, until it has recovered or their outermost loop has ended.
+- A loop is measured before it is prepared, and must be expected to save as much as the start of a cluster costs.
+- A reserve pays for rewriting new functions, and for preparing outermost loops with few items. A function that the cell
+  itself calls is always rewritten.
 """
 
 from __future__ import annotations

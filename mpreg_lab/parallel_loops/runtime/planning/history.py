@@ -1,4 +1,9 @@
-"""What earlier executions of loops have shown, for as long as the kernel lives."""
+"""What earlier executions of loops have shown, for as long as the kernel lives.
+
+A record belongs to the text of a loop, the code of the user's functions that it reaches, and its flags. After an edit
+of any of these, the loop begins anew. A record can only save measurements or keep lines in order: it never replaces a
+check. The records that were used least recently are dropped.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Collects what one execution of a loop has cost so far, for the policy and for the views."""
+"""Collects what one execution of a loop has cost so far, for the policy and for the views.
+
+Costs are first estimated from the size of the data, and replaced as measurements arrive. Two kinds of time do not count
+as work, because nodes could not save them: our own (`Stopwatch.all_paused`), and on Linux the time in which a busy
+machine keeps the notebook waiting for a processor. Pauses are summed for the whole process, so they hold for all
+stopwatches that are running.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,15 @@
-"""Measures a loop, asks the policy where its next iterations should run, and prepares the loop if that is on nodes."""
+"""Measures a loop, asks the policy where its next iterations should run, and prepares the loop if that is on nodes.
+
+The steps are ordered by their cost: measuring, weighing the variables, and preparing. The policy is asked again after
+each, so a loop without a gain pays only for the first. There are three exceptions:
+
+- With few items, a long first iteration would leave the other slots idle. Such a loop is prepared before anything is
+  measured, if the budget allows. It is sent at once if it calls a function of the user or fits a model, and the nodes
+  are ready. Otherwise, it gets a `HeadStart`. An inner loop that has just proved brief is measured first.
+- With `--always`, the loop is prepared at once, and the policy only chooses the batches.
+- With a flag for each item, such as `--cache`, it is prepared at once too, unless it is long and has no slow call. Such
+  a loop is measured first. With `--seed`, it then stays in order, because moving would change its numbers.
+"""
 
 from __future__ import annotations
 

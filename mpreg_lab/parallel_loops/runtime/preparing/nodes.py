@@ -1,6 +1,10 @@
 """Gets the nodes for a loop ready in the background, while the notebook runs iterations.
 
 This module imports the code of clusters only when it starts one, because most loops never need it.
+
+`Nodes` serves one execution of a loop. They count as ready when they have imported its libraries. After `close`, no
+cluster is launched, so later code of the user never sees one appear. A failure in the background is not reported here,
+because sending the first batch meets it again.
 """
 
 from __future__ import annotations

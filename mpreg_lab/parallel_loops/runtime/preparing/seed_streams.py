@@ -1,4 +1,9 @@
-"""`--seed`: gives each loop of a cell, and the lines in the notebook, separate streams of random numbers."""
+"""`--seed`: gives each loop of a cell, and the lines in the notebook, separate streams of random numbers.
+
+The first loop on nodes gets the seed itself, and so the numbers of `parallel_map`. The other streams are derived from
+it. A generator that the user has seeded keeps its numbers in the notebook. The others get their earlier states back
+when the cell ends, unless the cell has seeded them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The work of a loop with a snapshot of its variables, which is packed once for all batches, and a packed batch."""
+"""The work of a loop with a snapshot of its variables, which is packed once for all batches, and a packed batch.
+
+Both are stand-ins: a node unpickles the function or the batch itself, so these classes never reach it. The snapshot of
+the work does not follow later changes of the variables.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Predicts `key in container` and `len(container)` for an iteration whose predecessors have not had their turn."""
+"""Predicts `key in container` and `len(container)` for an iteration whose predecessors have not had their turn.
+
+It assumes that each earlier iteration that is not skipped adds its key. That is only a guess:
+`Prefetcher.first_changed` compares it with the real container when the iteration has its turn.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The items of one execution of a loop: their number, their progress bars, and what they come from."""
+"""The items of one execution of a loop: their number, their progress bars, and what they come from.
+
+Counting never consumes an item, and asks only classes of known packages for their length. A total is a hint for the
+policy and the progress line: a loop ends when its iterator does. A bar of tqdm moves when an iteration has its turn,
+and not when its item is read ahead.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Finds out whether reading ahead would change the items that some code makes, or what their iterations see."""
+"""Finds out whether reading ahead would change the items that some code makes, or what their iterations see.
+
+A generator may, for example, delete the file of its last item, or fill the same list again. Its names and the objects
+that it reaches show some of this in advance, and the loop then stays in order. Its other effects on variables, settings
+and files are observed while it is read, and end the reading.
+"""
 
 from __future__ import annotations
 

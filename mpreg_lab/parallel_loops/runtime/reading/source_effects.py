@@ -1,4 +1,8 @@
-"""Observes what the code that makes the items does to files, which earlier iterations may still need."""
+"""Observes what the code that makes the items does to files, which earlier iterations may still need.
+
+An example is a generator that downloads each item to the same path. The ledger keeps the first such effect, and only
+reports it: it neither prevents nor undoes anything.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Decides whether what the work has returned is what it would have returned in order."""
+"""Decides whether what the work has returned is what it would have returned in order.
+
+It compares what the node has observed (changed values and settings, draws, figures and files) with what earlier
+iterations have done. So it must see the iterations in their order. It only returns a `Conflict`, and `ParallelRun`
+decides whether to repeat the work or to warn.
+"""
 
 from __future__ import annotations
 

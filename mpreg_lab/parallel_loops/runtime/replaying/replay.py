@@ -1,4 +1,10 @@
-"""Replays the trace of an iteration in the notebook. `analysis/stages.py` writes the code that calls a `Player`."""
+"""Replays the trace of an iteration in the notebook. `analysis/stages.py` writes the code that calls a `Player`.
+
+The work and the replay have the same control flow. Where the work has computed a value, the replay takes it from the
+trace, and applies the events before it, such as prints. They therefore appear in the order of plain Python. Once the
+replay has left the path of the work, it takes nothing more from that trace. A temporary whose value has stayed on a
+node is deleted, so that it never shows the value of an earlier iteration.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Tells at the end of a cell where its flags did not hold, and where they have reached loops that it does not show."""
+"""Tells at the end of a cell where its flags did not hold, and where they have reached loops that it does not show.
+
+It collects facts while the loops end, and speaks once for the cell. Cached requests in a function get a warning,
+because the results may differ from Python's. The other messages are advice, which is left out under nbval.
+"""
 
 from __future__ import annotations
 

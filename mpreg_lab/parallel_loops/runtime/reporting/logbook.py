@@ -1,4 +1,8 @@
-"""Writes the log of a loop for its views. Only the first iterations get an entry, and the others are counted."""
+"""Writes the log of a loop for its views. Only the first iterations get an entry, and the others are counted.
+
+The log has a bounded size, however long the loop is. It keeps short descriptions of values, and not the values. Its
+views may read it while the loop runs.
+"""
 
 from __future__ import annotations
 

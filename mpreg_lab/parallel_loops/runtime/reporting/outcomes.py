@@ -1,6 +1,8 @@
 """Reads what an iteration has left in the variables, for its row in the tab Results.
 
 This works the same after a replay and after plain Python. It only looks into the containers of Python and NumPy.
+
+The columns are a guess from the text of the body. They are only shown, and no variable depends on them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The progress line of a loop whose steps can have several iterations, and some of whose iterations run in the cell."""
+"""The progress line of a loop whose steps can have several iterations, and some of whose iterations run in the cell.
+
+It reads the log of the loop, and never changes it. The count stays below the total until the loop has ended, because
+results that have arrived may still have to be replayed or repeated.
+"""
 
 from __future__ import annotations
 
