@@ -3,6 +3,9 @@
 A fork must equal a node that has just started and has imported the same modules. So the template imports only libraries
 that are known to survive a fork, and it ends as soon as it finds that a new process would import something else.
 `templates` is the other side, which compares what the parent can see.
+
+It ends if a file that it has imported has changed, if a package was installed, or if its imports have not set the
+environment variables that the parent has gained.
 """
 
 from __future__ import annotations

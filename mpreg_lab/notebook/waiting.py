@@ -7,6 +7,9 @@ channel, such as the next cell, are held back and passed to the kernel afterward
 
 This requires private parts of ipykernel, pyzmq and asyncio. If one of them is missing, the cell only waits, and a
 message appears once. Tested with ipykernel 7.0 to 7.4.
+
+With the archived nest-asyncio, ipykernel 7.1 and later drop queued cells, so this uses its fork, as ipykernel 7.3 does.
+Async methods alone would need `await` in every cell, and magics and displays cannot run on another thread.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ each), and the parts. Format 1 lacks the line. Files of newer formats count as m
 
 If the line also has a digest, the value is in the shared file `KEY.DIGEST`. The parts are then its lengths, its pickle
 or nothing (see `LargeValue`), and the notes about it.
+
+Each result is written at once, also in a batch of calls, so that a crash loses none.
 """
 
 from __future__ import annotations

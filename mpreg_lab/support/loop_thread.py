@@ -1,4 +1,8 @@
-"""An event loop in a daemon thread, so that a busy notebook cell does not stop heartbeats."""
+"""An event loop in a daemon thread, so that a busy notebook cell does not stop heartbeats.
+
+A blocking method that is called on this thread raises instead of deadlocking. A thread that is no daemon would delay
+kernel restarts and prevent `atexit` handlers.
+"""
 
 from __future__ import annotations
 

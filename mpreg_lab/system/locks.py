@@ -1,4 +1,7 @@
-"""Locks of files. They belong to an open file, so they also work between threads, and end with the process."""
+"""Locks of files. They belong to an open file, so they also work between threads, and end with the process.
+
+The library filelock is not used, because it has no shared locks, with which readers see whether a writer is alive.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Files and folders that are private to the user: by their mode, or on Windows by their access control list."""
+"""Files and folders that are private to the user: by their mode, or on Windows by their access control list.
+
+The library platformdirs is not used, because it would move the token files away from where running programs look for
+them.
+"""
 
 from __future__ import annotations
 

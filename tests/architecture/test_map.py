@@ -23,6 +23,23 @@ def test_the_architecture_page_names_what_exists():
     assert names - known == set()
 
 
+def rows_under(heading: str) -> list[list[list[str]]]:
+    """Return the table in a section of the architecture page. Each cell is the list of its spans of code."""
+    page = (ROOT / "docs/internals/architecture.md").read_text(encoding="utf-8")
+    section = page.split(f"\n## {heading}\n")[1].partition("\n## ")[0]
+    rows = [line.split("|")[1:-1] for line in section.splitlines() if line.startswith("|")]
+    return [[re.findall(r"`([^`]+)`", cell) for cell in row] for row in rows[2:]]
+
+
+def test_each_feature_leads_to_folders_that_exist():
+    rows = rows_under("From a feature to its code")
+
+    assert len(rows) > 10
+    for feature, folders in rows:
+        assert folders, feature
+        assert [folder for folder in folders if not (ROOT / "mpreg_lab" / folder / "__init__.py").exists()] == []
+
+
 def test_modules_that_the_code_names_as_text_exist():
     """Code that recognizes frames and classes by the name of their module would silently stop doing so after a move."""
     named = {

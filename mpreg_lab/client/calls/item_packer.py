@@ -1,4 +1,12 @@
-"""Packs the items of a loop that are more than plain data. The large values that they repeat are packed only once."""
+"""Packs the items of a loop that are more than plain data. The large values that they repeat are packed only once.
+
+Blocks refer to such a value and to its parts by number. It becomes a shared argument that each node loads once: see
+`node/loops/repeated_values.py`. The same holds for a class or function whose variables would fill the blocks.
+
+Items become ordinary rows if they contain futures, references or large values that are not packed this way. Rows can
+wait for other steps, share arguments and release them early. All items are rows on a `LocalCluster(share_values=True)`,
+over JSON, and for a function of an MPREG server.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The queue of a run that grows: the rows that are added, and the messages that tell the entry node of them."""
+"""The queue of a run that grows: the rows that are added, and the messages that tell the entry node of them.
+
+The caller's thread only appends to the queue, so an interrupt cannot leave a table half written. A worker thread or the
+event loop sends what has gathered as one `Append`. These messages are numbered: the entry node applies each once and in
+order, and the client repeats unconfirmed ones after a reconnection.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The calls that a node coordinates without a run. Each is sent directly to a node with a free slot."""
+"""The calls that a node coordinates without a run. Each is sent directly to a node with a free slot.
+
+This is the way of `cluster.call` in the entry node's process, which needs no scheduler and no record. A blocking call
+through a future takes twice as long. Without a free slot, or with link faults, the call is a run of one step.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,15 @@
 """Makes the calls of a batch: independent calls of one function, for which the thread is prepared only once.
 
 Each call is still a step, with its own name, output and outcome. Successes with small results are reported together.
+
+The first call is made like any step, unless this process has just run a batch of the same loop (`LatestLoop`). The
+others run in the *quick loop*, each with its own arguments, settings and seed, and with the `Guards` of a single call.
+A call stays in its batch but goes through `Caller.call` if it uses the cache, if the node is short of memory, or if the
+call before it has changed the state of the process.
+
+A failure does not end the batch, and a retry is sent singly. With `max_failures`, the rest is handed back, because only
+the entry node knows the number of failures. The executor also hands it back if a call or the batch takes long. A batch
+of joblib stays whole if `n_jobs` is below the number of slots.
 """
 
 from __future__ import annotations

@@ -1,4 +1,12 @@
-"""Which steps of a run are sent together as a batch. `batch_sizes.py` has the sizes that follow from durations."""
+"""Which steps of a run are sent together as a batch. `batch_sizes.py` has the sizes that follow from durations.
+
+A step is sent singly if its function is not brief, is async or has returned a large result, or if it has a `limit` or a
+`rate`. `chunksize` overrides the duration and the size.
+
+A batch with a timeout has one timer. When that is due, the scheduler reads the node's journal, which tells a stuck item
+from those behind it even if it holds the GIL. Dask and nodes of other programs offer no journal, so they receive such
+steps singly.
+"""
 
 from __future__ import annotations
 
