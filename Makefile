@@ -208,7 +208,7 @@ execute: $(READY)
 
 # Records the animation of the README, and takes the screenshots of the README and the manual.
 # Nothing else should run on the machine, because the pictures show times. An entry is SCREENSHOT:IMAGE, or one name for both.
-IMAGES := readme_results readme_latency latency_tail readme_slow_cell:slow_cell first_loop first_workflow first_results first_timeline \
+IMAGES := readme_sweep readme_latency latency_tail readme_slow_cell:slow_cell first_loop first_workflow first_results first_timeline \
 	first_latency first_step loop_light_done_results:loop_results pipeline_light_edited_graph:pipeline faults_timeline \
 	cluster_partition:cluster_view
 images: $(READY)
@@ -228,18 +228,17 @@ lite: $(READY) $(NODE_READY)
 # Measures mpreg_lab and other projects for about 40 minutes and writes the figures into docs/reference/measurements.md and the README.
 # Nothing else should run on the machine.
 # `make bench LOADS="shuffle pairs"` only measures these loads with large data, and prints their figures.
-# `make bench ONLY=unchanged` only runs one part: cells, everyday, loops, speed, memory, unchanged or limits.
+# `make bench ONLY=unchanged` only runs one part: cells, everyday, loops, speed, memory or unchanged.
 # ROUNDS=1 shortens the part `cells` from three rounds to one.
-ONLY ?= $(if $(LOADS),memory,cells everyday loops speed memory unchanged limits)
+ONLY ?= $(if $(LOADS),memory,cells everyday loops speed memory unchanged)
 bench: $(READY)
-	$(if $(filter-out cells everyday loops speed memory unchanged limits,$(ONLY)),$(error ONLY must be cells, everyday, loops, speed, memory, unchanged or limits))
+	$(if $(filter-out cells everyday loops speed memory unchanged,$(ONLY)),$(error ONLY must be cells, everyday, loops, speed, memory or unchanged))
 	$(if $(filter cells,$(ONLY)),$(RUN) benchmarks.cells $(if $(ROUNDS),--rounds $(ROUNDS)))
 	$(if $(filter everyday,$(ONLY)),$(RUN) benchmarks.everyday)
 	$(if $(filter loops,$(ONLY)),$(RUN) benchmarks.loops)
 	$(if $(filter speed,$(ONLY)),$(RUN) benchmarks.speed)
 	$(if $(filter memory,$(ONLY)),$(RUN) benchmarks.memory $(LOADS))
 	$(if $(filter unchanged,$(ONLY)),$(RUN) benchmarks.unchanged)
-	$(if $(filter limits,$(ONLY)),$(RUN) benchmarks.limits)
 
 demo: $(READY)
 	$(VENV)/bin/mpreg-lab demo

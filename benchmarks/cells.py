@@ -264,6 +264,8 @@ check = model.score(X, y)
         WORKFLOW,
     ),
 }
+IN_README = ("digits", "images", "table", "models", "bootstrap", "apply")
+"""The cells of the README's table. For each magic, they include one at which it loses."""
 _LOADS = {PLAIN: "", JOBLIB: "from joblib import Parallel, delayed"}
 _NOW = "times.append(time.perf_counter())"
 
@@ -293,10 +295,11 @@ def row_for(cell: Cell, rounds: int, scale: float) -> str:
     if not all(math.isclose(found.result, expected) for of_round in measured for found in of_round.values()):
         raise ValueError(f"the tools have different results for {cell.title!r}")
     medians = {tool: _medians([of_round[tool] for of_round in measured]) for tool in tools}
-    figures = dict.fromkeys([PLAIN, JOBLIB, cell.magic], "")
-    for tool, found in medians.items():
+    figures = {PLAIN: f"{medians[PLAIN].second_s:.1f}", JOBLIB: " | ", cell.magic: ""}
+    for tool in tools[1:]:
+        found = medians[tool]
         first_s = found.first_s + max(0.0, found.setup_s - medians[PLAIN].setup_s)
-        figures[tool] = f"{found.second_s:.1f}" if tool == PLAIN else f"{found.second_s:.1f} ({first_s:.1f})"
+        figures[tool] = f"{first_s:.1f} | {found.second_s:.1f}"
     return f"| {cell.title.format(f'{math.ceil(cell.count * scale):,}')} | {' | '.join(figures.values())} |"
 
 
@@ -304,10 +307,23 @@ def _medians(rounds: list[Measured]) -> Measured:
     return Measured(*map(statistics.median, zip(*rounds, strict=True)))
 
 
-def table_for(magic: str, cells: list[Cell], rounds: int, scale: float) -> str:
-    """Measure the cells of one magic."""
-    rows = [f"| seconds (the first time) | {PLAIN} | {JOBLIB} | `{magic}` |", "| --- | ---: | ---: | ---: |"]
-    return "\n".join([*rows, *[row_for(cell, rounds, scale) for cell in cells]])
+def table_of(rows: dict[str, str]) -> str:
+    """Return one table with the rows of these cells, grouped by their magic."""
+    lines = [
+        f"| seconds | {PLAIN} | joblib, first | joblib, second | mpreg_lab, first | mpreg_lab, second |",
+        "| --- | ---: | ---: | ---: | ---: | ---: |",
+    ]
+    for magic in (WORKFLOW, PARALLEL):
+        if of_magic := [row for name, row in rows.items() if CELLS[name].magic == magic]:
+            lines += [f"| **`{magic}`** | | | | | |", *of_magic]
+    return "\n".join(lines)
+
+
+def write(rows: dict[str, str], text: str, footer: str, root: Path) -> None:
+    """Write the whole text into the page of measurements, and a selection of the rows into the README."""
+    replace_section(root / "docs/reference/measurements.md", "cells", text)
+    selection = table_of({name: rows[name] for name in IN_README})
+    replace_section(root / "README.md", "cells", f"{selection}\n\n{footer}")
 
 
 def directly_after_load(rounds: int) -> str:
@@ -331,17 +347,14 @@ def main() -> None:
     footer += ", busy with other work. " if psutil.cpu_percent(1) > 20 else ". "
     footer += "One round." if options.rounds == 1 else f"Medians of {options.rounds} rounds."
     names = options.only or list(CELLS)
-    paragraphs = []
-    for magic in (WORKFLOW, PARALLEL):
-        if cells := [CELLS[name] for name in names if CELLS[name].magic == magic]:
-            paragraphs.append(table_for(magic, cells, options.rounds, options.scale))
-        if magic == WORKFLOW and "steps" in names:
-            paragraphs.append(directly_after_load(options.rounds))
+    rows = {name: row_for(CELLS[name], options.rounds, options.scale) for name in names}
+    paragraphs = [table_of(rows)]
+    if "steps" in names:
+        paragraphs.append(directly_after_load(options.rounds))
     text = "\n\n".join([*paragraphs, footer])
     print(text)
     if options.scale == 1 and not options.only:
-        for page in (ROOT / "docs/reference/measurements.md", ROOT / "README.md"):
-            replace_section(page, "cells", text)
+        write(rows, text, footer, ROOT)
 
 
 if __name__ == "__main__":

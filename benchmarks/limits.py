@@ -1,6 +1,6 @@
 """Measures how much of the rate of a service is used, and whether it refuses calls, while a node is killed.
 
-python -m benchmarks.limits    takes about a minute, and writes its table into docs/reference/measurements.md
+python -m benchmarks.limits    takes about a minute, and prints a table
 """
 
 from __future__ import annotations
@@ -8,14 +8,10 @@ from __future__ import annotations
 import os
 import platform
 import urllib.request
-from pathlib import Path
 
 from mpreg_lab import LocalCluster
 from tests.limited_service import LimitedService
 
-from .sections import replace_section
-
-PAGE = Path(__file__).parents[1] / "docs/reference/measurements.md"
 CALLS, AT_ONCE, PER_SECOND, WORK_S = 2000, 5, 100, 0.02
 
 
@@ -47,9 +43,7 @@ def main() -> None:
     machine = (
         f"{platform.system()} on {platform.machine()}, {os.cpu_count()} cores, Python {platform.python_version()}."
     )
-    text = "\n".join([*rows, "", machine])
-    print(text)
-    replace_section(PAGE, "limits", text)
+    print("\n".join([*rows, "", machine]))
 
 
 if __name__ == "__main__":

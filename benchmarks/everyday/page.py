@@ -39,11 +39,13 @@ def tables(rounds: Sequence[Round]) -> str:
                 shares.append(measured[tool][job][1] / max(loop_s, _TICK_S))
         return f"{100 * statistics.median(shares):.0f}" if shares else ""
 
-    tools = list(rounds[0])
-    parallel = [tool for tool in tools if tool != LOOP]
-    times = _table("seconds", tools, partial(_seconds, rounds))
+    parallel = [tool for tool in rounds[0] if tool != LOOP]
     shares = _table("processor time of the caller, in % of the loop's", parallel, share)
-    return f"{times}\n\n{shares}"
+    return f"{_times(rounds)}\n\n{shares}"
+
+
+def _times(rounds: Sequence[Round]) -> str:
+    return _table("seconds", list(rounds[0]), partial(_seconds, rounds))
 
 
 def _seconds(rounds: Sequence[Round], tool: str, job: str) -> str:
@@ -63,5 +65,5 @@ def _table(title: str, tools: Sequence[str], figure: Callable[[str, str], str]) 
 
 
 def write(rounds: Sequence[Round], footer: str, root: Path) -> None:
-    """Write the tables into the page of measurements."""
-    replace_section(root / "docs/reference/measurements.md", "everyday", f"{tables(rounds)}\n\n{footer}")
+    """Write the times into the page of measurements."""
+    replace_section(root / "docs/reference/measurements.md", "everyday", f"{_times(rounds)}\n\n{footer}")

@@ -1,6 +1,7 @@
 """The benchmark of slow cells runs, and compares the results of the tools."""
 
 import re
+import shutil
 
 import pytest
 
@@ -12,14 +13,32 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 def test_a_row_has_the_times_of_all_tools():
     row = cells.row_for(cells.CELLS["bootstrap"], rounds=1, scale=0.01)
 
-    assert re.fullmatch(r"\| a bootstrap of 4 samples .* \| [\d.]+( \| [\d.]+ \([\d.]+\)){2} \|", row)
+    assert re.fullmatch(r"\| a bootstrap of 4 samples [^|]*( \| [\d.]+){5} \|", row)
 
 
 def test_a_table_of_workflows_names_its_magic_and_has_the_times_of_all_tools():
-    head, _, row = cells.table_for(cells.WORKFLOW, [cells.CELLS["images"]], rounds=1, scale=0.05).splitlines()
+    rows = {"images": cells.row_for(cells.CELLS["images"], rounds=1, scale=0.05)}
 
-    assert head.endswith("| `%%mpreg_workflow --assign` |")
-    assert re.fullmatch(r"\| three stages for 2 images .* \| [\d.]+( \| [\d.]+ \([\d.]+\)){2} \|", row)
+    _, _, magic, row = cells.table_of(rows).splitlines()
+
+    assert "`%%mpreg_workflow --assign`" in magic
+    assert re.fullmatch(r"\| three stages for 2 images [^|]*( \| [\d.]+){5} \|", row)
+
+
+def test_the_readme_gets_some_rows_of_each_magic_and_the_manual_gets_all(tmp_path):
+    (tmp_path / "docs/reference").mkdir(parents=True)
+    pages = [
+        shutil.copy(cells.ROOT / name, tmp_path / name) for name in ("README.md", "docs/reference/measurements.md")
+    ]
+    rows = {name: f"| row of {name} |" for name in cells.CELLS}
+
+    cells.write(rows, cells.table_of(rows), "Machine: a test.", tmp_path)
+
+    readme, manual = (page.read_text(encoding="utf-8") for page in pages)
+    assert re.findall(r"row of (\w+)", readme) == list(cells.IN_README)
+    assert re.search(r"--assign`.*\n.*row of digits(.*\n){3}.*%%mpreg_parallel.*\n.*row of models", readme)
+    assert "Machine: a test." in readme
+    assert set(re.findall(r"row of (\w+)", manual)) == set(cells.CELLS)
 
 
 def test_the_tool_is_loaded_at_the_top_or_directly_before_the_cell(monkeypatch):

@@ -7,7 +7,7 @@ import pytest
 
 from benchmarks.everyday.__main__ import measure
 from benchmarks.everyday.jobs import JOBS, KEEPING
-from benchmarks.everyday.page import check, write
+from benchmarks.everyday.page import check, tables, write
 from tests.environments import ROOT
 
 
@@ -48,5 +48,5 @@ def test_the_tables_have_the_medians_with_the_default_of_a_cell_first(tmp_path):
     measurements = written(rounds, tmp_path)
 
     assert re.search(r"over \d+ images \| 2.00 \| 4.00 \(1.00\) \|", measurements)
-    assert re.search(r"over \d+ images \| 25 \(5\) \|", measurements)
+    assert re.search(r"over \d+ images \| 25 \(5\) \|", tables(rounds))
     assert "Machine: a test." in measurements

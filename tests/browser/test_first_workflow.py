@@ -31,10 +31,22 @@ def test_the_first_cell_of_the_readme_runs_its_loop_as_parallel_steps(lab: Lab):
     view.get_by_role("tab", name="Results").click()
     expect(view.get_by_role("tabpanel")).to_contain_text("0.98")
     expect(view.locator(".mpreg-items tbody tr")).to_contain_text(["0.938", "0.969", "0.981"])
-    lab.screenshot("readme_results", view)
+
+
+def test_the_sweep_of_the_readme_has_a_heat_map_and_a_histogram(lab: Lab):
+    cells = [block.text for block in blocks(ROOT / "README.md") if block.language == "python"]
+    lab.open("readme_sweep.ipynb", notebook_of(cells[:3]))
+    assert lab.run_all()
+    view = lab.output(2).locator(".mpreg-run")
+
+    view.get_by_role("tab", name="Results").click()
+    tab = view.get_by_role("tabpanel")
+    expect(tab.get_by_role("group", name=re.compile("^Chart")).get_by_role("button")).to_have_count(30)
+    lab.screenshot("readme_sweep", view)
 
     view.get_by_role("tab", name="Latency").click()
-    expect(view.get_by_role("tabpanel")).to_contain_text("Where the time went")
+    expect(tab).to_contain_text("p90")
+    expect(tab).to_contain_text("Where the time went")
     lab.screenshot("readme_latency", view)
 
 

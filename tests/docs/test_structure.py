@@ -37,13 +37,22 @@ def test_the_readme_leads_to_each_part():
     assert [part for part, pages in parts().items() if listed.isdisjoint(pages)] == []
 
 
-def test_the_guide_has_at_most_14000_words():
-    assert sum(map(words, parts()["Guide"])) <= 14_000
+def test_the_guide_has_at_most_10000_words():
+    assert sum(map(words, parts()["Guide"])) <= 10_000
+
+
+def test_the_quick_start_has_the_install_command_of_the_readme():
+    in_readme, in_guide = (
+        next(block.text for block in blocks(page) if block.language == "sh")
+        for page in (ROOT / "README.md", DOCS / "guide/quickstart.md")
+    )
+
+    assert in_guide == in_readme
 
 
 def test_each_guide_has_code_that_runs_before_its_first_section():
     for page in parts()["Guide"]:
-        if page.stem in ("quickstart", "why-not-parallel", "recipes", "tutorials"):  # These are not about one task.
+        if page.stem in ("quickstart", "recipes", "tutorials"):  # These are not about one task.
             continue
         first = blocks(page)[0]
         lines_before = page.read_text(encoding="utf-8").splitlines()[: first.line]

@@ -1,4 +1,4 @@
-"""Each example of docs/guide/why-not-parallel.md gives its quoted message in a kernel, and its remedy is parallel."""
+"""Each example of why-not-parallel.md gives its quoted message in a kernel, and its remedy is parallel."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from jupyter_client.manager import start_new_kernel
 
 from tests.docs.pages import ROOT, blocks
 
-PAGE = ROOT / "docs/guide/why-not-parallel.md"
+PAGE = ROOT / "docs/reference/why-not-parallel.md"
 SETUP, *CELLS = (block.text for block in blocks(PAGE))
 MESSAGES = re.findall(r"^> (.+)$", PAGE.read_text(encoding="utf-8"), re.MULTILINE)
 EXAMPLES = list(zip(MESSAGES, CELLS[::2], CELLS[1::2], strict=True))
