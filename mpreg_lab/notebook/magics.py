@@ -53,11 +53,10 @@ from .cell_identity import identities_of
 from .cell_names import BuiltCell, cell_names
 from .clusters import AnyCluster, Notebook, client_of, cluster_for, has_only_threads, members
 from .command_line import PARAMETERS, Command, in_columns, typed_line
-from .commands import command, overview
 from .earlier_runs import UsedResults, hint_for, names_of_cell
 from .errors import displayed_as, error_lines, interrupt_lines
 from .parallel.magic import PARALLEL, run_as_magic
-from .run_display import WorkflowPreview, shown_if_slow, watch
+from .run_display import WorkflowPreview, importing_widgets, shown_if_slow, watch
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -157,7 +156,8 @@ class WorkflowCell:
                 cell_names(notebook.names).add(BuiltCell(self._outcome, assign, None, self._out_of_order), None)
                 cell_names(notebook.names).update()
                 return self._outcome.last if self._outcome.has_value else None
-            target = self._cluster = cluster_for(workflow, self._cluster)
+            with importing_widgets(notebook):
+                target = self._cluster = cluster_for(workflow, self._cluster)
             for function in sorted(draft.undefined and draft.undefined & _functions(target)):
                 notebook.say(
                     f"{function!r} is a function of the cluster, but statements such as for and if call functions of "
@@ -563,6 +563,8 @@ def run_functions(shell: InteractiveShell, line: str, cell: str) -> None:
 
 def run_command(shell: InteractiveShell, line: str) -> Any:
     """Run `%mpreg`."""
+    from .commands import command, overview  # A first workflow cell need not wait for this import.
+
     with _without_traceback():
         line = typed_line("%mpreg", line)
         name, rest, *_ = *line.strip().removesuffix(";").strip().split(maxsplit=1), "", ""
@@ -574,6 +576,8 @@ def run_command(shell: InteractiveShell, line: str) -> Any:
 
 def help_of(magic: str) -> str:
     """Return the help of a magic, such as "%%mpreg_workflow"."""
+    from .commands import overview
+
     return overview() if magic == "%mpreg" else CELL_MAGICS[magic].help()
 
 

@@ -8,7 +8,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import importlib
 import shlex
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -32,8 +34,10 @@ from mpreg_lab.client.runs.stuck import RunningStep, step_at
 from mpreg_lab.client.runs.variables import RunVariables
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import MpregError
+from mpreg_lab.support.frames import importing_much
 from mpreg_lab.support.loop_thread import uninterrupted
 from mpreg_lab.support.weak_set import WeakSet
+from mpreg_lab.system import IN_BROWSER
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import counted, line
 from mpreg_lab.view.formats.values import Rendered, rendered
@@ -94,7 +98,8 @@ class RunDisplay:
     """
 
     def __init__(self, run: Run | WorkflowPreview, out: str = "", names: dict[str, Any] | None = None) -> None:
-        from .widgets.run_view import RunView  # ipywidgets would take a quarter of the time of `%load_ext`.
+        with importing_much():
+            from .widgets.run_view import RunView  # ipywidgets would take a quarter of the time of `%load_ext`.
 
         # A WorkflowPreview has no `cancel`. The page cannot request it before `follow`: the cell blocks the kernel.
         self._run = cast("Run", run)
@@ -475,6 +480,28 @@ def _after_a_moment(show: Callable[[], object]) -> Callable[[], None]:
         timer.join()
 
     return stop
+
+
+@contextlib.contextmanager
+def importing_widgets(notebook: Notebook) -> Iterator[None]:
+    """Import the library of the widgets in this context, in which the cell waits for its nodes to start.
+
+    Each takes about a sixth of a second. Two threads that import can deadlock, but only if their modules import each
+    other. So the second thread imports no module of this package, and the context must run no code of the user.
+    """
+    if notebook.silent or notebook.plain or IN_BROWSER or "anywidget" in sys.modules:
+        yield
+        return
+
+    def load() -> None:
+        with contextlib.suppress(Exception):  # `RunDisplay` imports it again, and reports the error.
+            importlib.import_module("anywidget")
+
+    thread = threading.Thread(target=load, name="mpreg-widgets", daemon=True)
+    with importing_much():
+        thread.start()
+        yield
+        thread.join()
 
 
 @contextlib.contextmanager
