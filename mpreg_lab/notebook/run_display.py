@@ -500,8 +500,10 @@ def importing_widgets(notebook: Notebook) -> Iterator[None]:
     thread = threading.Thread(target=load, name="mpreg-widgets", daemon=True)
     with importing_much():
         thread.start()
-        yield
-        thread.join()
+        try:
+            yield
+        finally:
+            thread.join()
 
 
 @contextlib.contextmanager

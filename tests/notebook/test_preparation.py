@@ -330,3 +330,28 @@ def test_an_idle_kernel_imports_what_the_first_workflow_needs(tmp_path: Path):
 
         cell("assert had >= set(preparation._FOR_KERNEL), set(preparation._FOR_KERNEL) - had")
         cell("new = [name for name in sys.modules.keys() - had if name.startswith('mpreg')]\nassert len(new) < 10, new")
+
+
+FIRST_IMPORTER = """
+import threading
+importers = {}
+class Finder:
+    def find_spec(self, name, path=None, target=None):
+        importers.setdefault(name, threading.current_thread().name)
+sys.meta_path.insert(0, Finder())
+"""
+
+
+@pytest.mark.parametrize(("flag", "importer"), [("", "mpreg-widgets"), ("--plain", "None")])
+def test_a_first_cell_imports_widgets_while_its_nodes_start_and_only_if_it_shows_them(
+    tmp_path: Path, flag: str, importer: str
+):
+    with notebook(tmp_path, "%load_ext mpreg_lab\n%mpreg config prepare off") as cell:
+        cell(FIRST_IMPORTER)
+
+        cell(f"%%mpreg_workflow {flag}\nfound = born()")
+
+        assert cell("print(importers.get('ipywidgets'))") == importer
+        beside = "[name for name, by in importers.items() if by == 'mpreg-widgets' and name.startswith('mpreg')]"
+        assert cell(f"print({beside})") == "[]"
+        assert cell("print('mpreg_lab.notebook.magics' in sys.modules)") == "True"
