@@ -231,6 +231,11 @@ class Connection:
                 if not str(error).startswith("Timed out"):
                     raise
 
+    async def excerpt(self, key: Any, rows: tuple[int, int]) -> Any:
+        """Return the part of a value that a view shows, as plain data. None: no worker has the value."""
+        holders = (await self.client.scheduler.who_has(keys=[key])).get(key)
+        return await self._run(holders[0], host.excerpt, self.session, key, rows) if holders else None
+
     async def _run(self, worker: str, function: Any, *args: Any) -> Any:
         return (await self.client.run(function, *args, workers=[worker]))[worker]
 

@@ -31,6 +31,7 @@ from mpreg_lab.errors import (
     ConnectionLostError,
     MpregError,
     NodeLostError,
+    RemoteError,
     RoutingError,
     StepNotFinishedError,
     UnknownFunctionError,
@@ -205,14 +206,27 @@ class DaskPool:
         asked = [self._connection.call(worker.address, "await_end", run, key) for worker in workers]
         return not any(await asyncio.gather(*asked, return_exceptions=True))
 
-    async def fetch(self, node: NodeName, run: RunId, step: StepName) -> Payload:
+    async def fetch(self, node: NodeName, run: RunId, step: StepName, rows: tuple[int, int] | None = None) -> Payload:
         value = self._values.get(run, {}).get(step)
         if value is None or (value.future is None and value.at_hand is None):
             raise StepNotFinishedError(
                 f"Dask no longer has the result of step {step!r}. Compute it again: run.rerun(from_step={step!r})",
                 step=step,
             )
+        if rows is not None and value.at_hand is None and (excerpt := await self._excerpt(value, rows)) is not None:
+            return excerpt
+        if rows is not None and value.at_hand is None and not rows[1]:
+            raise RemoteError(f"no worker can describe the result of {step!r} at the moment", type_name="LookupError")
         return await self._fetch(value)
+
+    async def _excerpt(self, value: Value, rows: tuple[int, int]) -> Payload | None:
+        """Let a worker that has a result make its excerpt. None: the result is being moved, or the worker has left."""
+        if self._connection is None or not value.is_stored:
+            return None
+        with suppress(OSError, RuntimeError, KeyError):
+            if (excerpt := await self._connection.excerpt(value.future.key, rows)) is not None:
+                return Payload(excerpt)
+        return None
 
     async def _fetch(self, value: Value) -> Payload:
         if (payload := value.at_hand) is not None:

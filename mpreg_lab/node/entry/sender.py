@@ -268,9 +268,7 @@ class Sender:
         if node == self.name:
             return self._calls.held(run, step)
         if (workers := self._workers_of(node)) is not None:
-            if rows is not None and not rows[1]:
-                raise RemoteError(f"node {node!r} can only send the whole result of {step!r}", type_name="TypeError")
-            return await workers.fetch(node, run, step)
+            return await workers.fetch(node, run, step, rows)
         try:
             reply = await self._ask_for(node, Fetch(_unique(), run, step, items, rows))
         except MpregError:

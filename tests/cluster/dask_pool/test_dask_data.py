@@ -22,10 +22,12 @@ from dask.base import compute
 from dask.delayed import delayed
 
 from mpreg_lab import DaskCluster, Ref, Step, Workflow, current_step, parse_workflow
-from mpreg_lab.cluster.dask_pool import session
+from mpreg_lab.client.runs.variables import RunVariables
+from mpreg_lab.cluster.dask_pool import pool, session
 from mpreg_lab.cluster.dask_pool.connection import internals
 from mpreg_lab.engine import memory
 from mpreg_lab.errors import ClusterError, NodeLostError, ReferenceValueError
+from mpreg_lab.view.reports.results_tab import ResultsQuery
 from tests.cluster.dask_clusters import LARGE, crash, dask_cluster, stored, tasks
 from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
 
@@ -375,3 +377,17 @@ def test_a_shuffle_through_files_is_refused_on_several_machines(cluster):
         frame.shuffle("k", shuffle_method="disk").compute(scheduler=cluster)
     with dask.config.set({"dataframe.shuffle.method": "tasks"}):
         assert sorted(frame.shuffle("k").compute(scheduler=cluster)["k"]) == [1, 1, 2, 3]
+
+
+def test_the_tab_results_gets_a_page_of_a_large_value_from_its_worker(cluster: DaskCluster, monkeypatch):
+    run = cluster.run(Workflow([Step("table", "load"), Step("ends", "change", (Ref("table"),))]))
+    gathered = []
+    monkeypatch.setattr(pool, "payload_of", gathered.append)
+    tab = RunVariables(run)
+
+    while (page := tab.page(run.record, ResultsQuery("table", first_row=HUGE - 1))).is_loading:
+        pass
+
+    assert (page.variables[0].type_name, page.variables[0].size) == ("ndarray", "20,000,000")
+    assert page.value.preview.rows == (("19999999", "1"),)
+    assert gathered == []

@@ -596,6 +596,15 @@ async def call(session: str, verb: str, *args: Any, dask_worker: Any) -> Any:
     return await guest.order(verb, *args)
 
 
+async def excerpt(session: str, key: Any, rows: tuple[int, int], dask_worker: Any) -> Any:
+    """Return the part of a value that a view shows. None: this worker does not have it, or its guest is not ready."""
+    host = dask_worker.plugins[NAME]
+    guest, held = host.guest(session), host.worker.get(key)
+    if held is None or guest is None or guest.folder is None or not guest.is_ready.is_set():
+        return None
+    return await guest.order("excerpt", (held.number, await asyncio.to_thread(guest.folder.lend, held)), *rows)
+
+
 async def open_session(session: str, needs: dict[str, str], archives: dict[str, bytes], dask_worker: Any) -> Any:
     """Begin a session on a worker.
 
