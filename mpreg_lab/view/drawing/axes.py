@@ -10,6 +10,7 @@ import msgspec
 from mpreg_lab.view.formats.cells import Cell
 from mpreg_lab.view.formats.spreads import is_drawable, number_text
 from mpreg_lab.view.formats.style import line
+from mpreg_lab.view.summaries.sweep_columns import dates_of
 
 _MOST_TICKS = 7
 _MARGIN = 0.05
@@ -34,7 +35,9 @@ class Axis(msgspec.Struct, frozen=True):
 
 def value_text(cell: Cell) -> str:
     """Return the value of a parameter as a short text, with as many digits as in its table."""
-    return number_text(cell, 6) if type(cell) is float else line(str(cell), 40)
+    if type(cell) is float:
+        return number_text(cell, 6)
+    return line(str(cell).removesuffix(" 00:00:00"), 40)  # The days of pandas have a time.
 
 
 def round_step(width: float) -> float:
@@ -87,7 +90,7 @@ class NumberScale:
 
 
 class NameScale:
-    """A scale with an equal part for each value. Numbers are sorted, and names keep their order.
+    """A scale with an equal part for each value. Numbers and dates are sorted, and names keep their order.
 
     Attributes:
         room: The length of a part.
@@ -95,6 +98,8 @@ class NameScale:
 
     def __init__(self, cells: Iterable[Cell], *, from_top: bool = False) -> None:
         distinct = list(dict.fromkeys(cells))
+        if dates := dates_of(distinct):
+            distinct.sort(key=dates.__getitem__)
         numbers = sorted(cell for cell in distinct if isinstance(cell, (int, float)) and is_drawable(cell))
         ordered = [*numbers, *(cell for cell in distinct if not is_drawable(cell))]
         self.room = 1 / len(ordered)

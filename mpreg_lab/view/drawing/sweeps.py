@@ -15,10 +15,11 @@ import msgspec
 from mpreg_lab.view.formats.colour_maps import colour_at, scale_colours
 from mpreg_lab.view.formats.spreads import is_drawable, number_text
 from mpreg_lab.view.formats.style import counted, shorten, text_width
-from mpreg_lab.view.summaries.item_tables import TIME, ChartQuery, Columns, is_numeric
-from mpreg_lab.view.summaries.sweep_columns import MOST_NAMES, ChartColumns, chart_columns, is_axis
+from mpreg_lab.view.summaries.item_tables import TIME, ChartQuery, Columns, is_numeric, with_numbers
+from mpreg_lab.view.summaries.sweep_columns import MOST_NAMES, ChartColumns, chart_columns, dates_of, is_axis
 
 from .axes import Axis, AxisLabel, NameScale, NumberScale, is_geometric, round_step, value_text
+from .date_axes import DateScale
 
 _MOST_POINTS = 300
 """With more values of a parameter, neighbours share a point."""
@@ -115,6 +116,7 @@ class _Plot(NamedTuple):
 
 def sweep_chart(columns: Columns, query: ChartQuery) -> SweepChart | None:
     """Return the chart of a table. None if none of its results is a finite number."""
+    columns = with_numbers(columns)
     chosen = chart_columns(columns, query)
     if chosen is None:
         return None
@@ -165,7 +167,8 @@ def _plot(points: Sequence[_Point], chosen: ChartColumns) -> _Plot:
         return _histogram(points, chosen)
     if chosen.second:
         return _heat_map(points, chosen)
-    return _line(points, chosen) if is_axis([point.first for point in points]) else _bars(points, chosen)
+    firsts = [point.first for point in points]
+    return _line(points, chosen) if is_axis(firsts) or dates_of(firsts) else _bars(points, chosen)
 
 
 # --- what all charts share ---
@@ -195,7 +198,10 @@ def _place_text(points: Sequence[_Point], chosen: ChartColumns) -> str:
     texts = []
     for field, name in ((1, chosen.first), (2, chosen.second)):
         values: set[Any] = {point[field] for point in points}
-        if name and len(values) > 1 and not is_axis(list(values)):
+        if name and len(values) > 1 and (dates := dates_of(values)):
+            first, *_, last = sorted(dates, key=dates.__getitem__)
+            texts.append(f"{name}={value_text(first)} to {value_text(last)}")
+        elif name and len(values) > 1 and not is_axis(list(values)):
             texts.append(f"{len(values):,} values of {name}")
         elif name and len(values) > 1:
             texts.append(f"{name}={value_text(min(values))} to {value_text(max(values))}")
@@ -260,16 +266,22 @@ def _note(plot: _Plot, results: Sequence[object]) -> str:
 
 def _line(points: Sequence[_Point], chosen: ChartColumns) -> _Plot:
     values = {point.first for point in points}
-    across = NumberScale(values, is_log=is_geometric(values, 30))
+    across: NumberScale | DateScale
+    if dates := dates_of(point.first for point in points):
+        across = DateScale(dates)
+        numbers = across.seconds
+    else:
+        across = NumberScale(values, is_log=is_geometric(values, 30))
+        numbers = {value: value for value in values}
     every = _results(points)
     up = NumberScale(every, is_log=is_geometric(every, 1000), margin=0.08)
     if len(values) > _MOST_POINTS:
-        groups = _grouped(points, lambda point: int(across.at(point.first) * _MERGED_POINTS))
+        groups = _grouped(points, lambda point: int(across.at(numbers[point.first]) * _MERGED_POINTS))
     else:
         groups = _grouped(points, lambda point: point.first)
     marks = []
     for group in groups.values():
-        x = across.at(_mean([point.first for point in group]))
+        x = across.at(_mean([numbers[point.first] for point in group]))
         if results := _results(group):
             marks.append(_mark(group, chosen, x, up.at(_mean(results)), reach=_reach(results, up)))
         elif any(point.is_failed for point in group):
@@ -346,7 +358,8 @@ def _heat_map(points: Sequence[_Point], chosen: ChartColumns) -> _Plot:
         marks.append(_mark(group, chosen, x, y, **looks))
     title = _result_title(chosen) + " (log scale)" * shades.is_log
     legend = ColourScale(title, number_text(min(means.values())), number_text(max(means.values())), scale_colours())
-    x_axis = across.axis(chosen.first, _MOST_LABELLED) if isinstance(across, NameScale) else across.axis(chosen.first)
+    most_labels = _MOST_LABELLED // 2 if dates_of(firsts) else _MOST_LABELLED  # Dates are wide.
+    x_axis = across.axis(chosen.first, most_labels) if isinstance(across, NameScale) else across.axis(chosen.first)
     if isinstance(up, NumberScale):
         return _Plot("heat map", x_axis, up.axis(chosen.second), marks, legend=legend)
     height_px = max(min(_HEIGHT_PX, 48 * len(up)), 14 * min(len(up), MOST_NAMES))

@@ -5,6 +5,8 @@ A loop does this between its iterations, so no method of the user's classes is c
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from datetime import date
 from enum import Enum
 from itertools import islice
 from types import BuiltinFunctionType, FunctionType
@@ -19,10 +21,11 @@ _MOST_NUMBERS = 10
 _MOST_AVERAGED = 1000
 _LARGEST = 1 << 63
 _WITH_SHORT_TEXT = ("datetime", "decimal", "fractions", "pathlib", "uuid")
+_WITH_DATES = ("datetime", "numpy", "pandas")
 _last_labels: tuple[Any, list[Any]] = None, []
 
 
-def cells_of(name: str, value: Any) -> dict[str, Cell]:
+def cells_of(name: str, value: Any, to_cell: Callable[[Any], Cell] | None = None) -> dict[str, Cell]:
     """Return the cells of a value by their headings. A dict, a tuple, a row or a record has one for each part."""
     kind = type(value)
     if kind is float:
@@ -30,15 +33,33 @@ def cells_of(name: str, value: Any) -> dict[str, Cell]:
     if kind.__name__ == "float64" and kind.__module__ == "numpy":
         return {name: float(value)}
     try:
-        return _cells_of(name, value)
+        return _cells_of(name, value, to_cell or cell_of)
     except Exception:  # noqa: BLE001 - a table must not end the user's loop, or keep a view from appearing
         return {name: kind.__name__}
 
 
-def _cells_of(name: str, value: Any) -> dict[str, Cell]:
+def result_cells(value: Any) -> dict[str, Cell]:
+    """Return the cells of the result of a step. A whole Decimal is an int, because its text could be a name."""
+    return cells_of("result", value, _result_cell)
+
+
+def _result_cell(value: Any) -> Cell:
+    cell = cell_of(value)
+    is_exact = type(value).__module__ in ("decimal", "fractions")
+    return cell_of(int(cell)) if is_exact and type(cell) is str and cell.removeprefix("-").isdecimal() else cell
+
+
+def is_date(value: object) -> bool:
+    """Return whether a value is a date or a time stamp of Python, NumPy or pandas."""
+    kind = type(value)
+    package = str(kind.__module__).partition(".")[0]
+    return (issubclass(kind, date) or kind.__name__ in ("datetime64", "Period")) and package in _WITH_DATES
+
+
+def _cells_of(name: str, value: Any, to_cell: Callable[[Any], Cell]) -> dict[str, Cell]:
     if parts := _parts_of(name, value):
-        return {heading: cell_of(part) for heading, part in parts}
-    cells = {name: cell_of(value)}
+        return {heading: to_cell(part) for heading, part in parts}
+    cells = {name: to_cell(value)}
     # An array cannot be sorted by its text. The scores of a cross-validation are the common case.
     if _is_array(value) and value.dtype.kind == "f" and 1 < value.size <= _MOST_AVERAGED:
         # NumPy's own mean would warn of an overflow in the user's cell.
@@ -92,6 +113,8 @@ def cell_of(value: Any, *, is_part: bool = False) -> Cell:
         return _first_items(value)
     if kind in (list, tuple, dict, set, frozenset):
         return f"{kind.__name__} of {len(value):,}"
+    if package == "pandas" and kind.__name__ in ("NAType", "NaTType"):
+        return None
     if package == "pandas" and kind.__name__ in ("Timestamp", "Timedelta", "Period", "Interval"):
         return _text_of(value)
     if package in ("numpy", "pandas", "polars", "torch") and hasattr(kind, "shape"):

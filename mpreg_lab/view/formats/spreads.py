@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-_BINS = 14
+_BINS, _LEAST_BINS = 14, 5
 _LARGEST = 1e300
 """The difference of larger numbers can overflow."""
 
@@ -39,12 +39,18 @@ def spread_of(cells: Iterable[Any]) -> Spread | None:
     if len(found) < 2:
         return None
     least, most = min(found), max(found)
-    # With more bins than whole numbers, some bins would always be empty.
-    bins = min(_BINS, most - least + 1) if all(type(value) is int for value in found) else _BINS
+    bins = _bin_count(sum(found.values()), most - least, is_whole=all(type(value) is int for value in found))
     counts = [0] * bins
     for value, count in found.items():
         counts[min(bins - 1, int((value - least) / (most - least) * bins))] += count
     return Spread(counts, number_text(least, 3), number_text(most, 3))
+
+
+def _bin_count(values: int, span: float, *, is_whole: bool) -> int:
+    """Return a bin for each of a few whole numbers. Few other values share bins, or the bars would have no shape."""
+    if is_whole and span < _BINS:
+        return int(span) + 1
+    return min(_BINS, max(_LEAST_BINS, values // 2))
 
 
 def spread_of_array(column: Any) -> Spread | None:
@@ -59,6 +65,6 @@ def spread_of_array(column: Any) -> Spread | None:
     values = values[np.abs(values) < _LARGEST]
     if not len(values) or (least := float(values.min())) == (most := float(values.max())):
         return None
-    bins = int(min(_BINS, most - least + 1)) if is_whole else _BINS
+    bins = _bin_count(len(values), most - least, is_whole=is_whole)
     places = np.minimum(((values - least) / (most - least) * bins).astype(int), bins - 1)
     return Spread(np.bincount(places, minlength=bins).tolist(), number_text(least, 3), number_text(most, 3))

@@ -6,6 +6,7 @@ A page asks for the rows that it shows. They are in no trait, so a notebook is n
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain, islice
 from typing import Annotated, NamedTuple
@@ -109,6 +110,8 @@ class Columns(NamedTuple):
 
 TIME = "Time"
 _OWN_HEADINGS = ("#", TIME, "Status", "Why")
+_NUMBER = re.compile(r"-?(?:(?:0|[1-9]\d*)(?:\.\d+)?(?:E[+-]\d+)?|NaN|Infinity)|(-?\d+)/([1-9]\d*)", re.ASCII)
+"""Matches the text of a Decimal or a Fraction."""
 
 
 def item_page(table: ItemTable, query: ItemQuery, columns: Columns | None = None) -> ItemPage:
@@ -117,7 +120,8 @@ def item_page(table: ItemTable, query: ItemQuery, columns: Columns | None = None
     Args:
         columns: Those of the items that match its words, if the caller has them.
     """
-    items, cells, _, _ = columns or matching(columns_of(table.items), query.words)
+    columns = columns or matching(columns_of(table.items), query.words)
+    items, cells, _, _ = with_numbers(columns)
     found: Sequence[int] = range(len(items))
     selected = [at for at in found if items[at].position in query.selected] if query.selected else []
     if len(query.selected) > 1:
@@ -126,7 +130,7 @@ def item_page(table: ItemTable, query: ItemQuery, columns: Columns | None = None
     shown = found[: query.limit]
     if len(selected) == 1 and selected[0] not in shown:
         shown.append(selected[0])
-    rows = [_row(items[at], _texts(cells, at)) for at in shown]
+    rows = [_row(items[at], _texts(columns.cells, at)) for at in shown]
     numeric = [is_numeric(column) for column in cells.values()]
     spreads = [
         spread_of(cells[name]) if wanted and name != "#" else None for name, wanted in zip(cells, numeric, strict=True)
@@ -161,6 +165,24 @@ def matching(columns: Columns, words: str) -> Columns:
     found = [at for at in range(len(items)) if _matches(wanted, cells, _texts(cells, at))]
     kept = {name: [column[at] for at in found] for name, column in cells.items()}
     return Columns([items[at] for at in found], kept, variables, results)
+
+
+def with_numbers(columns: Columns) -> Columns:
+    """Return the columns with numbers in place of results that are Decimals or Fractions. Their cells are texts."""
+    found = {name: numbers for name in columns.results if (numbers := _as_numbers(columns.cells[name]))}
+    return columns._replace(cells=columns.cells | found)
+
+
+def _as_numbers(cells: Sequence[Cell]) -> list[Cell] | None:
+    """Return None if there is no such text, or another one. Mere digits are more likely a name, such as an ID."""
+    numbers: dict[Cell, float] = {}
+    for text in (cell for cell in cells if type(cell) is str):
+        if (found := _NUMBER.fullmatch(text)) is None:
+            return None
+        numbers[text] = float(found[1]) / float(found[2]) if found[1] else float(text)
+    if all(str(text).removeprefix("-").isdecimal() for text in numbers):
+        return None
+    return [numbers.get(cell, cell) for cell in cells]
 
 
 def is_numeric(cells: Sequence[Cell]) -> bool:

@@ -6,7 +6,8 @@ The choice of parameters does not depend on which items have ended, so a chart k
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from datetime import datetime
 
 import msgspec
 
@@ -21,6 +22,7 @@ MOST_NAMES = 30
 _REPLICATE = re.compile(r"(\w+_)?(seed|fold|rep|replicate|replica|repeat|repetition|trial|run)|split|random_state|rng")
 """`split` has no prefix, because `min_samples_split` is a parameter of a model."""
 _INDEX = re.compile(r"_*|i|j|idx|index|item")
+_DATE = re.compile(r"(?:Period\(')?(\d{4}-\d\d(-\d\d([ T][^']+)?)?)(?:', '\w+'\))?")
 _MANY_REPLICATES = 30
 """Fewer items that are only numbered are plotted in their order."""
 _SCORE = re.compile(r"score|accuracy|loss|error|auc|f1|r2|mse|mae|reward|objective", re.IGNORECASE)
@@ -71,13 +73,13 @@ def _parameters(columns: Columns, varying: Sequence[str]) -> tuple[str, str]:
     others = [name for name in names if not _is_index(name, cells[name])]
     if others or len(cells["#"]) >= _MANY_REPLICATES:
         names = others
-    names = [name for name in names if is_axis(cells[name]) or len(set(cells[name])) <= MOST_NAMES]
+    names = [name for name in names if _is_ordered(cells[name]) or len(set(cells[name])) <= MOST_NAMES]
     if not names:
         return "", ""
     first, *rest = names
     second = next((name for name in rest if _are_independent(cells[first], cells[name])), "")
     # Names are easier to read in rows.
-    if second and not is_axis(cells[first]) and is_axis(cells[second]):
+    if second and not _is_ordered(cells[first]) and _is_ordered(cells[second]):
         return second, first
     return first, second
 
@@ -85,6 +87,26 @@ def _parameters(columns: Columns, varying: Sequence[str]) -> tuple[str, str]:
 def is_axis(cells: Sequence[Cell]) -> bool:
     """Return whether each value of a parameter has a place on an axis. None, as in `max_depth=None`, is a name."""
     return all(map(is_drawable, set(cells)))
+
+
+def dates_of(cells: Iterable[Cell]) -> dict[Cell, datetime]:
+    """Return the date of each text, on the clock of the first one. Empty unless all are dates or months."""
+    dates: dict[Cell, datetime] = {}
+    zone = None
+    for cell in dict.fromkeys(cells):
+        if type(cell) is not str or (found := _DATE.fullmatch(cell)) is None:
+            return {}
+        try:
+            date = datetime.fromisoformat(found[1] if found[2] else f"{found[1]}-01")
+            zone = zone or date.tzinfo
+            dates[cell] = date.astimezone(zone).replace(tzinfo=None) if date.tzinfo else date
+        except (ValueError, OverflowError):
+            return {}
+    return dates
+
+
+def _is_ordered(cells: Sequence[Cell]) -> bool:
+    return is_axis(cells) or bool(dates_of(cells))
 
 
 def _is_index(name: str, cells: Sequence[Cell]) -> bool:

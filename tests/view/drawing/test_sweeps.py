@@ -2,21 +2,26 @@
 
 import math
 import random
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from fractions import Fraction
 from xml.etree import ElementTree
 
+import pandas as pd
 import pytest
 
 from mpreg_lab.view.drawing.sweep_svg import sweep_svg
 from mpreg_lab.view.drawing.sweeps import sweep_chart
-from mpreg_lab.view.formats.cells import cells_of
+from mpreg_lab.view.formats.cells import cells_of, result_cells
 from mpreg_lab.view.formats.spreads import Spread
 from mpreg_lab.view.reports.results_tab import page_of_items
 from mpreg_lab.view.summaries.item_tables import ChartQuery, Item, ItemQuery, ItemTable, columns_of
+from mpreg_lab.workflow.parameters import parameters_of
 
 
 def items_of(results, **parameters):
     return [
-        Item(at, None, {name: column[at] for name, column in parameters.items()}, cells_of("result", result))
+        Item(at, None, {name: column[at] for name, column in parameters.items()}, result_cells(result))
         for at, result in enumerate(results)
     ]
 
@@ -52,6 +57,58 @@ def test_many_names_get_a_histogram(count, kind):
 def test_results_that_cannot_be_plotted_get_no_chart():
     for results in (["a", "b"], [None, None], [math.nan, math.inf], [True, False], [[1], [2]], [1.0]):
         assert chart_of(results, depth=[1, 2]) is None, results
+
+
+def test_a_sweep_over_dates_is_a_line_with_round_labels():
+    def every(first, step, count):
+        return [first + number * step for number in range(count)]
+
+    day, hour = timedelta(days=1), timedelta(hours=1)
+    for dates, labels in [
+        (every(date(2024, 3, 1), day, 3), "2024-03-01 2024-03-02 2024-03-03"),
+        (every(date(2024, 3, 1), day, 31), "2024-03-04 2024-03-11 2024-03-18 2024-03-25"),
+        (list(pd.date_range("2024-01-15", periods=120)), "2024-02 2024-03 2024-04 2024-05"),
+        (list(pd.period_range("2023-12", periods=3, freq="M")), "2023-12 2024-01 2024-02"),
+        ([date(year, 1, 1) for year in range(1999, 2021)], "2000 2005 2010 2015 2020"),
+        (every(datetime(2024, 3, 1, 5, tzinfo=UTC), hour, 8), "06:00 08:00 10:00 12:00"),
+        ([date.min, date.max], "2000 4000 6000 8000"),
+    ]:
+        chart = chart_of(range(len(dates)), **parameters_of({"day": dates}))
+        assert (chart.kind, " ".join(label.text for label in chart.x.labels)) == ("line", labels)
+        assert [mark.items for mark in chart.marks] == [[at] for at in range(len(dates))]
+
+
+def test_dates_lie_at_their_distances_and_other_texts_stay_names():
+    chart = chart_of([1, 2, 3], day=["2024-03-05", "2024-03-01", "2024-03-02"])
+    first, second, fifth = (mark.x for mark in chart.marks)
+
+    assert fifth - first == pytest.approx(4 * (second - first), abs=1e-3)
+    assert chart.summary == "Highest 3 at day=2024-03-02. Lowest 1 at day=2024-03-05."
+    for names in (["2024-03-01", "total"], ["2023-24", "2024-25"]):
+        assert chart_of([1, 2], season=names).kind == "bars"
+
+
+def test_exact_and_missing_numbers_are_plotted():
+    for results in (
+        [Decimal("10.50"), Decimal(9), Decimal("NaN")],
+        [Decimal(10), Decimal(9), None],
+        [Fraction(21, 2), Fraction(9), None],
+        [10.5, 9, pd.NA],
+        [{"price": Decimal("1E+1")}, {"price": Decimal(9)}, {"price": pd.NA}],
+    ):
+        assert chart_of(results, depth=[1, 2, 3]).summary.endswith("at depth=1. Lowest 9 at depth=2."), results
+    for texts in (["10", "9"], ["1.5", "a"], ["01.5", "02.5"]):
+        assert chart_of(texts, depth=[1, 2]) is None, texts
+
+
+def test_decimals_of_a_loop_keep_their_digits_and_sort_as_numbers():
+    prices = [Decimal("1234567.80"), Decimal("9.10"), Decimal(10)]
+    items = [Item(at, None, {}, cells_of("price", price)) for at, price in enumerate(prices)]
+
+    page = page_of_items(ItemTable("loop", items, 3), ItemQuery(order="price"))
+
+    assert [row.texts[1] for row in page.items.rows] == ["9.10", "10", "1234567.80"]
+    assert page.chart.title == "histogram of price"
 
 
 def test_a_point_is_the_mean_of_its_replicates_and_lies_at_its_labels():
