@@ -159,6 +159,11 @@ export class SweepPlot {
 
   /** @param {KeyboardEvent} event */
   handleKey(event) {
+    if (event.key === "Escape" && this.marks.some(({ button }) => button.ariaPressed === "true")) {
+      event.stopPropagation();
+      this.onSelect([]);
+      return;
+    }
     const current = this.marks.findIndex(({ button }) => button === event.target);
     const next = markAfterKey(
       this.marks.map(({ mark }) => mark),

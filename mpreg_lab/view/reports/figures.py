@@ -19,6 +19,7 @@ from matplotlib.path import Path
 from mpreg_lab.view.drawing.charts import INK, timeline_svg
 from mpreg_lab.view.drawing.graph import WIDE_PX, page_scene, svg
 from mpreg_lab.view.drawing.latency_svg import latency_svg
+from mpreg_lab.view.formats.style import text_width
 from mpreg_lab.view.summaries.incidents import incidents
 from mpreg_lab.workflow.record import RunRecord
 
@@ -27,6 +28,8 @@ from .state import headline
 _PX_PER_INCH = 96.0
 _WIDEST_PX = 1152.0
 _HEAD_PX = 30.0
+_HEAD_TEXT_PX = 14.5
+"""A regular font of this size is at least as wide as the bold heading."""
 _MARGIN_PX = 12.0
 _FONT = "DejaVu Sans"  # Included in matplotlib.
 _FONT_SCALE = 0.88
@@ -44,6 +47,7 @@ class RunFigure(Figure):
         root = ElementTree.fromstring(picture)
         left, top, width, height = (float(number) for number in root.attrib["viewBox"].split())
         left, width = min(left, -_MARGIN_PX), width + _MARGIN_PX + min(_MARGIN_PX, _MARGIN_PX + left)
+        width = max(width, min(_WIDEST_PX, text_width(head, _HEAD_TEXT_PX) + 2 * _MARGIN_PX))
         scale = min(1.0, _WIDEST_PX / width)
         above = _HEAD_PX / scale  # Keep the text readable, however small the picture.
         size_inch = (width * scale / _PX_PER_INCH, (height + above) * scale / _PX_PER_INCH)

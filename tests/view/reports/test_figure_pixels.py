@@ -24,3 +24,13 @@ def test_the_latency_figure_has_a_dot_for_each_call(dpi):
     places = figure.axes[0].transData.transform([(float(x), float(y) - 2.5) for x, y in dots]).astype(int)
     assert len(dots) == len(record.steps)
     assert [(x, y) for x, y in places if opacity[y, x] < 120] == []
+
+
+def test_a_narrow_graph_has_room_for_its_first_line():
+    figure = figures.RunFigure(
+        "graph", '<svg viewBox="0 0 100 50"/>', "41 steps: 41 done; node c lost, 2 steps retried"
+    )
+
+    (heading,) = figure.axes[0].texts
+
+    assert heading.get_window_extent().x1 < figure.bbox.x1
