@@ -9,7 +9,7 @@ import json
 import re
 import sys
 from base64 import b64decode
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, TextIO
 
@@ -86,6 +86,11 @@ def advise(text: str) -> None:
     show = partial(display, {"text/plain": text, "text/html": _ADVICE.format(escape(text))}, raw=True)
     _keep(text, show)
     show()
+
+
+def is_advice(data: Mapping[str, object]) -> bool:
+    """Return whether `advise` has made an output of a notebook, given its data by MIME type."""
+    return str(data.get("text/html")).startswith(_ADVICE.partition("{}")[0])
 
 
 def write(text: str, stream: TextIO | None = None) -> None:

@@ -20,7 +20,6 @@ from mpreg_lab.cells.workflows.resuming import Rest
 from mpreg_lab.client.history import Runs
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import MagicError, MpregError
-from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.blocks import Missing
@@ -308,8 +307,7 @@ class CellNames:
             return
         name = found[1]
         remedy = self._remedy(name, source)
-        # nbval compares this line with the one that 0.7.0 has saved.
-        if _is_imported(source.cell.outcome.values.get(name)) and not is_in_nbval():
+        if _is_imported(source.cell.outcome.values.get(name)):
             remedy = "move its import to an ordinary cell, add --assign to %%mpreg_workflow, or use %%mpreg_parallel"
         terminal.say(f"{name!r} belongs to a workflow cell, and is not a variable. To use it, {remedy}")
 

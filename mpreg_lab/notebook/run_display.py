@@ -26,7 +26,7 @@ from IPython.display import display
 from mpreg_lab import runtime
 from mpreg_lab.client.calls.open_run import OpenRun
 from mpreg_lab.client.calls.progress import MOMENT_S, is_wanted
-from mpreg_lab.client.runs.previews import early_results, final_results
+from mpreg_lab.client.runs.previews import early_results
 from mpreg_lab.client.runs.reuse import Reuse
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.client.runs.saved_run import DRAWING, OtherRun
@@ -44,6 +44,7 @@ from mpreg_lab.view.formats.values import Rendered, rendered
 from mpreg_lab.view.reports.html import note_html, run_html, timing, without_math
 from mpreg_lab.view.reports.state import headline
 from mpreg_lab.view.summaries.cell_lines import by_lines
+from mpreg_lab.view.summaries.step_states import MOST_LISTED
 from mpreg_lab.workflow.growth import sketch
 from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.plan import levels, validate
@@ -369,7 +370,7 @@ class RunFeed:
                 following = self._snapshots.get(timeout=_AGAIN_S if is_behind else None)
                 if following is not ...:
                     snapshot = following
-        self._show(self._run.record, final_results(self._run))
+        self._show(self._run.record, _final_results(self._run))
         del self._run  # The run refers to this object, and would only be freed by the garbage collector.
         self._over.set()
 
@@ -381,6 +382,14 @@ class RunFeed:
             if self._wants_results():
                 results = early_results(self._run, record)
         return self._show(record, results) is True
+
+
+def _final_results(run: AnyRun) -> dict[str, object]:
+    """Return the results of a run that has ended. A large loop has a table of its first ones."""
+    table = run.record.table
+    if isinstance(run, Run) and table.has_ranges and len(table) > MOST_LISTED:
+        return early_results(run, run.record)
+    return run.shown_results()
 
 
 class CellOutput:

@@ -15,7 +15,6 @@ from mpreg_lab import terminal
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.runs.saved_run import DRAWING
-from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.workflow.model import Ref
@@ -108,9 +107,10 @@ class StepOutput:
         lines = f"line{'s' * (len(numbers) > 1)} {listed(map(str, numbers), 8)}"
         first = next(iter(self._without_output))
         rerun = shlex.join(["%mpreg", "rerun", *words_for(self._run, self._variables), "--from", first])
-        # nbval compares this line with the one that 0.7.0 has saved.
-        detail = "as by earlier releases" if is_in_nbval() else "so any prints and figures are missing here"
-        terminal.say(f"{lines}: cached with no output, {detail}. To compute {first!r} again: {rerun}")
+        terminal.say(
+            f"{lines}: cached with no output, so any prints and figures are missing here. "
+            f"To compute {first!r} again: {rerun}"
+        )
 
     def _first_line(self, fan_out: StepName) -> int:
         return line_of(self._run.record.members(fan_out)[0], self._run.cell[1])

@@ -14,14 +14,6 @@ def is_wanted() -> bool:
     return not is_in_nbval()
 
 
-def may_change_output(waited_s: float) -> bool:
-    """Return whether an output that a notebook is saved with may differ because of a wait that took so long.
-
-    A wait of a second has added outputs anyway. Under nbval it may not: the notebook can be from an earlier release.
-    """
-    return waited_s >= 1.0 and is_wanted() and not is_in_nbval()
-
-
 def is_in_nbval() -> bool:
     """Return whether nbval runs this kernel, which inherits the name of the test from pytest.
 

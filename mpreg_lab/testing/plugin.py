@@ -49,10 +49,20 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collectstart(collector: pytest.Collector) -> None:
-    """Let nbval ignore the charts of sweeps in saved notebooks. Views leave them out in its kernels."""
+    """Let nbval ignore the parts of views and messages that differ between releases."""
     patterns = getattr(collector, "sanitize_patterns", None)
     if patterns is not None:
-        patterns['<div><img class="mpreg-sweep"[^>]*></div>'] = ""
+        from .saved_outputs import PATTERNS
+
+        patterns.update(PATTERNS)
+
+
+def pytest_itemcollected(item: Any) -> None:
+    """Let nbval ignore advice."""
+    if hasattr(item.parent, "sanitize_patterns") and hasattr(item, "compare_outputs"):
+        from .saved_outputs import without_advice
+
+        item.compare_outputs = without_advice(item.compare_outputs)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

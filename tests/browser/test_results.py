@@ -101,6 +101,13 @@ def test_a_sweep_plots_itself_while_it_runs_and_a_click_selects_its_items(lab: L
     points.nth(4).press("ArrowRight")
     lab.page.keyboard.press("Enter")
     expect(selected.locator("td").nth(2)).to_have_text("6")
+    lab.page.keyboard.press("Escape")
+    expect(selected).to_have_count(0)
+    # The chart is one stop of Tab, after its menus.
+    lab.page.keyboard.press("Shift+Tab")
+    expect(line.get_by_label("Second parameter")).to_be_focused()
+    lab.page.keyboard.press("Tab")
+    expect(points.nth(5)).to_be_focused()
     line.get_by_label("Plotted result").select_option("train_score")
     expect(line.get_by_role("button", name="depth=2: train_score 0.75")).to_be_visible()
 
@@ -140,6 +147,8 @@ def test_a_sweep_plots_itself_while_it_runs_and_a_click_selects_its_items(lab: L
     saved = lab.notebook.get_by_role("img", name="scores: test_score by depth")
     expect(saved).to_be_visible()
     assert saved.evaluate("image => image.naturalWidth") > 400
+    expect(lab.notebook.get_by_role("row", name="grid fan-out 60 items")).to_be_visible()
+    expect(lab.notebook.get_by_role("img", name="Histogram from 0.734 to 0.95")).to_be_visible()
     lab.screenshot("results_saved", lab.notebook.locator(".mpreg-run-static").first)
 
 
@@ -159,7 +168,10 @@ def test_each_variable_of_a_pipeline_is_listed_and_shown_as_what_it_is(lab: Lab,
     expect(tab.locator("tbody tr").nth(3)).to_contain_text("<b>3")
     expect(tab.get_by_role("img", name="Histogram")).to_have_count(2)
     take_pictures(lab, "table", 1)
-    tab.get_by_role("button", name="Last rows").click()
+    tab.get_by_role("button", name="Next rows").press("Enter")
+    expect(tab).to_contain_text("Rows 11 to 20 of 20,000")
+    lab.page.keyboard.press("Tab")
+    lab.page.keyboard.press("Enter")
     expect(tab).to_contain_text("Rows 19,991 to 20,000 of 20,000")
     expect(tab.locator("tbody tr").last).to_contain_text("19999<b>7")
 

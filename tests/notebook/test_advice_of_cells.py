@@ -40,10 +40,8 @@ def test_the_total_of_a_rerun_includes_the_start_of_the_first_run(shell, printed
     assert "(10 min" in took(first.rerun(from_step="b").record)
 
 
-def test_a_result_without_output_blames_no_release_unless_nbval_compares_it(printed, monkeypatch):  # noqa: F811
+def test_a_result_without_output_blames_no_release(printed):  # noqa: F811
     printed("from mpreg_lab import Step, Workflow\ncluster.run(Workflow([Step('b', 'early', (8,), cache=True)]))")
     cell = "%%mpreg --cache\na = early(8)"
 
-    assert "release" not in printed(cell)
-    monkeypatch.setenv("PYTEST_CURRENT_TEST", "saved.ipynb::Cell 1 (call)")
-    assert printed(cell).startswith("line 2: cached with no output, as by earlier releases. To compute 'a' again")
+    assert printed(cell).startswith("line 2: cached with no output, so any prints and figures are missing here. To")

@@ -1,23 +1,23 @@
 """The tab Results has each variable of a workflow cell, and leaves large values on their nodes."""
 
 import re
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
+from mpreg_lab.client.runs import variables
 from mpreg_lab.client.runs.variables import RunVariables
 from mpreg_lab.node.entry import client_runs
-from mpreg_lab.testing.plugin import pytest_collectstart
+from mpreg_lab.testing.saved_outputs import PATTERNS
 from mpreg_lab.view.reports.results_tab import ResultsQuery
 from tests.notebook.test_cell_views import cell  # noqa: F401
 from tests.notebook.test_magics import run, shell  # noqa: F401
 
 
 def page_of(ran, **query):
-    variables = RunVariables(ran)
-    while (page := variables.page(ran._drawn, ResultsQuery(**query))).is_loading:
+    tab = RunVariables(ran)
+    while (page := tab.page(ran._drawn, ResultsQuery(**query))).is_loading:
         pass
     return page
 
@@ -90,18 +90,84 @@ def test_a_fan_out_of_figures_shows_them(cell, shell):  # noqa: F811
     assert page_of(ran, version=page.version).figures == []
 
 
-def test_reports_and_saved_notebooks_have_the_chart_of_a_sweep_except_in_nbval(cell, monkeypatch):  # noqa: F811
-    ran = cell("ys = [scale(x, 3) for x in xs]", "")
-
-    assert 'alt="ys: result by x. Highest 6 at x=2. Lowest 3 at x=1."' in ran.to_html()
+def saved_html(ran):
     ran.plain = False
-    saved = ran._repr_mimebundle_()["text/html"]
-    monkeypatch.setenv("PYTEST_CURRENT_TEST", "old.ipynb::Cell 1 (call)")
-    notebook = SimpleNamespace(sanitize_patterns={})
-    pytest_collectstart(notebook)
-    ((pattern, replacement),) = notebook.sanitize_patterns.items()
+    return ran._repr_mimebundle_()["text/html"]
 
-    assert re.subn(pattern, replacement, saved) == (ran._repr_mimebundle_()["text/html"], 1)
+
+def saved_list(html):
+    table = re.search("<th[^>]*>Variable</th>.*?</table>", html)[0]
+    return [tuple(re.findall("<td[^>]*>(.*?)</td>", row)) for row in table.split("<tr>")[1:]]
+
+
+@pytest.fixture
+def patient(monkeypatch):
+    monkeypatch.setattr(variables, "_SAVING_S", 60)
+
+
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize("flags", ["", "--assign"])
+def test_saved_notebooks_and_reports_list_the_variables_without_their_values(cell, flags):  # noqa: F811
+    ran = cell(
+        "import numpy as np\npin = scale(4711, 3)\nkey = token()\nzeros = np.zeros((pin, len(key)))\nzeros.sum()", flags
+    )
+    expected = [
+        ("✓ pin", "int", ""),
+        ("✓ key", "str", "7 characters"),
+        ("✓ zeros", "ndarray", "14,133 \N{MULTIPLICATION SIGN} 7"),
+    ]
+
+    assert saved_list(saved_html(ran))[:3] == saved_list(ran.to_html())[:3] == expected
+
+
+def test_the_saved_list_has_failed_variables_and_outlives_the_cluster(cell, shell):  # noqa: F811
+    ran = cell("a = scale(1)\nb = scale(None, a)\nc = scale(b)", "")
+    run(shell, "%mpreg stop")
+
+    assert [row[1] for row in saved_list(saved_html(ran))[1:]] == ["failed", "skipped"]
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_sweep_in_the_middle_of_a_cell_is_saved_as_a_chart_only_if_the_cell_shows_its_results(cell):  # noqa: F811
+    chart = 'alt="ys: result by x. Highest 6 at x=2. Lowest 3 at x=1."'
+    text = "ys = [scale(x, 3) for x in xs]\nz = scale(ys)"
+    steps_only, other = cell(text, ""), cell(f"import math\n{text}", "")
+
+    assert [html.count(chart) for html in (saved_html(steps_only), steps_only.to_html(), other.to_html())] == [1] * 3
+    assert chart not in saved_html(other)
+
+
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize(("count", "is_saved"), [(100, True), (101, False)])
+def test_the_end_of_a_cell_fetches_only_few_items_for_a_chart(cell, count, is_saved):  # noqa: F811
+    ran = cell(f"ys = [scale(x) for x in range({count})]\nz = sum(ys)", "")
+
+    assert ("ys: result by x" in saved_html(ran), "ys: result by x" in ran.to_html()) == (is_saved, True)
+
+
+@pytest.mark.usefixtures("patient")
+def test_nbval_sees_the_same_view_as_without_its_additions(cell, monkeypatch):  # noqa: F811
+    ran = cell("k = scale(3)\nys = [scale(x, k) for x in xs]", "")
+    saved = saved_html(ran)
+    monkeypatch.setenv("PYTEST_CURRENT_TEST", "old.ipynb::Cell 1 (call)")
+    bare = saved_html(ran)
+
+    for addition in ("ys: result by x", "Histogram from 3 to 6", ">Variable<", 'timing" alt="Dependency graph'):
+        assert (addition in saved, addition in bare) == (True, False), addition
+    for pattern, replacement in PATTERNS.items():
+        saved, bare = re.sub(pattern, replacement, saved), re.sub(pattern, replacement, bare)
+    assert saved == bare
+
+
+@pytest.mark.parametrize("count", [200, 201])
+def test_a_sweep_over_any_number_of_dates_is_a_line(cell, shell, count):  # noqa: F811
+    run(
+        shell, f"import pandas as pd\ndays = pd.date_range('2024-01-01', periods={count})\ndef month(d): return d.month"
+    )
+    ran = cell("ys = [month(date) for date in days]", "")
+
+    assert page_of(ran).chart.kind == "line"
+    assert "ys: result by date. Highest 7 at date=2024-07-01" in ran.to_html()
 
 
 def grid():
@@ -138,3 +204,32 @@ def test_a_list_that_is_one_step_says_why_it_is_gone_after_the_cluster_has_stopp
 
     assert "before the cluster was stopped" in page.note
     assert [each.name for each in page.variables] == ["ys", "z"]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("patient")
+def test_the_end_of_a_cell_asks_only_for_the_types_of_smaller_results(cell, shell):  # noqa: F811
+    run(shell, "%mpreg stop\n%mpreg start 1 --processes")
+    ran = cell("small = bytes(scale(15_000_000))\nlarge = bytes(scale(17_000_000))\nlen(small) + len(large)", "")
+
+    assert saved_list(saved_html(ran))[:2] == [("✓ small", "bytes", "15,000,000 bytes"), ("✓ large", "", "17.0 MB")]
+    assert saved_list(ran.to_html())[1] == ("✓ large", "bytes", "17,000,000 bytes")
+
+
+def words():
+    return [str(number) for number in range(300_000)]
+
+
+@pytest.mark.slow
+def test_a_store_describes_its_arrays_and_unpickles_other_large_values_only_when_they_are_chosen(tmp_path):
+    steps = [Step("big", "grid"), Step("many", "words"), Step("both", "count", (Ref("big"), Ref("many")))]
+    with LocalCluster(1, processes=True, store=tmp_path) as cluster:
+        for name, function in {"grid": grid, "words": words, "count": lambda *values: len(values)}.items():
+            cluster.register(function, name=name)
+        cluster.run(Workflow(steps))
+    with LocalCluster(1, store=tmp_path) as cluster:
+        ran = cluster.runs[-1]
+
+        assert [type_name for _, type_name, _ in listed(ran)] == ["ndarray", "", "int"]
+        assert page_of(ran, key="big", first_row=999_999).value.preview.rows[0][-1] == "2999999"
+        assert page_of(ran, key="many").value.size == "300,000 items"

@@ -14,7 +14,9 @@ from tests.saved_notebook import AGAIN, CELLS, CLUSTER, COMPARED, DETACHED, FAIL
 
 pytestmark = [pytest.mark.slow]
 
-GRAPH = re.compile(r'<img alt="Dependency graph: [^"]+" src="data:image/svg\+xml;base64,[\w+/=]+">')
+GRAPH = re.compile(
+    r'<img class="mpreg-timing" alt="Dependency graph: [^"]+" src="data:image/svg\+xml;base64,[\w+/=]+">'
+)
 
 
 def outputs(cell: str) -> list[nbformat.NotebookNode]:

@@ -6,14 +6,13 @@ from collections.abc import Mapping, Sequence
 
 from mpreg_lab import runtime
 from mpreg_lab.types import StepName
-from mpreg_lab.view.formats.cells import Cell, cells_of
+from mpreg_lab.view.formats.cells import Cell, cells_of, is_date, result_cells
 from mpreg_lab.view.formats.values import call_text
 from mpreg_lab.view.summaries.item_tables import Item, ItemTable
 from mpreg_lab.workflow.parameters import without_keys
 from mpreg_lab.workflow.record import RunRecord, StepRecord
 
-from .previews import small_result
-from .run import Run
+from .previews import ViewedRun, small_result
 from .saved_run import Unavailable
 from .stuck import step_at
 
@@ -26,7 +25,7 @@ _LOADING_S = 0.3
 class ItemResults:
     """Loads each result of a run once, and keeps only its cells."""
 
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: ViewedRun) -> None:
         self._run = run
         self._results: dict[StepName, dict[str, Cell]] = {}
         self._arguments: dict[int, dict[str, Cell]] = {}
@@ -61,11 +60,25 @@ class ItemResults:
         group = record.group(name)
         assert group is not None
         columns = without_keys({name: column[:_MOST_ITEMS] for name, column in group.parameters.items()})
+        if not columns and (dates := self._dates(group.steps[:_MOST_ITEMS])):
+            columns = {"date": dates}
         members = [
             (record.steps[step], {name: column[at] for name, column in columns.items()})
             for at, step in enumerate(group.steps[:_MOST_ITEMS])
         ]
         return len(group.steps), members
+
+    def _dates(self, steps: Sequence[StepName]) -> tuple[Cell, ...]:
+        """Return the first argument of each step that is a date, if all have one. Many dates are no parameters."""
+        keys = self._run.plan.keys
+        dates = []
+        for name in steps:
+            step = step_at(self._run, keys[name]) if name in keys else None
+            found = next(filter(is_date, () if step is None else (*step.args, *step.kwargs.values())), None)
+            if found is None:
+                return ()
+            dates.append(str(found))
+        return tuple(dates) if len(set(dates)) > 1 else ()
 
     def _arguments_at(self, row: int) -> dict[str, Cell]:
         if row not in self._arguments:
@@ -78,4 +91,4 @@ class ItemResults:
 
     def _load(self, step: StepRecord) -> None:
         value = small_result(self._run, step)
-        self._results[step.name] = cells_of("result", "(not kept)" if type(value) is Unavailable else value)
+        self._results[step.name] = result_cells("(not kept)" if type(value) is Unavailable else value)

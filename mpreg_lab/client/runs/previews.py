@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from concurrent.futures import Future
 from itertools import chain, islice
+from typing import Any, Protocol
 
+from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.payload import Payload
 from mpreg_lab.view.formats.values import ShownResult, first_results
-from mpreg_lab.view.summaries.step_states import MOST_LISTED
 from mpreg_lab.workflow.columns import ranges_where
+from mpreg_lab.workflow.model import ParameterValue
+from mpreg_lab.workflow.plan import Plan
 from mpreg_lab.workflow.ranges import ranges_of
 from mpreg_lab.workflow.record import RunRecord, StepRecord
 
-from .run import Run
-from .saved_run import SavedRun, Unavailable
+from .run_results import RunResults
+from .saved_run import Unavailable
+from .stuck import Steps
 
 _SHOWN = 50
 _SMALL_BYTES = 64 * 1024
@@ -20,15 +26,35 @@ _SMALL_BYTES = 64 * 1024
 _LARGE = "(a large result, which is not loaded for this preview)"
 
 
-def final_results(run: SavedRun) -> dict[str, object]:
-    """Return the results of a run that has ended. A large loop has a table of its first ones."""
-    table = run.record.table
-    if isinstance(run, Run) and table.has_ranges and len(table) > MOST_LISTED:
-        return early_results(run, run.record)
-    return run.shown_results()
+class _Fetcher(Protocol):
+    def fetch(self, run: RunId, step: StepName, rows: tuple[int, int] | None = None) -> Future[Payload]: ...
 
 
-def early_results(run: Run, record: RunRecord) -> dict[str, object]:
+class ViewedRun(Steps, Protocol):
+    """What views need of a Run, whose module imports them."""
+
+    id: RunId
+    cell: tuple[str, Mapping[StepName, int]]
+    constants: Mapping[str, Any]
+    _arrived: RunResults
+
+    @property
+    def done(self) -> bool: ...
+    @property
+    def plan(self) -> Plan: ...
+    @property
+    def saved(self) -> object: ...
+    @property
+    def _owner(self) -> _Fetcher: ...
+    @property
+    def _returned(self) -> tuple[StepName, ...]: ...
+    def _names_here(self) -> Iterable[str]: ...
+    def _fetch(self, step: StepName) -> Payload: ...
+    def _is_large(self, payload: Payload) -> bool: ...
+    def _joined_items(self, name: str) -> dict[str, tuple[ParameterValue, ...]] | None: ...
+
+
+def early_results(run: ViewedRun, record: RunRecord) -> dict[str, object]:
     """Return the results that a copy of the record has so far. A fan-out has a table of its first ones."""
     table = record.table
     if record.items is not None:
@@ -45,7 +71,7 @@ def early_results(run: Run, record: RunRecord) -> dict[str, object]:
     return found
 
 
-def _table(run: Run, record: RunRecord, members: Sequence[range]) -> ShownResult:
+def _table(run: ViewedRun, record: RunRecord, members: Sequence[range]) -> ShownResult:
     table = record.table
     done = [part for rows in members for part in ranges_where(table.status, rows, lambda status: status.succeeded)]
     steps = [StepRecord(table, row) for row in islice(chain(*done), _SHOWN)]
@@ -53,7 +79,7 @@ def _table(run: Run, record: RunRecord, members: Sequence[range]) -> ShownResult
     return first_results(results, sum(map(len, done)), sum(map(len, members)))
 
 
-def small_result(run: Run, step: StepRecord) -> object:
+def small_result(run: ViewedRun, step: StepRecord) -> object:
     """Return a result without letting the run keep it. A view must not change what the caller receives later."""
     if (step.usage.out_bytes or 0) > _SMALL_BYTES:
         return _LARGE

@@ -78,6 +78,7 @@ from .stuck import NotedWait
 
 if TYPE_CHECKING:
     from mpreg_lab.client.debug import StepCall
+    from mpreg_lab.view.reports.results_tab import SavedVariables
     from mpreg_lab.workflow.events import Event
 
 
@@ -704,6 +705,12 @@ class Run(SavedRun):
         if self.done or not frontend().show_run(self):
             # IPython then uses _repr_mimebundle_.
             raise NotImplementedError
+
+    def _saved_variables(self, record: RunRecord, *, is_report: bool) -> SavedVariables | None:
+        from .variables import RunVariables
+
+        # Waiting for a node on the event loop of the cluster would deadlock.
+        return RunVariables(self).saved(record, is_report=is_report) if self.done and not self._owner.here else None
 
     def _display_(self) -> object:
         return frontend().run_view(self)  # for marimo

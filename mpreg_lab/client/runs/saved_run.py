@@ -16,7 +16,7 @@ from mpreg_lab.errors import DebugError, MpregError, SavedRunError, UnknownStepE
 from mpreg_lab.protocol.messages import Message, RunDone, RunUpdate
 from mpreg_lab.support import files
 from mpreg_lab.support.public import public_dir
-from mpreg_lab.support.timed_output import is_in_nbval, may_change_output
+from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.view.formats.style import line
@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from mpreg_lab.client.debug import StepCall
     from mpreg_lab.client.profiling import Profile
     from mpreg_lab.view.reports.compare import Comparison
+    from mpreg_lab.view.reports.results_tab import SavedVariables
 
 AnyPath = str | PathLike[str] | None
 
@@ -357,8 +358,10 @@ class SavedRun:
         """Return a report with the date, source, results, tables and figures, as one HTML document for any browser."""
         from mpreg_lab.view.reports.html import run_page
 
+        record = self._drawn
+        variables = self._saved_variables(record, is_report=True)
         with DRAWING:
-            return _written(run_page(self._drawn, self.shown_results(), self._source_text), path)
+            return _written(run_page(record, self.shown_results(), self._source_text, variables), path)
 
     def to_mermaid(self, path: AnyPath = None) -> str:
         """Return the dependency graph with the status of the steps, as a Mermaid flowchart for Markdown pages."""
@@ -402,11 +405,18 @@ class SavedRun:
         results = visible_results(record, self.shown_results(), has_output=self._has_output)
         if self.plain:
             return {"text/plain": run_text(record, results)}
-        is_timed = may_change_output(record.duration_s or 0.0)
+        # pytest may lack our plugin, which hides the additions. The notebooks of 0.7.0 must pass there too.
+        has_additions = not is_in_nbval()
+        variables = self._saved_variables(record, is_report=False) if has_additions else None
         with DRAWING:
-            # nbval may compare it with the output of a release that had no charts.
-            html = run_html(record, results, is_folded=self._is_folded, has_charts=not is_in_nbval(), is_timed=is_timed)
+            html = run_html(
+                record, results, is_folded=self._is_folded, has_additions=has_additions, variables=variables
+            )
         return {"text/plain": repr(self), "text/html": html}
+
+    def _saved_variables(self, record: RunRecord, *, is_report: bool) -> SavedVariables | None:
+        """Return what a saved notebook or a report has of the tab Results. None: only the results."""
+        return None
 
     def _call_of(self, name: str | None, function: Callable[..., Any] | None) -> StepCall:
         """Return the call of a step. See `debug`."""

@@ -1,37 +1,49 @@
 """The variables of a cell, or the steps and fan-outs of a workflow, for the tab Results.
 
-Nothing happens here until a page opens the tab. A large result stays on its node, which sends an excerpt of it. The run
-keeps nothing that is fetched here, and the caller's results are only read.
+Nothing happens here until a page opens the tab, or a view is saved. A large result stays on its node, which sends an
+excerpt of it. The run keeps nothing that is fetched here, and the caller's results are only read.
 """
 
 from __future__ import annotations
 
+import math
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
 from types import BuiltinFunctionType, FunctionType, ModuleType
 
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.memory import SMALL_BYTES
+from mpreg_lab.errors import MpregError
 from mpreg_lab.types import StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.view.drawing.graph import group_status
-from mpreg_lab.view.formats.cells import cells_of
+from mpreg_lab.view.drawing.sweeps import SweepChart
+from mpreg_lab.view.formats.cells import result_cells
 from mpreg_lab.view.formats.excerpts import Excerpt, excerpt_of, from_reply
 from mpreg_lab.view.formats.style import counted, line, size
 from mpreg_lab.view.formats.values import PICTURES, rendered
-from mpreg_lab.view.reports.results_tab import ItemFigure, ResultsPage, ResultsQuery, Variable, page_of_items
+from mpreg_lab.view.reports.results_tab import (
+    ItemFigure,
+    ResultsPage,
+    ResultsQuery,
+    SavedVariables,
+    Variable,
+    page_of_items,
+)
 from mpreg_lab.view.summaries.cell_lines import code_of
-from mpreg_lab.view.summaries.item_tables import Item, ItemTable
+from mpreg_lab.view.summaries.item_tables import Item, ItemQuery, ItemTable
 from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.parameters import without_keys
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
 from mpreg_lab.workflow.steps.blocks import Missing
 
 from .item_results import ItemResults
-from .run import Run
+from .previews import ViewedRun
 from .run_results import is_modified
 from .saved_run import DRAWING
 
@@ -41,6 +53,16 @@ _LOADING_S = 0.3
 """After this time, the page gets the types that are known so far, and asks for the others."""
 _MOST_RENDERED_BYTES = 20_000_000
 """A figure or a model shows itself only as a whole. A larger one is shown as text."""
+_MOST_UNMAPPED_BYTES = 1_000_000
+"""A larger result in a store is not unpickled only for its type."""
+_SAVING_S, _REPORTING_S = 0.2, 5.0
+"""How long the end of a cell, and a report, wait for types and charts. What is not there by then is left out."""
+_MOST_SAVING_BYTES = 16_000_000
+"""At the end of a cell, types are only requested for results of this total size. Their nodes may unpickle them."""
+_MOST_PLOTTED, _MOST_REPORTED = 100, 2000
+"""The most items of a fan-out that are fetched only for a chart in a notebook, and in a report. Each takes 0.5 ms."""
+_MOST_PLOTTED_BYTES = 1000
+"""A fan-out with a larger result is not fetched for this."""
 _FAN_OUT = "fan-out"
 _CODE = (ModuleType, FunctionType, BuiltinFunctionType, type)
 
@@ -52,7 +74,7 @@ class RunVariables:
         items: The tables of the fan-outs.
     """
 
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: ViewedRun) -> None:
         self._run = run
         self.items = ItemResults(run)
         self._headings: dict[str, Excerpt] = {}
@@ -80,6 +102,65 @@ class RunVariables:
         else:
             page = self._value(chosen, query, variables)
         return replace(page, omitted=max(0, len(names) - _MOST_VARIABLES), is_loading=page.is_loading or is_loading)
+
+    def saved(self, record: RunRecord, *, is_report: bool) -> SavedVariables:
+        """Return the list and the charts for the static view of a run that has ended. See `page` for the record."""
+        until_s = runtime.monotonic() + (_REPORTING_S if is_report else _SAVING_S)
+        most_items = _MOST_REPORTED if is_report else _MOST_PLOTTED
+        if record.cell is None or record.loop is not None:
+            return SavedVariables(charts=self._charts(record, until_s, most_items) if is_report else {})
+        names = self._names(record)
+        listed = _limited(names, self._run._returned)
+        if len(listed) > 1:
+            self._ask_for_headings(listed, until_s, math.inf if is_report else _MOST_SAVING_BYTES)
+        variables = []
+        for name in listed:
+            heading = self._headings.get(name) or self._unknown(name)
+            if _is_listed(name, heading):
+                variables.append(
+                    self._variable(record, name, replace(heading, size="") if heading.is_scalar else heading)
+                )
+        charts = self._charts(record, until_s, most_items) if is_report or record.cell.shows_results else {}
+        return SavedVariables(variables, len(names) - len(listed), charts)
+
+    def _ask_for_headings(self, names: Sequence[str], until_s: float, most_bytes: float) -> None:
+        """Request the types of all results at once, the smallest first, and keep those that arrive in time."""
+        run = self._run
+        replies: dict[str, Future[Payload]] = {}
+        for name in sorted(filter(self._has_value, names), key=lambda name: self._bytes(name) or 0):
+            is_here = name in run.constants or name in run._arrived.payloads
+            if not (is_here and self._payload(name).is_loaded):
+                most_bytes -= self._bytes(name) or 0
+                if most_bytes < 0:
+                    continue
+            if is_here or run.saved is not None:
+                self._headings[name] = self._heading(name)
+            else:
+                with suppress(MpregError):  # The cluster has stopped.
+                    replies[name] = run._owner.fetch(run.id, StepName(name), (0, 0))
+        for name, reply in replies.items():
+            with suppress(Exception):  # It is late, its node has ended, or it cannot be unpickled.
+                found = from_reply(_read(reply.result(max(0.0, until_s - runtime.monotonic()))), 0, 0)
+                self._headings[name] = self._with_size(name, found)
+
+    def _charts(self, record: RunRecord, until_s: float, most_items: int) -> dict[str, SweepChart]:
+        """Plot the small fan-outs whose results, or whose parameters, the static view does not have."""
+        charts = {}
+        shown = set(self._run._names_here())
+        for name in [record.items.line] if record.items is not None else [group.name for group in record.groups]:
+            group = None if record.items is not None else record.group(name)
+            count = len(record.table) if group is None else len(group.steps)
+            if count > most_items or (group is not None and name in shown and group.parameters):
+                continue
+            steps = record.steps.values() if group is None else [record.steps[step] for step in group.steps]
+            if runtime.monotonic() > until_s or any(
+                (step.usage.out_bytes or 0) > _MOST_PLOTTED_BYTES for step in steps
+            ):
+                continue
+            page = page_of_items(self.items.table(record, name, until_s), ItemQuery(limit=1))
+            if page.chart is not None and not page.is_loading:
+                charts[name] = page.chart
+        return charts
 
     # --- the list ---
 
@@ -114,9 +195,7 @@ class RunVariables:
                 if not is_loading:
                     self._headings[name] = self._heading(name)
             heading = self._headings.get(name)
-            # A line such as `print(x)` has no value, and a branch that was not taken assigns nothing.
-            kinds = (Missing.__name__,) if name.isidentifier() else (Missing.__name__, "NoneType")
-            if heading is None or heading.type_name not in kinds:
+            if heading is None or _is_listed(name, heading):
                 variables.append(self._variable(record, name, heading or Excerpt("", "")))
         return variables, is_loading
 
@@ -190,7 +269,7 @@ class RunVariables:
         if type(results) is not list or any(len(column) != len(results) for column in columns.values()):
             return None
         items = [
-            Item(at, None, {name: column[at] for name, column in columns.items()}, cells_of("result", result))
+            Item(at, None, {name: column[at] for name, column in columns.items()}, result_cells(result))
             for at, result in enumerate(results)
         ]
         return ItemTable(chosen.key, items, len(items))
@@ -249,15 +328,20 @@ class RunVariables:
         return from_reply(_read(reply), first_row, count)
 
     def _heading(self, name: str) -> Excerpt:
-        known_bytes = self._bytes(name)
-        unknown = Excerpt("", size(known_bytes) if known_bytes else "")
-        if self._run.saved is not None and self._is_remote(name) and known_bytes:
-            return unknown  # A store can only load all of it.
         try:
-            found = self._part(name, 0, 0)
+            if self._run.saved is not None and not _loads_quickly(self._payload(name)):
+                return self._unknown(name)
+            return self._with_size(name, self._part(name, 0, 0))
         except Exception:  # noqa: BLE001  # unpickling; the page shows the cause if the variable is chosen
-            return unknown
-        return found if found.size or found.type_name == "NoneType" else replace(found, size=unknown.size)
+            return self._unknown(name)
+
+    def _unknown(self, name: str) -> Excerpt:
+        known_bytes = self._bytes(name)
+        return Excerpt("", size(known_bytes) if known_bytes else "")
+
+    def _with_size(self, name: str, found: Excerpt) -> Excerpt:
+        """Give the number of bytes to a value that has no shape or length."""
+        return found if found.size or found.type_name == "NoneType" else replace(found, size=self._unknown(name).size)
 
     def _excerpt(self, name: str, first_row: int) -> Excerpt:
         found = self._part(name, first_row, _PAGE_ROWS)
@@ -277,6 +361,16 @@ class RunVariables:
 def _read(payload: Payload) -> object:
     """Return a value that must not be modified, without a copy, and without leaving it loaded."""
     return payload.value() if payload.is_loaded else payload.copy()
+
+
+def _loads_quickly(stored: Payload) -> bool:
+    """Whether a result from a store is small, or consists of arrays. These are mapped, and only read where needed."""
+    return stored.is_loaded or stored.size_bytes <= _MOST_UNMAPPED_BYTES or stored.mapped_original() is not None
+
+
+def _is_listed(name: str, heading: Excerpt) -> bool:
+    """A line such as `print(x)` has no value, and a branch that was not taken assigns nothing."""
+    return heading.type_name != Missing.__name__ and (name.isidentifier() or heading.type_name != "NoneType")
 
 
 def _first_number(place: str) -> int:

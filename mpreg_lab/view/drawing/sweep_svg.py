@@ -1,10 +1,11 @@
-"""The chart of a sweep as an SVG document, for saved notebooks and reports. It follows the theme of its page."""
+"""The charts of results as SVG documents, for saved notebooks and reports. They follow the theme of their page."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from html import escape
 
+from mpreg_lab.view.formats.spreads import Spread
 from mpreg_lab.view.formats.style import shorten
 
 from .sweeps import ColourScale, Mark, SweepChart
@@ -14,6 +15,7 @@ _TOP = 22
 _BELOW = 38
 _LEGEND = 26
 _TEXT_PX = 11
+_SPREAD_WIDTH, _SPREAD_HEIGHT = 56, 16
 _STYLE = (
     "svg{--ink:#57606a;--mark:#0072b2;--bad:#c24e00;font:11px system-ui,sans-serif}"
     "@media(prefers-color-scheme:dark){svg{--ink:#b1bac4;--mark:#56b4e9;--bad:#f07a2b}}"
@@ -38,6 +40,20 @@ def sweep_svg(chart: SweepChart) -> str:
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" role="img" width="{width}" height="{height}">'
         f"<title>{escape(chart.title)}</title><style>{_STYLE}</style>{''.join(parts)}</svg>"
+    )
+
+
+def spread_svg(spread: Spread) -> str:
+    """Return the histogram for the heading of a column. Its colour suits both themes."""
+    step, highest = _SPREAD_WIDTH / len(spread.counts), max(spread.counts)
+    bars = "".join(
+        f"M{(at + 0.5) * step:.1f} {_SPREAD_HEIGHT}v-{max(1.0, _SPREAD_HEIGHT * count / highest):.1f}"
+        for at, count in enumerate(spread.counts)
+        if count
+    )
+    return (
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{_SPREAD_WIDTH}" height="{_SPREAD_HEIGHT}">'
+        f'<path stroke="#3593cd" stroke-width="{step - 1:.1f}" d="{bars}"/></svg>'
     )
 
 

@@ -18,13 +18,14 @@ from .colour_maps import array_picture, has_picture
 from .full_tables import MOST_COLUMNS, full_table
 from .spreads import Spread, spread_of, spread_of_array
 from .style import counted, line
-from .values import Preview, is_picture, is_rich, result_preview, short_text
+from .values import Preview, Sweep, is_picture, is_rich, result_preview, short_text
 
 _TEXT = 4000
 _DIGITS = 6
 _MOST_COUNTED = 10_000
-"""The histograms of a list of dicts need this many rows at most."""
+"""The most rows of a list of dicts that has histograms, and of any table that is saved with them."""
 _TIMES = " \N{MULTIPLICATION SIGN} "
+_TABLE_LIBRARIES = ("pandas", "polars", "pyarrow")
 _MARK = "mpreg_lab excerpt"
 
 
@@ -32,7 +33,7 @@ class Excerpt(msgspec.Struct, frozen=True):
     """A value, or a part of it.
 
     Attributes:
-        size: Its shape or its length, or the value itself if it is a number.
+        size: Its shape or its length, or the value itself if `is_scalar`.
         is_rich: Whether it shows itself as a picture or as HTML, for which the whole value is needed.
         preview: The rows from `first_row` on, or a text. None if only the type and the size were requested.
         row_count: The number of all rows, if `preview` has a page of them.
@@ -53,16 +54,31 @@ class Excerpt(msgspec.Struct, frozen=True):
     html: str = ""
     height_px: int = 0
     note: str = ""
+    is_scalar: bool = False
 
 
 def excerpt_of(value: object, first_row: int, count: int) -> Excerpt:
     """Return so many rows of a value. With a count of 0, return only its type and size. Never raises."""
     name = line(type(value).__name__)
     try:
-        found = Excerpt(name, _size(value), is_picture(value) or _is_image(value), is_rich(value))
+        is_scalar = isinstance(value, Number) or _shape(value) == ()
+        found = Excerpt(name, _size(value), is_picture(value) or _is_image(value), is_rich(value), is_scalar=is_scalar)
         return _with_rows(found, value, first_row, count) if count else found
     except Exception:  # noqa: BLE001 - __len__, __getitem__ and the like are a user's functions
         return Excerpt(name, "", preview=result_preview(value, _TEXT) if count else None)
+
+
+def spreads_by_heading(value: Any) -> dict[str, Spread]:
+    """Return the histograms of the numeric columns of a small table. Never raises."""
+    is_table = _kind(value)[1] in ("DataFrame", "Series", "Table") and _kind(value)[0] in _TABLE_LIBRARIES
+    if not (is_table or type(value) in (list, Sweep)) or len(value) > _MOST_COUNTED:
+        return {}
+    if not is_table and not all(type(row) is dict and row for row in value):
+        return {}  # A preview of a fan-out has only its first rows.
+    found = excerpt_of(value, 0, 1)
+    headings = () if found.preview is None else found.preview.columns
+    pairs = zip(headings, found.spreads, strict=False)
+    return {heading: spread for heading, spread in pairs if spread and headings.count(heading) == 1}
 
 
 def to_plain(excerpt: Excerpt) -> dict[str, object]:
@@ -71,15 +87,20 @@ def to_plain(excerpt: Excerpt) -> dict[str, object]:
 
 
 def from_reply(reply: object, first_row: int, count: int) -> Excerpt:
-    """Return the excerpt that a node has sent. Stores, Dask and earlier releases send the whole value instead."""
+    """Return the excerpt that a node has sent. Stores and earlier releases send the whole value instead."""
     if type(reply) is dict and _MARK in reply:
         return msgspec.convert(reply[_MARK], Excerpt)
     return excerpt_of(reply, first_row, count)
 
 
-def _size(value: Any) -> str:
+def _shape(value: Any) -> Any:
     shape = getattr(value, "shape", None) if hasattr(type(value), "shape") else None
-    if isinstance(shape, tuple) and shape:
+    return shape if isinstance(shape, tuple) else None
+
+
+def _size(value: Any) -> str:
+    shape = _shape(value)
+    if shape:
         return _TIMES.join(f"{length:,}" for length in shape)
     if shape == ():
         value = str(value) if _has_times(value) else value.item()
@@ -87,6 +108,8 @@ def _size(value: Any) -> str:
             return line(value, 24)
     if isinstance(value, float):
         return f"{value:.{_DIGITS}g}"
+    if _kind(value)[0] in ("decimal", "fractions") and isinstance(value, Number):
+        return line(str(cell_of(value)), 24)
     if isinstance(value, Number) or shape == ():
         return line(short_text(value, 24), 24)
     if isinstance(value, (str, bytes, bytearray)):

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from html import escape
-from itertools import count, islice
+from itertools import count, islice, zip_longest
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
@@ -14,8 +14,11 @@ from mpreg_lab.view.drawing.charts import FAULT_MARK, timeline_svg, when
 from mpreg_lab.view.drawing.graph import page_scene, svg
 from mpreg_lab.view.drawing.latency_svg import latency_svg
 from mpreg_lab.view.drawing.legend import shown_states
-from mpreg_lab.view.drawing.sweep_svg import sweep_svg
+from mpreg_lab.view.drawing.sweep_svg import spread_svg, sweep_svg
+from mpreg_lab.view.drawing.sweeps import SweepChart
+from mpreg_lab.view.formats.excerpts import spreads_by_heading
 from mpreg_lab.view.formats.full_tables import MOST_COLUMNS, MOST_ROWS, full_table
+from mpreg_lab.view.formats.spreads import Spread
 from mpreg_lab.view.formats.style import MARK, clip, counted, duration, line, listed
 from mpreg_lab.view.formats.tracebacks import folded_trace, own_frame, trace_parts
 from mpreg_lab.view.formats.values import PICTURES, POLICY, Preview, data_uri, is_picture, rendered, result_preview
@@ -29,7 +32,7 @@ from mpreg_lab.view.summaries.tables import data_frame, event_rows, labelled_res
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord, StepStatus, consequential
 from mpreg_lab.workflow.steps.text import plain, whole
 
-from .results_tab import chart_of_result
+from .results_tab import SavedVariables, chart_of_result
 from .state import headline, partial_line, planned, took
 
 if TYPE_CHECKING:
@@ -67,14 +70,16 @@ _STYLE = (
     "header pre{padding:8px 10px;border-radius:4px;background:rgb(128 128 128/12%);overflow:auto}"
     "img{max-width:100%}iframe{width:100%;border:0}table{border-collapse:collapse;font-variant-numeric:tabular-nums}"
     "th,td{padding:2px 16px 2px 0;border-bottom:1px solid rgb(128 128 128/25%)}"
-    "th{position:sticky;top:0;background:Canvas}"
+    "th{position:sticky;top:0;background:Canvas;vertical-align:top}"
     "@media print{div{max-height:none!important}}"
 )
 _OPEN_LINES = 15
 """A longer source is collapsed."""
 
 
-def run_page(record: RunRecord, results: Mapping[str, object], source: str = "") -> str:
+def run_page(
+    record: RunRecord, results: Mapping[str, object], source: str = "", variables: SavedVariables | None = None
+) -> str:
     """Return an HTML document that shows a run and its results, with tables and figures. It needs no other files.
 
     Args:
@@ -89,7 +94,8 @@ def run_page(record: RunRecord, results: Mapping[str, object], source: str = "")
         is_open = " open" * (text.count("\n") < _OPEN_LINES)
         summary = "Source" if source else "Outline"
         head.append(f"<details{is_open}><summary>{summary}</summary><pre>{escape(text)}</pre></details>")
-    body = f"<header>{''.join(head)}</header>{run_html(record, results, rich=True, is_timed=True)}"
+    view = run_html(record, results, rich=True, has_additions=True, variables=variables)
+    body = f"<header>{''.join(head)}</header>{view}"
     return _PAGE.format(policy=escape(POLICY), title=title, style=_STYLE, body=body)
 
 
@@ -120,8 +126,8 @@ def run_html(
     rich: bool = False,
     outlook: Outlook | None = None,
     is_folded: bool = False,
-    has_charts: bool = True,
-    is_timed: bool = False,
+    has_additions: bool = False,
+    variables: SavedVariables | None = None,
 ) -> str:
     """Render the headline, graph, errors, results and collapsed details of a run.
 
@@ -133,8 +139,9 @@ def run_html(
             previews to save space, except figures.
         outlook: Which steps would run, if the run has not begun.
         is_folded: Whether a run that has succeeded shows only its first line until it is clicked.
-        has_charts: Whether the results of fan-outs are plotted.
-        is_timed: Whether the graph has times. Otherwise, it is the same in each run and each release, for nbval.
+        has_additions: Whether the graph has times, and results have charts. Otherwise, the HTML is that of 0.7.0.
+            `testing.saved_outputs` hides the difference from nbval.
+        variables: The list of variables, and the charts of further fan-outs.
 
     Returns:
         One `<div class="mpreg-run-static">`. Data that differs between runs is in an `<img class="mpreg-timing" …>` or
@@ -142,7 +149,10 @@ def run_html(
     """
     steps = [StepRecord(record.table, row) for row in range(min(len(record.table), _STEPS))]
     labelled = labelled_results(record, results, in_full=rich)
-    plotted = results if has_charts else {}
+    variables = variables or SavedVariables()
+    plotted = results if has_additions else {}
+    first_results = dict(islice(labelled.items(), _RESULTS))
+    further_charts = {name: chart for name, chart in variables.charts.items() if name not in first_results}
     failures = failure_groups(record)
     # One element for both: incidents differ between runs, and nbval would count a second one as a difference.
     time_and_incidents = " · ".join(filter(None, (took(record), incidents(record))))
@@ -152,13 +162,16 @@ def run_html(
     parts = [
         f'<div style="{_WARNING}">{escape(lacking)}</div>' if (lacking := partial_line(record)) else "",
         _why(record) if begun else "",
-        _graph(record, outlook, is_timed=is_timed) if steps else "",
+        _graph(record, outlook, is_timed=has_additions) if steps else "",
         _reasons(record, outlook.reasons) if outlook else "",
         *(_error(record, group) for group in failures[:_RESULTS]),
         _more(len(failures) - _RESULTS, "error"),
+        _variables(variables),
+        *(_sweep(name, chart, has_title=True) for name, chart in further_charts.items()),
         *(
-            _shown(name, value, rich=rich) + _sweep(record, name, plotted)
-            for name, value in islice(labelled.items(), _RESULTS)
+            _shown(name, value, rich=rich, has_spreads=has_additions)
+            + _sweep(name, variables.charts.get(name) or chart_of_result(record, name, plotted))
+            for name, value in first_results.items()
         ),
         _more(len(results) - _RESULTS, "result"),
     ]
@@ -235,30 +248,63 @@ def _titled(name: str, preview: Preview, body: str) -> str:
     return f'<div style="margin-top:8px"><b>{escape(line(name))}</b> <small>{escape(about)}</small></div>{body}'
 
 
-def _shown(name: str, value: object, *, rich: bool) -> str:
+def _shown(name: str, value: object, *, rich: bool, has_spreads: bool) -> str:
+    spreads = spreads_by_heading(value) if has_spreads else {}
     if rich and (table := full_table(value)) is not None:
         limit = f"A report shows the first {MOST_ROWS:,} rows and {MOST_COLUMNS} columns of a table."
-        return _result(name, table, limit) + _pictures(name, value)
+        return _result(name, table, limit, spreads) + _pictures(name, value)
     if rich or is_picture(value):
         return _rich_result(name, value)
-    return _result(name, result_preview(value, _TEXT)) + _pictures(name, value)
+    return _result(name, result_preview(value, _TEXT), spreads=spreads) + _pictures(name, value)
 
 
-def _sweep(record: RunRecord, name: str, results: Mapping[str, object]) -> str:
-    """Return the chart of a fan-out, if it has one. The pytest plugin knows this markup, and hides it from nbval."""
-    chart = chart_of_result(record, name, results)
+def _added(html: str) -> str:
+    """Mark a part that nbval does not compare. Such parts cannot be nested."""
+    return f'<section class="mpreg-added">{html}</section>'
+
+
+def _variables(saved: SavedVariables) -> str:
+    if len(saved.variables) < 2:
+        return ""
+    rows = (
+        (f"{MARK[each.status]} {escape(each.name)}", escape(each.type_name or _lack(each.status)), escape(each.size))
+        for each in saved.variables
+    )
+    table = html_table(("Variable", "Type", "Size"), rows, ["left", "left", "right"]) + _more(saved.omitted, "variable")
+    count = len(saved.variables) + saved.omitted
+    return _added(table if count <= _UNSCROLLED else _folded(counted(count, "variable"), table))
+
+
+def _lack(status: StepStatus) -> str:
+    """Return why a variable has no type."""
+    return "" if status.succeeded else status
+
+
+def _sweep(name: str, chart: SweepChart | None, *, has_title: bool = False) -> str:
     if chart is None:
         return ""
+    title = f'<div style="margin-top:8px"><b>{escape(line(name))}</b></div>' if has_title else ""
     told = escape(f"{line(name)}: {chart.title}. {chart.summary}")
-    return f'<div><img class="mpreg-sweep" alt="{told}" src="{data_uri(sweep_svg(chart))}"></div>'
+    return _added(f'{title}<img alt="{told}" src="{data_uri(sweep_svg(chart))}">')
 
 
-def _result(name: str, preview: Preview, cut: str = "Only the beginning is shown.") -> str:
+def _spread(spread: Spread | None) -> str:
+    if spread is None:
+        return ""
+    told = f"Histogram from {spread.least} to {spread.most}"
+    picture = data_uri(spread_svg(spread))
+    return f'<img class="mpreg-spread" style="display:block;margin:0 0 0 auto" alt="{told}" src="{picture}">'
+
+
+def _result(
+    name: str, preview: Preview, cut: str = "Only the beginning is shown.", spreads: Mapping[str, Spread] = {}
+) -> str:
     if preview.kind == "text":
         body = _pre(preview.text)
     else:
         align = ["right" if number else "left" for number in preview.numeric]
-        body = html_table(preview.columns, (map(escape, row) for row in preview.rows), align)
+        below = [_spread(spreads.get(column)) for column in preview.columns]
+        body = html_table(preview.columns, (map(escape, row) for row in preview.rows), align, below=below)
         if len(preview.rows) > _UNSCROLLED or len(preview.columns) > _UNSCROLLED:
             body = f'<div style="max-height:380px;overflow:auto">{body}</div>'
     return _titled(name, preview, body + f"<small>{cut}</small>" * preview.cut)
@@ -287,20 +333,26 @@ def _pictures_in(value: object) -> Iterator[object]:
 
 
 def html_table(
-    columns: Iterable[str], rows: Iterable[Iterable[str]], align: Sequence[str], heads: Sequence[str] | None = None
+    columns: Iterable[str],
+    rows: Iterable[Iterable[str]],
+    align: Sequence[str],
+    heads: Sequence[str] | None = None,
+    below: Sequence[str] = (),
 ) -> str:
     """Return a table. Cells are HTML already, names of columns are not.
 
     Args:
         align: "left" or "right" for each column.
         heads: The same for the names of the columns. None: as `align`.
+        below: HTML to add to the name of each column.
     """
 
     def cells(tag: str, texts: Iterable[str], align: Sequence[str]) -> str:
         row = (f'<{tag} style="text-align:{a}">{text}</{tag}>' for text, a in zip(texts, align, strict=True))
         return f"<tr>{''.join(row)}</tr>"
 
-    head, body = cells("th", map(escape, columns), heads or align), (cells("td", row, align) for row in rows)
+    names = [escape(name) + added for name, added in zip_longest(columns, below, fillvalue="")]
+    head, body = cells("th", names, heads or align), (cells("td", row, align) for row in rows)
     return f"<table><thead>{head}</thead><tbody>{''.join(body)}</tbody></table>"
 
 

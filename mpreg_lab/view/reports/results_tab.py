@@ -1,6 +1,6 @@
 """What the tab Results asks and receives: the variables of a cell, and the chosen one. See also results_tab.js.
 
-None of this is in a trait, so a notebook is never saved with it.
+None of this is in a trait. A notebook is only saved with `SavedVariables`, as a part of the static view.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Annotated
 import msgspec
 
 from mpreg_lab.view.drawing.sweeps import SweepChart, sweep_chart
-from mpreg_lab.view.formats.cells import cells_of
+from mpreg_lab.view.formats.cells import result_cells
 from mpreg_lab.view.formats.excerpts import Excerpt
 from mpreg_lab.view.formats.style import counted
 from mpreg_lab.view.summaries.item_tables import (
@@ -24,6 +24,7 @@ from mpreg_lab.view.summaries.item_tables import (
     item_page,
     matching,
 )
+from mpreg_lab.view.summaries.iterations import IterationsRecord
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 
 _MOST_SAVED = 2000
@@ -45,6 +46,19 @@ class Variable(msgspec.Struct, frozen=True):
     type_name: str = ""
     size: str = ""
     step: int | None = None
+
+
+class SavedVariables(msgspec.Struct, frozen=True):
+    """What a saved notebook or a report has of the tab. The list has no values, because they can be secrets.
+
+    Attributes:
+        omitted: The number of variables that the list has no room for.
+        charts: Those of fan-outs that `chart_of_result` cannot plot, by their names.
+    """
+
+    variables: list[Variable] = []
+    omitted: int = 0
+    charts: dict[str, SweepChart] = {}
 
 
 class ResultsQuery(msgspec.Struct, frozen=True):
@@ -106,13 +120,15 @@ def page_of_items(table: ItemTable, query: ItemQuery, variables: Sequence[Variab
 def chart_of_result(record: RunRecord, name: str, results: Mapping[str, object]) -> SweepChart | None:
     """Return the chart of a fan-out whose results a view has without a click. None for other results."""
     values = results.get(name)
+    if values is not None and isinstance(record, IterationsRecord):
+        return page_of_items(record.item_table(), ItemQuery()).chart
     if type(values) is not list or len(values) > _MOST_SAVED or (whole := record.group(name)) is None:
         return None
     group = record.present(whole)
-    if len(values) != len(group.steps) or record.noun != "step":
+    if len(values) != len(group.steps):
         return None
     items = [
-        Item(at, None, {key: column[at] for key, column in group.parameters.items()}, cells_of("result", value))
+        Item(at, None, {key: column[at] for key, column in group.parameters.items()}, result_cells(value))
         for at, value in enumerate(values)
     ]
     return sweep_chart(columns_of(items), ChartQuery())

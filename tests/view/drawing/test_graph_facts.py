@@ -7,7 +7,6 @@ import re
 import pytest
 
 from mpreg_lab.notebook.widgets.run_view import RunView
-from mpreg_lab.support.timed_output import may_change_output
 from mpreg_lab.view.drawing.graph import box_facts, page_scene, svg
 from mpreg_lab.view.reports.html import run_html, run_page
 from mpreg_lab.view.summaries.incidents import incidents
@@ -104,11 +103,3 @@ def test_what_nbval_compares_is_as_in_release_0_7_0():
     for make, digest in digests.items():
         assert hashlib.sha256(TIMING.sub("", run_html(make(), {})).encode()).hexdigest()[:16] == digest, make
     assert "retried" not in svg(page_scene(retried_fan()), retried_fan())
-
-
-def test_a_saved_graph_has_times_only_after_a_wait_and_never_under_nbval(monkeypatch: pytest.MonkeyPatch):
-    assert not may_change_output(5.0)  # The tests set MPREG_PROGRESS=off.
-    monkeypatch.setenv("MPREG_PROGRESS", "on")
-    assert (may_change_output(0.9), may_change_output(1.0)) == (False, True)
-    monkeypatch.setenv("PYTEST_CURRENT_TEST", "old.ipynb::Cell 3 (call)")
-    assert not may_change_output(5.0)
