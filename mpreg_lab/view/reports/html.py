@@ -1,4 +1,9 @@
-"""Render a run as HTML that stays readable in a saved notebook, without scripts and without a kernel."""
+"""Render a run as HTML that stays readable in a saved notebook, without scripts and without a kernel.
+
+Saved widget state would be large and need scripts. PNG images cannot be scaled or searched, and would need matplotlib.
+So images are SVG, in `<img>` elements, because untrusted notebooks remove inline SVG. The saved output has no style
+sheets, addresses or ids. What else differs between runs is marked with a class, so that nbval can ignore it.
+"""
 
 from __future__ import annotations
 
