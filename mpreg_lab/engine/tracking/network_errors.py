@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from http import HTTPStatus
 from typing import Any
 
@@ -36,22 +35,6 @@ def stop_watching_requests(ledger: object) -> None:
     if ledger in _watched:
         _watched.discard(ledger)
         _patches.release(ledger)
-
-
-@contextmanager
-def noticing_network_errors() -> Iterator[None]:
-    """Keep the result of the current call out of the cache if a request fails in this context."""
-    ledgers = current_ledgers()
-    if not ledgers:  # The call is not cached.
-        yield
-        return
-    _patches.hold(ledgers)
-    _watched.update(ledgers)
-    try:
-        yield
-    finally:
-        _watched.difference_update(ledgers)
-        _patches.release(ledgers)
 
 
 def _note(what: object) -> None:

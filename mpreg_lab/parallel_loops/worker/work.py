@@ -19,7 +19,6 @@ from mpreg_lab.engine.settings.library_follower import in_earlier_plan, with_ass
 from mpreg_lab.engine.settings.library_values import Assigned
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.engine.tracking.hooks import current_ledgers
-from mpreg_lab.engine.tracking.network_errors import noticing_network_errors
 from mpreg_lab.engine.tracking.outside import Outside
 from mpreg_lab.values.comparing.object_parts import Path, part_at
 from mpreg_lab.values.comparing.sharing import cells_of
@@ -216,7 +215,6 @@ class _Running:
             self._recording(ledger),
             ledger.watching(),
             under_imported_names(self._own_namespaces()),
-            noticing_network_errors(),
         ):
             began_s = runtime.monotonic()
             cpu_before_s = runtime.thread_time()
