@@ -37,8 +37,9 @@ _HOUSEKEEPING = (
     *("importlib._bootstrap", "importlib.metadata", "zipimport", "linecache", "inspect", "platform", "sysconfig"),
     *("zoneinfo", "mimetypes", "gettext", "uuid", "ctypes.util", "threadpoolctl", "matplotlib.font_manager"),
     "joblib.externals.loky.backend.context",
+    "logging.handlers",
 )
-"""Modules that read files or start programs to learn about the installation and the machine."""
+"""Modules that read files or start programs to learn about the installation and the machine, or to keep a log."""
 _OF_DATA = ("pandas.io.", "numpy.", "scipy.io.", "PIL.Image.", "joblib.numpy_pickle.", "openpyxl.", "polars.")
 _BOOKKEEPING = tuple(
     f"{__package__}.{name}" for name in ("digests", "states", "ledger", "outside", "memoized", "watch")

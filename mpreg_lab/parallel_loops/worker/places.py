@@ -68,9 +68,12 @@ def _lasting_parts(value: Any) -> list[tuple[Step, Any]] | None:
 def _has_lasting_attributes(value: Any) -> bool:
     """Those of other objects of libraries can differ between copies."""
     kind = type(value)
+    is_own = not is_library(module_of(kind))
+    if not (is_own or kind in _HOLDERS or is_model(value) or hasattr(kind, "named_parameters")):
+        return False  # Without asking for its dict: see `named_parts`.
     if type(getattr(value, "__dict__", None) if kind.__dictoffset__ else None) is not dict:
-        return not is_library(module_of(kind)) and bool(named_parts(value))
-    return not is_library(module_of(kind)) or kind in _HOLDERS or is_model(value) or hasattr(kind, "named_parameters")
+        return is_own and bool(named_parts(value))
+    return True
 
 
 def _is_lasting(kind: type, step: Step) -> bool:

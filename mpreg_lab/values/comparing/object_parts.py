@@ -6,6 +6,7 @@ a kind of step must keep its meaning. Each search has its own limits, but none e
 
 from __future__ import annotations
 
+import functools
 import gc
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -71,6 +72,8 @@ def all_parts_of(value: Any) -> list[Any]:
 
 def named_parts(value: Any) -> dict[str, Any]:
     """Return the attributes of an object. The slots of a library's class are left out, because many are caches."""
+    if type(value) is functools.partial and not value.__reduce__()[2][-1]:
+        return {}  # Asking for its dict would give it one, which counts as a change for the cache.
     attributes = attribute_of(value, "__dict__")
     found = attributes.copy() if type(attributes) is dict else {}
     return found if is_library(module_of(type(value))) else found | slots_of(value)
