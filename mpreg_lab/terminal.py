@@ -14,10 +14,10 @@ from functools import partial
 from typing import Any, TextIO
 
 from mpreg_lab.inline_figures import current_formats, displayed_forms
+from mpreg_lab.log_records import deliver
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.values.copies.step_warnings import issuing
-from mpreg_lab.workflow.steps.log_records import LOG_MARK, LOGGED, deliver
-from mpreg_lab.workflow.steps.notices import NOTICE_MARK, is_repeat, parts_of, without_notices
+from mpreg_lab.workflow.steps.notices import LOG_MARK, LOGGED, NOTICE_MARK, is_repeat, parts_of, without_notices
 from mpreg_lab.workflow.steps.text import (
     DISPLAY_MARK,
     DISPLAYED,

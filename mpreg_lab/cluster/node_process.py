@@ -18,6 +18,7 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings import pools
 from mpreg_lab.engine.settings.assignments import assignments
 from mpreg_lab.engine.settings.process_settings import Follower
+from mpreg_lab.engine.step_log import outlet
 from mpreg_lab.engine.subprocesses import capture_subprocesses
 from mpreg_lab.errors import MpregError
 from mpreg_lab.node.execution import journal
@@ -42,12 +43,20 @@ from .spec import NodeSpec
 
 
 def main() -> None:
-    """Read orders from stdin and write answers to stdout until the process is told to end."""
+    """Read orders from stdin and write answers and log records to stdout, until the process is told to end."""
     orders, answers = children.take_pipes()
     children.end_with_parent()
     stand_in_for_main()
     tune_memory_for_steps()
-    loops.run(_live(orders, answers))
+    writing = runtime.Lock()
+
+    def write(line: bytes) -> None:
+        with writing:  # Any thread can log.
+            while line:
+                line = line[os.write(answers, line) :]
+
+    outlet.open(lambda mark: write(f"{mark}\n".encode()))
+    loops.run(_live(orders, write))
 
 
 def import_ahead() -> None:
@@ -56,7 +65,7 @@ def import_ahead() -> None:
     _import(("cloudpickle", "encodings.idna", "multiprocessing.reduction"))
 
 
-async def _live(orders: int, answers: int) -> None:
+async def _live(orders: int, write: Callable[[bytes], None]) -> None:
     given: asyncio.Queue[Order] = asyncio.Queue()
     loop = asyncio.get_running_loop()
 
@@ -73,7 +82,7 @@ async def _live(orders: int, answers: int) -> None:
     began_s = runtime.thread_time()
     while isinstance(setup, ImportLibraries):
         _import(setup.modules)
-        os.write(answers, encode(Answer()))
+        write(encode(Answer()))
         setup = await given.get()
     loading_s = runtime.thread_time() - began_s
     assert isinstance(setup, SetUp), setup
@@ -89,14 +98,15 @@ async def _live(orders: int, answers: int) -> None:
     handle.node.calls.executor.caller.process_state = state
     if setup.journal:
         with suppress(OSError):  # The launcher sees that no journal is kept.
-            handle.node.calls.executor.journal = journal.Journal(attach(setup.journal, journal.SIZE_BYTES))
+            noted = handle.node.calls.executor.journal = journal.Journal(attach(setup.journal, journal.SIZE_BYTES))
+            outlet.note = noted.logged
             handle.node.calls.executor.probed = ProbedNode(setup.probe)
-    os.write(answers, encode(Answer(handle.member)))
+    write(encode(Answer(handle.member)))
     answering: asyncio.Future[None] | None = None
     while not isinstance(order := await given.get(), Leave):
         # Handle orders concurrently, because one order may wait for a link that another one heals.
         done = loop.create_task(_done(order, handle, launcher.network, state, settings))
-        answering = loop.create_task(_answer(answers, done, answering))
+        answering = loop.create_task(_answer(write, done, answering))
     await handle.stop()
 
 
@@ -154,10 +164,12 @@ def _compare(order: CompareModules) -> tuple[Differences, float]:
     return modules.compare(order.digests, again=order.again), runtime.thread_time() - began_s
 
 
-async def _answer(answers: int, done: asyncio.Task[Answer], before: asyncio.Future[None] | None) -> None:
+async def _answer(
+    write: Callable[[bytes], None], done: asyncio.Task[Answer], before: asyncio.Future[None] | None
+) -> None:
     if before is not None:
         await before
-    os.write(answers, encode(await done))
+    write(encode(await done))
 
 
 def _watch(orders: int, take: Callable[[bytes], object]) -> None:

@@ -16,6 +16,7 @@ import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import ClusterError, ClusterSpecError, ConnectError, FunctionError
+from mpreg_lab.log_records import deliver
 from mpreg_lab.node.connections import Dial
 from mpreg_lab.node.execution import journal, stack_probe
 from mpreg_lab.node.execution.module_copies import Differences
@@ -45,6 +46,7 @@ from mpreg_lab.types import ClusterId, FunctionName, NodeName
 from mpreg_lab.values.mappings import place_of
 from mpreg_lab.values.packing.module_state import Place
 from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.steps.notices import LOG_MARK
 
 from .blocked_nodes import BlockedNodes
 from .draining import save_results
@@ -224,6 +226,7 @@ class ProcessHandle(Handle):
         """Return what the process had begun and ended. None if it is running."""
         if self._crash is None and self._journal is not None and not self.alive:
             self._crash = journal.Crash(self._journal.memory[:])
+            deliver(self._crash.unsent_log_records())
         return self._crash
 
     def journal_reader(self) -> Callable[[], journal.Crash] | None:
@@ -404,6 +407,8 @@ class ProcessHandle(Handle):
     def _take(self, line: bytes) -> None:
         if line.startswith(b"{") and self._asked:
             self._asked.popleft().set_result(decode_answer(line))
+        elif line.startswith(LOG_MARK.encode()):
+            deliver(line.decode(errors="replace"))
         else:
             self._log.data_received(line + b"\n")  # Printed by sitecustomize.
 

@@ -15,6 +15,7 @@ from mpreg_lab import terminal
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.runs.saved_run import DRAWING
+from mpreg_lab.log_records import deliver
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.workflow.model import Ref
@@ -22,7 +23,6 @@ from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps import names
 from mpreg_lab.workflow.steps.blocks import Missing
 from mpreg_lab.workflow.steps.containers import find
-from mpreg_lab.workflow.steps.log_records import deliver
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, without_notices
 from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, MARKED, OPEN_FIGURE_MARK, figure_mark, unmarked
 

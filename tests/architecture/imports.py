@@ -24,6 +24,7 @@ LEVELS = {
     "workflow": 1,
     "inline_figures": 1,
     "values": 2,
+    "log_records": 2,
     "cells": 3,
     "protocol": 3,
     "view": 3,

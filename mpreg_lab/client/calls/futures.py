@@ -19,6 +19,7 @@ from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.runs.step_queue import SubmittedStep, when_ended
 from mpreg_lab.errors import RemoteError, StepNotFinishedError, UnserialisableRunError
+from mpreg_lab.log_records import deliver
 from mpreg_lab.step_context import cancel_with_step
 from mpreg_lab.support.deprecation import warn_deprecated
 from mpreg_lab.support.loop_thread import uninterrupted
@@ -255,6 +256,7 @@ class CallFuture(Future[Result]):
     def _row_ended(self, row: SubmittedStep) -> None:
         run = _run_of(row)
         if printed := run.table.printed.get(row.key):
+            deliver(printed)  # Now, because the result may never be requested.
             self.output = [terminal.without_repeats(printed, _notes.setdefault(run, set()))]
         if run.was_cancelled(row.key):
             self.cancel()

@@ -38,6 +38,7 @@ from mpreg_lab.errors import (
     WorkflowError,
     WrongThreadError,
 )
+from mpreg_lab.log_records import deliver
 from mpreg_lab.protocol.messages import RemoteResult, RunDone
 from mpreg_lab.protocol.mpreg import raised
 from mpreg_lab.step_context import CurrentStep, cancel_with_step
@@ -62,7 +63,6 @@ from mpreg_lab.workflow.plan import (
 )
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepRecord, StepStatus
 from mpreg_lab.workflow.scheduling.fallbacks import LeftOutError, fallbacks_for, with_fallbacks
-from mpreg_lab.workflow.steps.log_records import deliver
 from mpreg_lab.workflow.steps.names import by_name
 from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, figure_mark
 

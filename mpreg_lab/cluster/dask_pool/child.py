@@ -28,6 +28,7 @@ from mpreg_lab.engine.calling.usage import measure_process
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings import pools
 from mpreg_lab.engine.settings.process_settings import Follower
+from mpreg_lab.engine.step_log import outlet
 from mpreg_lab.engine.subprocesses import capture_subprocesses
 from mpreg_lab.engine.tracking import refuse_relative_paths
 from mpreg_lab.errors import ClusterError, MpregError
@@ -68,6 +69,7 @@ def main() -> None:
     measure_process()
     pipe = Pipe(os.fdopen(incoming, "rb"), os.fdopen(outgoing, "wb"))
     session, inbox = ChildSession(pipe.send), runtime.SimpleQueue[tuple[Any, ...]]()
+    outlet.open(lambda mark: session.send(("logged", mark)))
 
     def listen() -> None:
         while message := pipe.receive():
@@ -197,6 +199,7 @@ class ChildSession(Session):
         sys.meta_path.insert(0, self._finder)
         with suppress(OSError):  # A crash then costs whole batches.
             self.executor.journal = _journal_in(noted)
+            outlet.note = self.executor.journal.logged
         return has_disk, self.executor.journal is not None
 
     def _order_source(self, number: int, source: Source | str | None) -> None:

@@ -21,6 +21,7 @@ from mpreg_lab.cluster.sending.functions import FunctionRegistry
 from mpreg_lab.cluster.sending.sent_functions import Registration
 from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import ClusterError, MpregError
+from mpreg_lab.log_records import deliver
 from mpreg_lab.node.execution.journal import Crash
 from mpreg_lab.node.functions import describe
 from mpreg_lab.protocol.messages import FunctionInfo, Member
@@ -305,6 +306,9 @@ class DaskLauncher(Launcher):
                 'worker without this warning, pass directory="worker"',
             )
 
+    def _on_logged(self, _: Connection, _address: str, mark: str) -> None:
+        deliver(mark)
+
     def _on_recalled(self, _: Connection, number: int) -> None:
         self.pool.recalled(number)
 
@@ -350,10 +354,12 @@ class DaskLauncher(Launcher):
         self, connection: Connection, address: str, code: int, why: str, journal: bytes, prepared_s: Any
     ) -> None:
         """Start another child on a worker. The worker still has its results."""
+        crash = Crash(zlib.decompress(journal))
+        deliver(crash.unsent_log_records())
         if (old := self.all_workers.get(address)) is None:
             return
         reason = f"the process of its steps {why or describe_end(code)}"
-        self.pool.child_ended(old, reason, Crash(zlib.decompress(journal)), dict(prepared_s))
+        self.pool.child_ended(old, reason, crash, dict(prepared_s))
         if not old.is_ready and old.restarts:
             self._give_up(old, reason)
             return

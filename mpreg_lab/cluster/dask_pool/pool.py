@@ -25,6 +25,7 @@ from msgspec.structs import force_setattr, replace
 from mpreg_lab import runtime
 from mpreg_lab.cluster.sending.sent_functions import Registration
 from mpreg_lab.engine.output import failure
+from mpreg_lab.engine.step_log import deliver_discarded
 from mpreg_lab.errors import (
     ClusterError,
     ConnectError,
@@ -577,6 +578,8 @@ class DaskPool:
         outcomes: Sequence[Outcome] = connection.wire.load(frame).outcomes
         if (task := self._submitted.get(number)) is not None:
             self._take(task, outcomes, futures)
+        else:
+            deliver_discarded(outcomes)
 
     def _take(self, task: Task, outcomes: Iterable[Outcome], futures: Mapping[StepName, Any]) -> None:
         if (worker := task.worker) is None:
@@ -588,6 +591,7 @@ class DaskPool:
                 self._forget(task, outcome.keys)
                 worker.ended += len(outcome.keys)
             elif outcome.key not in task.items and not (task.calls and outcome.key == task.calls[0].key):
+                deliver_discarded([outcome])
                 continue  # It was cancelled.
             elif isinstance(outcome, CallHandedBack):
                 self._forget(task, (outcome.key,))

@@ -1,8 +1,9 @@
 """How a node process follows the logging of its program.
 
-A node gets the levels, and sends records to the program's handlers with the output of their step. Only two kinds of
-handler are copied: a plain one for a file, whose lines must survive a crash, and a plain one for a standard stream,
-whose lines are part of `StepRecord.printed`. A record reaches either a handler or its copy, never both.
+A node gets the levels, and sends records to the program's handlers with the output of their step. Two kinds of
+handler do not wait for that. A plain one for a standard stream is copied, because its lines are part of
+`StepRecord.printed`. A `FileHandler` gets each record at once, because users follow its file during long steps: a plain
+one is copied, and the records for any other are posted. A record reaches either a handler or its copy, never both.
 """
 
 from __future__ import annotations
@@ -14,12 +15,17 @@ from collections.abc import Callable
 from typing import Any
 
 from mpreg_lab.engine.output import current_output
+from mpreg_lab.engine.step_log import outlet
+from mpreg_lab.log_records import Sender, address_of, identity_of, recipient
 from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.values.copies.step_warnings import issued
-from mpreg_lab.workflow.steps.log_records import Sender, address_of, identity_of, recipient
+
+from .unfinished_imports import is_importing
 
 _UNUSED_LEVEL = -7
 _STYLES = {logging.StrFormatStyle: "{", logging.StringTemplateStyle: "$"}
+_OF_NODES = ("mpreg_lab", "websockets", "asyncio")
+"""The loggers of a node itself."""
 _UNSET: list[Any] = [logging.NOTSET, True, None, None]
 
 _level_changes = 0
@@ -61,7 +67,10 @@ def read() -> dict[str, Any]:
 
 
 def _read_copy(handler: logging.Handler) -> tuple[Any, ...] | None:
-    """Return where a handler writes, its address, its level and its format. None: a copy would behave differently."""
+    """Return where a handler writes, its address, its level and its format.
+
+    The place is empty for a file that only the handler itself can write. None: its records wait for the output.
+    """
     target = None
     if type(handler) is logging.FileHandler:
         target = handler.baseFilename
@@ -69,7 +78,7 @@ def _read_copy(handler: logging.Handler) -> tuple[Any, ...] | None:
         target = _standard_name(handler.stream)
     formatter = handler.formatter or logging.Formatter()
     if target is None or handler.filters or type(formatter) is not logging.Formatter:
-        return None
+        return ("", address_of(handler), handler.level) if type(handler) is logging.FileHandler else None
     style = _STYLES.get(type(formatter._style), "%")
     return target, address_of(handler), handler.level, formatter._fmt, formatter.datefmt, style
 
@@ -87,6 +96,7 @@ def _standard_name(stream: object) -> str | None:
 def apply(before: dict[str, Any] | None, now: dict[str, Any]) -> None:
     """Apply the parts of a result of `read` that have changed. Others stay as steps have left them."""
     recipient.key = now["key"]
+    recipient.relay = _send
     logging.disable(now["disabled"])
     old = {} if before is None else before["loggers"]
     for name in old.keys() | now["loggers"].keys():
@@ -111,7 +121,7 @@ def _set_logger(
             handler.close()
         else:
             kept.append(handler)
-    made = [_copy(*each) for each in copies or () if each is not None]
+    made = [_copy(name, *each) for each in copies or () if each is not None]
     if len(made) < (count or 0):
         made.append(_Forwarder(name))
     logger.handlers = [*kept, *made]
@@ -119,23 +129,44 @@ def _set_logger(
 
 
 class _Forwarder(logging.Handler):
-    """Stands for the handlers of one logger of the program."""
+    """Stands for the handlers of one logger of the program.
 
-    def __init__(self, name: str) -> None:
+    Args:
+        only: The address of one handler, which gets the records at once. Empty: all that have no counterpart here.
+    """
+
+    def __init__(self, name: str, only: str = "") -> None:
         super().__init__()
         self._logger = logging.getLogger(name)
-        self._sender = Sender(name)
+        self._only = only
+        self._sender = Sender(name, only)
 
     def emit(self, record: logging.LogRecord) -> None:
         others = [each for each in self._logger.handlers if each is not self]
         try:
-            if (printed := current_output()) is not None:
+            if self._only and outlet.is_open:
+                outlet.post(self._sender.mark(record, ()))
+            elif outlet.is_open and (current_output() is not None or not _is_about_node(record)):
                 served = [address_of(each) if hasattr(each, "mpreg_original") else identity_of(each) for each in others]
-                printed.log(self._sender.mark(record, served))
-            elif not others:  # Outside of steps, it belongs in the log of the node.
+                _send(self._sender.mark(record, served))
+            elif not others or self._only:  # It belongs in the log of the node.
                 sys.stderr.write(f"{self.format(record)}\n")
         except Exception:  # noqa: BLE001  # Formatting runs code of the user, and logging must not raise.
             self.handleError(record)
+
+
+def _is_about_node(record: logging.LogRecord) -> bool:
+    """Whether a record outside of steps comes from the node itself, or from an import that the program has made too."""
+    return record.name.partition(".")[0] in _OF_NODES or is_importing()
+
+
+def _send(mark: str) -> None:
+    """Add a record to the output of its step. A thread that a step has started has no output."""
+    printed = current_output()
+    if printed is None:
+        outlet.post(mark)
+    else:
+        printed.log(mark)
 
 
 class _Stream:
@@ -148,14 +179,18 @@ class _Stream:
         return getattr(getattr(sys, self._name), name)
 
 
-def _copy(target: str, address: str, level: int, text: str | None, dates: str | None, style: Any) -> logging.Handler:
+def _copy(logger: str, target: str, address: str, level: int, *layout: Any) -> logging.Handler:
     handler: logging.Handler
-    if target in ("stdout", "stderr"):
+    if not target:
+        handler = _Forwarder(logger, address)
+    elif target in ("stdout", "stderr"):
         handler = logging.StreamHandler(_Stream(target))
     else:
         handler = logging.FileHandler(target, encoding="utf-8", delay=True)
     handler.setLevel(level)
-    handler.setFormatter(logging.Formatter(text, dates, style, validate=False))
+    if layout:
+        text, dates, style = layout
+        handler.setFormatter(logging.Formatter(text, dates, style, validate=False))
     vars(handler)["mpreg_original"] = address
     return handler
 

@@ -13,7 +13,6 @@ import sys
 import warnings
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable
-from types import FrameType
 from typing import Any
 
 from mpreg_lab.engine.displays import display
@@ -30,6 +29,7 @@ from mpreg_lab.workflow.steps.text import DISPLAY_KEY
 
 from . import log_settings, unfinished_imports
 from .assignments import assignments
+from .unfinished_imports import is_importing as is_importing
 
 _NO_FORMAT = "node processes cannot use display.float_format of pandas"
 
@@ -222,11 +222,3 @@ def _add_behind_program(add: Callable[..., None]) -> Callable[..., None]:
 
 
 _filters_of_imports = Patches({"warnings": lambda module: [Patch(module, "_add_filter", _add_behind_program)]})
-
-
-def is_importing() -> bool:
-    """Whether the current thread executes a module that is being imported."""
-    frame: FrameType | None = sys._getframe()
-    while frame is not None and frame.f_code.co_filename != "<frozen importlib._bootstrap>":
-        frame = frame.f_back
-    return frame is not None

@@ -141,3 +141,11 @@ def _being_executed(frame: FrameType | None) -> Iterator[ModuleType]:
             if isinstance(module, ModuleType) and vars(module) is variables and module.__name__ not in _PROGRAMS:
                 yield module
         frame = frame.f_back
+
+
+def is_importing() -> bool:
+    """Whether the current thread executes a module that is being imported."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and frame.f_code.co_filename != "<frozen importlib._bootstrap>":
+        frame = frame.f_back
+    return frame is not None

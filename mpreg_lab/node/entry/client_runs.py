@@ -13,6 +13,7 @@ from weakref import WeakValueDictionary
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.memory import Memory
+from mpreg_lab.engine.step_log import deliver_discarded
 from mpreg_lab.errors import (
     ClusterError,
     MpregError,
@@ -215,6 +216,8 @@ class ClientRuns:
                 self._outcomes.setdefault(run, []).append((node, outcomes))
             elif run in self._single:
                 self._single.take_outcomes(run, node, outcomes)
+            else:
+                self._lock.send(partial(deliver_discarded, outcomes))
 
     def _process_outcomes(self) -> None:
         reported, self._outcomes = self._outcomes, {}

@@ -15,6 +15,7 @@ from mpreg_lab.engine.calling.foreign_clients import remedy_in
 from mpreg_lab.engine.calling.stacks import TimeoutStacks, stack_text
 from mpreg_lab.engine.driver import Driver
 from mpreg_lab.engine.memory import Memory
+from mpreg_lab.engine.step_log import deliver_discarded
 from mpreg_lab.errors import MpregError, NodeLostError, RunTimeoutError
 from mpreg_lab.node.background import Background
 from mpreg_lab.node.cache.step_history import StepHistory
@@ -25,6 +26,7 @@ from mpreg_lab.node.state_lock import StateLock
 from mpreg_lab.protocol.messages import (
     BatchHandedBack,
     BatchReturned,
+    CallFailed,
     CallReturned,
     Calls,
     LocalRun,
@@ -435,6 +437,7 @@ class EntryRun:
                 elif not 0 <= outcome.key < keys:
                     continue
                 elif isinstance(outcome, CallReturned):
+                    self._keep_records(outcome)
                     returned = self._calls.returned(node, outcome, now_s)
                     if outcome.value is None and self._results.is_wanted(outcome.key) and outcome.key not in self._lazy:
                         self._lock.send(partial(self._start_copy, returned, returned.value))
@@ -444,7 +447,14 @@ class EntryRun:
                     events.append(event)
                     if type(event) is Raised:
                         self._warn_of_failure(event)
+                    if type(outcome) is CallFailed:
+                        self._keep_records(outcome)
         return events
+
+    def _keep_records(self, outcome: CallReturned | CallFailed) -> None:
+        """Pass on the log records of an outcome that the scheduler will ignore, for example after a timeout."""
+        if outcome.printed and not self._scheduler.attempts.is_current(outcome.key, outcome.attempt):
+            self._lock.send(partial(deliver_discarded, [outcome]))
 
     def is_of(self, submit: Submit) -> bool:
         """Whether the run was started by an equal message, so that this one is a duplicate."""

@@ -225,6 +225,7 @@ class Executor:
         # job would never finish.
         if (running := job.current) is not None and running[0].key in job.dropped:
             self._lock.send(partial(cancel_started, job.run, running[0].step, running[0].attempt))
+            self._lock.send(job.printed.cancel)
             if job.task is not None:
                 self._lock.send(job.task.cancel)
             else:

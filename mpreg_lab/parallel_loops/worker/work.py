@@ -85,11 +85,13 @@ class Hints(NamedTuple):
         is_last: Whether the loop ends with it, so that the notebook needs all temporaries of its last iteration.
         earlier_names: The inputs that release 0.6.0 named differently, each with that name.
         seed_of_cell: The number after `--seed`, which 0.6.0 gave to each loop of the cell.
+        has_timeout: Whether a batch can be cancelled although the notebook needs it.
     """
 
     is_last: bool = False
     earlier_names: tuple[tuple[str, str], ...] = ()
     seed_of_cell: int | None = None
+    has_timeout: bool = False
 
 
 @dataclass(frozen=True)
@@ -212,7 +214,7 @@ class _Running:
         recorder = self._recorder
         error = None
         with (
-            self._recording(ledger),
+            self._recording(ledger, batch.mpreg_hints),
             ledger.watching(),
             under_imported_names(self._own_namespaces()),
         ):
@@ -323,7 +325,7 @@ class _Running:
         return None
 
     @contextmanager
-    def _recording(self, ledger: GuardingLedger) -> Iterator[None]:
+    def _recording(self, ledger: GuardingLedger, hints: Hints) -> Iterator[None]:
         printed = current_output()
         with ExitStack() as stack:
             stack.enter_context(self._seeds.watching())
@@ -334,6 +336,7 @@ class _Running:
                 stack.enter_context(redirect_stdout(self._recorder.stdout))
                 stack.enter_context(redirect_stderr(self._recorder.stderr))
                 printed.recorder = self._recorder
+                printed.step_log.is_ahead = not hints.has_timeout
                 stack.callback(setattr, printed, "recorder", None)
             yield
 

@@ -52,7 +52,7 @@ from mpreg_lab.workflow.record import (
     StepStatus,
     StepTable,
 )
-from mpreg_lab.workflow.steps.log_records import records_in
+from mpreg_lab.workflow.steps.notices import records_in
 from mpreg_lab.workflow.steps.step_options import RAISE
 
 from .attempts import Attempts

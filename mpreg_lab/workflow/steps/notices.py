@@ -15,6 +15,9 @@ import msgspec
 
 NOTICE_MARK = "\x1b_4"
 FINDINGS_MARK = f"{NOTICE_MARK}="
+LOG_MARK = f"{NOTICE_MARK}/"
+LOGGED = re.compile(f"({LOG_MARK}[A-Za-z0-9+/=]+\x1b\\\\)")
+"""Splits an output into texts and the marks of log records: see `log_records.py`."""
 DATA = re.compile(f"{NOTICE_MARK}[A-Za-z0-9+/=]*\x1b\\\\")
 """The part of a notice that users do not see."""
 _LINE = re.compile(f"(?:\x1b_2\x1b\\\\)?{NOTICE_MARK}(?![=/])([A-Za-z0-9+/=]*)\x1b\\\\.*\n")
@@ -38,7 +41,6 @@ class NoticeKind(StrEnum):
     SHARED_GENERATORS = "shared generators"
     IMPORTED_MODULES = "imported modules"
     COSTLY_COPIES = "costly copies"
-    LOST_RECORDS = "lost records"
     FINDINGS = "findings"
     """It has no sentence, and is none of the notices of its step: see `findings.py`."""
     WARNING = "warning"
@@ -119,3 +121,8 @@ def _decoded(data: str) -> Notice | None:
         return msgspec.json.decode(base64.b64decode(data), type=Notice)
     except (ValueError, msgspec.MsgspecError):  # A function can print anything.
         return None
+
+
+def records_in(printed: str) -> str:
+    """Return only the marks of the log records in an output."""
+    return "".join(LOGGED.findall(printed)) if LOG_MARK in printed else ""

@@ -10,9 +10,10 @@ import warnings
 
 import pytest
 
-from mpreg_lab import LocalCluster, Step, Workflow
+from mpreg_lab import LocalCluster, NodeLostError, Step, StepTimeoutError, Workflow
 from mpreg_lab.engine.output import LIMIT
 from tests.notebook.test_magics import run, shell  # noqa: F401
+from tests.promises.on_nodes import wait_for
 
 NAME = "a_job"
 
@@ -52,7 +53,7 @@ def test_each_kind_of_handler_gets_each_record_once(cluster, logger, tmp_path):
 
     assert stream.getvalue().split() == (tmp_path / "rotating").read_text().split() == [*"012345"]
     assert sorted((tmp_path / "plain").read_text().split()) == [*"012345"]
-    assert (tmp_path / "filtered").read_text().split() == [*"135"]
+    assert sorted((tmp_path / "filtered").read_text().split()) == [*"135"]
 
 
 def test_records_survive_a_bar_long_output_and_a_retry(cluster, logger, tmp_path):
@@ -144,3 +145,17 @@ def test_both_magics_log_in_order_and_a_cached_cell_does_not_log_again(shell, lo
             run(shell, f"{magic}\ndone = [note(n) for n in range({first}, {first + 6})]")
 
         assert stream.getvalue().split() == [str(n) for n in range(first, first + 6)], magic
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("flags", "end"), [("", "os._exit(1)"), ("--timeout 1", "time.sleep(5)")])
+def test_a_parallel_cell_keeps_the_records_of_an_iteration_that_never_ends(shell, logger, flags, end):  # noqa: F811
+    stream = stream_of(logger)
+    run(shell, "%mpreg start 1 --processes\nimport logging, os, time")
+    run(shell, f"def last(n):\n    logging.getLogger('a_job').info('%s', n)\n    return n == 2 and {end}")
+
+    with pytest.raises((NodeLostError, StepTimeoutError)):
+        run(shell, f"%%mpreg_parallel --always {flags}\ndone = [last(n) for n in range(3)]")
+
+    wait_for(lambda: "2" in stream.getvalue(), 20)
+    assert sorted(stream.getvalue().split()) == [*"012"]

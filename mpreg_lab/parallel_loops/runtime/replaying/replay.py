@@ -18,11 +18,11 @@ from types import FunctionType
 from typing import Any
 
 from mpreg_lab.engine.settings.earlier_cells import note_seeds
+from mpreg_lab.log_records import deliver
 from mpreg_lab.parallel_loops.runtime.reading.prefetch import Iteration, RanAhead
 from mpreg_lab.parallel_loops.worker.places import is_constant, set_state
 from mpreg_lab.parallel_loops.worker.trace import Event, Trace
 from mpreg_lab.workflow.steps.blocks import set_generators
-from mpreg_lab.workflow.steps.log_records import deliver
 
 _WARNING = re.compile(r".+:\d+: \w*Warning: ")
 _VALUE, _ERROR, _NEEDED, _OTHERS = map(int, (Event.VALUE, Event.ERROR, Event.NEEDED, Event.OTHERS))

@@ -176,7 +176,8 @@ class Dispatcher:
         if size <= 0:
             return None
         inputs: list[Any] = [reader.unsent.popleft().sent for _ in range(size)]
-        hints = Hints(not reader.unsent, self._prepared.earlier_names, self._prepared.options.seed)
+        options = self._prepared.options
+        hints = Hints(not reader.unsent, self._prepared.earlier_names, options.seed, options.timeout is not None)
         return Batch(inputs, self._is_cached, hints)
 
     def _submit(self, batches: list[Batch]) -> None:

@@ -1,7 +1,8 @@
 """Log records in the output of a step, on their way from a node process to the handlers of the program.
 
 A record is a mark without visible text, so it has its place among the prints. Each reaches its handlers at most once:
-output that is shown again, or that comes from the cache or from a saved run, logs nothing.
+output that is shown again, or that comes from the cache or from a saved run, logs nothing. Neither does output whose
+records the node has also sent directly: see `engine/step_log.py`.
 """
 
 from __future__ import annotations
@@ -11,16 +12,12 @@ import itertools
 import json
 import logging
 import os
-import re
 from base64 import b64decode, b64encode
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from .notices import NOTICE_MARK
-
-LOG_MARK = f"{NOTICE_MARK}/"
-LOGGED = re.compile(f"({LOG_MARK}[A-Za-z0-9+/=]+\x1b\\\\)")
-"""Splits an output into texts and marks."""
+from mpreg_lab import runtime
+from mpreg_lab.workflow.steps.notices import LOG_MARK, LOGGED
 
 
 class _Recipient:
@@ -29,21 +26,29 @@ class _Recipient:
     Attributes:
         key: Only its nodes know it, so records of other programs and text that a step prints are ignored.
         handled: The numbers of the records that it has received, by their senders.
+        relay: On a node, it receives the marks of inner loops, which belong to the outer step.
     """
 
     def __init__(self) -> None:
         self.key = os.urandom(8).hex()
-        self.handled: dict[str, dict[int, object]] = {}
+        self.handled: dict[str, set[int]] = {}
+        self.relay: Callable[[str], object] | None = None
+        self.lock = runtime.RLock()
 
 
 recipient = _Recipient()
 
 
 class Sender:
-    """Turns records into marks for the handlers of one logger of the program."""
+    """Turns records into marks for the handlers of one logger of the program.
 
-    def __init__(self, logger: str) -> None:
+    Args:
+        only: The address of the one handler that receives them. Empty: all that are not served on the node.
+    """
+
+    def __init__(self, logger: str, only: str) -> None:
         self._logger = logger
+        self._only = only
         self._name = os.urandom(8).hex()
         self._numbers = itertools.count()
 
@@ -56,7 +61,7 @@ class Sender:
         fields = {**vars(record), "msg": record.getMessage(), "args": None, "exc_info": None}
         if record.exc_info and not record.exc_text:
             fields["exc_text"] = logging.Formatter().formatException(record.exc_info)
-        header = [recipient.key, self._name, next(self._numbers), self._logger, served]
+        header = [recipient.key, self._name, next(self._numbers), self._logger, self._only, served]
         try:
             text = json.dumps([*header, fields], default=str)
         except (TypeError, ValueError):  # A value of `extra` has keys that JSON lacks, or contains itself.
@@ -83,30 +88,33 @@ def address_of(handler: logging.Handler) -> str:
     return str(getattr(handler, "mpreg_original", id(handler)))
 
 
-def records_in(printed: str) -> str:
-    """Return only the marks of the records in an output."""
-    return "".join(LOGGED.findall(printed)) if LOG_MARK in printed else ""
-
-
 def deliver(printed: str) -> None:
     """Pass the records in an output to their handlers, unless that has happened. Thread-safe."""
     for mark in LOGGED.findall(printed) if LOG_MARK in printed else ():
         try:
-            key, sender, number, logger, served, fields = json.loads(b64decode(mark[len(LOG_MARK) : -2]))
+            key, sender, number, logger, only, served, fields = json.loads(b64decode(mark[len(LOG_MARK) : -2]))
         except (ValueError, TypeError):  # A function can print anything.
             continue
-        claim = object()
-        if key == recipient.key and recipient.handled.setdefault(sender, {}).setdefault(number, claim) is claim:
-            _handle(logging.getLogger(logger), served, fields)
+        if key != recipient.key:
+            continue
+        with recipient.lock:  # The records of a step stay in order, also if two threads have them.
+            handled = recipient.handled.setdefault(sender, set())
+            if number in handled:
+                continue
+            handled.add(number)
+            if recipient.relay is None:
+                _handle(logging.getLogger(logger), only, served, fields)
+            else:
+                recipient.relay(mark)
 
 
-def _handle(logger: logging.Logger, served: list[str], fields: dict[str, Any]) -> None:
+def _handle(logger: logging.Logger, only: str, served: list[str], fields: dict[str, Any]) -> None:
     record = logging.makeLogRecord(fields)
     origin = logging.root if record.name == "root" else logging.root.manager.loggerDict.get(record.name)
     if isinstance(origin, logging.Logger) and (origin.disabled or not origin.filter(record)):
         return
     for handler in tuple(logger.handlers):
-        if address_of(handler) in served:
+        if address_of(handler) in served or only not in ("", address_of(handler)):
             continue
         if (identity := identity_of(handler)) and identity in served:
             served.remove(identity)  # A second handler of this kind is one that the program has added.
