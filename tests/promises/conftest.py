@@ -12,12 +12,16 @@ NODES = {"a": [], "b": []}
 
 
 def pytest_collection_modifyitems(items):
-    """Sort the cells by their kind of cluster, so that each is started once."""
+    """Sort the cells by their kind of cluster, so that each file starts each kind once."""
     folder = Path(__file__).parent
     places = [i for i, item in enumerate(items) if item.path.parent == folder and "cell" in item.fixturenames]
-    cells = sorted((items[i] for i in places), key=lambda item: CLUSTERS.index(item.callspec.params["cell"].cluster))
+    cells = sorted((items[i] for i in places), key=_file_and_cluster)
     for place, item in zip(places, cells, strict=True):
         items[place] = item
+
+
+def _file_and_cluster(item):
+    return item.path, CLUSTERS.index(item.callspec.params["cell"].cluster)
 
 
 @pytest.fixture(scope="module")

@@ -6,6 +6,7 @@ import pandas as pd
 from joblib import Parallel, delayed
 
 import mpreg_lab
+from tests.promises.shells import run_cell
 
 
 def through_parallel_map(cluster, function, items, options):
@@ -57,6 +58,21 @@ def through_joblib(cluster, function, items, options):
     return parallel(delayed(function)(item) for item in items)
 
 
+def through_workflow_cell(cluster, function, items, options):
+    assert mpreg_lab.find_cluster() is cluster
+    cell = f"%%mpreg_workflow --assign\nresults = [function(item) {_in_notation(options)} for item in items]"
+    return run_cell(cell, items=items, function=function)["results"]
+
+
+def through_parallel_cell(cluster, function, items, options):
+    assert mpreg_lab.find_cluster() is cluster
+    flags = [f"--{option}" if setting is True else f"--{option} {setting}" for option, setting in options.items()]
+    cell = f"%%mpreg_parallel --always {' '.join(flags)}\nresults = [function(item) for item in items]"
+    return run_cell(cell, items=items, function=function)["results"]
+
+
+MAGICS = {"workflow_cell": through_workflow_cell, "parallel_cell": through_parallel_cell}
+"""They need the shell of `shells.py`."""
 ENTRANCES = {
     "parallel_map": through_parallel_map,
     "map": through_map,
@@ -66,6 +82,7 @@ ENTRANCES = {
     "values": through_values,
     "rows": through_rows,
     "groups": through_groups,
+    **MAGICS,
 }
 
 

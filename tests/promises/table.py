@@ -4,14 +4,17 @@ import inspect
 import itertools
 import textwrap
 import warnings
+from contextlib import nullcontext
+from functools import cached_property
 from types import FunctionType
 from typing import NamedTuple
 
 import pytest
 
-from tests.promises.entrances import ENTRANCES
+from tests.promises.entrances import ENTRANCES, MAGICS
 from tests.promises.failing import FAILING
 from tests.promises.on_nodes import PATIENCE_S, Starts
+from tests.promises.shells import never_in_order, new_shell, run_cell
 from tests.promises.ways import WAYS, forced
 
 FORMS = {
@@ -27,6 +30,9 @@ FORMS = {
 }
 """Code for `Loop.define`, because nodes treat the code of a notebook differently from that of a module."""
 CLUSTERS = ("processes", "threads", "dask", "websockets")
+IN_PROCESSES = ("processes", "dask")
+NO_OPTIONS = {"joblib": "It takes no options."}
+FEW_OPTIONS = NO_OPTIONS | {"parallel_cell": "Its flags are only --cache, --retries, --timeout, --rate and --seed."}
 COLUMNS = (ENTRANCES, FORMS, CLUSTERS, WAYS)
 PROMISES = {}
 """The cells of each promise, by its name."""
@@ -67,17 +73,18 @@ class Loop:
     Attributes:
         number: Differs from cell to cell. Nodes remember names and results, and cells must not depend on each other.
         notebook: The global variables of the functions.
-        starts: For functions that count their calls.
         patience_s: How long to wait for what a broken promise never brings about.
+        may_stay: Whether a parallel cell may keep the promise by running its loop in order.
     """
 
-    def __init__(self, cell, cluster, folder, capture, *, is_listed):
+    def __init__(self, cell, cluster, folder, capture, shell, *, is_listed):
         self.cell = cell
         self._cluster = cluster
         self.folder = folder
         self.number = next(_numbers)
-        self.notebook = {"__name__": "__main__"}
-        self.starts = Starts(folder / "starts")
+        self._shell = shell
+        self.notebook = {"__name__": "__main__"} if shell is None else shell.user_ns
+        self.may_stay = False
         self.patience_s = 0.3 if is_listed else PATIENCE_S
         self.warnings = []
         self._capture = capture
@@ -86,12 +93,26 @@ class Loop:
     def __call__(self, function, items, **options):
         """Return what stands for `[function(item) for item in items]`."""
         function = self._form(self._in_notebook(function))
-        return ENTRANCES[self.cell.entrance](self._cluster, function, list(items), options)
+        entrance = ENTRANCES[self.cell.entrance]
+        if self.cell.entrance != "parallel_cell":
+            return entrance(self._cluster, function, list(items), options)
+        if "starts" in vars(self):  # The check for changes would find that the items share its file.
+            options["independent"] = True
+        with nullcontext() if self.may_stay else never_in_order():
+            return entrance(self._cluster, function, list(items), options)
+
+    @cached_property
+    def starts(self):
+        """For functions that count their calls."""
+        return Starts(self.folder / "starts")
 
     def define(self, source, name="work"):
         """Run the code as a cell of the notebook, and return one of its functions. `CELL` stands for `number`."""
         source = textwrap.dedent(source).replace("CELL", str(self.number))
-        exec(compile(source, f"<cell {self.number}>", "exec"), self.notebook)
+        if self._shell is None:
+            exec(compile(source, f"<cell {self.number}>", "exec"), self.notebook)
+        else:
+            run_cell(source)
         return self.notebook[name]
 
     def end_earlier_calls(self):
@@ -115,15 +136,20 @@ class Loop:
         return FunctionType(code, self.notebook, closure=function.__closure__)
 
 
-def promise(*, without=(), clusters=CLUSTERS, slow=False):
+def promise(*, without=None, clusters=CLUSTERS, slow=False, in_shell=False, may_stay=False):
     """Turn a function of a `Loop` into a test for each cell.
 
     Args:
-        without: The entrances for which the manual does not make this promise. Not those that break it.
+        without: The entrances for which released behaviour forbids this promise, each with that behaviour.
+            Not those that break it.
         clusters: The kinds of cluster for which the manual makes it.
         slow: Whether each cell waits for seconds or restarts a node. Otherwise, one cell for each entrance
             is fast: that on processes, which loops use by default.
+        in_shell: Whether all entrances are used in an IPython shell. The magics always are.
+        may_stay: See `Loop`.
     """
+    without = without or {}
+    assert all(ENTRANCES.get(entrance) and behaviour for entrance, behaviour in without.items())
 
     def decorate(check):
         name = check.__name__.removeprefix("test_")
@@ -134,8 +160,16 @@ def promise(*, without=(), clusters=CLUSTERS, slow=False):
         @pytest.mark.parametrize("cell", parameters)
         def test(cell, cluster_of_kind, tmp_path, capsys):
             is_listed = any(covers(where, cell) for where in FAILING.get(name, ()))
-            loop = Loop(cell, cluster_of_kind(cell.cluster), tmp_path, capsys, is_listed=is_listed)
-            with forced(cell.way), warnings.catch_warnings(record=True) as loop.warnings:
+            cluster = cluster_of_kind(cell.cluster)
+            with (
+                new_shell() if in_shell or cell.entrance in MAGICS else nullcontext() as shell,
+                forced(cell.way),
+                warnings.catch_warnings(record=True) as caught,
+            ):
+                loop = Loop(cell, cluster, tmp_path, capsys, shell, is_listed=is_listed)
+                loop.warnings = caught
+                loop.may_stay = may_stay
+                capsys.readouterr()
                 warnings.simplefilter("always")
                 if is_listed:
                     _expect_failure(check, loop)

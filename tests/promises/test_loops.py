@@ -24,10 +24,10 @@ import pytest
 import mpreg_lab
 from mpreg_lab import NodeLostError, StepTimeoutError, current_step
 from tests.limited_service import LimitedService
-from tests.promises.entrances import ENTRANCES
+from tests.promises.entrances import ENTRANCES, MAGICS
 from tests.promises.failing import FAILING
 from tests.promises.on_nodes import value, wait_for
-from tests.promises.table import CLUSTERS, FORMS, PROMISES, covers, promise
+from tests.promises.table import CLUSTERS, FEW_OPTIONS, FORMS, IN_PROCESSES, NO_OPTIONS, PROMISES, covers, promise
 from tests.promises.ways import WAYS
 
 ITEMS = range(70_100, 70_164)
@@ -36,8 +36,7 @@ BAD = ITEMS[40]
 FEW = ITEMS[34:46]
 ONCE = Counter(ITEMS)
 
-NO_OPTIONS = ("joblib",)
-IN_PROCESSES = ("processes", "dask")
+SETTINGS_STAY = {"parallel_cell": "A setting that an iteration makes stays, as in Python."}
 PACKAGE = str(Path(mpreg_lab.__file__).parent)
 
 
@@ -60,8 +59,7 @@ def test_results_are_in_order_and_each_item_runs_once_on_a_node(loop):
     assert loop.shown() == ""
 
 
-# A workflow without steps is refused.
-@promise(without=("fan_out",))
+@promise(without={"fan_out": "A workflow without steps is refused."})
 def test_no_item_and_one_item_are_loops_too(loop):
     def work(item):
         return -value(item)
@@ -86,7 +84,7 @@ def test_a_loop_has_the_latest_variables_and_helpers(loop):
     assert loop(work, [1, 2]) == [4, 5]
 
 
-@promise()
+@promise(without={"parallel_cell": "Brief iterations travel together as one call, which is not split."})
 def test_a_slow_item_does_not_hold_up_the_next_while_a_node_is_idle(loop):
     starts = loop.starts
     patience_s = loop.patience_s
@@ -102,7 +100,7 @@ def test_a_slow_item_does_not_hold_up_the_next_while_a_node_is_idle(loop):
 # --- copies ---
 
 
-@promise()
+@promise(without=dict.fromkeys(MAGICS, "A cell changes the original, as Python does."))
 def test_an_item_changes_a_copy_of_its_argument(loop):
     def work(item):
         value(item).append(0)
@@ -114,7 +112,11 @@ def test_an_item_changes_a_copy_of_its_argument(loop):
     assert shared == [0]
 
 
-@promise(without=("submit", "fan_out", "joblib"), clusters=("processes",))
+@promise(
+    without=dict.fromkeys(("submit", "fan_out", "joblib", "workflow_cell"), "Each batch can get a new copy.")
+    | {"parallel_cell": "A loop that changes a variable runs in order."},
+    clusters=("processes",),
+)
 def test_a_global_model_is_loaded_once_for_a_thread_although_it_changes(loop):
     work = loop.define("""
         import threading, types
@@ -137,14 +139,14 @@ FILLS_A_LIST = """
 """
 
 
-@promise()
+@promise(may_stay=True)
 def test_a_change_of_a_global_variable_arrives_or_is_named(loop):
     loop(loop.define(FILLS_A_LIST), ITEMS)
 
     assert len(loop.notebook[f"collected_{loop.number}"]) == len(ITEMS) or "collected" in loop.shown()
 
 
-@promise()
+@promise(may_stay=True)
 def test_a_change_that_only_one_late_item_makes_arrives_or_is_named(loop):
     loop.notebook.update(value=value, BAD=BAD)
 
@@ -153,7 +155,7 @@ def test_a_change_that_only_one_late_item_makes_arrives_or_is_named(loop):
     assert loop.notebook["odd_ones"] == [1] or "'odd_ones'" in loop.shown()
 
 
-@promise(clusters=IN_PROCESSES)
+@promise(without={"parallel_cell": "The change arrives, so there is no notice."}, clusters=IN_PROCESSES)
 def test_a_notice_appears_once_in_each_loop_and_not_at_a_line_of_the_package(loop):
     work = loop.define(FILLS_A_LIST)
     for _ in range(2):
@@ -164,8 +166,11 @@ def test_a_notice_appears_once_in_each_loop_and_not_at_a_line_of_the_package(loo
 
 
 def check_draws(loop, source):
-    loop.notebook.update(starts=loop.starts, wait_for=wait_for)
     loop.define(source, "draw")
+    if loop.cell.entrance == "parallel_cell":  # It runs in order, so its items cannot wait for each other.
+        assert len(set(loop(loop.define("def work(item): return draw()"), FEW))) == len(FEW)
+        return
+    loop.notebook.update(starts=loop.starts, wait_for=wait_for)
     # The first item waits for another, so that both nodes draw. On one node, the draws would differ by chance.
     work = loop.define("""
         def work(item):
@@ -179,7 +184,7 @@ def check_draws(loop, source):
         assert len(set(draws)) == len(items) or "random" in loop.shown()
 
 
-@promise()
+@promise(may_stay=True)
 def test_repeated_draws_from_a_global_generator_are_named(loop):
     source = """
         import random
@@ -189,7 +194,7 @@ def test_repeated_draws_from_a_global_generator_are_named(loop):
     check_draws(loop, source)
 
 
-@promise()
+@promise(may_stay=True)
 def test_repeated_draws_from_a_generator_inside_an_object_are_named(loop):
     source = """
         import random
@@ -230,7 +235,7 @@ def test_items_have_the_settings_of_the_caller(loop):
     assert set(loop(work, FEW)) == {"28 warn 6"}
 
 
-@promise()
+@promise(without=SETTINGS_STAY)
 def test_the_context_that_an_item_changes_reaches_neither_others_nor_the_caller(loop):
     def work(item):
         found = f"{decimal.getcontext().prec} {np.geterr()['divide']}"
@@ -242,7 +247,7 @@ def test_the_context_that_an_item_changes_reaches_neither_others_nor_the_caller(
     assert (decimal.getcontext().prec, np.geterr()["divide"]) == (28, "warn")
 
 
-@promise(clusters=IN_PROCESSES)
+@promise(without=SETTINGS_STAY, clusters=IN_PROCESSES)
 def test_an_option_of_pandas_that_an_item_sets_reaches_no_other(loop):
     def work(item):
         found = pd.get_option("display.precision")
@@ -254,7 +259,7 @@ def test_an_option_of_pandas_that_an_item_sets_reaches_no_other(loop):
         assert set(loop(work, ITEMS)) == {6}
 
 
-@promise(clusters=IN_PROCESSES)
+@promise(without=SETTINGS_STAY, clusters=IN_PROCESSES)
 def test_the_environment_that_an_item_changes_reaches_no_other(loop):
     def work(item):
         found = os.environ.get("SET_BY_AN_ITEM", "unset")
@@ -292,7 +297,7 @@ def test_the_warning_of_an_item_is_shown(loop):
     assert loop.shown().count("UserWarning: an odd item") == 1
 
 
-@promise()
+@promise(may_stay=True)
 def test_figures_arrive_or_a_message_says_where_they_went(loop):
     def work(item):
         plt.switch_backend("agg")
@@ -323,8 +328,7 @@ class Terminal(io.StringIO):
         return super().write(text)
 
 
-# Workflows and joblib have a live view in a notebook, and no bar.
-@promise(without=("fan_out", "joblib"), slow=True)
+@promise(without=dict.fromkeys(("fan_out", "joblib", *MAGICS), "It has its own view in a notebook."), slow=True)
 def test_progress_counts_items(loop):
     shown = loop.folder / "shown"
 
@@ -375,8 +379,7 @@ def test_an_error_shows_the_item(loop):
     assert str(BAD) in message_of(failure(loop))
 
 
-# A fan-out has the name that the cell gives it.
-@promise(without=("fan_out",))
+@promise(without=dict.fromkeys(("fan_out", *MAGICS), "An error names the line or the variable of the cell."))
 def test_an_error_names_the_function(loop):
     name = {"lambda": "lambda", "method": "process"}.get(loop.cell.form, "invert")
 
@@ -386,8 +389,14 @@ def test_an_error_names_the_function(loop):
 @promise()
 def test_a_traceback_has_no_frames_of_the_package_or_of_pandas(loop):
     libraries = (PACKAGE, str(Path(pd.__file__).parent))
+    error = failure(loop)
 
-    assert [file for file in files_in(failure(loop)) if file.startswith(libraries)] == []
+    if loop.cell.entrance in MAGICS:  # The shell has shown it, without hidden frames.
+        shown = loop.shown()
+        assert "return 1 // int(" in shown
+        assert not re.search(r"(mpreg_lab|pandas)[\\/]", shown), shown
+    else:
+        assert [file for file in files_in(error) if file.startswith(libraries)] == []
 
 
 @promise()
@@ -398,7 +407,7 @@ def test_the_debugger_has_the_item_or_the_error_says_how_to_get_it(loop):
     assert "item" in frame.f_locals or "debug" in message_of(error)
 
 
-@promise(without=("fan_out", *NO_OPTIONS))
+@promise(without=NO_OPTIONS | dict.fromkeys(("fan_out", *MAGICS), "Its options are text, not keywords."))
 def test_a_wrong_option_is_named_without_frames_of_the_package(loop):
     with pytest.raises(TypeError, match="retrys") as raised:
         loop(lambda item: 0, FEW, retrys=1)
@@ -429,7 +438,9 @@ def test_only_the_failed_item_is_retried(loop):
             raise KeyError("once")
         return value(item)
 
-    assert loop(work, ITEMS, retries=3, retry_on=LookupError) == list(ITEMS)
+    only = {} if loop.cell.entrance in FEW_OPTIONS else {"retry_on": LookupError}
+
+    assert loop(work, ITEMS, retries=3, **only) == list(ITEMS)
     assert starts.counts() == ONCE + Counter([BAD])
 
 
@@ -438,26 +449,26 @@ def test_retries_end_at_their_number_and_leave_out_other_exceptions(loop):
     with pytest.raises(KeyError, match="bad"):
         loop(failing_at_bad(loop), FEW, retries=2)
     assert loop.starts.counts()[BAD] == 3
+    if loop.cell.entrance in FEW_OPTIONS:
+        return
 
     with pytest.raises(KeyError, match="bad"):
         loop(failing_at_bad(loop), FEW, retries=2, retry_on=OSError)
     assert loop.starts.counts()[BAD] == 3 + 1
 
 
-@promise(without=NO_OPTIONS)
+@promise(without=FEW_OPTIONS)
 def test_on_error_replaces_the_result_of_the_failed_item(loop):
     assert loop(failing_at_bad(loop), ITEMS, on_error=-1) == with_bad_as(-1)
     assert loop.starts.counts() == ONCE
 
 
-# A future that is skipped raises.
-@promise(without=("submit", *NO_OPTIONS))
+@promise(without=FEW_OPTIONS | {"submit": "A future that is skipped raises."})
 def test_on_error_skips_the_failed_item(loop):
     assert loop(failing_at_bad(loop), ITEMS, on_error="skip") == [item for item in ITEMS if item != BAD]
 
 
-# The futures of a function count together across loops.
-@promise(without=("submit", *NO_OPTIONS))
+@promise(without=FEW_OPTIONS | {"submit": "The futures of a function count together across loops."})
 def test_max_failures_allows_that_many_and_no_more(loop):
     work = failing_at_bad(loop)
 
@@ -466,7 +477,7 @@ def test_max_failures_allows_that_many_and_no_more(loop):
         loop(work, [BAD, BAD, *FEW], on_error=-1, max_failures=2)
 
 
-@promise(without=NO_OPTIONS)
+@promise(without=FEW_OPTIONS)
 def test_a_timeout_that_is_not_reached_changes_nothing(loop):
     assert loop(failing_at_bad(loop), ITEMS, timeout=200, on_error=-1) == with_bad_as(-1)
     assert loop.starts.counts() == ONCE
@@ -484,7 +495,7 @@ def test_a_timeout_ends_a_stuck_item(loop):
 
 
 # A thread cannot be ended, and on Dask the time counts from when a worker takes the task.
-@promise(without=NO_OPTIONS, clusters=("processes",), slow=True)
+@promise(without=FEW_OPTIONS, clusters=("processes",), slow=True)
 def test_the_timeout_of_a_stuck_item_costs_no_other(loop):
     def work(item):
         if value(item) == BAD:
@@ -496,7 +507,7 @@ def test_the_timeout_of_a_stuck_item_costs_no_other(loop):
     assert loop(work, ITEMS, timeout=3, on_error=-1, node="a") == with_bad_as(-1)
 
 
-@promise(without=NO_OPTIONS)
+@promise(without=FEW_OPTIONS)
 def test_a_limit_counts_items(loop):
     busy = loop.folder / "busy"
 
@@ -522,7 +533,7 @@ def test_a_rate_counts_items(loop):
     assert service.refused == 0
 
 
-@promise(without=NO_OPTIONS)
+@promise(without=FEW_OPTIONS)
 def test_items_run_on_the_chosen_node(loop):
     def work(item):
         return current_step().node
@@ -553,6 +564,7 @@ def crashing_at_bad(loop):
 
     def work(item):
         if starts.add(item) == BAD and starts.counts()[BAD] == 1:
+            current_step()  # It raises in the process of the tests.
             os._exit(3)
         return value(item)
 
@@ -567,7 +579,7 @@ def test_a_crash_is_an_error_and_no_item_runs_twice(loop):
     assert set(loop.starts.counts().values()) == {1}
 
 
-@promise(without=NO_OPTIONS, clusters=IN_PROCESSES)
+@promise(without=FEW_OPTIONS, clusters=IN_PROCESSES)
 def test_a_crash_costs_only_the_running_item(loop):
     assert loop(crashing_at_bad(loop), ITEMS, on_error=-1) == with_bad_as(-1)
     assert loop.starts.counts() == ONCE
@@ -610,7 +622,11 @@ def test_an_interrupt_cancels_the_remaining_items_and_the_cluster_goes_on(loop):
 
 def test_each_pair_occurs_for_each_promise():
     for name, cells in PROMISES.items():
-        for first, second in itertools.combinations(zip(*cells, strict=True), 2):
+        columns = list(zip(*cells, strict=True))
+        pairs = list(itertools.combinations(columns, 2))
+        if set(columns[0]) == set(MAGICS):  # Two entrances have too few cells for the pairs without an entrance.
+            pairs = pairs[: len(columns) - 1]
+        for first, second in pairs:
             assert set(zip(first, second, strict=True)) == set(itertools.product(first, second)), name
     cells = PROMISES["results_are_in_order_and_each_item_runs_once_on_a_node"]
     assert [set(column) for column in zip(*cells, strict=True)] == [

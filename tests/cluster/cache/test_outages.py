@@ -4,14 +4,17 @@ import http.server
 import threading
 import urllib.error
 import urllib.request
+from contextlib import contextmanager
 
 import pytest
 
 from mpreg_lab import LocalCluster, Step, Workflow, parallel_map
 
 
-@pytest.fixture
-def service():
+@contextmanager
+def failing_service():
+    """Serve the status 503, until the attribute `status` is changed."""
+
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
             server.requests += 1
@@ -23,10 +26,17 @@ def service():
 
     with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
         server.requests = 0
+        server.status = 503
         server.url = f"http://127.0.0.1:{server.server_port}/"
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         yield server
         server.shutdown()
+
+
+@pytest.fixture
+def service():
+    with failing_service() as server:
+        yield server
 
 
 def status_of(url):

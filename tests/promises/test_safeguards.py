@@ -1,0 +1,83 @@
+"""The safeguards that lie below all entrances. Each promise runs in the cells of `table.py`."""
+
+import io
+import logging
+import logging.handlers
+import urllib.error
+import urllib.request
+
+from tests.cluster.cache.test_outages import failing_service
+from tests.promises.entrances import ENTRANCES, MAGICS
+from tests.promises.on_nodes import value
+from tests.promises.table import NO_OPTIONS, promise
+
+ITEMS = range(6)
+FUNCTIONS = tuple(name for name in ENTRANCES if name not in MAGICS)
+
+
+# --- May this result be cached? ---
+
+
+@promise(without=NO_OPTIONS)
+def test_the_result_of_a_failed_request_is_not_cached_and_a_message_says_why(loop):
+    with failing_service() as service:
+        url = f"{service.url}{loop.number}"
+
+        def work(item):
+            try:
+                with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url) as response:
+                    return response.status
+            except urllib.error.HTTPError as error:
+                error.close()
+                return 0
+
+        assert loop(work, [1, 2], cache=True) == [0, 0]
+        assert "not cached: a request has failed (status 503)" in loop.shown()
+        service.status = 200
+
+        assert loop(work, [1, 2], cache=True) == loop(work, [1, 2], cache=True) == [200, 200]
+        assert service.requests == 4
+
+
+# --- What are the parts of an object? ---
+
+WITH_SLOTS = """
+    import dataclasses
+    @dataclasses.dataclass(slots=True)
+    class Batch_CELL:
+        rows: list
+    batches = [Batch_CELL([number]) for number in range(6)]
+"""
+
+
+@promise(may_stay=True)
+def test_a_change_of_a_part_of_an_object_with_slots_arrives_or_is_named(loop):
+    batches = loop.define(WITH_SLOTS, "batches")
+
+    loop(loop.define("def work(item): batches[0].rows.append(1)"), ITEMS)
+
+    assert len(batches[0].rows) == 1 + len(ITEMS) or "'batches" in loop.shown()
+
+
+# --- Where do log records go? ---
+
+
+@promise()
+def test_each_log_record_reaches_each_handler_once(loop):
+    name = f"job_{loop.number}"
+    stream = io.StringIO()
+    logger = logging.getLogger(name)
+    logger.handlers = [logging.StreamHandler(stream), logging.handlers.RotatingFileHandler(loop.folder / "log")]
+
+    def work(item):
+        logging.getLogger(name).warning("%s", value(item))
+        return 0
+
+    try:
+        loop(work, ITEMS)
+    finally:
+        while logger.handlers:
+            logger.handlers.pop().close()
+
+    for text in (stream.getvalue(), (loop.folder / "log").read_text()):
+        assert sorted(map(int, text.split())) == list(ITEMS)
