@@ -17,6 +17,7 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext, contexts
+from mpreg_lab.engine.settings.library_values import libraries_in
 from mpreg_lab.errors import (
     ConnectError,
     ConnectionLostError,
@@ -40,7 +41,7 @@ from mpreg_lab.protocol.messages import (
     Submit,
 )
 from mpreg_lab.protocol.mpreg import RPCCommand, workflow_of
-from mpreg_lab.support.deprecation import warn_deprecated
+from mpreg_lab.support.deprecation import warn_caller, warn_deprecated
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.auth import token_for
@@ -102,6 +103,7 @@ class AsyncClient:
         self._session = Session(self._address)
         self._share_values = False
         self._functions: LocalFunctions | None = None
+        self._sent_libraries: set[str] = set()
 
     @classmethod
     def over(
@@ -251,9 +253,28 @@ class AsyncClient:
             step = Step(step.name, step.function, args, kwargs)
         call = SingleCall(self._session.next_id(), step, partial(call_soon, self._session.loop, self._session.cancel))
         call.on_end(partial(contexts.pop, call.id, None))
-        contexts[call.id] = CallerContext()
+        context = contexts[call.id] = CallerContext()
+        if context.assigned:
+            self.check_assigned(context, (step,))
         self._session.start_call(call)
         return call
+
+    def check_assigned(self, context: CallerContext, steps: Iterable[Step]) -> None:
+        """Send other machines only the attributes of libraries that work has used there. Warn of missing ones."""
+        functions = self._functions
+        is_remote = self._session.sends_bytes if functions is None else functions.is_remote
+        is_copied = is_remote or (functions is not None and functions.by_code)
+        unsent = [each for each in context.assigned if each.digest and not each.pickled]
+        if context.of_loop is not None or not (is_remote or (is_copied and unsent)):
+            return
+        libraries = libraries_in(steps, lambda name: functions and functions.latest(name))
+        if is_remote:
+            self._sent_libraries |= libraries
+            context.send_only_for(self._sent_libraries)
+        for each in unsent:
+            if each.concerns(libraries):
+                text = f"the nodes lack your value of {each.name}, which is too large or cannot be pickled"
+                warn_caller(f"{text}. Assign it inside the function", RuntimeWarning, repeats=False)
 
     def _may_share(self, argument: Payload) -> bool:
         """Whether a large argument should move to shared memory. Within a process, tables need no copy anyway."""
@@ -443,7 +464,10 @@ class AsyncClient:
         run.can_define = self._functions is not None
         values: dict[int, Payload | RemoteResult] = {}
         plan = with_sent_functions(plan, objects) if objects else plan
-        context = contexts[run_id] = context or CallerContext()
+        context = context or CallerContext()
+        if context.assigned:
+            self.check_assigned(context, plan.workflow.steps)
+        contexts[run_id] = context
         run.at_end(partial(contexts.pop, run_id, None))
         try:
             # While the caller waits, it does not modify the arguments, so they are not copied.
@@ -584,6 +608,10 @@ class LocalFunctions(Protocol):
     """The clients whose steps use them."""
     by_code: bool
     """Whether the nodes run in other processes."""
+
+    @property
+    def is_remote(self) -> bool:
+        """Whether a node can be on another machine."""
 
     def offered(self, function: Callable[..., Any], *, waits: bool) -> FunctionName | Callable[..., Any]:
         """Return the name of a function if the nodes have it now. Its code is then sent to each node only once.

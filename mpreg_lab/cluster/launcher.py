@@ -199,6 +199,7 @@ class Launcher(Protocol):
         mpreg_servers: The MPREG servers that the nodes in this process use.
         run_observers: Called for the runs that the nodes in this process coordinate for other programs.
         replacing: The locks of nodes, which are held while the launcher ends and starts them again on its own.
+        is_remote: Whether its nodes can be on other machines.
     """
 
     handles: dict[str, Handle]
@@ -207,6 +208,7 @@ class Launcher(Protocol):
     mpreg_servers: MpregServers
     run_observers: list[RunObserver]
     replacing: Mapping[NodeName, asyncio.Lock] = MappingProxyType({})
+    is_remote: bool = False
 
     async def open(self) -> None:
         """Prepare the start of the first node. Raises ConnectError if no node can listen on the address."""

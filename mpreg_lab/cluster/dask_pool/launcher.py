@@ -71,6 +71,7 @@ class DaskLauncher(Launcher):
     """
 
     entries: tuple[Handle, ...] = ()
+    is_remote = True
     registry: FunctionRegistry
 
     def __init__(

@@ -83,6 +83,10 @@ class FunctionRegistry:
         """The registered functions."""
         return self._placed
 
+    @property
+    def is_remote(self) -> bool:
+        return self._launcher.is_remote or bool(self._launcher.joined)
+
     def offered(self, function: Function, *, waits: bool) -> FunctionName | Function:
         name = self._name_of(function)
         if name is None and self._new_name(function) is not None:

@@ -1,7 +1,8 @@
-"""The settings that a step takes from its caller: context variables, and the options of some libraries.
+"""The settings that a step takes from its caller: context variables, and the options and attributes of libraries.
 
 A client captures them when it submits work. Nodes in the same process find them by the id of the run. Nodes in other
-processes receive `CallerContext.settings`, the part that can be written as JSON. Each step gets a copy.
+processes receive `CallerContext.settings`, the part that can be written as JSON. Each step gets a copy. They are
+never stored, because an attribute can be a secret.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import importlib
 import json
 import sys
 import types
-from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Generator, Iterator, Mapping
 from contextvars import Context, copy_context
 from functools import lru_cache, partial
 from typing import Any
@@ -20,8 +21,11 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.types import RunId
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import PLAIN_OPTIONS, changed_options, imported
+from mpreg_lab.values.inspection.library_users import library_of, users_of
 
-from .library_values import OF_LOOP, loop_settings
+from .library_follower import follower
+from .library_places import assigned_places
+from .library_values import ASSIGNED, USERS, Assigned, of_loop, read_values
 
 Options = Mapping[str, Any]
 
@@ -40,13 +44,22 @@ _NONE: Options = types.MappingProxyType({})
 class CallerContext:
     """The settings of the current thread or task, as they are now.
 
+    Args:
+        with_assigned: False leaves out the attributes of libraries.
+
     Attributes:
         pandas: The options of pandas that differ from their defaults. They apply to a whole process.
+        assigned: The attributes that the program has assigned to libraries. So do these.
+        of_loop: Not None if a parallel cell has chosen them.
+        is_received: Whether the caller is in another process.
     """
 
-    __slots__ = ("_has_decimal", "_old_numpy", "_per_thread", "_settings", "_variables", "pandas")
+    __slots__ = (
+        *("_has_decimal", "_old_numpy", "_options", "_per_thread", "_sent", "_settings", "_users", "_variables"),
+        *("assigned", "is_received", "of_loop", "pandas"),
+    )
 
-    def __init__(self) -> None:
+    def __init__(self, *, with_assigned: bool = True) -> None:
         self._variables = Context()
         self._has_decimal = False
         for variable, value in copy_context().items():
@@ -61,7 +74,23 @@ class CallerContext:
                 self._per_thread[name] = adapter(name).settings()
         self._old_numpy: Mapping[str, Options] = adapter("old_numpy").settings() if _has_old_numpy() else _NONE
         self.pandas: Options = adapter("pandas").options() if "pandas" in sys.modules else _NONE
-        self._settings: str | None = None
+        self.of_loop = of_loop.get()
+        self.assigned: tuple[Assigned, ...] = ()
+        if self.of_loop is not None:
+            self.assigned = self.of_loop.assigned
+        elif with_assigned:
+            self.assigned = read_values(assigned_places()) if program.is_here else follower.wanted
+        self.is_received = False
+        self._sent = self.assigned
+        self._users: Mapping[str, list[str]] | None = None
+        self._options: str | None = None
+        self._settings: tuple[object, str] = None, ""
+
+    def send_only_for(self, libraries: Collection[str]) -> None:
+        """Withhold the attributes that work with these packages does not use."""
+        self._sent = tuple(
+            each if each.concerns(libraries) else each._replace(digest="", pickled="") for each in self.assigned
+        )
 
     def enter_thread(self) -> None:
         """Give the current thread the settings that libraries keep for each thread."""
@@ -106,16 +135,34 @@ class CallerContext:
                 yield variables
 
     @property
-    def settings(self) -> str:
-        """The settings of libraries that differ from their defaults, as JSON. Empty: there are none."""
-        if self._settings is None:
+    def options(self) -> str:
+        """The options of libraries that differ from their defaults, as JSON. Empty: there are none."""
+        if self._options is None:
             found: dict[str, Options] = self._variables.copy().run(_read_variables) if self._variables else {}
             found |= self._old_numpy
             found["pandas"] = self.pandas
             found |= {name: _plain(options) for name, options in self._per_thread.items()}
             changed = {name: options for name, options in found.items() if options}
-            self._settings = json.dumps(changed) if changed else ""
-        return self._settings
+            self._options = json.dumps(changed) if changed else ""
+        return self._options
+
+    @property
+    def settings(self) -> str:
+        """The same with the attributes, and with the packages for whose cache keys a setting counts."""
+        sent = self._sent
+        if self._settings[0] is not sent:
+            text = self.options
+            users = self._users_of_settings() if self._users is None else self._users
+            if users:
+                text = json.dumps(json.loads(text or "{}") | {ASSIGNED: sent, USERS: users})
+            self._settings = sent, text
+        return self._settings[1]
+
+    def _users_of_settings(self) -> dict[str, list[str]]:
+        names = [each.name for each in self.assigned]
+        if self.of_loop is not None and self.of_loop.is_cached:  # In the stored keys of other calls, all options count.
+            names += json.loads(self.options or "{}")
+        return {name: sorted(users_of(library_of(name))) for name in names}
 
 
 def context_of(run: RunId, settings: str, key: int = 0) -> CallerContext:
@@ -198,8 +245,6 @@ def _read_variables() -> dict[str, Options]:
     found = {"decimal": _changed_decimal_options(repr(decimal.getcontext()))}
     if imported("numpy") is not None and not _has_old_numpy():
         found |= adapter("numpy").settings()
-    if (of_loop := loop_settings.get()) is not None:
-        found[OF_LOOP] = of_loop
     return found
 
 
@@ -212,25 +257,26 @@ def _changed_decimal_options(_: str) -> Options:
 @lru_cache(maxsize=64)
 def _received(settings: str) -> CallerContext:
     """Return the context that `CallerContext.settings` describes. Imports the libraries that have settings."""
-    found: dict[str, Options] = json.loads(settings or "{}")
+    found: dict[str, Any] = json.loads(settings or "{}")
     context = Context().run(_with_variables, found)
     if _has_old_numpy():
         context._old_numpy = {name: options for name, options in found.items() if name.startswith("numpy ")}
     context.pandas = found.get("pandas", _NONE)
     context._per_thread = {name: found[name] for name in _PER_THREAD if name in found and _library(name) is not None}
+    context.assigned = context._sent = tuple(map(Assigned._make, found.get(ASSIGNED, ())))
+    context._users = found.get(USERS, {})
+    context.is_received = True
     return context
 
 
 def _with_variables(found: Mapping[str, Options]) -> CallerContext:
-    if OF_LOOP in found:
-        loop_settings.set(dict(found[OF_LOOP]))
     if "decimal" in found:
         options = {**_DECIMAL_DEFAULTS, **found["decimal"]}
         options["traps"] = [getattr(decimal, name) for name in options["traps"].split()]
         decimal.setcontext(decimal.Context(**options))
     if any(name.startswith("numpy ") for name in found) and _library("numpy") is not None and not _has_old_numpy():
         adapter("numpy").use_settings(found)
-    return CallerContext()
+    return CallerContext(with_assigned=False)
 
 
 def _library(name: str) -> Any:

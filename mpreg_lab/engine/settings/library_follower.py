@@ -1,82 +1,142 @@
-"""Gives the libraries of a node what the notebook has assigned to them, for as long as the work of a loop runs."""
+"""Gives the libraries of this process the values that the caller of a step has assigned in another process.
+
+A module gets its values when it is imported, and is not imported for them. They are compared when another run begins,
+so a step pays nothing, and what a step or an initializer assigns lasts for the rest of its run. The process of a node
+keeps them between steps. The process of a program gets its own values back when no such step runs.
+"""
 
 from __future__ import annotations
 
 import sys
 from base64 import b64decode
-from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
-from functools import partial, reduce
-from types import ModuleType
+from collections.abc import Iterable
+from functools import partial
 from typing import Any
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.program import program
+from mpreg_lab.step_context import is_in_step
 from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.types import RunId, StepName
+from mpreg_lab.values.copies.step_warnings import warn_of_step
+from mpreg_lab.values.inspection.libraries import imported, own_modules
 from mpreg_lab.values.unpickling import load_with
+from mpreg_lab.workflow.steps.notices import NoticeKind
 
-from .library_values import Assigned, current_assignments
+from .library_places import ABSENT, OUTSIDE, Place, owner_at, value_at
+from .library_values import Assigned, digest_at
 
-_ABSENT: Any = object()
-
-
-@dataclass
-class _Replaced:
-    original: Any
-    users: int = 0
+Attempt = tuple[RunId, StepName, int]
 
 
-_lock = runtime.RLock()
-_replaced: dict[tuple[int, str], _Replaced] = {}
-"""A node can run several batches at once. The last one restores the attribute."""
+class LibraryFollower:
+    """The assigned attributes of this process. Thread-safe.
+
+    Attributes:
+        wanted: The values of the latest step.
+        running: The steps between `begin` and `end`. A step needs neither while it has no values, and none are wanted.
+    """
+
+    def __init__(self) -> None:
+        self.wanted: tuple[Assigned, ...] = ()
+        self._run: RunId | None = None
+        self.running: set[Attempt] = set()
+        self._first_digests: dict[Place, str] = {}
+        self._originals: dict[Place, Any] = {}
+        self._on_import = Patches({})
+        self._lock = runtime.RLock()
+
+    def begin(self, step: Attempt, wanted: tuple[Assigned, ...]) -> bool:
+        """Prepare the libraries for a step. Return whether one has changed."""
+        with self._lock:
+            other = next(iter(self.running), None)
+            self.running.add(step)
+            if wanted == self.wanted and (step[0] == self._run or other is not None):
+                return False
+            self._run = step[0]
+            changed = self._follow(wanted)
+        if changed and other is not None:
+            text = (
+                f"step {step[1]!r} needs another value of {changed[0]} than step {other[1]!r}, which runs in the same "
+                "process and sees the change. Wait for the earlier steps before you assign it, or use slots=1"
+            )
+            warn_of_step(NoticeKind.CHANGED_PROCESS, (changed[0],), text, RuntimeWarning)
+        return bool(changed)
+
+    def end(self, step: Attempt) -> None:
+        """Note that a step has ended, whether it has begun or not."""
+        with self._lock:
+            self.running.discard(step)
+            if program.is_here and not self.running:
+                self._follow(())
+
+    def _follow(self, wanted: tuple[Assigned, ...]) -> list[str]:
+        """Return the names of the attributes that it has changed."""
+        self.wanted = wanted
+        self._on_import.release(self)
+        changed = []
+        for place in [*self._originals][::-1]:
+            if not any(each.pickled and each[:2] == place for each in wanted):
+                _assign(place, self._originals.pop(place))
+                changed.append(".".join(place))
+        later = {each.module for each in wanted if imported(each.module) is None}
+        changed += [each.name for each in wanted if each.module not in later and self._set(each)]
+        self._on_import = Patches({module: partial(self._set_after_import, module, wanted) for module in later})
+        if later:
+            self._on_import.hold(self)
+        return changed
+
+    def _set_after_import(self, module: str, wanted: tuple[Assigned, ...], _: object) -> Iterable[Patch]:
+        # Without the lock: its holder may be waiting for this import.
+        for each in wanted:
+            if each.module == module and each.digest:
+                self._set(each)
+            elif each.module == module:
+                _warn(each, "it was not known that the work uses this library")
+        return ()
+
+    def _set(self, assigned: Assigned) -> bool:
+        if not assigned.pickled:
+            return False
+        place = assigned.module, assigned.path
+        present = value_at(place)
+        digest = "" if present is ABSENT else digest_at(place, present)
+        is_default = self._first_digests.setdefault(place, digest) == assigned.digest and place not in self._originals
+        # Such a function may only have run here, for example under `per_node`. Its value must stay.
+        if digest == assigned.digest or (is_default and OUTSIDE not in assigned.setters):
+            return False
+        try:
+            _assign(place, load_with(b64decode(assigned.pickled), ()))
+        except Exception as error:  # noqa: BLE001  # Unpickling can raise anything, and the step may not need the value.
+            # A module of the user that is importing the library has not defined its value yet, and will assign it.
+            if all(map(imported, own_modules())):
+                _warn(assigned, f"{type(error).__name__}: {error}")
+            return False
+        self._originals.setdefault(place, present)
+        return True
 
 
-@contextmanager
-def with_assigned() -> Iterator[None]:
-    """Set the attributes in this context. A module gets them when it is imported, and is not imported for them."""
-    with ExitStack() as stack:
-        for assigned in current_assignments():
-            on_import = Patches({assigned.module: partial(_assign, assigned, stack)})
-            stack.callback(on_import.release, stack)
-            on_import.hold(stack)
-        yield
+follower = LibraryFollower()
 
 
 def in_earlier_plan(assigned: list[Assigned]) -> tuple[tuple[Any, str, Any], ...] | None:
     """Return `Plan.of_libraries` as release 0.6.0 had it. None: that needs a library which is not imported here."""
+    if not all(each.module in sys.modules for each in assigned):
+        return None
     try:
-        return tuple(_loaded(each, sys.modules[each.module]) for each in assigned)
+        return tuple((*owner_at(each[:2]), load_with(b64decode(each.pickled), ())) for each in assigned)
     except Exception:  # noqa: BLE001  # Unpickling can raise anything. The iteration is then computed.
         return None
 
 
-def _loaded(assigned: Assigned, module: Any) -> tuple[Any, str, Any]:
-    """Return the owner of the attribute, its name and its value."""
-    *path, name = assigned.path.split(".")
-    return reduce(getattr, path, module), name, load_with(b64decode(assigned.pickled), ())
+def _assign(place: Place, value: Any) -> None:
+    if value is not ABSENT:
+        setattr(*owner_at(place), value)
+    elif value_at(place) is not ABSENT:
+        delattr(*owner_at(place))
 
 
-def _assign(assigned: Assigned, stack: ExitStack, module: Any) -> Iterable[Patch]:
-    owner, name, value = _loaded(assigned, module)
-    with _lock:
-        if isinstance(owner, type | ModuleType):
-            original = vars(owner).get(name, _ABSENT)
-        else:
-            original = getattr(owner, name, _ABSENT)
-        setattr(owner, name, value)
-        _replaced.setdefault((id(owner), name), _Replaced(original)).users += 1
-    stack.callback(_release, owner, name)
-    return ()
-
-
-def _release(owner: Any, name: str) -> None:
-    with _lock:
-        replaced = _replaced[id(owner), name]
-        replaced.users -= 1
-        if replaced.users:
-            return
-        del _replaced[id(owner), name]
-        if replaced.original is _ABSENT:
-            delattr(owner, name)
-        else:
-            setattr(owner, name, replaced.original)
+def _warn(assigned: Assigned, cause: str) -> None:
+    if is_in_step():
+        text = f"this node lacks your value of {assigned.name} ({cause}). Assign it inside the function"
+        warn_of_step(NoticeKind.INCOMPLETE_COPY, (assigned.name,), text, RuntimeWarning)

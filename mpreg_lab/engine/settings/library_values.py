@@ -1,57 +1,142 @@
-"""What the notebook has set in libraries, on its way to the work of a `%%mpreg_parallel` loop.
+"""What the program has assigned to libraries, on its way to a step and into its cache key.
 
 An assigned value can be a secret, as in `library.api_key = ...`. Stores and failure files keep functions and arguments,
-so it is sent in neither of them. It is a part of `CallerContext.settings`, which exist only in memory. Cache keys are
-stored, and get only a digest.
+so it is sent in neither of them. It is a part of `CallerContext.settings`, which exist only in memory. Another machine
+gets it only for work that uses its library. Cache keys are stored, and get only a digest, for the same work.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Collection
+import sys
+from base64 import b64encode
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
 from contextvars import ContextVar
+from types import FunctionType
 from typing import Any, NamedTuple
 
-OF_LOOP = "loop"
-"""The entry of `CallerContext.settings` that has the value of `loop_settings`."""
+from mpreg_lab.types import FunctionName
+from mpreg_lab.values.comparing.fingerprint import CONSTANTS, combined, only_references
+from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.libraries import imported, is_library, module_of
+from mpreg_lab.values.inspection.library_users import library_of, users_of
+from mpreg_lab.values.packing.pickling import pack_value
+from mpreg_lab.values.payload import CannotTravelError
+from mpreg_lab.workflow.model import Step, substitute
+from mpreg_lab.workflow.plan import is_expression
 
-loop_settings: ContextVar[dict[str, Any] | None] = ContextVar("settings_of_mpreg_loop", default=None)
-"""Its entry "assigned" is a list of `Assigned`. "users" has the packages that use each library with a setting."""
+from .library_places import ABSENT, OUTSIDE, Place, Places, value_at
+
+ASSIGNED, USERS = "assigned", "users"
+"""Entries of `CallerContext.settings`: a list of `Assigned`, and the packages for whose keys a setting counts."""
+MOST_BYTES = 1 << 20
+"""Each message with steps has the values, so a larger one is not sent. Parallel cells send few messages."""
+_DPS, _PRECISION = ("mpmath", "mp.dps"), ("mpmath", "mp.prec")
 
 
 class Assigned(NamedTuple):
-    """A value that a cell has assigned to a library.
+    """The value of a `Place`.
 
     Attributes:
-        path: The attributes that lead from the module to the value, with dots.
-        pickled: The value, in Base64. Loading it can import the library. Empty: it only counts for cache keys.
+        digest: Empty: the value is withheld from another machine.
+        pickled: The value, in Base64. Loading it can import the library. Empty: it is not sent.
+        setters: See `Places`.
     """
 
     module: str
     path: str
     digest: str
     pickled: str
+    setters: Collection[str]
+
+    @property
+    def name(self) -> str:
+        return f"{self.module}.{self.path}"
+
+    def concerns(self, libraries: Collection[str]) -> bool:
+        """Return whether work with these packages may use the value."""
+        return not users_of(library_of(self.module)).isdisjoint(libraries)
 
 
-def current_assignments() -> list[Assigned]:
-    """Return those of the loop whose work runs in this context."""
-    found = loop_settings.get()
-    assigned = [] if found is None else [Assigned(*each) for each in found["assigned"]]
-    return [each for each in assigned if each.pickled]
+class OfLoop(NamedTuple):
+    """The values that a parallel cell has read and checked for a loop, before it has left the notebook."""
+
+    assigned: tuple[Assigned, ...]
+    is_cached: bool
 
 
-def settings_in_key(settings: str, libraries: Collection[str]) -> str:
-    """Return the part of `CallerContext.settings` that counts for a call which uses these libraries."""
+of_loop: ContextVar[OfLoop | None] = ContextVar("mpreg_settings_of_loop", default=None)
+_latest: dict[Place, tuple[Any, Assigned]] = {}
+
+
+def read_values(places: Places, most_bytes: int = MOST_BYTES) -> tuple[Assigned, ...]:
+    """Return the present values of the places that have one."""
+    # Contexts and helpers set this too, and it changes each result.
+    precision = getattr(getattr(imported("mpmath"), "mp", None), "prec", sys.float_info.mant_dig)
+    if precision != sys.float_info.mant_dig:
+        places = places.copy()
+        places[_PRECISION] = places.pop(_DPS, frozenset()) | places.get(_PRECISION, frozenset()) or frozenset([OUTSIDE])
+    found = []
+    for place, setters in places.items():
+        if (value := value_at(place)) is ABSENT:
+            continue
+        before, assigned = _latest.get(place, (ABSENT, None))
+        if assigned is None or value is not before or type(value) not in CONSTANTS:
+            digest = digest_at(place, value)
+            if assigned is None or digest != assigned.digest or value is not before:
+                assigned = Assigned(*place, digest, _pickled(value), ())
+                _latest[place] = value, assigned
+        pickled = assigned.pickled if len(assigned.pickled) * 3 // 4 <= most_bytes else ""
+        found.append(Assigned(*place, assigned.digest, pickled, sorted(setters)))
+    return tuple(found)
+
+
+def digest_at(place: Place, value: Any) -> str:
+    """Return the digest of a value, with all that it reaches."""
+    try:
+        parts = Parts().add(place[1], value)
+    except Exception:  # noqa: BLE001  # It runs code of the value's class.
+        return type(value).__name__
+    return combined(*map(parts.digest, parts.found)).hex()
+
+
+def _pickled(value: Any) -> str:
+    try:
+        return b64encode(pack_value(value, sys.maxsize)[0]).decode()
+    except CannotTravelError:
+        return ""
+
+
+def libraries_in(steps: Iterable[Step], function_of: Callable[[FunctionName], object]) -> set[str]:
+    """Return the packages that the functions and arguments of some steps name or import."""
+    parts = Parts(only_references)
+    with suppress(Exception):  # It runs code of the user's classes. Sending the step reports the error.
+        for number, step in enumerate(steps):
+            values = substitute([*step.args, *step.kwargs.values()], lambda _: None)
+            parts.add(str(number), (function_of(step.function), values))
+    functions = [each for each in parts.references if type(each) is FunctionType]
+    imports = [module for each in functions for _, module, _ in mentions(each.__code__).imports]
+    return parts.libraries.union(map(library_of, imports))
+
+
+def settings_in_key(settings: str, parts: Parts) -> str:
+    """Return the part of `CallerContext.settings` that counts for a call with these parts."""
     found = json.loads(settings or "{}")
-    of_loop = found.pop(OF_LOOP, None)
-    if of_loop is None:
+    users = found.pop(USERS, None)
+    if users is None:
         return settings
-    for module, path, digest, _ in of_loop["assigned"]:
-        found[f"{module}.{path}"] = {"digest": digest}
+    functions = [each for each in parts.references if type(each) is FunctionType and not is_library(module_of(each))]
+    called = next(([each.__qualname__] for each in functions if not is_expression(each.__code__)), None)
+    for each in map(Assigned._make, found.pop(ASSIGNED, ())):
+        # A function that makes the setting itself does not depend on the value that it finds.
+        if each.digest and each.setters != called:
+            found[each.name] = {"digest": each.digest}
     kept = {}
     for name, options in found.items():
-        users = of_loop["users"].get(library_of(name))
-        if users is None or any(user in libraries for user in users):
+        packages = users.get(name)
+        if packages is None or not parts.libraries.isdisjoint(packages):
             kept[name] = options
     return json.dumps(kept) if kept else ""
 
@@ -59,10 +144,6 @@ def settings_in_key(settings: str, libraries: Collection[str]) -> str:
 def settings_in_earlier_key(settings: str) -> tuple[str, list[Assigned]]:
     """Return the settings that counted for release 0.6.0, and the assignments, which were a part of its function."""
     found = json.loads(settings or "{}")
-    assigned = [Assigned(*each) for each in found.pop(OF_LOOP, {}).get("assigned", ())]
+    found.pop(USERS, None)
+    assigned = list(map(Assigned._make, found.pop(ASSIGNED, ())))
     return json.dumps(found) if found else "", assigned
-
-
-def library_of(setting: str) -> str:
-    """Return the package to which an entry of the settings belongs. Its name is the first word."""
-    return setting.replace(" ", ".").partition(".")[0]

@@ -121,7 +121,7 @@ def _differ(before: object, after: object) -> bool:
 
 def _settings_of_context() -> str:
     try:
-        return CallerContext().settings
+        return CallerContext(with_assigned=False).options
     except Exception:  # noqa: BLE001  # Another thread can be importing one of the libraries.
         return ""
 

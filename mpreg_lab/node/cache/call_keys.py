@@ -172,7 +172,7 @@ class _Prepared:
         versions = {name: version_of(name) + assignments.text_for(name) for name in sorted(parts.libraries)}
         self.apart = {**apart, **{f"the version of {name}": version for name, version in versions.items()}}
         if self.apart.get(_SETTINGS):
-            self.apart[_SETTINGS] = settings_in_key(self.apart[_SETTINGS], parts.libraries)
+            self.apart[_SETTINGS] = settings_in_key(self.apart[_SETTINGS], parts)
         self.of_arguments = [
             (place, part)
             for place, part in enumerate(parts.found)

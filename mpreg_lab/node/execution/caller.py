@@ -30,6 +30,7 @@ from mpreg_lab.engine.calling.invoke import (
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import Printed, capture_with
 from mpreg_lab.engine.settings.caller_context import context_of
+from mpreg_lab.engine.settings.library_follower import follower
 from mpreg_lab.engine.settings.seeds import seed_of
 from mpreg_lab.engine.tracking import RelativePathRefused
 from mpreg_lab.errors import (
@@ -176,7 +177,7 @@ class Caller:
         finally:
             if cached is not None:
                 cached.end()
-            if self.process_state is not None:
+            if self.process_state is not None or follower.running:
                 self.leave(job, call)
 
     async def call_async(
@@ -278,9 +279,13 @@ class Caller:
     def enter(self, job: Job, call: Call, printed: Printed) -> Context:
         """Give a step the settings of its caller. Return its context variables, which no other step has."""
         context = context_of(job.run, job.settings, call.key)
+        step = job.run, call.step, call.attempt
+        has_changed = False
+        if context.is_received and (context.assigned or follower.wanted):
+            has_changed = follower.begin(step, context.assigned)
         if self.process_state is not None:
-            modules.use_settings(job.settings)
-            self.process_state.begin((job.run, call.step, call.attempt), context.pandas)
+            modules.use_settings(context.options, has_changed=has_changed)
+            self.process_state.begin(step, context.pandas)
         variables = context.enter()
         for variable, value in self.variables:
             variables.run(variable.set, value)
@@ -293,6 +298,8 @@ class Caller:
         step = job.run, call.step, call.attempt
         if self.process_state is not None:
             self.process_state.end(step)
+        if follower.running:
+            follower.end(step)
 
     def _cached_call(
         self, job: Job, call: Call, function: Function, values: Mapping[StepName, Payload]

@@ -180,9 +180,9 @@ class ModuleCopies:
             items = copy.deepcopy(value) if is_unused else None
             self._settings[place] = _Setting(variables, place.attribute, value, items)
 
-    def use_settings(self, settings: str) -> None:
+    def use_settings(self, settings: str, *, has_changed: bool = False) -> None:
         """Empty the functions with `functools.cache` if steps have other settings of libraries than the last one."""
-        if settings != self._library_settings:
+        if has_changed or settings != self._library_settings:
             self._library_settings = settings
             for function in (*self._cached_functions(), *received_caches):
                 function.cache_clear()

@@ -15,7 +15,7 @@ from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.loop_batches import LoopBatch
 from mpreg_lab.engine.output import current_output
 from mpreg_lab.engine.program import program
-from mpreg_lab.engine.settings.library_follower import in_earlier_plan, with_assigned
+from mpreg_lab.engine.settings.library_follower import in_earlier_plan
 from mpreg_lab.engine.settings.library_values import Assigned
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.engine.tracking.hooks import current_ledgers
@@ -149,7 +149,7 @@ def run(work: FunctionType, plan: Plan, batch: Batch) -> BatchResult:
     __tracebackhide__ = True
     if isinstance(batch, StandIn):  # The debugger calls the work with the notebook's own argument.
         batch = batch.load()
-    with with_assigned(), running(work) as loaded:
+    with running(work) as loaded:
         started = _Running(work, plan, loaded)
         error = started.run(batch)
         result = started.result(batch, error)

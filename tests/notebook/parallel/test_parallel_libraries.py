@@ -9,7 +9,7 @@ import reprlib
 import pandas as pd
 import pytest
 
-from mpreg_lab.engine.settings.library_values import current_assignments
+from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.parallel_loops.runtime.preparing.library_settings import LibrarySettings
 from mpreg_lab.parallel_loops.scope import Scope
 from tests.notebook.parallel.comparing import open_notebook
@@ -78,7 +78,7 @@ def test_another_machine_gets_only_what_the_work_needs(secret):
         settings = LibrarySettings(Scope.of_cell(names), "", frozenset([library]), on_threads=False, is_remote=True)
 
         with settings.sending(is_cached=False):
-            sent = {each.module for each in current_assignments()}
+            sent = {each.module for each in CallerContext().assigned}
 
         assert sent >= {*expected}
         assert bool(sent) is bool(expected)

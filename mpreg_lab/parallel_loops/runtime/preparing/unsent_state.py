@@ -15,13 +15,11 @@ from types import ModuleType
 from typing import Any
 
 from mpreg_lab.engine.settings import earlier_cells
-from mpreg_lab.engine.settings.library_values import library_of
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.scope import Scope
 from mpreg_lab.values.inspection.libraries import is_library, module_of
+from mpreg_lab.values.inspection.library_users import library_of, users_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
-
-from .library_settings import users_of
 
 _PATCH = re.compile(r"\bpatch[.(]")
 _SETTER = re.compile(r"(?m)(?:^|[;:]) *((?:\w+\.)*(?:set(?!attr\b)|register|add_)\w*)\(")

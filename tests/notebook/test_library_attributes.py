@@ -1,0 +1,229 @@
+"""What the program assigns to a library holds for the work of each entrance, wherever the assignment stands."""
+
+import calendar
+import ftplib
+import os
+import subprocess
+import sys
+import warnings
+from textwrap import dedent
+
+import pytest
+
+from mpreg_lab.engine.settings.library_values import MOST_BYTES
+from tests.notebook.parallel.comparing import open_notebook
+
+pytestmark = pytest.mark.slow
+
+ENTRANCES = {
+    "workflow": "%%mpreg_workflow --assign\nfound = [port(i) for i in range(2)]",
+    "parallel": "%%mpreg_parallel --always\nfound = [port(i) for i in range(2)]",
+    "parallel_map": "found = mpreg_lab.parallel_map(port, range(2))",
+    "map": "found = list(cluster.map(lambda i: port(i), range(2)))",
+    "submit": "found = [cluster.submit(port, i).result() for i in range(2)]",
+    "call": "cluster.register(port)\nfound = [cluster.call('port', i) for i in range(2)]",
+    "joblib": "with joblib.parallel_backend('mpreg'):\n  found = joblib.Parallel(2)(map(joblib.delayed(port), 'ab'))",
+}
+SETUP = "import joblib, mpreg_lab\ndef port(_):\n  import ftplib\n  return ftplib.FTP.port"
+WORKFLOW = ENTRANCES["workflow"]
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory):
+    return tmp_path_factory.mktemp("store")
+
+
+@pytest.fixture(scope="module")
+def shell(tmp_path_factory, store):
+    start = f"import mpreg_lab\ncluster = mpreg_lab.LocalCluster(1, slots=2, processes=True, store=r'{store}')"
+    with open_notebook(tmp_path_factory.mktemp("cells"), start) as notebook:
+        yield notebook
+
+
+@pytest.fixture
+def notebook(shell, monkeypatch):
+    monkeypatch.setattr(ftplib.FTP, "port", 21)
+    monkeypatch.setattr(calendar, "EPOCH", 1970)
+    monkeypatch.syspath_prepend(shell.folder)
+    shell.begin(SETUP)
+    return shell
+
+
+def found_after(notebook, *cells):
+    for cell in cells:
+        seen = notebook.run(cell)
+        assert seen.error is None, (cell, seen.error)
+    return notebook.shell.user_ns["found"]
+
+
+def test_each_entrance_follows_an_attribute_and_its_return_to_the_default(notebook):
+    for number, (name, cell) in enumerate(ENTRANCES.items()):
+        assert found_after(notebook, f"import ftplib\nftplib.FTP.port = {number}", cell) == [number] * 2, name
+    assert found_after(notebook, "ftplib.FTP.port = 21", WORKFLOW) == [21, 21]
+
+
+PLACES = {
+    "time": ("", "%%time\nimport calendar\ncalendar.NAME = 5"),
+    "line_magic": ("", "import calendar\n%time calendar.NAME = 5"),
+    "capture": ("", "%%capture\nimport calendar\ncalendar.NAME = 5"),
+    "workflow": ("", "%%mpreg_workflow\nimport calendar\ncalendar.NAME = 5\nn = len('a')"),
+    "function": ("", "def prepare():\n  import calendar as c\n  alias = c\n  alias.NAME = 5\nprepare()"),
+    "deleted": ("", "import calendar as short\nshort.NAME = 5\ndel short"),
+    "computed": ("", "import calendar\nfor key in ['NAME']:\n  setattr(calendar, key, 5)"),
+    "run": ("import calendar\ncalendar.NAME = 5", "%run NAME"),
+    "run_here": ("import calendar\ncalendar.NAME = 5", "%run -i NAME.py"),
+    "run_path": ("import calendar\ncalendar.NAME = 5", "path = 'NAME.py'\n%run $path"),
+    "exec": ("import calendar, pathlib\ncalendar.NAME = 5", "exec(__import__('pathlib').Path('NAME.py').read_text())"),
+    "module": ("import calendar\ncalendar.NAME = 5", "import NAME"),
+    "helper": ("def prepare():\n  import calendar\n  calendar.NAME = 5", "import NAME\nNAME.prepare()"),
+}
+
+
+@pytest.mark.parametrize("place", sorted(PLACES, key="computed".__eq__))  # That one covers all names from then on.
+def test_an_assignment_holds_wherever_it_stands(notebook, monkeypatch, place):
+    name = f"set_by_{place}"
+    file, cell = (text.replace("NAME", name) for text in PLACES[place])
+    monkeypatch.setattr(calendar, name, 0, raising=False)
+    (notebook.folder / f"{name}.py").write_text(file)
+    call = f"found = cluster.submit(lambda: getattr(__import__('calendar'), '{name}', None)).result()"
+
+    try:
+        assert found_after(notebook, cell, call) == 5
+    finally:
+        sys.modules.pop(name, None)
+
+
+def test_a_script_needs_no_notebook(tmp_path):
+    script = """
+        import string
+        from mpreg_lab import parallel_map
+
+        def trim(word):
+            return word.strip(string.whitespace)
+
+        def main():
+            print(parallel_map(trim, ["_a"], n_jobs=2))
+            string.whitespace += "_"
+            print(parallel_map(trim, ["_a"], n_jobs=2))
+
+        main()
+    """
+    (tmp_path / "script.py").write_text(dedent(script))
+
+    done = subprocess.run([sys.executable, "script.py"], cwd=tmp_path, capture_output=True, text=True, check=True)
+
+    assert done.stdout == "['_a']\n['a']\n"
+
+
+def test_a_value_outdates_only_the_calls_that_may_use_it_and_reaches_no_file(notebook, store):
+    secret = os.urandom(12).hex()
+    setup = """
+        import ftplib
+        def uses(_):
+            return len(ftplib.FTP.host), os.urandom(8)
+        def unrelated(_):
+            return os.urandom(8)
+    """
+    cell = "found = [mpreg_lab.parallel_map(each, [0], cache=True) for each in (uses, unrelated)]"
+    first = found_after(notebook, setup, cell)
+    mentions = "# ftplib.CRLF = ''\n'ftplib.FTP_PORT = 1'\nconnection: ftplib.FTP_TLS = None"
+    try:
+        mentioned = found_after(notebook, mentions, cell)
+        notebook.shell.user_ns["SECRET"] = secret
+        assigned = found_after(notebook, "ftplib.FTP.host = SECRET", cell)
+    finally:
+        ftplib.FTP.host = ""
+
+    assert (mentioned, assigned[0][0][0], assigned[1]) == (first, len(secret), first[1])
+    assert not any(secret.encode() in path.read_bytes() for path in store.rglob("*") if path.is_file())
+
+
+def test_a_function_that_makes_the_setting_itself_does_not_depend_on_it(notebook, monkeypatch):
+    monkeypatch.setattr(ftplib.FTP, "maxline", 100)
+    setup = "import ftplib\ndef sets(_):\n  ftplib.FTP.maxline = 10\n  return os.urandom(8)"
+    cell = "found = mpreg_lab.parallel_map(sets, [0], cache=True)"
+
+    assert found_after(notebook, setup, cell) == found_after(notebook, "sets(0)", cell)
+
+
+def test_what_a_set_up_assigns_on_the_node_stays(notebook):
+    setup = """
+        import ftplib
+        @mpreg_lab.per_node
+        def prepare():
+            ftplib.FTP.encoding = "ascii"
+        def encoding(_):
+            prepare()
+            return ftplib.FTP.encoding
+    """
+    cell = "found = mpreg_lab.parallel_map(encoding, range(3))"
+
+    assert found_after(notebook, setup, cell) + found_after(notebook, cell) == ["ascii"] * 6
+
+
+def test_a_later_run_has_the_value_of_the_program_again(notebook):
+    changes = "cluster.submit(lambda: setattr(__import__('ftplib').FTP, 'port', 1)).result()"
+
+    assert found_after(notebook, "import ftplib\nftplib.FTP.port = 2", changes, WORKFLOW) == [2, 2]
+
+
+def test_a_value_that_cannot_be_sent_is_named_if_the_work_may_use_it(notebook):
+    for value, is_sent in (
+        ("__import__('threading').Lock()", False),
+        (f"bytes({MOST_BYTES + 1})", False),
+        (f"bytes({MOST_BYTES - 100})", True),
+    ):
+        notebook.run(f"import ftplib\nftplib.FTP.port = {value}")
+
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("always")
+            notebook.run("cluster.submit(abs, 1).result()")
+            count = len(caught)
+            found = found_after(notebook, "found = cluster.submit(port, 0).result()")
+
+        assert (count, found != 21) == (0, is_sent), value
+        assert any("ftplib.FTP.port" in str(each.message) for each in caught) is not is_sent, value
+
+
+def test_a_step_that_needs_another_value_than_a_running_one_says_so(notebook):
+    cell = """
+        import ftplib, pathlib, time
+        def waits(folder):
+            import ftplib
+            (folder / "begun").touch()
+            while not (folder / "done").exists():
+                time.sleep(0.01)
+        folder = pathlib.Path.cwd()
+        ftplib.FTP.port = 1
+        first = cluster.submit(waits, folder)
+        while not (folder / "begun").exists():
+            time.sleep(0.01)
+        ftplib.FTP.port = 2
+        try:
+            second = cluster.submit(port, 0).result()
+        finally:
+            (folder / "done").touch()
+        first.result()
+    """
+
+    assert "ftplib.FTP.port" in notebook.run(cell).said
+
+
+@pytest.mark.dask
+def test_dask_gets_a_value_only_when_work_uses_its_library(notebook):
+    pytest.importorskip("distributed")
+    received = "from mpreg_lab.engine.settings.library_follower import follower"
+    setup = f"""
+        import ftplib
+        ftplib.FTP.port = 2
+        def received():
+            {received}
+            return any(each.pickled or each.digest for each in follower.wanted if each.module == "ftplib")
+    """
+    cell = """
+        with mpreg_lab.DaskCluster(1, processes=True) as dask:
+            dask.register(received)
+            found = [dask.call("received"), dask.submit(received).result(), *dask.map(port, [0]), dask.call("received")]
+    """
+
+    assert found_after(notebook, setup, cell) == [False, False, 2, True]
