@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import importlib
 import linecache
 import math
 import sys
@@ -12,7 +13,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from enum import Enum
 from itertools import count
-from types import CodeType, FunctionType, MappingProxyType, SimpleNamespace
+from types import CodeType, FunctionType, MappingProxyType, ModuleType, SimpleNamespace
 from typing import Any, ClassVar, ForwardRef
 from weakref import WeakKeyDictionary
 
@@ -133,6 +134,10 @@ def code_pickler() -> Any:
                 is_named = kind.__name__ in NAMED_TYPES and kind.__module__ in ("typing", "typing_extensions")
                 if is_named and (is_as_code(obj.__module__) or not is_variable_of_module(obj)):
                     return reduce_named_type(obj)
+                # cloudpickle knows only the class itself, and would copy all variables of a module such as mpmath.
+                is_special = kind is not ModuleType and issubclass(kind, ModuleType)
+                if is_special and is_library(obj.__name__) and sys.modules.get(obj.__name__) is obj:
+                    return importlib.import_module, (obj.__name__,)
                 reducer = reducer_of(kind)
                 return NotImplemented if reducer is None else reducer(obj)
             reduced = super().reducer_override(obj)
