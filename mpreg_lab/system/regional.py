@@ -6,10 +6,14 @@ import locale
 import os
 import sys
 import time
+from functools import cache
+from pathlib import Path
 from typing import Any
 
 _zone: tuple[object, list[Any]] = None, []
 """`time.tzname`, which each call of `tzset` creates anew, and the description of its zone."""
+CHANGES = ("datetime zone", "locale")
+"""The keys that `changes` can have."""
 _CATEGORIES = ("LC_COLLATE", "LC_MONETARY", "LC_NUMERIC", "LC_TIME")
 """Python sets `LC_CTYPE` from the environment when it starts, and these only when the program asks for it."""
 
@@ -27,10 +31,39 @@ def _time_zone() -> list[Any]:
     return _zone[1]
 
 
+_FIRST_ZONE = _time_zone()
+
+
 def read() -> dict[str, Any]:
     """Return the settings as plain data."""
     locales = {name: locale.setlocale(getattr(locale, name)) for name in _CATEGORIES}
     return {"zone": _time_zone(), "locales": locales}
+
+
+def changes() -> dict[str, Any]:
+    """Return the parts of `read` that the program has changed, by the module that they belong to."""
+    found: dict[str, Any] = {}
+    zone = _time_zone()
+    if zone != _FIRST_ZONE or zone[-1] != _inherited_zone():
+        found["datetime zone"] = zone
+    if not _is_plain(locale.setlocale(locale.LC_ALL)):
+        found["locale"] = read()["locales"]
+    return found
+
+
+@cache
+def _is_plain(_all_locales: str) -> bool:
+    return {*read()["locales"].values()} == {"C"}
+
+
+@cache
+def _inherited_zone() -> str | None:
+    """Return `TZ` as this process has received it. The program can have set it before it imported this module."""
+    try:
+        entries = os.fsdecode(Path("/proc/self/environ").read_bytes()).split("\0")
+    except OSError:
+        entries = [] if _FIRST_ZONE[-1] is None else [f"TZ={_FIRST_ZONE[-1]}"]
+    return next((entry.removeprefix("TZ=") for entry in entries if entry.startswith("TZ=")), None)
 
 
 def follow(wanted: dict[str, Any], before: dict[str, Any] | None) -> None:

@@ -5,6 +5,7 @@ import ftplib
 import os
 import subprocess
 import sys
+import threading
 import warnings
 from textwrap import dedent
 
@@ -91,6 +92,14 @@ def test_an_assignment_holds_wherever_it_stands(notebook, monkeypatch, place):
         assert found_after(notebook, cell, call) == 5
     finally:
         sys.modules.pop(name, None)
+
+
+def test_a_function_can_use_a_library_whose_module_has_a_class_of_its_own(notebook, monkeypatch):
+    monkeypatch.setattr(calendar, "__class__", type("Guarded", (type(calendar),), {}))
+    monkeypatch.setattr(calendar, "_lock", threading.Lock(), raising=False)
+    setup = "import calendar\ncalendar.EPOCH = 2000\ndef port(_):\n  return calendar.EPOCH"
+
+    assert found_after(notebook, setup, WORKFLOW) == [2000, 2000]
 
 
 def test_a_script_needs_no_notebook(tmp_path):

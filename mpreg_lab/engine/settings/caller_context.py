@@ -18,6 +18,7 @@ from functools import lru_cache, partial
 from typing import Any
 
 from mpreg_lab.engine.program import program
+from mpreg_lab.system import regional
 from mpreg_lab.types import RunId
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import PLAIN_OPTIONS, changed_options, imported
@@ -45,7 +46,7 @@ class CallerContext:
     """The settings of the current thread or task, as they are now.
 
     Args:
-        with_assigned: False leaves out the attributes of libraries.
+        with_assigned: False leaves out the attributes of libraries, the time zone and the locale.
 
     Attributes:
         pandas: The options of pandas that differ from their defaults. They apply to a whole process.
@@ -56,7 +57,7 @@ class CallerContext:
 
     __slots__ = (
         *("_has_decimal", "_old_numpy", "_options", "_per_thread", "_sent", "_settings", "_users", "_variables"),
-        *("assigned", "is_received", "of_loop", "pandas"),
+        *("assigned", "is_received", "_regional", "of_loop", "pandas"),
     )
 
     def __init__(self, *, with_assigned: bool = True) -> None:
@@ -80,6 +81,8 @@ class CallerContext:
             self.assigned = self.of_loop.assigned
         elif with_assigned:
             self.assigned = read_values(assigned_places()) if program.is_here else follower.wanted
+        # Nodes follow these for their whole process. They are here for the cache keys.
+        self._regional = regional.changes() if with_assigned else {}
         self.is_received = False
         self._sent = self.assigned
         self._users: Mapping[str, list[str]] | None = None
@@ -154,7 +157,7 @@ class CallerContext:
             text = self.options
             users = self._users_of_settings() if self._users is None else self._users
             if users:
-                text = json.dumps(json.loads(text or "{}") | {ASSIGNED: sent, USERS: users})
+                text = json.dumps(json.loads(text or "{}") | self._regional | {ASSIGNED: sent, USERS: users})
             self._settings = sent, text
         return self._settings[1]
 
@@ -162,7 +165,8 @@ class CallerContext:
         names = [each.name for each in self.assigned]
         if self.of_loop is not None and self.of_loop.is_cached:  # In the stored keys of other calls, all options count.
             names += json.loads(self.options or "{}")
-        return {name: sorted(users_of(library_of(name))) for name in names}
+        users = {name: sorted(users_of(library_of(name))) for name in names}
+        return users | {name: sorted({"time", "datetime", *users_of(library_of(name))}) for name in self._regional}
 
 
 def context_of(run: RunId, settings: str, key: int = 0) -> CallerContext:
@@ -264,6 +268,7 @@ def _received(settings: str) -> CallerContext:
     context.pandas = found.get("pandas", _NONE)
     context._per_thread = {name: found[name] for name in _PER_THREAD if name in found and _library(name) is not None}
     context.assigned = context._sent = tuple(map(Assigned._make, found.get(ASSIGNED, ())))
+    context._regional = {name: found[name] for name in regional.CHANGES if name in found}
     context._users = found.get(USERS, {})
     context.is_received = True
     return context

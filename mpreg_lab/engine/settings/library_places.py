@@ -34,12 +34,13 @@ Places = dict[Place, frozenset[str]]
 """Each has the code that assigns it: `OUTSIDE`, `INSIDE`, or the name of a function that does so in each call."""
 OUTSIDE, INSIDE = "outside of functions", "inside a function"
 
+_MAY_ASSIGN = re.compile(r"\.\w+[\w., )]*[-+*/%&|^<>]*=(?!=)|setattr")
 _ASSIGNMENT = re.compile(r"(?<![\w.])(\w+(?:\.\w+)+) *(?:[-+*/%&|^]{0,2}|<<|>>)=(?!=)")
 _SEVERAL_TARGETS = re.compile(r"(?m)(?:^|;) *\(?([\w.]+(?:, *[\w.]+)+)\)? *=(?!=)")
 _SETATTR = re.compile(r"""\bsetattr\(\s*([\w.]+),\s*(?:["'](\w+)["']|\w)""")
 _IN_EACH_CALL = re.compile(r"(?m)^(?: {1,4}|\t)([\w.]+) *=(?!=)")
-_IMPORT = re.compile(r"(?:\bfrom +([\w.]+) +)?\bimport +(\([^)]*|[\w., ]+)")
-_ALIAS = re.compile(r"(?m)^\s*(\w+) *= *([\w.]+) *$")
+_IMPORT = re.compile(r"(?:from +([\w.]+) +)?import +(\([^)]*|[\w., ]+)")
+_ALIAS = re.compile(r"\n[ \t]*(\w+) *= *([\w.]+) *(?![^\n#])")
 _STRING = "|".join(rf"{quote * 3}[\s\S]*?{quote * 3}|{quote}(?:[^{quote}\\\n]|\\.)*{quote}" for quote in "\"'")
 _ANNOTATION = r"(?:^|(?<=[(,]))[ \t]*(?!else|try|finally|except)[\w.]+: [^=\n():#'\"]*(?==)"
 _NO_ASSIGNMENT = re.compile(rf"""(?m)("\w+"|'\w+')|{_STRING}|#.*|\.setattr\(|{_ANNOTATION}""")
@@ -107,7 +108,7 @@ def assigned_places() -> Places:
     for name, module in sorted(own_modules().items()):
         variables = vars(module)
         if name not in _modules or _modules[name][0] is not variables.get("__spec__"):
-            _modules[name] = variables.get("__spec__"), _read(_file_text(variables.get("__file__")))
+            _modules[name] = variables.get("__spec__"), _read_module(variables)
         for place, setters in _resolved(_modules[name][1], variables).items():
             places[place] = places.get(place, frozenset()) | setters
     places = {place: setters for place, setters in places.items() if library_of(place[0]) not in _NO_SETTINGS}
@@ -168,9 +169,18 @@ def _read_cell(text: str) -> _Text:
     return _joined(found)
 
 
+def _read_module(variables: Mapping[str, object]) -> _Text:
+    """Reading takes 30 microseconds for each line. A quick search shows that most modules do not need it."""
+    text = _file_text(variables.get("__file__"))
+    lines = [line for line in text.split("\n") if _MAY_ASSIGN.search(line)]
+    names = set(map(library_of, _targets("\n".join(lines))))
+    is_needed = names and (any(name in variables for name in names) or not names.isdisjoint(_bindings(text)))
+    return _read(text if is_needed or "setattr(\n" in text else "")
+
+
 def _read(text: str) -> _Text:
     code = _NO_ASSIGNMENT.sub(r"\1", text)
-    found = _Text(defaultdict(set), defaultdict(set))
+    found = _Text(defaultdict(set), _bindings(code))
     for statement in re.split(r"\n(?=\w)", code):
         function = re.match(r"(?:async )?def (\w+)", statement)
         for target in _targets(statement):
@@ -178,14 +188,19 @@ def _read(text: str) -> _Text:
                 found.targets[target].add(function[1])
             else:
                 found.targets[target].add(INSIDE if re.search(r"\b(def|lambda)\b", statement) else OUTSIDE)
+    return found
+
+
+def _bindings(code: str) -> dict[str, set[str]]:
+    found = defaultdict(set)
     for package, names in _IMPORT.findall(code):
         for name, *alias in filter(None, map(str.split, names.lstrip("(").split(","))):
             if package:
-                found.bindings[alias[-1] if alias else name].add(f"{package}.{name}")
+                found[alias[-1] if alias else name].add(f"{package}.{name}")
             else:
-                found.bindings[alias[-1] if alias else library_of(name)].add(name if alias else library_of(name))
-    for name, value in _ALIAS.findall(code):
-        found.bindings[name].add(value)
+                found[alias[-1] if alias else library_of(name)].add(name if alias else library_of(name))
+    for name, value in _ALIAS.findall(f"\n{code}"):
+        found[name].add(value)
     return found
 
 

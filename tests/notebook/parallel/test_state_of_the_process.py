@@ -37,6 +37,18 @@ def test_a_loop_has_the_time_zone_that_its_function_has_set(notebook, own_zone):
     assert seen.here == 0
 
 
+def test_the_time_zone_outdates_only_the_calls_that_may_use_it(notebook, own_zone):
+    notebook.begin(ZONES + "from mpreg_lab import parallel_map\ndef token(_):\n  return os.urandom(8)")
+    cell = "found = [parallel_map(each, [0], cache=True)[0] for each in (lambda n: time.localtime(n).tm_hour, token)]"
+    results = []
+
+    for zone in ("JST-9", "EST5"):
+        assert notebook.run(f"use('{zone}')\n{cell}").error is None
+        results.append(notebook.shell.user_ns["found"])
+
+    assert results == [[9, results[0][1]], [19, results[0][1]]]
+
+
 def test_the_time_zone_of_a_step_does_not_stay_on_its_node(notebook, own_zone):
     notebook.begin(ZONES + "from mpreg_lab import parallel_map\nparallel_map(use, ['JST-9'] * 8)")
 
@@ -224,6 +236,15 @@ def test_a_loop_runs_in_order_for_as_long_as_a_patch_holds(notebook):
         seen = notebook.compare(PATCHED, cell)
 
         assert (seen.printed, seen.here) == ("3\n", 3), patch
+
+
+def test_a_patch_is_noticed_under_another_name_and_in_a_dict(notebook):
+    setup = PATCHED + "from unittest.mock import patch as replaced\nimport html.entities as entities"
+    for patch in ('replaced("json.dumps", return_value="x")', "mock.patch.dict(entities.name2codepoint, amp=1)"):
+        loop = "[(text(x), entities.name2codepoint['amp']) for x in range(3)]"
+        cell = f"with {patch}:\n  inside = {loop}\nafter = {loop}"
+
+        assert notebook.compare(setup, cell).here == 3, patch
 
 
 def test_a_function_keeps_a_setting_that_it_has_made_with_a_call(notebook):

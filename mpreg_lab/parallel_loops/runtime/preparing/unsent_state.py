@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import gc
 import linecache
+import os
 import re
 import sys
 from collections.abc import Collection, Iterable, Iterator
@@ -21,7 +22,7 @@ from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.values.inspection.library_users import library_of, users_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
-_PATCH = re.compile(r"\bpatch[.(]")
+_OTHER_NAME = re.compile(r"(?m)\bpatch +as +(\w+)|^ *(\w+) *= *(?:\w+\.)*patch(?:\.\w+)? *$")
 _SETTER = re.compile(r"(?m)(?:^|[;:]) *((?:\w+\.)*(?:set(?!attr\b)|register|add_)\w*)\(")
 _CHANGE = r"(?:\[[^\]]*\]|\.\w+)*(?:(?:\[[^\]]*\]|\.\w+) *[-+*/|]?=(?!=)|\.(?:append|extend|add|update|pop)\()"
 """What follows an object in a statement that changes it."""
@@ -37,15 +38,34 @@ _FOLLOWED = frozenset(
 
 def active_patch(scope: Scope, file: str) -> Reason | None:
     """Return why a loop must stay where a patch of the user holds, and where a mock can record its calls."""
-    kind = getattr(sys.modules.get("unittest.mock"), "_patch", None)
-    texts = [] if kind is None else [text for text in _texts(scope, file) if _PATCH.search(text)]
+    mock = sys.modules.get("unittest.mock")
+    kind, of_dict = getattr(mock, "_patch", None), getattr(mock, "_patch_dict", None)
+    texts = [] if kind is None else _texts(scope, file)
+    uses = re.compile(_any_patch(texts))
+    texts = [text for text in texts if uses.search(text)]
     # Nothing lists the patches of `with` and of decorators. The search takes some hundredths of a second.
-    for each in gc.get_referrers(kind) if texts else ():
+    for each in gc.get_referrers(kind, of_dict) if texts else ():
+        if type(each) is of_dict and _is_active(each) and any(".dict(" in text for text in texts):
+            return Reason(0, "runs while mock.patch replaces the entries of a dict", Cause.CLUSTER)
         if type(each) is kind and hasattr(each, "temp_original"):
             named = re.compile(rf"""[."']{re.escape(each.attribute)}["']|\b{re.escape(each.attribute)}=""")
             if any(map(named.search, texts)):
                 return Reason(0, f"runs while mock.patch replaces {each.attribute!r}", Cause.CLUSTER)
     return None
+
+
+def _any_patch(texts: list[str]) -> str:
+    """Return a pattern for the use of `patch`, also under a name that an import or an assignment has given it."""
+    names = {name for text in texts if "patch" in text for pair in _OTHER_NAME.findall(text) for name in pair if name}
+    return rf"\b(?:{'|'.join(['patch', *names])})[.(]"
+
+
+def _is_active(patch: Any) -> bool:
+    """Whether a `patch.dict` is active. Nodes get the environment anyway."""
+    original, present = patch._original, patch.in_dict
+    if original is None or present is os.environ:
+        return False
+    return len(original) != len(present) or any(present.get(key) is not value for key, value in original.items())
 
 
 def called_setter(scope: Scope, file: str, libraries: Collection[str], names: Collection[str]) -> Reason | None:
