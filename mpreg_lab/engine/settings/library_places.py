@@ -106,6 +106,8 @@ def assigned_places() -> Places:
     kinds = [type(namespace.get(name)) for name in names]
     places = _resolved(of_program, namespace)
     for name, module in sorted(own_modules().items()):
+        if name in ("sitecustomize", "usercustomize"):  # Each process runs these when it starts.
+            continue
         variables = vars(module)
         if name not in _modules or _modules[name][0] is not variables.get("__spec__"):
             _modules[name] = variables.get("__spec__"), _read_module(variables)
