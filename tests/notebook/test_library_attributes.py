@@ -102,6 +102,22 @@ def test_a_function_can_use_a_library_whose_module_has_a_class_of_its_own(notebo
     assert found_after(notebook, setup, WORKFLOW) == [2000, 2000]
 
 
+def test_a_replacement_with_the_name_of_the_original_is_sent_as_code(notebook, monkeypatch):
+    monkeypatch.setattr(calendar, "isleap", calendar.isleap)
+    setup = """
+        import calendar, functools
+        original = calendar.isleap
+        @functools.wraps(original)
+        def opposite(year):
+            return not original(year)
+        calendar.isleap = opposite
+        def port(year):
+            return calendar.isleap(year)
+    """
+
+    assert found_after(notebook, setup, WORKFLOW) == [False, True]
+
+
 def test_a_script_needs_no_notebook(tmp_path):
     script = """
         import string
@@ -124,7 +140,8 @@ def test_a_script_needs_no_notebook(tmp_path):
     assert done.stdout == "['_a']\n['a']\n"
 
 
-def test_a_value_outdates_only_the_calls_that_may_use_it_and_reaches_no_file(notebook, store):
+def test_a_value_outdates_only_the_calls_that_may_use_it_and_reaches_no_file(notebook, store, monkeypatch):
+    monkeypatch.setattr(ftplib.FTP, "host", "")
     secret = os.urandom(12).hex()
     setup = """
         import ftplib
@@ -136,12 +153,9 @@ def test_a_value_outdates_only_the_calls_that_may_use_it_and_reaches_no_file(not
     cell = "found = [mpreg_lab.parallel_map(each, [0], cache=True) for each in (uses, unrelated)]"
     first = found_after(notebook, setup, cell)
     mentions = "# ftplib.CRLF = ''\n'ftplib.FTP_PORT = 1'\nconnection: ftplib.FTP_TLS = None"
-    try:
-        mentioned = found_after(notebook, mentions, cell)
-        notebook.shell.user_ns["SECRET"] = secret
-        assigned = found_after(notebook, "ftplib.FTP.host = SECRET", cell)
-    finally:
-        ftplib.FTP.host = ""
+    mentioned = found_after(notebook, mentions, cell)
+    notebook.shell.user_ns["SECRET"] = secret
+    assigned = found_after(notebook, "ftplib.FTP.host = SECRET", cell)
 
     assert (mentioned, assigned[0][0][0], assigned[1]) == (first, len(secret), first[1])
     assert not any(secret.encode() in path.read_bytes() for path in store.rglob("*") if path.is_file())

@@ -47,8 +47,8 @@ _NO_ASSIGNMENT = re.compile(rf"""(?m)("\w+"|'\w+')|{_STRING}|#.*|\.setattr\(|{_A
 """Its group has the strings that can be the name of an attribute."""
 _CODE_IN_STRINGS = re.compile(r"\b(?:run_cell_magic|run_line_magic|exec)\((?!'writefile')(.*)")
 _RUNS_FILE = re.compile(r"(?:%run |'run',|\brun_path\(|\bexec\()(.*)")
-_NO_SETTINGS = ("logging", "warnings")
-"""Nodes follow these in another way, and an assignment to them changes no result."""
+_NO_SETTINGS = ("logging", "warnings", "asyncio", "concurrent", "multiprocessing", "signal", "threading")
+"""Nodes follow the first two in another way, and need their own state of the others. They change no results."""
 
 
 class _Text(NamedTuple):

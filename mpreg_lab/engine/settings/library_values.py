@@ -20,12 +20,13 @@ from mpreg_lab.types import FunctionName
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, combined, only_references
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.inspection.bytecode import mentions
-from mpreg_lab.values.inspection.libraries import imported, is_library, module_of
+from mpreg_lab.values.inspection.libraries import imported, is_library, is_of_library, module_of
 from mpreg_lab.values.inspection.library_users import library_of, users_of
 from mpreg_lab.values.packing.pickling import pack_value
 from mpreg_lab.values.payload import CannotTravelError
 from mpreg_lab.workflow.model import Step, substitute
 from mpreg_lab.workflow.plan import is_expression
+from mpreg_lab.workflow.steps.blocks import with_globals
 
 from .library_places import ABSENT, OUTSIDE, Place, Places, value_at
 
@@ -96,15 +97,22 @@ def read_values(places: Places, most_bytes: int = MOST_BYTES) -> tuple[Assigned,
 def digest_at(place: Place, value: Any) -> str:
     """Return the digest of a value, with all that it reaches."""
     try:
-        parts = Parts().add(place[1], value)
+        parts = Parts().add(place[1], _as_code(value))
     except Exception:  # noqa: BLE001  # It runs code of the value's class.
         return type(value).__name__
     return combined(*map(parts.digest, parts.found)).hex()
 
 
+def _as_code(value: Any) -> Any:
+    """With `functools.wraps`, a replacement has the name of the original, and would be pickled and compared as that."""
+    if type(value) is FunctionType and is_of_library(value) and not is_library(value.__globals__.get("__name__")):
+        return with_globals(value, value.__globals__)
+    return value
+
+
 def _pickled(value: Any) -> str:
     try:
-        return b64encode(pack_value(value, sys.maxsize)[0]).decode()
+        return b64encode(pack_value(_as_code(value), sys.maxsize)[0]).decode()
     except CannotTravelError:
         return ""
 
