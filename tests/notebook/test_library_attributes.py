@@ -116,6 +116,7 @@ def test_a_replacement_with_the_name_of_the_original_is_sent_as_code(notebook, m
     """
 
     assert found_after(notebook, setup, WORKFLOW) == [False, True]
+    assert found_after(notebook, "calendar.isleap = original", WORKFLOW) == [True, False]
 
 
 def test_a_script_needs_no_notebook(tmp_path):

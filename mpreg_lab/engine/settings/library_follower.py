@@ -43,6 +43,8 @@ class LibraryFollower:
         self.running: set[Attempt] = set()
         self._first_digests: dict[Place, str] = {}
         self._originals: dict[Place, Any] = {}
+        self._copies: dict[Place, tuple[str, str]] = {}
+        """The digests of a value and of its copy in this process, which can differ."""
         self._on_import = Patches({})
         self._lock = runtime.RLock()
 
@@ -99,12 +101,17 @@ class LibraryFollower:
         if not assigned.pickled:
             return False
         place = assigned.module, assigned.path
-        present = value_at(place)
-        digest = "" if present is ABSENT else digest_at(place, present)
-        is_default = self._first_digests.setdefault(place, digest) == assigned.digest and place not in self._originals
-        # Such a function may only have run here, for example under `per_node`. Its value must stay.
-        if digest == assigned.digest or (is_default and OUTSIDE not in assigned.setters):
+        digest = digest_at(place, value_at(place))
+        first = self._first_digests.setdefault(place, digest)
+        if digest == assigned.digest or self._copies.get(place) == (assigned.digest, digest):
             return False
+        if place in self._originals:
+            _assign(place, self._originals.pop(place))  # First, because the pickle can refer to it by its name.
+            if first == assigned.digest:
+                return True
+        elif first == assigned.digest and OUTSIDE not in assigned.setters:
+            return False  # Such a function may only have run here, for example under `per_node`. Its value must stay.
+        present = value_at(place)
         try:
             _assign(place, load_with(b64decode(assigned.pickled), ()))
         except Exception as error:  # noqa: BLE001  # Unpickling can raise anything, and the step may not need the value.
@@ -112,7 +119,8 @@ class LibraryFollower:
             if all(map(imported, own_modules())):
                 _warn(assigned, f"{type(error).__name__}: {error}")
             return False
-        self._originals.setdefault(place, present)
+        self._originals[place] = present
+        self._copies[place] = assigned.digest, digest_at(place, value_at(place))
         return True
 
 

@@ -96,6 +96,8 @@ def read_values(places: Places, most_bytes: int = MOST_BYTES) -> tuple[Assigned,
 
 def digest_at(place: Place, value: Any) -> str:
     """Return the digest of a value, with all that it reaches."""
+    if value is ABSENT:
+        return ""
     try:
         parts = Parts().add(place[1], _as_code(value))
     except Exception:  # noqa: BLE001  # It runs code of the value's class.
