@@ -83,7 +83,15 @@ class Report:
         from .slow_lines import SlowCell, explain
 
         slow = SlowCell(
-            self._statements, self._variables, samples, took_s, busy, usable_processors(), cell.refused, cell.stayed_s
+            self._statements,
+            self._variables,
+            samples,
+            took_s,
+            busy,
+            usable_processors(),
+            cell.refused,
+            cell.stayed_s,
+            cell.callees.rewritten(),
         )
         if not is_in_nbval() and (text := explain(slow)):
             _advise(text)

@@ -10,7 +10,7 @@ import dis
 import inspect
 import sys
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from types import CodeType
@@ -50,6 +50,7 @@ class SlowCell:
         busy: The mean number of processors that the notebook's process has used.
         refused: Why the loops of some functions were left as they are, such as "is a generator".
         stayed_s: The time of the loops that could have used nodes but did not, by their lines.
+        rewritten: The functions whose loops could have used nodes.
     """
 
     statements: Sequence[ast.stmt]
@@ -60,6 +61,7 @@ class SlowCell:
     processors: int
     refused: Mapping[CodeType, str]
     stayed_s: Mapping[int, float]
+    rewritten: Container[CodeType] = ()
 
 
 def explain(cell: SlowCell) -> str:
@@ -124,6 +126,11 @@ def _cause(cell: SlowCell, statement: ast.stmt, calls: Sequence[Call]) -> str:
         if not _is_own(call):
             break
         if _is_in_loop(call):
+            if call.code in cell.rewritten:
+                return (
+                    f": the loop in {_name(call)}() has run in order, because nodes were not expected to save time. "
+                    "Vectorize the loop with NumPy or pandas, or add --always to try the nodes"
+                )
             why = cell.refused.get(call.code)
             because = f"the function {why}" if why else "the magic cannot rewrite that function"
             return (

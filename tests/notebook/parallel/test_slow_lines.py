@@ -111,3 +111,9 @@ def test_the_slow_line_is_named_with_its_reason(said):
 
         assert text.startswith("line 3 took"), code
         assert words in text, code
+
+
+def test_a_loop_that_has_stayed_in_the_notebook_is_not_blamed_on_its_function(said):
+    text = said("def twice(xs):\n  for x in xs:\n    load(x) + load(x)\nload(0)\ntwice([1])")
+
+    assert "the loop in twice() has run in order, because nodes were not expected to save time" in text

@@ -123,6 +123,11 @@ class Callees:
         known.calls += 1
         return known.calls > _MOST_CALLS and not self._options.asks_for_nodes
 
+    def rewritten(self) -> set[CodeType]:
+        """Return the code of the functions whose loops could have used nodes, as written and as rewritten."""
+        every = (*self._known.values(), *self._constructors.values())
+        return {code for known in every if known.rewritten is not None for code in (known.original, known.rewritten)}
+
     def forget_calls(self) -> None:
         """Let no function count as brief any more."""
         for known in (*self._known.values(), *self._constructors.values()):
