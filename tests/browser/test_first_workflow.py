@@ -10,7 +10,7 @@ from tests.docs.pages import blocks
 
 NOTEBOOK = ROOT / "notebooks" / "01_first_workflow.ipynb"
 CELLS = nbformat.read(NOTEBOOK, 4).cells
-PARALLEL, _, WORKFLOW, CHANGED, FAILING, REPAIRED = (
+WORKFLOW, CHANGED, FAILING, REPAIRED, PARALLEL, _ = (
     index for index, cell in enumerate(CELLS) if cell.cell_type == "code" and cell.source.startswith("%%mpreg_")
 )
 
