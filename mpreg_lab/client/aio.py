@@ -462,6 +462,7 @@ class AsyncClient:
         run.inputs = {here: (source, there) for source, steps in earlier.items() for here, there in steps.items()}
         run.copies_results, run.lazy = not self._share_values, lazy
         run.can_define = self._functions is not None
+        run.sent_functions = frozenset(objects or ())
         values: dict[int, Payload | RemoteResult] = {}
         plan = with_sent_functions(plan, objects) if objects else plan
         context = context or CallerContext()

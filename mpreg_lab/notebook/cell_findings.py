@@ -38,6 +38,9 @@ def observed_in(run: Run, outcome: Outcome, variables: Mapping[str, object]) -> 
         return None
     findings = {str(table.names[row]): findings_in(table.printed[row]) for row in rows}
     steps = {str(step.name): step for step in run.workflow.steps}
+    for name in findings if run.sent_functions else ():
+        if name in steps and steps[name].function in run.sent_functions:
+            findings[name] = [each.without_function() for each in findings[name]]
     return Observed(outcome.uses, steps, findings, {**variables, **outcome.values})
 
 

@@ -15,6 +15,21 @@ ITEMS = range(6)
 FUNCTIONS = tuple(name for name in ENTRANCES if name not in MAGICS)
 
 
+# --- Which settings of libraries does a call get? ---
+
+
+@promise(in_shell=True)
+def test_a_value_that_a_cell_assigns_to_a_library_holds_for_the_items(loop):
+    work = loop.define("from PIL import ImageFile\ndef work(item): return ImageFile.LOAD_TRUNCATED_IMAGES")
+    try:
+        for setting in (True, False):
+            loop.define(f"ImageFile.LOAD_TRUNCATED_IMAGES = {setting}")
+
+            assert loop(work, ITEMS) == [setting] * len(ITEMS)
+    finally:
+        loop.notebook["ImageFile"].LOAD_TRUNCATED_IMAGES = False
+
+
 # --- May this result be cached? ---
 
 
@@ -48,6 +63,15 @@ WITH_SLOTS = """
         rows: list
     batches = [Batch_CELL([number]) for number in range(6)]
 """
+
+
+@promise(without=dict.fromkeys(FUNCTIONS, "Results are copies. Only the cell magics put the originals back."))
+def test_a_part_of_an_object_with_slots_keeps_its_identity(loop):
+    batches = loop.define(WITH_SLOTS, "batches")
+
+    found = loop(lambda item: item.rows, batches)
+
+    assert [rows is batch.rows for rows, batch in zip(found, batches, strict=True)] == [True] * len(batches)
 
 
 @promise(may_stay=True)

@@ -161,6 +161,8 @@ class Run(SavedRun):
         """Whether a method has raised an exception of this run."""
         self.can_define = False
         """Whether steps can call functions of this program that are not registered."""
+        self.sent_functions: frozenset[FunctionName] = frozenset()
+        """The functions that its steps name, but that nodes have received as a further, first argument."""
         self.copies_results = True
         """Whether results are copied for the caller, because other steps may use the same object."""
         self.template: GrowingWorkflow | None = None

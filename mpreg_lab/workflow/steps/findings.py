@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import base64
 import re
-from typing import Literal
+from typing import Any, Literal
 
 import msgspec
+from msgspec.structs import replace
 
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 
@@ -80,6 +81,14 @@ class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
     def as_notice(self) -> Notice:
         """Return them in the form that the output of a step takes."""
         return Notice(NoticeKind.FINDINGS, (base64.b64encode(msgspec.json.encode(self)).decode(),), "")
+
+    def without_function(self) -> Findings:
+        """Return them for a step whose function was sent as its first argument, with the positions of the cell."""
+
+        def moved(parts: tuple[Any, ...]) -> tuple[Any, ...]:
+            return tuple([replace(each, slot=each.slot - 1) if type(each.slot) is int else each for each in parts])
+
+        return replace(self, arguments=moved(self.arguments), links=moved(self.links))
 
 
 def findings_in(printed: str) -> list[Findings]:
