@@ -13,7 +13,7 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from mpreg_lab import terminal
-from mpreg_lab.cells.workflows.links import Links
+from mpreg_lab.cells.workflows.links import Links, with_notebook_functions
 from mpreg_lab.cells.workflows.observed import Observed
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.cells.workflows.resuming import Rest
@@ -173,9 +173,12 @@ class CellNames:
                 causes.append(f"{type(error).__name__}: {error}")
                 raise
 
-        values, deleted, messages = outcome.variables(result_of)
-        if observed is not None:
-            messages += Links(observed, values, final_steps(outcome), cache(run.__getitem__)).repair(deleted)
+        def link(values: dict[str, Any], deleted: list[str]) -> list[str]:
+            if observed is None:
+                return []
+            return Links(observed, values, final_steps(outcome), cache(run.__getitem__)).repair(deleted)
+
+        values, deleted, messages = outcome.variables(result_of, link)
         resumes, source.cell.resumes = source.cell.resumes, False
         if resumes and (rest := rest_after(run, outcome.uses)) is not None:
             source.cell.rest = rest
@@ -201,6 +204,9 @@ class CellNames:
                 self._variables.pop(name, None)
             elif causes:
                 missing.append(name)
+        for name in {name for use in outcome.uses.statements for name in use.with_callbacks} & values.keys():
+            if self._variables.get(name) is values[name]:
+                self._variables[name] = with_notebook_functions(values[name], self._variables)
         if missing:
             self._restore(outcome, missing, source.variables)
             cause = line(causes[0], 300) if run.status is RunStatus.DONE else "The run has not finished their lines"

@@ -20,6 +20,7 @@ MAY_NAME = {
     # They call adapters.
     *(
         "values.copies.class_rules",
+        "values.comparing.array_views",
         "values.comparing.object_parts",
         "values.comparing.sharing",
         "engine.calling.step_watch",

@@ -29,6 +29,11 @@ changes_object = _names(
     load_(state_dict|weights) zero_grad add_(?!prefix|suffix).* optimize solve __next__ [a-z_]*[a-z]_"""
 )
 """Methods that change their object even if their result is used."""
+registers_callback = _names(
+    """register.* (add|set).*([hH]ook|[cC]allback|[lL]istener|[hH]andler|[oO]bserver)s? subscribe observe connect
+    on(_.*)?"""
+)
+"""Methods whose object keeps a function, and calls it later. Nodes report what the callbacks of others change."""
 fits = _names("(partial_)?fit fit_(transform|predict)")
 refits = _names("fit(_transform|_predict|_resample)?")
 clones_model = _names("clone cross_val(idate|_score|_predict) (learning|validation)_curve (Grid|Randomized)SearchCV")

@@ -11,7 +11,10 @@ from collections import ChainMap, Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from itertools import permutations, product
 from typing import Any
+
+from mpreg_lab.values.inspection.identity_tests import IDENTITY_FUNCTIONS
 
 from . import conventions
 from .library_calls import ACTS_BY_NAME, Act, LibraryCall
@@ -34,7 +37,7 @@ from .objects import (
     reach,
     union,
 )
-from .scopes import IN_QUERY, Definition, outer_names
+from .scopes import IN_QUERY, Definition, identity_tests, outer_names
 
 _IS_CODE = re.compile(r"\w.*~|\bselect\b.*\bfrom\b", re.I | re.S)
 _WORD = re.compile(r"[^\W\d]\w*")
@@ -68,6 +71,9 @@ class Effects:
         called: The functions of the user that it calls itself.
         local: Its calls whose results cannot be sent.
         printing: Its calls that print.
+        compared: The objects that its functions compare with `is`, and get from several arguments or variables.
+        compares_with_module: Whether one of these variables is that of a module.
+        registers_callback: Whether it gives an object of a library a callback that changes something.
         is_incomplete: Whether it reaches more functions than were read.
     """
 
@@ -88,6 +94,9 @@ class Effects:
     called: set[Code] = field(default_factory=set)
     local: set[ast.AST] = field(default_factory=set)
     printing: set[ast.AST] = field(default_factory=set)
+    compared: set[Object] = field(default_factory=set)
+    compares_with_module: bool = False
+    registers_callback: bool = False
     is_incomplete: bool = False
 
 
@@ -133,6 +142,13 @@ class Reader:
         self._shows_changes = True
         self._assigns_globals = False
         self._prints = 0
+        self._writes = 0
+        self._compared: list[tuple[Value, Value]] = []
+        """The operands of each `is` in the current call. `_addressed` has the arguments of `id`."""
+        self._addressed = NOTHING
+        self._of_notebook = NOTHING
+        """The global variables that the current call has read, and `_of_modules` those of modules."""
+        self._of_modules: set[Object] = set()
 
     def read(self, statement: ast.stmt, *, is_shown: bool, assigns_globals: bool = False) -> Effects:
         """Return the effects of the next statement.
@@ -320,6 +336,7 @@ class Reader:
 
     def _bind(self, name: str, value: Value) -> None:
         frame = self._frame
+        self._writes += name in frame.shared
         if frame.is_local and name not in frame.shared:
             frame.names[name] = value | frame.names.get(name, NOTHING) if frame.is_conditional else value
         elif not self._calls or (frame.module is None and (name in self._mentioned or self._assigns_globals)):
@@ -344,6 +361,7 @@ class Reader:
             if Trait.CONSTANT not in each.traits and (each.code is None or len(value) == 1):
                 changed = self._effects.hidden if is_hidden else self._effects.changes
                 changed.add(each)
+                self._writes += 1
                 changed.update(each.parts if Trait.VIEW in each.traits else ())
                 each.parts |= stored
 
@@ -425,6 +443,11 @@ class Reader:
                 return value
             case ast.ListComp() | ast.SetComp() | ast.DictComp() | ast.GeneratorExp():
                 return self._comprehension(node)
+            case ast.Compare() if identity_tests(node):
+                operands = {each: self._value(each) for each in (node.left, *node.comparators)}
+                for left, right in identity_tests(node):
+                    self._compare(operands[left], operands[right])
+                return new()
         inside = self._children(node)
         match node:
             case ast.IfExp() | ast.BoolOp() | ast.Await():
@@ -443,10 +466,26 @@ class Reader:
                 return new(parts=items(inside))
             case ast.Yield() | ast.YieldFrom():
                 self._frame.result |= new(Trait.ITERATOR, Trait.LOCAL, parts=inside | items(inside))
-            case ast.Compare(ops=[ast.Is() | ast.IsNot()], comparators=[other]):
-                if not self._calls and not isinstance(other, ast.Constant):
-                    self._change(inside, is_hidden=True)  # Like a change, it tells an object from its copy.
         return new(parts=[each for each in inside if each.text])
+
+    def _compare(self, left: Value, right: Value) -> None:
+        """Note an `is`. Like a change, it tells an object from its copy."""
+        if self._calls:
+            self._compared.append((left, right))
+        else:
+            self._change(left | right, is_hidden=True)
+
+    def _note_compared(self, sources: list[Value]) -> None:
+        """Note the objects that a call compares with `is`, if it gets them in ways that are copied separately."""
+        compared, self._compared = self._compared, []
+        compared += [(self._addressed, self._addressed)] if self._addressed else []
+        in_modules, self._of_modules = reach(self._of_modules), set()
+        ways = [reach(source) for source in (*sources, self._of_notebook)] + [in_modules] if compared else []
+        self._addressed, self._of_notebook = NOTHING, NOTHING
+        for (left, right), (first, second) in product(set(compared), permutations(ways, 2)):
+            if common := self._existing.may_be_same(left & first, right & second):
+                self._effects.compared |= common
+                self._effects.compares_with_module |= not in_modules.isdisjoint(common)
 
     def _children(self, node: ast.AST) -> Value:
         return union([self._value(child) for child in ast.iter_child_nodes(node) if isinstance(child, ast.expr)])
@@ -456,13 +495,17 @@ class Reader:
         if name in frame.names:
             return frame.names[name]
         if frame.module is not None:
-            return self._existing.value(frame.module.get(name, getattr(builtins, name, None)))
+            value = self._existing.value(frame.module.get(name, getattr(builtins, name, None)))
+            self._of_modules |= value
+            return value
         if not self._calls and name not in self._effects.certain:
             self._effects.reads.setdefault(name, node)
         value = self.variable(name)
         if name not in self._effects.certain:
             value |= self._replaced.get(name, NOTHING)
         self._effects.passed |= value
+        if self._calls:
+            self._of_notebook |= value
         for each in reach(value):
             self._effects.texts.add(each.text)
             if Trait.ITERATOR in each.traits:
@@ -542,7 +585,12 @@ class Reader:
             return union(results) or new()
 
         given = union([*args, *keywords.values()])
+        writes = self._writes
         self._call_back(given, list(map(part, args[1:])) if name == "map" else [], {})
+        if owner and conventions.registers_callback(name) and not self._calls:
+            self._own_method(given, "__call__", [], {})
+            self._call_back(items(given) - given, [], {})
+            self._effects.registers_callback |= self._writes > writes
         # A wrapper such as `partial` passes on its own arguments and these.
         wrapped = items(function) - function
         self._call_back(wrapped, [], keywords | {_ANY: given.union(each for each in wrapped if not each.code)})
@@ -663,8 +711,11 @@ class Reader:
         elif call.is_unused and call.origin and call.args and not has_purpose and not self._calls:
             if not conventions.only_reads(name) and not call.origin.startswith("builtins."):
                 self._change(frozenset(each for each in call.args[0] if not each.code), is_hidden=True)
-        elif name in ("id", "shares_memory", "may_share_memory") and not self._calls:
-            self._change(call.given, is_hidden=True)
+        elif name in IDENTITY_FUNCTIONS or name in ("shares_memory", "may_share_memory"):
+            if self._calls:
+                self._addressed |= call.given
+            else:
+                self._change(call.given, is_hidden=True)
 
     def _read_texts(self, call: LibraryCall) -> None:
         """Note the variables that a query, a formula or `eval` finds in the namespace of its caller."""
@@ -727,6 +778,8 @@ class Reader:
             self._run([ast.Return(code.node.body)] if isinstance(code.node, ast.Lambda) else code.node.body)
         self._calls.pop()
         result, self._frame = self._frame.result, outer
+        if not self._calls:
+            self._note_compared([*args, *keywords.values(), frozenset(function.parts)])
         if isinstance(code.node, ast.AsyncFunctionDef) or not has(result, Trait.LOCAL):
             return result
         return result | new(parts=[function])  # A generator reads its global variables later.

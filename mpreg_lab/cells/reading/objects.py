@@ -21,7 +21,9 @@ from typing import Any
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.system.installed import is_installed
 from mpreg_lab.values.comparing.object_parts import parts_of
+from mpreg_lab.values.comparing.sharing import occurrences_in
 from mpreg_lab.values.inspection.frontend import is_of_kernel
+from mpreg_lab.values.inspection.identity_tests import is_marker
 from mpreg_lab.values.inspection.moved_code import line_in_file
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.blocks import is_local
@@ -29,6 +31,7 @@ from mpreg_lab.workflow.steps.blocks import is_local
 from . import conventions
 from .scopes import Definition, global_names
 
+_EMPTY = ()
 _MOST_PARTS = 100
 """Of a longer container, only the first items are described. Nodes notice the changes that this misses."""
 
@@ -182,6 +185,7 @@ class Existing:
         self.namespace = namespace
         self._named = {id(value) for name, value in list(namespace.items()) if not name.startswith("_")}
         self._known: dict[int, tuple[object, Object]] = {}
+        self._addresses: dict[int, set[int]] = {}
         self._kinds: dict[int, tuple[bool, bool, bool]] = {}
 
     def value(self, real: Any) -> Value:
@@ -206,6 +210,29 @@ class Existing:
         objects = set(value)
         arrays = [real for real, each in self._known.values() if each in objects and is_array(real)]
         return any(overlap(*pair) for pair in combinations(arrays, 2))
+
+    def may_be_same(self, first: Value, second: Value) -> set[Object]:
+        """Return the objects of two values if one of them, or a part of it, may be in both. Markers do not count."""
+        if not first or not second:
+            return set()
+        reals = {each: real for real, each in self._known.values()}
+        sides = [
+            {each for each in side if Trait.CONSTANT not in each.traits and not is_marker(reals.get(each))}
+            for side in (first, second)
+        ]
+        left, right = ({each for each in side if each.code is None} for side in sides)
+        if left.isdisjoint(right):
+            parts = [self._addresses_in([reals[each] for each in side if each in reals]) for side in (left, right)]
+            if parts[0].isdisjoint(parts[1]):
+                return set()
+        return left | right
+
+    def _addresses_in(self, values: list[Any]) -> set[int]:
+        for value in values:
+            if id(value) not in self._addresses:
+                parts = [part for part, _ in occurrences_in(value) if not is_marker(part) and not callable(part)]
+                self._addresses[id(value)] = {id(part) for part in parts if part is not _EMPTY}
+        return set[int]().union(*(self._addresses[id(value)] for value in values))
 
     def imported(self, origin: str) -> Value:
         """Return the description of something in a module, given its full name."""

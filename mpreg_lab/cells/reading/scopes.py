@@ -95,3 +95,10 @@ def global_names(code: CodeType) -> frozenset[str]:
     """Return the global variables that the functions in some code name."""
     names = frozenset(each.argval for each in dis.get_instructions(code) if each.opname.endswith("_GLOBAL"))
     return names.union(*[global_names(inner) for inner in code.co_consts if type(inner) is CodeType])
+
+
+def identity_tests(node: ast.Compare) -> list[tuple[ast.expr, ast.expr]]:
+    """Return the operands of each `is` in a comparison, except those that compare with a constant."""
+    tests = zip([node.left, *node.comparators], node.ops, node.comparators, strict=False)
+    pairs = [(left, right) for left, operator, right in tests if isinstance(operator, ast.Is | ast.IsNot)]
+    return [pair for pair in pairs if not any(isinstance(operand, ast.Constant) for operand in pair)]

@@ -67,6 +67,7 @@ class Statement:
         detached: The functions that must see the variables of the cell instead of their own global ones.
         returned: The objects in the variables that it assigns or changes.
         shared: Those of them that it makes reachable through several variables.
+        with_callbacks: The variables that it assigns or changes, if they may hold functions that use other variables.
         wholes: The variables that those which it assigns may be parts of, if later cells can tell.
         figures: The statements whose figures it uses through variables.
         joined: The statements that must run in the same step.
@@ -88,6 +89,7 @@ class Statement:
     detached: set[str] = field(default_factory=set)
     returned: set[Object] = field(default_factory=set)
     shared: set[Object] = field(default_factory=set)
+    with_callbacks: list[str] = field(default_factory=list)
     wholes: list[str] = field(default_factory=list)
     figures: set[Statement] = field(default_factory=set)
     joined: set[Statement] = field(default_factory=set)
@@ -163,6 +165,7 @@ class Flow:
         self.needed.update(name for each in written for _, option in each.options for name in names_in(option))
         self._used_by_steps: set[str] = set()
         self._views: list[tuple[Statement, Value]] = []
+        self._hooked: dict[Object, int] = {}
         self._makers: dict[Object, Statement] = {}
         self._existing = Existing(namespace)
         self._reader = Reader(self._existing, self._last_use, rules.skipped)
@@ -202,6 +205,8 @@ class Flow:
         statement.is_here = statement.position < self.rules.here or self._can_run_first(statement)
         if statement.is_here:
             self.here.append(statement)
+            if effects.registers_callback:
+                self._note_hooked(statement)
             if statement.position < self.rules.here:
                 self._follow_functions(statement, code)
             self.made_here.update(dict.fromkeys(effects.assigns, statement))
@@ -228,11 +233,14 @@ class Flow:
             ]
         self._check_place(statement)
         self._check_values(statement)
+        self._check_callbacks(statement)
+        self._check_identities(statement)
         for name in (*effects.assigns, *statement.changed):
             is_certain = name in effects.certain or name in statement.inputs
             statement.outputs[name] = Version(name, statement, is_certain, self.latest.get(name))
         self.latest |= statement.outputs
         reached = statement.reached = {name: reach(self._reader.variable(name)) for name in statement.outputs}
+        statement.with_callbacks = [name for name, objects in reached.items() if any(map(self._reads_data, objects))]
         written = statement.returned = set[Object]().union(*reached.values())
         for name in statement.inputs:
             reached[name] = reached.get(name, set()) | reach(self._before(name))
@@ -248,6 +256,10 @@ class Flow:
             stored = {each for each in stored if Trait.CONSTANT not in each.traits and each.code is None}
             statement.joined.update(each for each in self.steps if each.shared & stored and _only_stores(each))
         self.steps.append(statement)
+
+    def _reads_data(self, each: Object) -> bool:
+        """Whether an object is a function that names a variable with data."""
+        return each.code is not None and any(map(_is_data, union(map(self._before, each.code.names))))
 
     def _before(self, name: str) -> Value:
         if name in self._values:
@@ -352,6 +364,40 @@ class Flow:
                     self._run_here(statement, f"uses {name!r}, which cannot be sent to a node")
                 return
 
+    def _check_callbacks(self, statement: Statement) -> None:
+        """Keep an object with a hook in the notebook. The hook of a copy would change copies of its variables."""
+        if statement.effects.registers_callback:
+            self._note_hooked(statement)
+            self._needs_originals(statement, "registers a callback that changes variables")
+            return
+        for name in sorted({*statement.inputs, *statement.late}) if self._hooked else ():
+            for each in reach(self._before(name)) & self._hooked.keys():
+                self._needs_originals(statement, f"uses {name!r}, which has the callback of line {self._hooked[each]}")
+                return
+
+    def _note_hooked(self, statement: Statement) -> None:
+        """Note what may have the callback of a statement, or remove it again, as its handle does."""
+        value = union(map(self._reader.variable, (*statement.effects.reads, *statement.effects.assigns)))
+        self._hooked |= dict.fromkeys(filter(_is_data, value), statement.node.lineno)
+
+    def _check_identities(self, statement: Statement) -> None:
+        """In other cells, the objects that a statement compares count as changed, so that one step has them all."""
+        effects = statement.effects
+        if effects.compares_with_module or (effects.compared and self.rules.has_only_steps):
+            names = [name for name in effects.reads if not effects.compared.isdisjoint(reach(self._before(name)))]
+            objects = f"objects of {names[0]!r}" if names else "objects"
+            self._needs_originals(statement, f"compares {objects} with `is` in a function")
+
+    def _needs_originals(self, statement: Statement, reason: str) -> None:
+        """Run a statement in the notebook, or say that it has copies."""
+        if not self.rules.has_only_steps and not any(each.options for each in self._written[: statement.position + 1]):
+            self._run_here(statement, reason)
+            return
+        remedy = "add --assign" if self.rules.has_only_steps else "run the line in a plain cell"
+        self.doubts.append(
+            f"line {statement.node.lineno} {reason}, but its step has copies. For the result of plain Python, {remedy}"
+        )
+
     def _is_for_later_cells(self, name: str, statement: Statement) -> bool:
         """Whether the rest of the cell only looks at a variable, or leaves a connection in it open."""
         later = [each.node for each in self._written[statement.position + 1 :]]
@@ -376,9 +422,12 @@ class Flow:
             self._run_here(statement, "computes gradients")
         if self.rules.assigns:
             self._keep_aliases(statement)
-        changes = effects.changes if self.rules.has_only_steps else effects.changes | effects.hidden
+        changes = effects.changes if self.rules.has_only_steps else effects.changes | effects.hidden | effects.compared
         unnamed = self._changed_globals(statement, changes, late)
-        seeing = self._seeing(changes, effects.reads.keys() | late, unnamed if self.rules.assigns else ())
+        unnamed = unnamed if self.rules.assigns else []
+        if effects.compared:
+            unnamed += [name for name in late if not effects.compared.isdisjoint(reach(self._before(name)))]
+        seeing = self._seeing(changes, effects.reads.keys() | late, unnamed)
         seeing = [name for name in seeing if name in effects.reads or name not in effects.certain]
         statement.foreseen.update(seeing)
         if not self.rules.has_only_steps:
@@ -655,6 +704,10 @@ def _only_stores(statement: Statement) -> bool:
         return True
     methods = [getattr(each.func, "attr", "") for each in ast.walk(node) if isinstance(each, ast.Call)]
     return all(map(conventions.changes_container, methods))
+
+
+def _is_data(each: Object) -> bool:
+    return Trait.CONSTANT not in each.traits and each.code is None
 
 
 def _names_of(code: Iterable[Object]) -> set[str]:

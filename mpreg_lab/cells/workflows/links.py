@@ -7,19 +7,26 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from types import FunctionType
 from typing import Any
 
-from mpreg_lab.cells.reading.objects import is_array
+from mpreg_lab.cells.reading.objects import is_array, may_change
+from mpreg_lab.values.comparing.array_views import Layout, Memory, view_like
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.comparing.object_parts import part_at, with_part
-from mpreg_lab.values.comparing.sharing import figure_of, places_in, shared_parts
+from mpreg_lab.values.comparing.parts import Parts, global_names
+from mpreg_lab.values.comparing.shallow import only_code
+from mpreg_lab.values.comparing.sharing import figure_of, occurrences_in, places_in, shared_parts
+from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import function_name
-from mpreg_lab.workflow.steps.blocks import UNPACKS
+from mpreg_lab.workflow.steps.blocks import UNPACKS, with_globals
 from mpreg_lab.workflow.steps.containers import find
 from mpreg_lab.workflow.steps.findings import Link, Path, Slot
 
 from .observed import EARLIER, Observed, Place
+from .uses import Holder
+from .views import copied_view
 
 
 class _NotAvailableError(LookupError):
@@ -43,13 +50,13 @@ class Links:
         self._links: dict[str, list[tuple[str, Link, Place]]] = {}
         """The links of each step or fan-out that has not been repaired, with their steps and places."""
         for step, link in observed.links():
-            if not link.is_view:  # See `views.py`.
-                place = observed.result_at(step, link.in_result)
-                self._links.setdefault(place.holder[1], []).append((step, link, place))
+            place = observed.result_at(step, link.in_result)
+            self._links.setdefault(place.holder[1], []).append((step, link, place))
+        self._with_links = set(self._links)
         self._linked: set[str] = set()
         """The results that share an unchanged object with another value."""
         for step, link, place in (found for links in self._links.values() for found in links):
-            if not self._has_changed(step, link):
+            if not link.is_view and not self._has_changed(step, link):
                 sources = observed.sources(step, link.slot, link.in_argument)
                 self._linked.update(each.holder[1] for each in (place, *sources))
         self._unpacked = {
@@ -109,6 +116,9 @@ class Links:
         with self._naming_failure(holder, holder):
             value = self._as_passed_on(holder, value)
         for step, link, place in links:
+            if link.is_view:
+                value = self._with_view(value, step, link, place)
+                continue
             if link.in_argument == () and self._has_changed(step, link):
                 with self._naming_failure(step, holder):
                     value = self._with_unchanged_parts(value, place.path or (), step, link)
@@ -132,6 +142,32 @@ class Links:
         elif value is not before:
             self._values.update({name: value for name, held in self._values.items() if held is before})
         return value
+
+    def _with_view(self, value: Any, step: str, link: Link, place: Place) -> Any:
+        """Replace a copy by the same view of the notebook's array."""
+        sources = [source.holder for source in self._observed.sources(step, link.slot, link.in_argument)]
+        if self._has_changed(step, link) or not any(map(self._may_stay_visible, sources)):
+            return value
+        try:
+            if place.path is not None and link.in_argument is not None:
+                whole, copy = self._original(step, link.slot, link.in_argument), part_at(value, place.path)
+                if Memory([whole]).around(copy) is not None:  # See `views.py`.
+                    return value
+                view = None if link.layout is None else view_like(copy, whole, Layout(*link.layout))
+                if view is not None:
+                    return self._with_original(value, place.path, view)
+        except _NotAvailableError:
+            return value
+        except Exception:  # noqa: BLE001  # A result can be gone, and its class may not have kept the part.
+            pass
+        for name, other in self._variables_apart(step, link, place.holder[1]):
+            self._messages[name, other] = copied_view(self._observed.statements_of(step)[0].line, name, other)
+        return value
+
+    def _may_stay_visible(self, holder: Holder) -> bool:
+        """Whether a variable can have a value or a part of it. Other arrays are not fetched for their views."""
+        kind, name = holder
+        return kind == "variable" or name in self._observed.uses.variables or name in self._with_links
 
     @contextmanager
     def _naming_failure(self, step: str, holder: str) -> Iterator[None]:
@@ -201,15 +237,20 @@ class Links:
         return with_results(part_at(self._observed.argument(step, slot), path, resolve))
 
     def _name(self, step: str, link: Link, holder: str) -> None:
+        for name, other in self._variables_apart(step, link, holder):
+            self._messages[name, other] = (
+                f"line {self._observed.statements_of(step)[0].line}: in Python, {name!r} shares "
+                f"objects with {other!r}. In this cell, the objects are copied, so a later change of one variable "
+                "does not affect the other. If that matters, run the line in a plain cell"
+            )
+
+    def _variables_apart(self, step: str, link: Link, holder: str) -> Iterator[tuple[str, str]]:
+        """Yield the variable of a result with each other variable that a link concerns."""
         for source in self._observed.sources(step, link.slot, link.in_argument):
             kind, name = source.holder
             other = self._final.get(name) if kind == "step" else None if name in self._values else name
             if other is not None and holder in self._final and other != self._final[holder]:
-                self._messages[self._final[holder], other] = (
-                    f"line {self._observed.statements_of(step)[0].line}: in Python, {self._final[holder]!r} shares "
-                    f"objects with {other!r}. In this cell, the objects are copied, so a later change of one variable "
-                    "does not affect the other. If that matters, run the line in a plain cell"
-                )
+                yield self._final[holder], other
 
     def _follow_change(self, step: str, name: str, deleted: Collection[str]) -> None:
         """Handle the other variables that share objects with one which a changed copy is about to replace."""
@@ -262,3 +303,32 @@ def _is_copy_of(copy: Any, original: Any) -> bool:
         return False
     first, second = (LastingFingerprints()(value) for value in (copy, original))
     return bool(first.digest) and first.digest == second.digest
+
+
+def with_notebook_functions(value: Any, notebook: dict[str, Any]) -> Any:
+    """Let the callbacks in a result change the variables of the notebook. They arrive with copies of these."""
+    replaced: dict[int, Any] = {}
+    for function, path in list(occurrences_in(value)):
+        if type(function) is not FunctionType or path is None or function.__globals__ is notebook:
+            continue
+        is_of_notebook = function.__globals__.get("__name__") == notebook.get("__name__")
+        if is_of_notebook and _writes_variables(function) and notebook.keys() >= {*global_names(function)}:
+            original = replaced.setdefault(id(function), _in_notebook(function, notebook))
+            value = with_part(value, path, original)
+    return value
+
+
+def _writes_variables(function: FunctionType) -> bool:
+    codes = [each.__code__ for each in Parts(only_code).follow(function).references if type(each) is FunctionType]
+    return any(mentions(code).assigned or may_change(code) for code in codes)
+
+
+def _in_notebook(function: FunctionType, notebook: dict[str, Any]) -> Any:
+    named = notebook.get(function.__name__)
+    has_state = function.__closure__ or function.__defaults__ or function.__kwdefaults__
+    is_same = type(named) is FunctionType and named.__globals__ is notebook and named.__code__ == function.__code__
+    if is_same and not has_state:
+        return named
+    made = with_globals(function, notebook)
+    made.__annotations__ = function.__annotations__
+    return made

@@ -7,6 +7,7 @@ from functools import reduce
 from typing import Any, NamedTuple
 
 from mpreg_lab.cells.reading.objects import is_array, overlap
+from mpreg_lab.values.comparing.reached_variables import is_variable_name, shown_name, value_named
 from mpreg_lab.values.comparing.sharing import Places, cells_of, places_in, shared_parts
 from mpreg_lab.workflow.model import SENT_FUNCTION, Attr, Ref, Step
 from mpreg_lab.workflow.plan import expression_of
@@ -71,13 +72,16 @@ class Observed:
         """Return the variable that has a value. Empty: there is none."""
         kind, name = holder
         name = self.uses.variables.get(name, "") if kind == "step" else name
-        return name if name.isidentifier() else ""
+        is_dotted = kind == "variable" and all(map(str.isidentifier, name.split(".")))
+        return name if is_dotted or name.isidentifier() else ""
 
     def argument(self, step: str, slot: Slot) -> Any:
         """Return an argument as the cell has given it, with references. None if there is no such argument."""
         args, kwargs = self.steps[step].args, self.steps[step].kwargs
         if slot == OWNER:
             return self._owner(self.steps[step])
+        if is_variable_name(slot) and slot not in kwargs:
+            return value_named(str(slot), self.variables)
         if isinstance(slot, int):
             return args[slot] if slot < len(args) else None
         return kwargs[slot] if slot in kwargs else kwargs.get(ALIASES, {}).get(slot)
@@ -143,6 +147,8 @@ class Observed:
 
     def sources(self, step: str, slot: Slot, path: Path | None = ()) -> list[Place]:
         """Return the values of the cell that a part of an argument is, lies in, or contains."""
+        if is_variable_name(slot) and slot not in self.steps[step].kwargs:
+            return [Place(("variable", shown_name(str(slot))), path)]
         given = self.argument(step, slot)
         if slot == OWNER and given is None and (first := self.steps[step].function.split(".")[0]) in self.variables:
             return [Place(("variable", first), None)]  # `__getattr__` has made the object, as in `table.words.apply`.
@@ -163,8 +169,10 @@ class Observed:
 
     def links(self) -> Iterator[tuple[str, Link]]:
         """Yield the links of all steps, each with its step."""
+        changed = {name for findings in self.findings.values() for found in findings for name, _ in found.others}
         for step, findings in self.findings.items():
-            links = [link for found in findings for link in found.links]
+            # A variable that a step has changed has its own warning.
+            links = [link for found in findings for link in found.links if shown_name(str(link.slot)) not in changed]
             if step in self._of_blocks:  # It is its part of the block's result, and not a copy of it.
                 links = [link for link in links if link.slot == EARLIER]
             yield from ((step, link) for link in links)

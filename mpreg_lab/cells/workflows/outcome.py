@@ -16,6 +16,8 @@ from .views import View
 
 ResultOf = Callable[[str], Any]
 """Returns the result of a step or fan-out."""
+Linker = Callable[[dict[str, Any], list[str]], list[str]]
+"""Lets the final values share objects, given the deleted names. Returns messages."""
 
 
 @dataclass
@@ -54,7 +56,7 @@ class Outcome:
     last: Any = None
     generators: Ref | None = None
 
-    def variables(self, result_of: ResultOf) -> tuple[dict[str, Any], list[str], list[str]]:
+    def variables(self, result_of: ResultOf, link: Linker | None = None) -> tuple[dict[str, Any], list[str], list[str]]:
         """Return the final values, the deleted names, and messages about values that have stayed on a node.
 
         Variables whose steps have no result are left out.
@@ -79,8 +81,11 @@ class Outcome:
             elif name in self.deleted:
                 deleted.append(name)
         for view in self.views:
-            messages += view.restore(values)
-        return values, deleted, messages
+            view.restore(values)
+        if link is not None:
+            messages += link(values, deleted)
+        messages += [doubt for view in self.views for doubt in view.doubts(values)]
+        return values, deleted, list(dict.fromkeys(messages))
 
     def value(self, result_of: ResultOf) -> Any:
         """Return the value of the last statement. None if a notebook would not show it."""

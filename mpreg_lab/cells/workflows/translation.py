@@ -812,6 +812,8 @@ def _why_not_apart(statement: Statement, group: Sequence[Statement]) -> str:
         return ""
     if written.options:
         return "depend on each other"
+    if statement.changed and effects.compared:
+        return f"compare objects of {statement.changed[0]!r} with `is`"
     is_stored = isinstance(written.node, ast.Assign) and not effects.assigns  # That is the change, as in `df["a"] =`.
     if statement.changed and (effects.called or (has(effects.changes, Trait.INSTANCE) and not is_stored)):
         return f"may change {statement.changed[0]!r}"

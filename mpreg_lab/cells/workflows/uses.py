@@ -34,7 +34,7 @@ class Use:
         names: All variables of the notebook that it or its functions name.
         mentions: All variables that it or its functions read or assign.
         outputs: The step for each variable that it assigns or changes.
-        foreseen: See `Statement`.
+        foreseen: See `Statement`, as for `with_callbacks`.
         keeps_seed: Whether its step continues the seeded generators, and returns their states.
         shares_values: Whether it is a fan-out whose items have a value in common.
         needs_figure: Whether it draws in the current figure of pyplot, or saves that.
@@ -50,6 +50,7 @@ class Use:
     mentions: frozenset[str]
     outputs: dict[str, str]
     foreseen: frozenset[str]
+    with_callbacks: frozenset[str]
     acts: frozenset[Act]
     calls_own_code: bool
     has_options: bool
@@ -153,6 +154,7 @@ def uses_of(
             mentions=frozenset((*statement.inputs, *statement.late, *statement.outputs)),
             outputs={name: steps[version] for name, version in statement.outputs.items() if version in steps},
             foreseen=frozenset(statement.foreseen),
+            with_callbacks=frozenset(statement.with_callbacks),
             acts=frozenset(statement.effects.acts),
             calls_own_code=bool(statement.effects.called),
             has_options=bool(statement.written.options),

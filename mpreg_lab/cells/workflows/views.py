@@ -39,21 +39,22 @@ class View:
     changed: Collection[str]
     constants: dict[str, Any] = field(default_factory=dict)
 
-    def restore(self, values: dict[str, Any]) -> list[str]:
-        """Replace the copies among the final values of a cell. Return a message for each array that stays one."""
-        known = self.constants | values
-        parts = self._parts(known)
-        messages = []
+    def restore(self, values: dict[str, Any]) -> None:
+        """Replace the copies among the final values of a cell."""
+        parts = self._parts(self.constants | values)
         for name in filter(values.__contains__, self.names):
             copy = values[name]
             if name in parts and self._is_same(parts[name], copy):
                 values.update({alias: parts[name] for alias, value in values.items() if value is copy})
-            elif is_array(copy):
+
+    def doubts(self, values: dict[str, Any]) -> list[str]:
+        """Return a message for each array that has stayed a copy. No node sees the views within one result."""
+        known = self.constants | values
+        messages = []
+        for name in self.names:
+            if is_array(copy := values.get(name)):
                 wholes = [each for each in self.wholes if _is_apart(copy, known.get(each))]
-                messages += [
-                    f"line {self.line}: {name!r} may be a view of {whole!r} in Python, but is a copy here"
-                    for whole in wholes[:1]
-                ]
+                messages += [copied_view(self.line, name, whole) for whole in wholes[:1]]
         return messages
 
     def _parts(self, known: Mapping[str, Any]) -> dict[str, Any]:
@@ -74,6 +75,11 @@ class View:
         if not is_array(copy):
             return copy is not None and not isinstance(copy, str | Number)
         return bool(part.shape == copy.shape and (not self.changed or part.tobytes() == copy.tobytes()))
+
+
+def copied_view(line: int, name: str, whole: str) -> str:
+    """Return the message for a variable that does not share its memory with another one."""
+    return f"line {line}: {name!r} may be a view of {whole!r} in Python, but is a copy here"
 
 
 def _is_apart(part: Any, whole: Any) -> bool:

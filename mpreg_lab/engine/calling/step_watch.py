@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable, Collection, Iterator, Mapping
+import sys
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 from mpreg_lab.engine.output import current_output
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
+from mpreg_lab.values.comparing.array_views import Memory
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
+from mpreg_lab.values.comparing.reached_variables import is_variable_name, variables_in
 from mpreg_lab.values.comparing.shallow import only_code
-from mpreg_lab.values.comparing.sharing import figure_of, is_entangled, places_in, shared_parts
+from mpreg_lab.values.comparing.sharing import figure_of, is_entangled, occurrences_in, places_in
 from mpreg_lab.values.copies.class_rules import adapter, package_of
+from mpreg_lab.values.copies.copying import has_other_holders, owns_parts
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.workflow.steps.blocks import ALIASES, GENERATORS, UNPACKS
 from mpreg_lab.workflow.steps.findings import ARGUMENTS, OWNER, ChangedArgument, Findings, Link, Slot
@@ -42,6 +46,7 @@ class StepWatch:
         self._has_copies = copies != "none"
         self._noted: tuple[ChangeCheck, ProcessMarks] | None = None
         self._names: set[str] = set()
+        self._variables: dict[str, Any] = {}
 
     def begin(self, guards: Guards) -> None:
         """Note the variables of the function, and the process. `end` replaces the guards' own check of variables."""
@@ -50,6 +55,8 @@ class StepWatch:
         code = self._called if self._owner is None else only_code(user_function(self._called)).references
         check = ChangeCheck({name_of(self._called): code}, process=False)
         self._names |= check.names
+        if ARGUMENTS in self._watched:
+            self._variables = variables_in(check.parts)
         self._noted = check, ProcessMarks(self._watched)
 
     def end(self) -> None:
@@ -63,8 +70,8 @@ class StepWatch:
         """Return a function that also watches the arguments of each call."""
         return partial(_call_watched, function, self)
 
-    def note_arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Callable[[Any], None] | None:
-        """Return what to call with the result. None: no argument can change."""
+    def note_arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Callable[..., None] | None:
+        """Return what to call with the result. None: no argument can change, and it can share no object."""
         given: dict[Slot, Any] = dict([*enumerate(args), *kwargs.items(), *kwargs.get(ALIASES, {}).items()])
         given[OWNER] = self._owner
         arguments = {
@@ -73,10 +80,10 @@ class StepWatch:
             if type(value) not in CONSTANTS and value is not self._called and slot not in (ALIASES, GENERATORS)
         }
         if not arguments:
-            return None
+            return partial(self._compare, None, {}, {}) if self._variables else None
         if name_of(self._called).endswith(UNPACKS) and type(args[-1]) in (tuple, list):
             # That changes nothing, and the items are often large.
-            return partial(self._compare, ChangeCheck({}, process=False), arguments, {})
+            return partial(self._compare, None, arguments, {})
         if ARGUMENTS not in self._watched:
             # No line will look at them again, but their code can change global variables.
             code = [_code_in(value) for value in arguments.values()]
@@ -85,23 +92,50 @@ class StepWatch:
         check = ChangeCheck({f"<{slot}>": value for slot, value in arguments.items()}, process=False)
         return partial(self._compare, check, arguments, {slot: _items(value) for slot, value in arguments.items()})
 
-    def _compare(self, check: ChangeCheck, arguments: dict[Slot, Any], items: dict[Slot, Any], result: Any) -> None:
-        changes = check.changes()
-        self._names |= check.names
+    def _compare(
+        self,
+        check: ChangeCheck | None,
+        arguments: dict[Slot, Any],
+        items: dict[Slot, Any],
+        result: Any,
+        is_held: bool = True,
+    ) -> None:
+        """Report the findings of a call. `is_held` is False if only the caller refers to the result itself."""
+        changes = []
+        if check is not None:
+            changes = check.changes()
+            self._names |= check.names
         names = {change.name for change in changes}
         changed = [_described(slot, value, items[slot]) for slot, value in arguments.items() if f"<{slot}>" in names]
         links: list[Link] = []
         if type(result) not in CONSTANTS:
             with suppress(Exception):  # It runs code of the values' classes.
-                links = [link for slot, value in arguments.items() for link in _links(result, slot, value)]
+                # Most results are new, and then are no views, and have no objects of variables.
+                is_new = not is_held and owns_parts(result)
+                sources = [_Source(*argument) for argument in arguments.items()] + ([] if is_new else self._sources)
+                links = [link for source in sources for link in source.links(result, with_views=not is_new)]
                 unchanged = [slot for slot in arguments if f"<{slot}>" not in names]
                 links += [Link(slot, (), None) for slot in unchanged if _share_figure(result, arguments[slot])]
-        self._report(tuple(changed), tuple(links), [change for change in changes if not change.name.startswith("<")])
+        others = [change for change in changes if not change.name.startswith("<")]
+        are_copies = check is not None and bool(others) and _has_copied_variables(check, names)
+        self._report(tuple(changed), tuple(links), others, are_copies=are_copies)
 
-    def _report(self, arguments: tuple[ChangedArgument, ...], links: tuple[Link, ...], others: list[Change]) -> None:
+    @cached_property
+    def _sources(self) -> list[_Source]:
+        return [_Source(name, value) for name, value in self._variables.items()]
+
+    def _report(
+        self,
+        arguments: tuple[ChangedArgument, ...],
+        links: tuple[Link, ...],
+        others: list[Change],
+        *,
+        are_copies: bool = False,
+    ) -> None:
         if (arguments or links or others) and (output := current_output()) is not None:
             changes = tuple([(change.name, change.kind) for change in others])
-            output.add_notice(Findings(arguments, links, changes, self._has_copies, not program.is_here).as_notice())
+            has_copies = self._has_copies or are_copies
+            output.add_notice(Findings(arguments, links, changes, has_copies, not program.is_here).as_notice())
 
 
 @wrapper
@@ -109,7 +143,8 @@ def _call_watched(function: Callable[..., Any], watch: StepWatch, /, *args: Any,
     compare = watch.note_arguments(args, kwargs)
     result = function(*args, **kwargs)
     if compare is not None:
-        compare(result)
+        is_held = has_other_holders(result)
+        compare(result, is_held)
     return result
 
 
@@ -157,14 +192,35 @@ def _share_figure(result: Any, argument: Any) -> bool:
     return figure is not None and result is not argument and figure is figure_of(argument)
 
 
-def _links(result: Any, slot: Slot, argument: Any) -> Iterator[Link]:
-    places = places_in(argument)
-    shared = list(shared_parts(result, places)) if places else []
-    if len(shared) > _MOST_LINKS:
-        first = shared[0][1]
-        yield Link(slot, None if first is None else first[:-1], None)
-        return
-    for part, path in shared:
-        yield Link(slot, path, places[id(part)][1], is_entangled=part is result and is_entangled(result, argument))
-    if not shared and package_of(type(result)) == "numpy" and adapter("numpy").is_view_of(result, argument):
-        yield Link(slot, (), (), is_view=True)
+class _Source:
+    """An argument or a variable, in which the parts of results are looked up."""
+
+    def __init__(self, slot: Slot, value: Any) -> None:
+        self._slot, self._value = slot, value
+        self._places = places_in(value)
+
+    @cached_property
+    def _memory(self) -> Memory:
+        return Memory(part for part, _ in self._places.values())
+
+    def links(self, result: Any, *, with_views: bool) -> list[Link]:
+        """Return the objects and the memory that a result shares with it."""
+        found = []
+        for part, path in occurrences_in(result, self._places) if self._places else ():
+            if id(part) in self._places:
+                is_whole = part is result and not is_variable_name(self._slot)
+                is_tied = is_whole and is_entangled(result, self._value)
+                found.append(Link(self._slot, path, self._places[id(part)][1], is_entangled=is_tied))
+            elif with_views and self._memory and (around := self._memory.around(part)) is not None:
+                whole, layout = around
+                found.append(Link(self._slot, path, self._places[id(whole)][1], is_view=True, layout=layout))
+            if len(found) > _MOST_LINKS:
+                first = found[0].in_result
+                return [Link(self._slot, None if first is None else first[:-1], None)]
+        return found
+
+
+def _has_copied_variables(check: ChangeCheck, changed: Collection[str]) -> bool:
+    """Whether a changed variable is that of a copied function, such as a hook which an earlier step has registered."""
+    owners = [part.owner for part in check.parts.found if part.name in changed and type(part.owner) is dict]
+    return any(owner is not getattr(sys.modules.get(owner.get("__name__", "")), "__dict__", None) for owner in owners)

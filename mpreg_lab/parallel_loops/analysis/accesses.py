@@ -20,7 +20,7 @@ from typing import Any, cast
 
 from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.objects import definition_of
-from mpreg_lab.cells.reading.scopes import Definition, free_names, outer_names
+from mpreg_lab.cells.reading.scopes import Definition, free_names, identity_tests, outer_names
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Parts
@@ -400,8 +400,8 @@ class _Syntax:
                 accesses.reads.update(
                     name for name in names_in(text) if name in self._namespace or name in self.unknown
                 )
-            case ast.Compare(ops=[ast.Is() | ast.IsNot()], comparators=[other]) if not isinstance(other, ast.Constant):
-                if not self._is_function and not self._origin(other):
+            case ast.Compare() if not self._is_function:
+                if any(not self._origin(other) for _, other in identity_tests(node)):
                     accesses.reads.add(PROCESS)
             case ast.For() | ast.While() | ast.comprehension() | ast.MatMult():
                 accesses.cost = max(accesses.cost, Cost.SOME)

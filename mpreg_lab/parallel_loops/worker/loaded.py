@@ -17,6 +17,8 @@ from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.lent_values import KEPT_S, PYTHON
 from mpreg_lab.engine.program import program
 from mpreg_lab.support.frames import without_collections
+from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.comparing.reached_variables import variables_in
 from mpreg_lab.values.comparing.snapshots import SharedWalks
 from mpreg_lab.values.unpickling import loads
 
@@ -29,12 +31,14 @@ class LoadedWork:
 
     Attributes:
         check: Has their state from before the first batch. None: no batch has begun.
+        parts: What the work reaches. None: the user has said that it is independent, so it may change modules.
         is_spoiled: Whether a batch may have changed them.
     """
 
     def __init__(self, function: FunctionType) -> None:
         self.function = function
         self.check: ChangeCheck | None = None
+        self.parts: Parts | None = None
         self.late_state: LateState | None = None
         self.walks = SharedWalks()
         self.has_begun = False
@@ -44,11 +48,11 @@ class LoadedWork:
 
     @cached_property
     def places(self) -> Places:
-        """The objects in the variables."""
+        """The objects in the variables, including those of the modules and classes that the work reaches."""
         variables = self.function.__globals__
         outer = {name: variables[name] for name in variables if not name.startswith(("<", "__"))}
         with self.walks.in_use():
-            return Places(outer, is_lazy=True)
+            return Places(outer | ({} if self.parts is None else variables_in(self.parts)), is_lazy=True)
 
 
 _lock = runtime.Lock()

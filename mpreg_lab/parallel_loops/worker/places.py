@@ -5,9 +5,11 @@ from __future__ import annotations
 import sys
 from collections import ChainMap, UserDict, UserList, deque
 from collections.abc import Mapping
+from functools import cached_property
 from types import MemberDescriptorType, SimpleNamespace
 from typing import Any, NamedTuple
 
+from mpreg_lab.values.comparing.array_views import Memory
 from mpreg_lab.values.comparing.object_parts import (
     Path,
     Step,
@@ -49,19 +51,19 @@ def _is_generator(value: Any) -> bool:
     return type(value) is getattr(sys.modules.get("numpy.random"), "Generator", None)
 
 
-def _lasting_parts(value: Any) -> list[tuple[Step, Any]] | None:
+def _lasting_parts(value: Any, skipped: frozenset[type]) -> list[tuple[Step, Any]] | None:
     """Return the parts of a value that have the same place in each copy of it. None: it cannot be taken apart."""
     kind = type(value)
     if kind in (list, tuple, dict):
-        return parts_of(value)
+        return parts_of(value, skipped=skipped)
     if _is_generator(value):
         return []
     if issubclass(kind, type) or is_of_process(kind):
         return None
     if _has_lasting_attributes(value):
-        return [(step, part) for step, part in parts_of(value) if _is_lasting(kind, step)]
+        return [(step, part) for step, part in parts_of(value, skipped=skipped) if _is_lasting(kind, step)]
     if issubclass(kind, list | tuple | deque | dict) or has_cells(value):
-        return parts_of(value, with_attributes=False)
+        return parts_of(value, with_attributes=False, skipped=skipped)
     return None
 
 
@@ -97,17 +99,17 @@ class Places:
 
     Args:
         is_lazy: Whether large plain data, such as a list of records, is only taken apart when `path_of` needs that.
+        constants: A class of numbers, texts or tuples whose objects get a path too.
 
     Attributes:
         wholes: The objects that were taken apart, each with whether it is a model or a part of one.
         leaves: The other objects.
     """
 
-    def __init__(self, variables: Mapping[Any, Any], *, is_lazy: bool = False) -> None:
+    def __init__(self, variables: Mapping[Any, Any], *, is_lazy: bool = False, constants: type | None = None) -> None:
+        self._constants = constants
         self.names = tuple(variables)
         self._places: dict[int, _Place] = {}
-        self._arrays: dict[int, list[Any]] = {}
-        """By the address of each array and of its base, which is the base of its views too."""
         self.wholes: list[tuple[Any, bool]] = []
         self.leaves: list[Any] = []
         self._deferred: dict[int, _Place] = {}
@@ -116,10 +118,11 @@ class Places:
 
     def _add(self, places: list[_Place], *, is_lazy: bool) -> None:
         todo = deque(places)
+        skipped = LEAVES if self._constants is None else LEAVES - {self._constants}
         while todo:
             place = todo.popleft()
             value = place.value
-            if id(value) in self._places or is_constant(value):
+            if id(value) in self._places or (self._constants is None and is_constant(value)):
                 continue
             is_long = is_lazy and type(value) in (list, dict) and len(value) >= _MANY
             if is_long and (data := plain_data(value)) is not None:
@@ -127,20 +130,18 @@ class Places:
                 self._deferred[id(value)] = place
                 continue
             self._places[id(value)] = place
-            parts = _lasting_parts(value)
+            parts = _lasting_parts(value, skipped)
             if parts is None:
-                self._add_leaf(value)
+                self.leaves.append(value)
                 continue
             is_in_model = place.is_in_model or is_model(value) or _is_generator(value)
             self.wholes.append((value, is_in_model))
             todo += [_Place(part, place, step, is_in_model) for step, part in parts]
 
-    def _add_leaf(self, value: Any) -> None:
-        self.leaves.append(value)
-        if type(value).__name__ == "ndarray" and value.flags.forc:
-            self._arrays.setdefault(id(value), []).append(value)
-            if value.base is not None:
-                self._arrays.setdefault(id(value.base), []).append(value)
+    @cached_property
+    def memory(self) -> Memory:
+        """That of the arrays among the objects."""
+        return Memory(self.objects())
 
     def objects(self) -> list[Any]:
         """Return all objects that have a path."""
@@ -159,19 +160,6 @@ class Places:
             steps.append(place.step)
             place = place.parent
         return tuple(reversed(steps))
-
-    def array_around(self, view: Any) -> tuple[Any, int] | None:
-        """Return the array of which another one is a view, and the offset of that view in bytes."""
-        if view.base is None or view.dtype.hasobject or not view.size:
-            return None
-        for whole in self._arrays.get(id(view.base), ()):
-            offset = view.__array_interface__["data"][0] - whole.__array_interface__["data"][0]
-            extents = [(length - 1) * stride for length, stride in zip(view.shape, view.strides, strict=True)]
-            first = offset + sum(min(0, extent) for extent in extents)
-            last = offset + sum(max(0, extent) for extent in extents)
-            if first >= 0 and last + view.itemsize <= whole.nbytes:
-                return whole, offset
-        return None
 
 
 def shallow_state(value: Any) -> Any:

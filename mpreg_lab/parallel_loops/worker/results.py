@@ -5,12 +5,14 @@ from __future__ import annotations
 import io
 import re
 from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
 from itertools import product
 from types import CellType, FunctionType
 from typing import Any, NamedTuple
 from weakref import getweakrefcount
 
 from mpreg_lab.engine.tracking.outside import Outside
+from mpreg_lab.values.comparing.array_views import Layout, Memory, may_be_view, view_like
 from mpreg_lab.values.comparing.object_parts import part_at
 from mpreg_lab.values.comparing.sharing import attached_to
 from mpreg_lab.values.comparing.snapshots import LEAVES
@@ -148,6 +150,7 @@ class Packer:
         """The exception that ends the batch. It travels on its own."""
         self.cached_objects: Mapping[int, tuple[str, Any]] = {}
         """See `LateState`."""
+        self._copied_views: dict[int, Any] = {}
         self.bound: dict[str, str] = {}
         """What ties the last value to this process: a "finalizer", a "destructor" or a "cached object", with a name."""
 
@@ -162,6 +165,7 @@ class Packer:
         kinds: set[type] = set()
         cached_objects = self.cached_objects
         bound = self.bound = {}
+        self._copied_views = {}
 
         def number_of(part: Any) -> int | None:
             kind = type(part)
@@ -222,17 +226,27 @@ class Packer:
             return _match(value)
         if kind in _FILES and value.closed and isinstance(value.name, str | bytes):
             return "closed file", value.name, value.mode, getattr(value, "encoding", None)
-        return self._view(value) if kind.__name__ == "ndarray" and value.base is not None else None
+        return self._view(value, functions) if may_be_view(value) else None
 
-    def _view(self, view: Any) -> tuple[Any, ...] | None:
-        position = self._owners.get(id(view.base))
-        places = self._outer if position is None else self._inputs[position]
-        found = places.array_around(view)
+    def _view(self, view: Any, functions: list[Any]) -> tuple[Any, ...] | None:
+        found = self._memory_of_inputs.around(view) or self._outer.memory.around(view)
         if found is None:
             return None
-        whole, offset = found
+        whole, layout = found
+        position = self._owners.get(id(whole))
+        path = (self._outer if position is None else self._inputs[position]).path_of(whole)
+        if layout is None:
+            if id(view) not in self._copied_views:
+                self._copied_views[id(view)] = view
+                functions.append((view, path))
+            return None
         # The data comes along, because the notebook's array can have another layout than its copy.
-        return "view", position, places.path_of(whole), whole.strides, offset, view.strides, view.copy()
+        data = view.clone() if hasattr(view, "clone") else view.copy()
+        return "view", position, path, *layout[:3], data, *layout[3:]
+
+    @cached_property
+    def _memory_of_inputs(self) -> Memory:
+        return Memory(value for places in self._inputs.values() for value in places.objects())
 
 
 def _has_foreign_finalizer(value: Any) -> bool:
@@ -259,22 +273,30 @@ def unpack(
     globals_: dict[str, Any],
     closed_file: Callable[..., Any],
     error: BaseException | None = None,
-) -> Any:
+) -> tuple[Any, list[tuple[Any, str]]]:
     """Load a value in the notebook. Raises any exception if that is not possible.
+
+    Returns:
+        The value, and the copies in it that are views on the node, each with the variable that has the whole.
 
     Args:
         globals_: The global variables of the functions in it.
         closed_file: Returns a closed file with a name, a mode and an encoding.
     """
     objects: list[Any] = []
+    copies: list[tuple[Any, str]] = []
     for kind, *details in packed.references:
         match kind, details:
             case "row", _:
                 objects.append(Row(*details).series())
             case "input" | "outer", [position, path]:
                 objects.append(part_at(outer if position is None else inputs[position], path))
-            case "view", [position, path, *layout]:
-                objects.append(_view_of(part_at(outer if position is None else inputs[position], path), *layout))
+            case "view", [position, path, whole_strides, offset, strides, copy, *further]:
+                whole = part_at(outer if position is None else inputs[position], path)
+                view = view_like(copy, whole, Layout(whole_strides, offset, strides, *further))
+                objects.append(copy if view is None else view)
+                if view is None:
+                    copies.append((copy, path[0][1]))
             case "function", [code]:
                 objects.append(FunctionType(code, globals_, closure=tuple(CellType() for _ in code.co_freevars)))
             case "match", [pattern, method, *arguments]:
@@ -284,16 +306,14 @@ def unpack(
             case _:
                 objects.append(error)
     value, functions = load_with(packed.head, objects, packed.buffers)
-    for function, attributes, cells in filter(None, functions):
+    for entry in filter(None, functions):
+        if len(entry) == 2:
+            copies.append((entry[0], entry[1][0][1]))
+            continue
+        function, attributes, cells = entry
         for name, attribute in attributes.items():
             setattr(function, name, attribute)
         for cell, content in zip(function.__closure__ or (), cells, strict=True):
             if content:
                 cell.cell_contents = content[0]
-    return value
-
-
-def _view_of(whole: Any, layout: tuple[int, ...], offset: int, strides: tuple[int, ...], copy: Any) -> Any:
-    if whole.strides != layout or not whole.flags.forc:
-        return copy
-    return type(copy)(copy.shape, copy.dtype, whole if whole.flags.c_contiguous else whole.T, offset, strides)
+    return value, copies

@@ -21,6 +21,8 @@ from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.engine.tracking.hooks import current_ledgers
 from mpreg_lab.engine.tracking.outside import Outside
 from mpreg_lab.values.comparing.object_parts import Path, part_at
+from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.comparing.sharing import cells_of
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.packing.error_pickling import message_of, notes_of
@@ -86,12 +88,14 @@ class Hints(NamedTuple):
         earlier_names: The inputs that release 0.6.0 named differently, each with that name.
         seed_of_cell: The number after `--seed`, which 0.6.0 gave to each loop of the cell.
         has_timeout: Whether a batch can be cancelled although the notebook needs it.
+        is_independent: Whether the cell has `--independent`.
     """
 
     is_last: bool = False
     earlier_names: tuple[tuple[str, str], ...] = ()
     seed_of_cell: int | None = None
     has_timeout: bool = False
+    is_independent: bool = False
 
 
 @dataclass(frozen=True)
@@ -150,7 +154,7 @@ def run(work: FunctionType, plan: Plan, batch: Batch) -> BatchResult:
     if isinstance(batch, StandIn):  # The debugger calls the work with the notebook's own argument.
         batch = batch.load()
     with running(work) as loaded:
-        started = _Running(work, plan, loaded)
+        started = _Running(work, plan, loaded, batch.mpreg_hints)
         error = started.run(batch)
         result = started.result(batch, error)
     if not isinstance(error, Exception):
@@ -169,11 +173,13 @@ def with_name(group: Any, name: Any) -> Any:
 
 
 class _Running:
-    def __init__(self, work: FunctionType, plan: Plan, loaded: LoadedWork) -> None:
+    def __init__(self, work: FunctionType, plan: Plan, loaded: LoadedWork, hints: Hints) -> None:
         if plan.is_checked and loaded.check is None:
             with loaded.walks.in_use():
                 loaded.check = ChangeCheck({"the loop": work}, process=False, is_strict=True)
                 loaded.check.expect_many_checks()
+        if loaded.parts is None and not hints.is_independent:
+            loaded.parts = Parts(only_code).follow(work) if loaded.check is None else loaded.check.parts
         if loaded.check is not None and loaded.late_state is None:
             loaded.late_state = LateState(loaded.check)
         self._loaded = loaded

@@ -64,12 +64,6 @@ def rules_for(kind: type) -> Rules | None:
     )
 
 
-def is_view_of(part: Any, whole: Any) -> bool:
-    """Whether two values are arrays that may have items in common."""
-    numpy = sys.modules["numpy"]
-    return type(part) is type(whole) is numpy.ndarray and bool(numpy.may_share_memory(part, whole))
-
-
 def _has_no_objects(value: Any) -> bool:
     return not getattr(getattr(value, "dtype", None), "hasobject", True)
 

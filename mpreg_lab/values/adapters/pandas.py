@@ -192,12 +192,22 @@ def _copy_frame(value: Any, memo: Memo) -> Any:
     return copy_object(value, memo) if made is None else made
 
 
+def copies_on_write() -> bool:
+    """Whether a table copies the data that it shares with another one before it changes that data."""
+    pandas = sys.modules["pandas"]
+    return int(pandas.__version__.partition(".")[0]) >= 3 or pandas.options.mode.copy_on_write is True
+
+
+def blocks_of(table: Any) -> list[Any]:
+    """Return the arrays that hold the data of a DataFrame or a Series. Those of dates are NumPy's too."""
+    return [getattr(block.values, "_ndarray", block.values) for block in table._mgr.blocks]
+
+
 def _copy_blocks(value: Any, memo: Memo) -> Any:
     """Copy a DataFrame or Series. Return None if its labels or `attrs` contain objects that must be copied too."""
     if not (are_constant(value.attrs.values()) and all(_has_constant_labels(a) for a in value.axes)):
         return None
-    pandas = sys.modules["pandas"]
-    is_lazy = int(pandas.__version__.partition(".")[0]) >= 3 or pandas.options.mode.copy_on_write is True
+    is_lazy = copies_on_write()
     blocks = []
     for block in value._mgr.blocks:
         # `block.values` is not kept in a variable, which would count as another user of the array.

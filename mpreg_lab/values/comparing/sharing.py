@@ -26,17 +26,17 @@ Places = dict[int, tuple[Any, Path | None]]
 
 def places_in(value: Any) -> Places:
     """Return a value and its parts, as far as code can change them. Tables have no parts here."""
-    return {id(part): (part, path) for part, path in _walk(value, ()) if _can_change(part)}
+    return {id(part): (part, path) for part, path in occurrences_in(value, ()) if _can_change(part)}
 
 
 def shared_parts(value: Any, addresses: Collection[int]) -> Iterator[tuple[Any, Path | None]]:
     """Yield each occurrence of one of some objects in a value, with its path, unless it is inside another one."""
-    return ((part, path) for part, path in _walk(value, addresses) if id(part) in addresses)
+    return ((part, path) for part, path in occurrences_in(value, addresses) if id(part) in addresses)
 
 
 def is_entangled(part: Any, whole: Any) -> bool:
     """Whether a value is a part of another one, whose other parts share objects with it."""
-    outside = [value for value, _ in _walk(whole, (id(part),))]
+    outside = [value for value, _ in occurrences_in(whole, (id(part),))]
     if part is whole or not any(value is part for value in outside):
         return False
     inside = places_in(part)
@@ -67,7 +67,7 @@ def figure_of(value: Any) -> Any:
     return attribute_of(value, "figure") if _is_drawing(type(value)) else None
 
 
-def _walk(value: Any, closed: Collection[int]) -> Iterator[tuple[Any, Path | None]]:
+def occurrences_in(value: Any, closed: Collection[int] = ()) -> Iterator[tuple[Any, Path | None]]:
     """Yield the occurrences of objects in a value, without the parts of those with some addresses."""
     todo: deque[tuple[Any, Path | None]] = deque([(value, ())])
     seen: set[int] = set()

@@ -52,7 +52,9 @@ class Link(msgspec.Struct, frozen=True, array_like=True):
     """An object that is both in the result of a step and in an argument. A path of None cannot be written down.
 
     Attributes:
+        slot: That of the argument, or the name of a variable of the function: see `reached_variables`.
         is_view: Whether the result is another array that shares memory with the argument.
+        layout: The `Layout` of that view. None: the notebook cannot make it.
         is_entangled: Whether the result is a part of the argument that shares objects with its other parts.
     """
 
@@ -61,6 +63,7 @@ class Link(msgspec.Struct, frozen=True, array_like=True):
     in_argument: Path | None
     is_view: bool = False
     is_entangled: bool = False
+    layout: tuple[tuple[int, ...], int, tuple[int, ...], bool, int | None] | None = None
 
 
 class Findings(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -1,5 +1,7 @@
 """Under both magics, an object is the one that it would be in plain Python, or a message says that it is not."""
 
+import sys
+
 import pytest
 
 PARALLEL, WORKFLOW = "%%mpreg_parallel --always", "%%mpreg_workflow --assign"
@@ -71,3 +73,176 @@ def test_a_model_among_the_items_gets_what_its_fit_has_put_into_the_slots_of_a_p
     """
 
     assert notebook.compare(setup, "for n, model in enumerate(models):\n    model.fit(n + 1)").here == 0
+
+
+# --- `is` ---
+
+OTHERS = "sum(1 for other in items if other is not item)"
+
+
+@under_both
+def test_a_function_finds_its_item_among_the_elements_of_a_variable(notebook, magic):
+    kinds = ["[0]", "np.zeros(2)", "(n, 0.5)", "f'item {n}'", "n + 0.5", "pd.Series({'a': 1})"]
+    for item in kinds:
+        seen, answer = after(notebook, magic, picking("", item, OTHERS), EACH, "found")
+
+        assert answer == [2, 2, 2], item
+        assert seen.here == 0, (item, seen.reasons)
+        assert ("`is`" in seen.printed + seen.said) == (magic == WORKFLOW), item
+
+
+@under_both
+def test_identity_holds_however_the_function_gets_and_compares_the_objects(notebook, magic):
+    for definitions, picked, cell in [
+        ("", "[id(other) for other in items].count(id(item))", EACH),
+        ("from operator import is_", "len([other for other in items if is_(other, item)])", EACH),
+        ("", "sum(other['a'] is item['a'] for other in items)", EACH),
+        ("", "sum(other is item[1] for other in items)", "found = [pick(pair) for pair in enumerate(items)]"),
+        ("", "sum(other is item for other in items)", "found = [pick(item) for item in backwards]"),
+        ("", "0", "found = [sum(slow(0) + 1 for other in items if None is not other is item) for item in items]"),
+    ]:
+        setup = picking(definitions, "{'a': [0]}", picked) + "\nbackwards = items[::-1]"
+
+        assert after(notebook, magic, setup, cell, "found")[1] == [1, 1, 1], (picked, cell)
+
+
+@under_both
+def test_two_variables_of_a_loop_are_one_object_if_their_generator_yields_it_twice(notebook, magic):
+    setup = "def pairs():\n    rows = [[0], [0]]\n    yield from ((a, b) for a in rows for b in rows)\n"
+    setup += "def are_same(a, b): return a is b"
+    _, answer = after(notebook, magic, setup, "found = [are_same(a, b) for a, b in pairs()]", "found")
+
+    assert answer == [True, False, False, True]
+
+
+@under_both
+def test_a_comparison_with_a_marker_or_within_an_item_leaves_the_items_apart(notebook, magic):
+    for picked in ("len(items) + (item is UNSET)", "len(items) + (type(item) is int)", "3 + (item[0] is item[1])"):
+        setup = picking("UNSET = object()", "[[n], [n]]", picked)
+        seen, answer = after(notebook, magic, setup, "found = [pick(item) for item in items]", "found")
+
+        assert (answer, seen.here) == ([3, 3, 3], 0), picked
+        assert "`is`" not in seen.printed + seen.said, picked
+
+
+def test_a_cell_of_steps_only_says_that_its_function_compares_copies(notebook):
+    seen, _ = after(notebook, "%%mpreg_workflow", picking("", "[0]", OTHERS), EACH, "0")
+
+    assert "line 2 compares objects of 'items' with `is`" in seen.printed + seen.said
+
+
+# --- views ---
+
+VIEWS = [
+    ("np.arange(6.0) + n", "item[1::2]", "item[1] = 50", "part[0]"),
+    ("np.ones((2, 3))", "{'turned': item.T}", "item[1, 2] = 50", "part['turned'][2, 1]"),
+    ("{'signal': np.zeros(4)}", "item['signal'][::-1]", "item['signal'][3] = 50", "part[0]"),
+    ("np.zeros(3, 'f8,i4')", "item['f1']", "item['f1'][2] = 50", "part[2]"),
+    ("np.zeros(4)", "np.lib.stride_tricks.sliding_window_view(item, 2)", "item[1] = 50", "part[1, 0]"),
+    ("bytearray(4)", "np.frombuffer(item, 'B')", "item[1] = 50", "part[1]"),
+    ("pd.DataFrame({'a': [1.0, n], 'b': [3.0, 4.0]})", "item['b'].to_numpy()", "item.iloc[1, 1] = 50", "part[1]"),
+    ("n", "GRID[item]", "GRID[item, 1] = 50", "part[1]"),
+]
+
+
+@under_both
+def test_a_returned_view_sees_a_later_change_of_its_array(notebook, magic):
+    for item, picked, change, read in VIEWS:
+        seen, _ = after(notebook, magic, picking("GRID = np.zeros((3, 2))", item, picked), EACH, "0")
+        notebook.run(f"for item in items:\n    {change}")
+
+        assert notebook.shell.ev(f"[{read} for part in found]") == [50] * 3, picked
+        assert (seen.here, "view" in seen.printed + seen.said) == (0, False), picked
+
+
+@under_both
+def test_a_view_that_cannot_be_made_again_has_the_right_data_and_one_message(notebook, magic):
+    for item in ("np.ones((4, 2))[:, 0]", "np.ma.array([1.0, 1.0, 2.0])", "np.array([1, 1, None])"):
+        seen, answer = after(notebook, magic, picking("", item, "item[:2]"), EACH, "[part.tolist() for part in found]")
+
+        assert answer == [[1, 1]] * 3
+        assert (seen.printed + seen.said).count("may be a view of 'item") == 1, item
+
+
+@under_both
+def test_a_returned_memoryview_is_one_or_is_named(notebook, magic):
+    question = "[getattr(part, 'obj', None) is item for part, item in zip(found, items)]"
+    seen, answer = after(notebook, magic, picking("", "bytearray(4)", "memoryview(item)[:2]"), EACH, question)
+
+    assert answer == [True] * 3 if magic == PARALLEL else "may be a view of 'items'" in seen.printed + seen.said
+
+
+@under_both
+def test_a_change_of_a_returned_column_reaches_its_table_only_if_it_does_in_python(notebook, magic):
+    setup = picking("", "pd.DataFrame({'a': [1.0, 2.0]})", "item['a']")
+    answers = []
+    for first_line in ("# plain", magic):
+        seen, _ = after(notebook, first_line, setup, EACH, "0")
+        notebook.run("found[0].iloc[0] = 50")
+        answers.append(notebook.shell.ev("items[0].iloc[0, 0]"))
+
+    assert answers[0] == answers[1] or "may be a view" in seen.printed + seen.said
+    assert answers[1] == 1 or answers[0] == 50
+
+
+def test_a_view_that_only_a_temporary_keeps_has_no_message(notebook):
+    setup = "columns = list(np.ones((4, 3)).T)\ntotals = []"
+    cell = "for column in columns:\n    head = column[:2]\n    totals.append(slow(head.sum()))"
+    seen, answer = after(notebook, PARALLEL, setup, cell, "len(totals)")
+
+    assert (answer, seen.here, "view" in seen.said) == (3, 0, False)
+
+
+# --- the objects of modules and classes ---
+
+CATALOGUE = """
+import numpy as np
+class Product:
+    tags = ["new"]
+    def __init__(self, n): self.prices = [n]
+PRODUCTS = {n: Product(n) for n in range(3)}
+STOCK = np.zeros((3, 2))
+def product(n): return PRODUCTS[n]
+def is_first(each): return each is PRODUCTS[0]
+"""
+
+
+@pytest.fixture(scope="module")
+def catalogue(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("modules")
+    (folder / "shop_catalogue.py").write_text(CATALOGUE, encoding="utf-8")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(folder)
+        yield "import shop_catalogue as shop"
+        sys.modules.pop("shop_catalogue", None)
+
+
+@under_both
+def test_a_returned_object_of_a_module_a_class_or_a_variable_is_that_object(notebook, catalogue, magic):
+    definitions = f"{catalogue}\nfrom shop_catalogue import product\nLOCAL = [[0], [1], [2]]"
+    for picked in ("shop.product(item)", "product(item).prices", "shop.Product.tags", "LOCAL[item]"):
+        question = "[part[0] is pick(item)[0] for part, item in zip(found, items)]"
+        seen, answer = after(notebook, magic, picking(definitions, "n", f"[{picked}]"), EACH, question)
+
+        assert (answer, seen.here) == ([True] * 3, 0), picked
+
+
+@under_both
+def test_a_returned_view_of_the_array_of_a_module_shares_its_memory(notebook, catalogue, magic):
+    question = "[np.shares_memory(part, shop.STOCK[n]) for n, part in enumerate(found)]"
+
+    assert after(notebook, magic, picking(catalogue, "n", "shop.STOCK[item]"), EACH, question)[1] == [True] * 3
+
+
+@under_both
+def test_the_function_of_a_module_knows_its_own_object_among_the_items(notebook, catalogue, magic):
+    setup = picking(catalogue, "shop.product(n)", "shop.is_first(item)")
+
+    assert after(notebook, magic, setup, EACH, "found")[1] == [True, False, False]
+
+
+def test_a_step_that_changes_the_copy_of_an_object_of_a_module_is_named(notebook, catalogue):
+    setup = f"{catalogue}\nimport operator\ndef extend(each): return len(operator.iadd(each.prices, [9]))"
+    seen, _ = after(notebook, WORKFLOW, setup, "first = shop.product(0)\ncount = extend(first)\ndel first\n0", "0")
+
+    assert "line 3 has changed a copy of 'shop_catalogue.PRODUCTS'" in seen.printed + seen.said

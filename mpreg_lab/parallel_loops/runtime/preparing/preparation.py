@@ -27,9 +27,11 @@ from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.parallel_loops.worker import work
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.comparing.reached_variables import variables_in
 from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.comparing.snapshots import SharedWalks
 from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.identity_tests import compares_identities
 from mpreg_lab.values.payload import CannotTravelError
 from mpreg_lab.workflow.steps.blocks import STANDS_FOR, with_globals
 
@@ -331,6 +333,17 @@ class Prepared:
         """Leave out the items that the loop owns but does not change, because the notebook has them."""
         variables = self.division.variables
         return temporaries - (variables.own_items - variables.assigned - variables.whole.changes)
+
+    @cached_property
+    def variables(self) -> dict[str, Any]:
+        """`outer`, and the variables of the modules and classes that the work reaches."""
+        parts = Parts(only_code).follow(self.function) if self.options.independent else self._check.parts
+        return self.outer | variables_in(parts)
+
+    @cached_property
+    def compares_identities(self) -> bool:
+        """Whether the work can tell an item from the same object in a variable, if each is copied on its own."""
+        return any(map(compares_identities, [self.function, *self._own_functions()]))
 
     @cached_property
     def libraries(self) -> frozenset[str]:

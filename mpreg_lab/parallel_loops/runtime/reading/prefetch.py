@@ -19,8 +19,7 @@ from mpreg_lab.parallel_loops.analysis.jumps import SKIP, STOP
 from mpreg_lab.parallel_loops.analysis.stages import compile_expression, compile_statement, input_name
 from mpreg_lab.parallel_loops.reasons import Cause, Reason, unreadable
 from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
-from mpreg_lab.parallel_loops.runtime.preparing.reach import has_identity
-from mpreg_lab.parallel_loops.worker.places import Places, is_constant
+from mpreg_lab.parallel_loops.worker.places import is_constant
 from mpreg_lab.parallel_loops.worker.rows import Row, RowReader, is_same_constant
 from mpreg_lab.parallel_loops.worker.work import InVariables
 from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint, only_references
@@ -32,6 +31,7 @@ from mpreg_lab.workflow.steps.blocks import generator_states, set_generators
 
 from .forecast import Forecast
 from .lazy_items import LazySource, has_iterator
+from .shared_items import SharedItems
 
 _ITEM_REUSED = Reason(0, "gets its items from a generator that changes them later", Cause.ITEMS)
 
@@ -129,8 +129,7 @@ class Prefetcher:
         self._models = {name: copy.deepcopy(namespace[name]) for name in variables.models}
         self._refitted = {name for name in prepared.targets if variables.is_fitted_first(name)}
         self._drawn = [GENERATORS[name] for name in variables.generators if name in GENERATORS]
-        self._places: Places | None = None
-        self._identities: set[int] = set()
+        self._shared = SharedItems(prepared)
         self._known_code: dict[int, Any] = {}
         self._last: Iteration | None = None
         self._rows = RowReader()
@@ -254,15 +253,19 @@ class Prefetcher:
                 self.reason = Reason(0, f"needs a value that does not exist yet ({type(error).__name__})")
                 return
         sent = inputs
+        # With one memo, two variables of the `for` that are one object stay one.
+        memo = SubmittedMemo() if self._is_lazy and self._prepared.compares_identities else None
         for name, value in inputs.items():
             if is_constant(value):
                 iteration.size_bytes += estimated_bytes(value)
                 if name in self.lookups or (self._is_predicted and name in iteration.variables):
                     iteration.marks[name] = value
+                if self._prepared.compares_identities and (stand_in := self._shared.stand_in(value)):
+                    sent = sent | {name: stand_in}
             elif name not in self._prepared.division.work.reads and kinds.is_figure(value):
                 sent = sent | {name: None}  # As in `zip(axes, sizes)`. Only the notebook draws on it.
             else:
-                sent = sent | {name: self._to_send(iteration, name, value)}
+                sent = sent | {name: self._to_send(iteration, name, value, memo)}
         if self.reason is not None:
             self.undo([iteration])
             return
@@ -270,10 +273,11 @@ class Prefetcher:
         if self._models:
             iteration.inputs = inputs | {name: self._namespace[name] for name in self._models}
 
-    def _to_send(self, iteration: Iteration, name: str, value: Any) -> Any:
+    def _to_send(self, iteration: Iteration, name: str, value: Any, memo: SubmittedMemo | None) -> Any:
         """Note the state of an input that is an object, and return what is sent for it."""
         prepared = self._prepared
-        if self._sends_rows and (row := self._rows.read(value)) is not None:
+        stand_in = self._shared.stand_in(value)
+        if stand_in is None and self._sends_rows and (row := self._rows.read(value)) is not None:
             if name in iteration.variables or name in self.lookups:
                 iteration.marks[name] = row
             iteration.size_bytes += row.size_bytes
@@ -299,15 +303,12 @@ class Prefetcher:
             )
         for code in found.references:
             self._check_code(name, code)
-        if self._places is None:
-            with prepared.walks.in_use():
-                self._places = Places(prepared.outer, is_lazy=True)
-            self._identities = {id(whole) for whole, _ in self._places.wholes if has_identity(whole)}
-        if id(value) in self._identities:
-            return InVariables(self._places.path_of(value) or ())
-        if prepared.identities and not prepared.identities.isdisjoint(map(id, Places({name: value}).objects())):
-            self.reason = Reason(0, f"has objects in {name!r} that the loop also reads under another name", Cause.ITEM)
-        return copied(value, SubmittedMemo()) if self._is_lazy and name in iteration.variables else value
+        if stand_in is not None:
+            return stand_in
+        self.reason = self._shared.why_not_sent(name, value) or self.reason
+        if self._is_lazy and name in iteration.variables:
+            return copied(value, SubmittedMemo() if memo is None else memo)
+        return value
 
     def _why_not_further(self, name: str, item: Any) -> Reason | None:
         """Return why the next item must not be read before the iteration of this one has run."""

@@ -17,6 +17,7 @@ from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
 from mpreg_lab.parallel_loops.scope import ScopeKind
 from mpreg_lab.parallel_loops.worker.results import BatchResult, unpack
 from mpreg_lab.parallel_loops.worker.trace import Event, Trace
+from mpreg_lab.values.comparing.sharing import shared_parts
 from mpreg_lab.values.packing.error_pickling import message_of
 from mpreg_lab.workflow.steps.blocks import Missing, with_globals
 
@@ -42,6 +43,7 @@ class Returned:
         failure: The exception of a batch that has no result, if it is the first in that.
         refusal: Why a node has left it to the notebook.
         handled: The name of an exception that a function of the user has handled in it. Empty: none is known.
+        viewed: The variable of which its result would be a view in Python, but is a copy. Empty: none.
         unsendable: Why it has no trace, although it has run.
         is_left_out: Whether its batch has ended before it.
     """
@@ -56,6 +58,7 @@ class Returned:
     work_s: float = 0.0
     is_left_out: bool = False
     handled: str = ""
+    viewed: str = ""
 
     @property
     def irreversible(self) -> str:
@@ -138,19 +141,23 @@ def iterations_of(
         result = result._replace(outside=[each._replace(irreversible=f"used {client}") for each in seen])
     traces: Iterable[Trace | None] = [None] * len(result.outside)
     unsendable = None
+    copies: list[tuple[Any, str]] = []
     if result.traces is None:
         name, problem = result.unsendable or ("", "")
         what = f"a value in {name!r}" if name else "a result"
         unsendable = Reason(0, f"has {what} that cannot be sent: {problem}", Cause.RESULT)
     else:
         try:
-            traces = unpack(result.traces, inputs, prepared.outer, prepared.context.scope.globals, _closed_file, error)
+            globals_ = prepared.context.scope.globals
+            traces, copies = unpack(result.traces, inputs, prepared.variables, globals_, _closed_file, error)
         except Exception as problem:  # noqa: BLE001  # It runs code of the values' classes.
             unsendable = Reason(0, f"has a result that cannot be loaded: {problem!r:.200}", Cause.RESULT)
     if prepared.context.scope.kind is ScopeKind.FUNCTION:
         _bind_inner_functions(traces, prepared)
     found = [Returned(*each, unsendable=unsendable) for each in zip(traces, result.outside, strict=True)]
     found[0].batch = result
+    if copies:
+        _note_copied_views(found, {id(copy): name for copy, name in copies})
     last = found[-1]
     last.error = error
     last.work_s = result.work_s / len(found)
@@ -162,6 +169,15 @@ def iterations_of(
             last.refusal = Reason(0, text, Cause.CLUSTER)
             last.trace = last.unsendable = None
     return found + [Returned(is_left_out=True) for _ in inputs[len(found) :]]
+
+
+def _note_copied_views(found: list[Returned], wholes: dict[int, str]) -> None:
+    """Note the copies that lines in the notebook receive. The other ones are only left in temporaries."""
+    for returned in found:
+        needed = [value for event, value in returned.trace or () if event not in (Event.OTHERS, Event.MISSING)]
+        for copy, _ in shared_parts(needed, wholes):
+            returned.viewed = wholes[id(copy)]
+            return
 
 
 def _bind_inner_functions(traces: Iterable[Trace | None], prepared: Prepared) -> None:

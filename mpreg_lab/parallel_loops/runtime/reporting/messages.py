@@ -9,6 +9,7 @@ from mpreg_lab import terminal
 from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FILES, GENERATORS, OUTPUT, PROCESS
 from mpreg_lab.parallel_loops.analysis.rewriting import LineNumber
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.values.comparing.reached_variables import is_variable_name, shown_name
 
 HOW_TO_DEBUG = "To debug the iteration with its variables, run %mpreg debug in another cell"
 _SEED = (
@@ -128,6 +129,15 @@ def say_kept(line: int, reason: Reason, effect: str) -> None:
         f"line {line}: warning: the results may differ from Python's, because {_cause(line, reason, 'the loop')}",
         f"Later iterations that had already {effect} are not repeated",
         "For Python's results, run the cell without the magic",
+    )
+
+
+def say_copied_view(line: int, variable: str) -> None:
+    """Warn that a result does not share its memory with a variable, an item, or a value that was computed ahead."""
+    whole = repr(shown_name(variable)) if variable.isidentifier() or is_variable_name(variable) else "an argument"
+    _say(
+        f"line {line}: warning: a result may be a view of {whole} in Python, but is a copy here",
+        "If later changes need not reach it, return a copy. Otherwise, run the cell without the magic",
     )
 
 

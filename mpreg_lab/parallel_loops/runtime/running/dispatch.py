@@ -177,7 +177,8 @@ class Dispatcher:
             return None
         inputs: list[Any] = [reader.unsent.popleft().sent for _ in range(size)]
         options = self._prepared.options
-        hints = Hints(not reader.unsent, self._prepared.earlier_names, options.seed, options.timeout is not None)
+        has_timeout = options.timeout is not None
+        hints = Hints(not reader.unsent, self._prepared.earlier_names, options.seed, has_timeout, options.independent)
         return Batch(inputs, self._is_cached, hints)
 
     def _submit(self, batches: list[Batch]) -> None:

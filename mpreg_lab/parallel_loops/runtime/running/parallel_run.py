@@ -117,6 +117,7 @@ class ParallelRun:
         self._overtaken: Reason | None = None
         self._has_failed = False
         self._has_warned = False
+        self._has_named_view = False
         self._irreversible = "the iterations run on threads" if prepared.context.on_threads else ""
         self._ran_here = 0
         self._replayed = 0
@@ -397,6 +398,9 @@ class ParallelRun:
             conflict = self._conflicts.in_iteration(returned.outside, returned.trace)
         if conflict is not None:
             self._goes_on(conflict)
+        if returned.viewed and returned.trace is not None and not self._has_named_view:
+            self._has_named_view = True
+            messages.say_copied_view(self._line, returned.viewed)
 
     def _check_first_errors(self, caught: str) -> None:
         """A handler in the loop would hide an error that only the nodes have."""
