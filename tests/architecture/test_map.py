@@ -40,6 +40,15 @@ def test_each_feature_leads_to_folders_that_exist():
         assert [folder for folder in folders if not (ROOT / "mpreg_lab" / folder / "__init__.py").exists()] == []
 
 
+def test_each_safeguard_leads_to_the_modules_that_have_it():
+    rows = rows_under("Safeguards")
+
+    assert len(rows) >= 6
+    for _, _, modules in rows:
+        assert modules
+        assert [module for module in modules if not (ROOT / "mpreg_lab" / module).is_file()] == []
+
+
 def test_modules_that_the_code_names_as_text_exist():
     """Code that recognizes frames and classes by the name of their module would silently stop doing so after a move."""
     named = {
