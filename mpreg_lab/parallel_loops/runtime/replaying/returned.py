@@ -1,4 +1,9 @@
-"""The iterations that have returned from the nodes, and whether their errors may be only those of a node."""
+"""The iterations that have returned from the nodes, and whether their errors may be only those of a node.
+
+A node can lack something that the notebook has, such as a module or a setting. The notebook then tries the iteration
+again as plain Python. It does not if the iteration has done something irreversible, unless the error shows that another
+iteration was in its way.
+"""
 
 from __future__ import annotations
 

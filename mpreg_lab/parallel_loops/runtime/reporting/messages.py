@@ -1,4 +1,7 @@
-"""What the magic says about a loop that runs in order. The page "Why is my loop not parallel?" has the same words."""
+"""What the magic says about a loop that runs in order. The page "Why is my loop not parallel?" has the same words.
+
+A message names the user's line, the reason and, where there is one, the remedy for its `Cause`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Sends iterations to the nodes in batches, receives the results in order, and measures what that costs."""
+"""Sends iterations to the nodes in batches, receives the results in order, and measures what that costs.
+
+Each batch is one item of a `Stream`, and `policy` chooses its size and how many may wait. The first batches have one
+iteration, which shows the size of the results. With a flag for each item, all have one. Once a batch could not be sent,
+no further one is, because it would take the place of the lost one.
+"""
 
 from __future__ import annotations
 
