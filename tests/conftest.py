@@ -102,6 +102,19 @@ def _hide_survivors() -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
+def _no_seed_left() -> Iterator[None]:
+    """Give the generators that a test has seeded new entropy. The cell magics of later tests would follow the seed."""
+    yield
+    from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
+
+    numpy, torch = sys.modules.get("numpy.random"), sys.modules.get("torch")
+    if numpy is not None and GLOBAL_GENERATORS["numpy.random"].shows_seed(numpy):
+        numpy.set_bit_generator(numpy.MT19937())
+    if hasattr(torch, "initial_seed") and GLOBAL_GENERATORS["torch"].shows_seed(torch):
+        torch.seed()
+
+
+@pytest.fixture(autouse=True)
 def _scheduler_invariants() -> Iterator[None]:
     """Fail a test during which a scheduler of this process violates an invariant."""
     from tests import checked_scheduler  # It imports the package, which must happen after `pytest_configure`.

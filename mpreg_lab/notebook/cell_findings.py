@@ -14,13 +14,14 @@ from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.cells.workflows.resuming import Rest, rest_of
 from mpreg_lab.cells.workflows.uses import Uses
 from mpreg_lab.client.runs.run import Run
+from mpreg_lab.engine.settings.earlier_cells import note_seeds, observed_seeds
 from mpreg_lab.errors import UnserialisableResultError
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.values.packing.blame import CannotTravelError, check_serialisable, is_plain
 from mpreg_lab.workflow.record import StepRecord, StepStatus
-from mpreg_lab.workflow.steps.findings import findings_in
+from mpreg_lab.workflow.steps.findings import Findings, findings_in
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.notices import FINDINGS_MARK
 
@@ -37,11 +38,19 @@ def observed_in(run: Run, outcome: Outcome, variables: Mapping[str, object]) -> 
     if not rows:
         return None
     findings = {str(table.names[row]): findings_in(table.printed[row]) for row in rows}
+    found = [each for of_step in findings.values() for each in of_step]
+    has_only_draws = not any(each.arguments or each.links or _kinds(each) - {"draw"} for each in found)
+    if has_only_draws and not outcome.uses.seeded and not observed_seeds():
+        return None  # Listing the steps of a long fan-out takes time.
     steps = {str(step.name): step for step in run.workflow.steps}
     for name in findings if run.sent_functions else ():
         if name in steps and steps[name].function in run.sent_functions:
             findings[name] = [each.without_function() for each in findings[name]]
     return Observed(outcome.uses, steps, findings, {**variables, **outcome.values})
+
+
+def _kinds(findings: Findings) -> set[str]:
+    return {kind for _, kind in findings.others}
 
 
 def final_steps(outcome: Outcome) -> dict[str, str]:
@@ -50,9 +59,11 @@ def final_steps(outcome: Outcome) -> dict[str, str]:
 
 
 def say_lost_changes(observed: Observed, outcome: Outcome) -> None:
-    """Warn of the changes that plain Python would have kept."""
-    for warning in LostChanges(observed, final_steps(outcome), outcome.results.keys()).warnings():
+    """Warn of the changes that plain Python would have kept, and note the seeds that the notebook has taken over."""
+    for warning in LostChanges(observed, final_steps(outcome), outcome.results.keys(), observed_seeds()).warnings():
         terminal.say(warning)
+    for findings in observed.findings.get(outcome.generators.step, ()) if outcome.generators else ():
+        note_seeds([name for name, kind in findings.others if kind == "seed"])
 
 
 def cannot_be_sent(value: object) -> bool:

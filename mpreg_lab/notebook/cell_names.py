@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from mpreg_lab import terminal
 from mpreg_lab.cells.workflows.links import Links, with_notebook_functions
+from mpreg_lab.cells.workflows.made_functions import attach_functions
 from mpreg_lab.cells.workflows.observed import Observed
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.cells.workflows.resuming import Rest
@@ -179,6 +180,7 @@ class CellNames:
             return Links(observed, values, final_steps(outcome), cache(run.__getitem__)).repair(deleted)
 
         values, deleted, messages = outcome.variables(result_of, link)
+        messages += attach_functions(values, outcome.uses, self._variables)
         resumes, source.cell.resumes = source.cell.resumes, False
         if resumes and (rest := rest_after(run, outcome.uses)) is not None:
             source.cell.rest = rest

@@ -32,6 +32,7 @@ from mpreg_lab.client.runs.run_results import is_modified
 from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program
+from mpreg_lab.engine.settings.earlier_cells import seeded_generators
 from mpreg_lab.errors import MagicError, MpregError, NoClusterError, NotationError
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import StepName
@@ -252,6 +253,7 @@ class WorkflowCell:
             unsendable=unsendable,
             stays=self._stays,
             defers_annotations=_defers_annotations(names, self._text),
+            seeded=seeded_generators(namespace),
         )
 
     def _dry_run(

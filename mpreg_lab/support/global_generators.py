@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
@@ -16,7 +17,6 @@ class GlobalGenerator(NamedTuple):
         seed_from: Turns 32 random bytes into an argument for `seeder`. The numbers of `seed=` depend on it.
         shows_seed: Receives the module, and returns whether the generator itself shows that it was seeded.
         place: The module and the variable with the object whose methods the functions are. None: there is none.
-        usual_call: How cells usually spell `seeder`.
         seeders: A pattern for the full names of all functions that seed it.
         replacement: The code with which a user makes a separate generator.
     """
@@ -28,7 +28,6 @@ class GlobalGenerator(NamedTuple):
     seed_from: Callable[[bytes], Any]
     shows_seed: Callable[[Any], bool]
     place: tuple[str, str] | None
-    usual_call: str
     seeders: str
     replacement: str
 
@@ -68,7 +67,6 @@ GLOBAL_GENERATORS = {
         seed_from=lambda bits: int.from_bytes(bits, "little"),
         shows_seed=lambda _: False,
         place=("random", "_inst"),
-        usual_call="random.seed",
         seeders=r"random\.seed",
         replacement="random.Random(seed)",
     ),
@@ -80,8 +78,7 @@ GLOBAL_GENERATORS = {
         seed_from=lambda bits: struct.unpack("<8I", bits),
         shows_seed=_numpy_shows_seed,
         place=("numpy.random.mtrand", "_rand"),
-        usual_call="np.random.seed",
-        seeders=r"numpy\.random\.(mtrand\.)?seed",
+        seeders=r"(numpy|np)\.random\.(mtrand\.)?seed",
         replacement="np.random.default_rng(seed)",
     ),
     "torch": GlobalGenerator(
@@ -93,9 +90,16 @@ GLOBAL_GENERATORS = {
         # Its own first seed has over 40 bits.
         shows_seed=lambda module: module.initial_seed().bit_length() <= 40,
         place=None,
-        usual_call="torch.manual_seed",
         seeders=r"torch\.(cuda\.)?(random\.)?manual_seed(_all)?",
         replacement="torch.Generator().manual_seed(seed)",
     ),
 }
 """By the names of their modules."""
+
+
+def seeded_by_name(function: str) -> tuple[str, ...]:
+    """Return the generators that a function seems to seed, given its full name. It is only a hint."""
+    # Those of transformers, Keras, Lightning and others.
+    if re.fullmatch(r"(?!torch\.).*\.(set_seed|set_random_seed|seed_everything)", function):
+        return tuple(GLOBAL_GENERATORS)
+    return tuple(module for module, each in GLOBAL_GENERATORS.items() if re.fullmatch(each.seeders, function))

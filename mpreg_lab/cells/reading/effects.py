@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from itertools import permutations, product
 from typing import Any
 
+from mpreg_lab.support.global_generators import seeded_by_name
 from mpreg_lab.values.inspection.identity_tests import IDENTITY_FUNCTIONS
 
 from . import conventions
@@ -66,6 +67,7 @@ class Effects:
         acts: What it does, also in functions.
         own_acts: What it does outside of functions.
         settings: The full names of the settings that it changes.
+        seeds: The global generators whose own seeding functions it calls outside of functions.
         texts: The strings that it uses, which may be paths.
         defined: The functions and classes that it defines.
         called: The functions of the user that it calls itself.
@@ -89,6 +91,7 @@ class Effects:
     acts: set[Act] = field(default_factory=set)
     own_acts: set[Act] = field(default_factory=set)
     settings: set[str] = field(default_factory=set)
+    seeds: set[str] = field(default_factory=set)
     texts: set[str] = field(default_factory=set)
     defined: set[Object] = field(default_factory=set)
     called: set[Code] = field(default_factory=set)
@@ -628,6 +631,8 @@ class Reader:
         if not self._calls:
             _learn_from(call)
         acts = set(call.acts())
+        if Act.SEEDS in acts and not self._calls and len(seeded := seeded_by_name(call.origin)) == 1:
+            self._effects.seeds.update(seeded)
         if not acts and not self._calls and call.may_plot():
             self._act(Act.MAY_PLOT)
         if self._calls and call.plots_columns():

@@ -1,4 +1,7 @@
-"""Finds the global random generators that earlier cells have seeded. It reads the history of IPython."""
+"""Guesses from the text of earlier cells which global random generators they have seeded.
+
+This is only a hint, for seeds that were not observed. `engine/settings/earlier_cells.py` has the answer.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from functools import cache, reduce
 from pathlib import Path
 from types import FunctionType
 
-from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
+from mpreg_lab.support.global_generators import GLOBAL_GENERATORS, seeded_by_name
 from mpreg_lab.support.parsing import parse_expression, parse_module
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
@@ -20,35 +23,30 @@ from .library_calls import Act
 from .objects import Existing
 from .scopes import Definition, root_of
 
-SEEDED = {generator.usual_call: module for module, generator in GLOBAL_GENERATORS.items()}
 _SEEDING = re.compile(r"[\w.]*seed(_everything|_all)?")
 _CALL = re.compile(r"(?<![\w.])([\w.]+) *\((\))?")
 _RUN = re.compile(r"^\s*%run (.*)", re.M)
 
 
-def seeded_before(namespace: Mapping[str, object]) -> tuple[str, ...]:
-    """Return the modules whose generators cells have seeded, themselves or in the functions that they call."""
-    cells = namespace.get("In")
-    return seeded_in(cells, namespace) if type(cells) is list else ()
-
-
 def seeded_in(cells: Iterable[object], namespace: Mapping[str, object]) -> tuple[str, ...]:
-    """The same for the texts of any cells or modules that have run with these variables."""
+    """Return the modules whose generators some cells or modules seed, themselves or in the functions that they call."""
     found: set[str] = set()
     reader = Reader(Existing(namespace), ())
     for name, is_command in {call for cell in cells for call in _calls(str(cell))}:
         if is_command and _SEEDING.fullmatch(name):
-            found.update([SEEDED[name]] if name in SEEDED else SEEDED.values())
+            found.update(seeded_by_name(name) or GLOBAL_GENERATORS)
         elif _names_a_seed(name, namespace):
             effects = reader.read(ast.Expr(parse_expression(f"{name}()")), is_shown=False)
             if effects.called and Act.SEEDS in effects.acts:
-                found.update(SEEDED.values())
+                found.update(GLOBAL_GENERATORS)
     return tuple(sorted(found))
 
 
 @cache  # With a limit, a longer history would be parsed anew each time. IPython keeps all of its cells anyway.
 def _calls(cell: str, *, is_workflow: bool = False) -> frozenset[tuple[str, bool]]:
     """Return the functions that a cell calls, and whether each call has arguments and is there for its effect."""
+    if cell.startswith("%%mpreg"):  # IPython has not transformed it. Its options, such as `| seed(1)`, seed nothing.
+        return _calls(cell.partition("\n")[2], is_workflow=True)
     try:
         todo: list[ast.AST] = [parse_module(cell, "<history>")]
     except (SyntaxError, ValueError, RecursionError, MemoryError):

@@ -7,7 +7,7 @@ import builtins
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial, reduce
+from functools import cached_property, partial, reduce
 from inspect import iscoroutinefunction
 from types import FunctionType, MethodType
 
@@ -16,7 +16,9 @@ from mpreg_lab.cells.reading.effects import Effects, Reader
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import NOTHING, Existing, Object, Trait, Value, has, reach, union
 from mpreg_lab.cells.reading.scopes import names_in, root_of
+from mpreg_lab.values.inspection.libraries import own_modules
 from mpreg_lab.workflow.steps.attributes import attribute_of
+from mpreg_lab.workflow.steps.blocks import parts_in
 
 from .refitting import (
     forgets_fits,
@@ -64,6 +66,7 @@ class Statement:
         reached: The objects in each variable that it reads or assigns.
         late: The global variables of the functions that it may call.
         changed_globals: Those of them that it changes or assigns, if it is a `for` loop.
+        of_modules: The changed variables whose objects a module of the user has too, each with that module.
         detached: The functions that must see the variables of the cell instead of their own global ones.
         returned: The objects in the variables that it assigns or changes.
         shared: Those of them that it makes reachable through several variables.
@@ -86,6 +89,7 @@ class Statement:
     reached: dict[str, set[Object]] = field(default_factory=dict)
     late: set[str] = field(default_factory=set)
     changed_globals: list[str] = field(default_factory=list)
+    of_modules: dict[str, str] = field(default_factory=dict)
     detached: set[str] = field(default_factory=set)
     returned: set[Object] = field(default_factory=set)
     shared: set[Object] = field(default_factory=set)
@@ -113,6 +117,7 @@ class Rules:
         has_only_steps: Whether it is a cell of steps only. Then only the changes that it shows to later lines count.
         skipped: See `Reader`.
         unsendable: Returns whether a value of the notebook cannot be sent, given whether it is an argument.
+        seeded: The global generators that have a seed before the cell.
         on_nodes: The positions of definitions that cannot run in the notebook.
         here: How many statements from the top must run in the notebook.
         reason: Why the last of these must.
@@ -122,6 +127,7 @@ class Rules:
     has_only_steps: bool
     skipped: Collection[object] = ()
     unsendable: Callable[[object, bool], bool] | None = None
+    seeded: tuple[str, ...] = ()
     on_nodes: set[int] = field(default_factory=set)
     here: int = 0
     reason: str = ""
@@ -437,6 +443,7 @@ class Flow:
         if not statement.changed:
             return
         statement.is_block = True
+        self._follow_modules(statement, changes)
         for view, viewed in self._views:
             if not changes.isdisjoint(reach(viewed)):
                 self._join(statement, view)  # In the step, a copy of the view would not be a view of the copy.
@@ -446,6 +453,29 @@ class Flow:
             self._join_sharing(statement, changes, names)
         for name in names:
             self._join_uncopied(statement, changes, name)
+
+    def _follow_modules(self, statement: Statement, changes: set[Object]) -> None:
+        """Notice a change of an object that a module of the user has too, as after `from config import LIMITS`."""
+        for name in statement.changed:
+            if name in self.latest or name in self._values or name not in self._namespace:
+                continue
+            module = self._modules_by_value.get(id(self._namespace[name]))
+            if module is None or changes.isdisjoint(reach(self._before(name))):
+                continue
+            if self.rules.assigns and not statement.written.options:
+                self._run_here(statement, f"changes {name!r}, which the module {module} has too")
+            else:
+                statement.of_modules[name] = module
+
+    @cached_property
+    def _modules_by_value(self) -> dict[int, str]:
+        """The module of the user that has each object, in a variable or as a part of one."""
+        found = {}
+        for name, module in own_modules().items():
+            values = [value for variable, value in vars(module).copy().items() if not variable.startswith("__")]
+            for value in values:
+                found |= dict.fromkeys(map(id, (value, *parts_in(value))), name)
+        return found
 
     def _keep_aliases(self, statement: Statement) -> None:
         """Treat a further name for an object as a change of it, so that all its names come from one result."""

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
 
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import has_array_formatter
-from mpreg_lab.cells.reading.seeds import SEEDED, seeded_before
+from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 
 from .flow import Flow, Statement, Version
 from .rewriting import kind_of_option
@@ -19,20 +19,32 @@ _PATH = re.compile(r"\S*\.[A-Za-z]\w*")
 _FILES = frozenset((Act.READS_FILE, Act.LISTS_FILES, Act.WRITES_FILE))
 
 
-def link(flow: Flow, namespace: Mapping[str, object]) -> None:
+def link(flow: Flow) -> None:
     """Join and order the statements that share something other than variables."""
     _join_figures(flow.steps, has_only_steps=flow.rules.has_only_steps)
     doubts = len(flow.doubts)
-    _join_draws(flow, namespace)
+    _join_draws(flow)
     flow.doubts_draws = len(flow.doubts) > doubts
     _order(flow)
     _doubt_formatter(flow)
+    _doubt_modules(flow)
     for each in flow.steps:
         if each.effects.is_incomplete:
             flow.doubts.append(
                 f"line {each.node.lineno} calls more functions of your modules than can be examined. If one of them "
                 "changes a value in place, later lines may not see the change. Return the value instead"
             )
+
+
+def _doubt_modules(flow: Flow) -> None:
+    """A step changes its own copy of an object, and the functions of a module read that of the module."""
+    for position, each in enumerate(flow.steps):
+        for name, module in each.of_modules.items():
+            if flow.rules.assigns or any(later.effects.called for later in flow.steps[position:]):
+                flow.doubts.append(
+                    f"line {each.node.lineno} changes a copy of {name!r}, so the module {module} cannot see that "
+                    f"change. Pass {name!r} as an argument, or run the line in a plain cell"
+                )
 
 
 def _doubt_formatter(flow: Flow) -> None:
@@ -72,7 +84,7 @@ def _join_figures(statements: Sequence[Statement], *, has_only_steps: bool) -> N
         previous = each
 
 
-def _join_draws(flow: Flow, namespace: Mapping[str, object]) -> None:
+def _join_draws(flow: Flow) -> None:
     """After a seed, the numbers that a statement draws depend on all draws before it."""
     users = [each for each in flow.steps if each.effects.acts & {Act.SEEDS, Act.DRAWS}]
     # A function that seeds before it draws needs no other statement.
@@ -81,9 +93,9 @@ def _join_draws(flow: Flow, namespace: Mapping[str, object]) -> None:
     ]
     if not open_ended:
         return
-    seeded = seeded_before(namespace)
+    seeded = flow.rules.seeded
     if any(Act.SEEDS in each.effects.acts for each in flow.here):
-        seeded = tuple(SEEDED.values())
+        seeded = tuple(GLOBAL_GENERATORS)
     if not any(Act.SEEDS in each.effects.acts for each in (open_ended if flow.rules.has_only_steps else users)):
         if any(each.written.options for each in users):  # As one step, the lines would share their options.
             unseeded = [each for each in open_ended if not _has_own_seed(each)]
@@ -121,7 +133,9 @@ def _join_draws(flow: Flow, namespace: Mapping[str, object]) -> None:
     first = users[0]
     first.is_block = True
     first.joined.update(users[1:])
-    first.seeded = () if Act.SEEDS in first.effects.acts else seeded
+    # A seed in a branch, a loop or a function may not be reached.
+    is_certain = isinstance(first.node, ast.Expr) and isinstance(first.node.value, ast.Call)
+    first.seeded = tuple(name for name in seeded if not (is_certain and name in first.effects.seeds))
 
 
 def _kept_apart(statements: Sequence[Statement]) -> list[Statement]:

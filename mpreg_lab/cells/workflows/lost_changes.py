@@ -16,6 +16,8 @@ from .observed import Observed, Place
 from .uses import Holder, Use
 
 _ELSEWHERE = "run the line in a plain cell, or use %%mpreg_parallel"
+_MOVED = "generator"
+"""Results that 0.7.0 has cached have this finding for both a seed and a draw."""
 
 
 class _Sharing(NamedTuple):
@@ -33,9 +35,13 @@ class LostChanges:
     Args:
         final: The steps and fan-outs whose results become variables with `--assign`.
         replaced: The variables that the cell assigns or changes.
+        seeded: The global generators that have a seed in the notebook, also from an import in the cell.
     """
 
-    def __init__(self, observed: Observed, final: Collection[str], replaced: Collection[str]) -> None:
+    def __init__(
+        self, observed: Observed, final: Collection[str], replaced: Collection[str], seeded: Collection[str]
+    ) -> None:
+        self._seeded = {*seeded, *observed.uses.seeded}
         self._observed, self._uses = observed, observed.uses
         self._final, self._replaced = final, replaced
         self._sharings: dict[Holder, list[_Sharing]] | None = None
@@ -51,7 +57,7 @@ class LostChanges:
         """The results that are parts of one value and share objects, each with that value."""
         for step, findings in observed.findings.items():
             for name, kind in (change for found in findings for change in found.others):
-                if kind == "generator":
+                if kind in ("draw", _MOVED):
                     self._drawing.setdefault(name, set()).add(step)
                 elif kind == "figure":
                     self._with_figure.add(observed.group_of(step))
@@ -76,8 +82,8 @@ class LostChanges:
         for name, kind in findings.others:
             if kind == "value":
                 text = self._of_global(step, name, has_copies=findings.has_copies)
-            elif kind == "generator":
-                text = self._of_generator(step, name, is_apart=findings.is_apart)
+            elif kind in ("seed", "draw", _MOVED):
+                text = self._of_generator(step, name, kind, is_apart=findings.is_apart)
             elif kind == "setting":
                 text = self._of_setting(statements, name, is_apart=findings.is_apart)
             else:
@@ -221,13 +227,22 @@ class LostChanges:
             f"Return the new value and pass it on, {_ELSEWHERE}"
         )
 
-    def _of_generator(self, step: str, name: str, *, is_apart: bool) -> str:
+    def _of_generator(self, step: str, name: str, kind: str, *, is_apart: bool) -> str:
         statements = self._observed.statements_of(step)
-        follows_seed = self._observed.steps[step].seed is not None or any(use.keeps_seed for use in statements)
-        if follows_seed or name not in self._uses.seeded or self._uses.doubts_draws:
+        if self._observed.steps[step].seed is not None or self._uses.doubts_draws:
+            return ""
+        shows_seed = any(Act.SEEDS in use.acts for use in statements)
+        keeps_seed = any(use.keeps_seed for use in statements)
+        if kind == "seed" and not keeps_seed and self._loses_seed(step, name, is_apart=is_apart):
+            return (
+                f"line {statements[0].line} has seeded the global generator of {name} in its step, so later numbers do "
+                f"not follow that seed as in plain Python. Set the seed in an earlier cell, {_ELSEWHERE}"
+            )
+        if keeps_seed or name not in self._seeded:
             return ""
         draws_later = any(Act.DRAWS in use.acts and Act.SEEDS not in use.acts for use in self._later(statements))
-        if any(Act.SEEDS in use.acts for use in statements):
+        # On threads, the seed of another step looks like a draw.
+        if kind == "seed" or (shows_seed and (kind == _MOVED or not is_apart)):
             is_seen = draws_later or (is_apart and self._uses.assigns)
         else:
             # On a thread, it has used the generator of the notebook, and only the order can differ.
@@ -238,6 +253,20 @@ class LostChanges:
             f"line {statements[0].line} has used the global generator of {name}, so its numbers or later ones do not "
             f"follow the seed as in plain Python. Give the call a seed of its own, such as random_state=0, {_ELSEWHERE}"
         )
+
+    def _loses_seed(self, step: str, name: str, *, is_apart: bool) -> bool:
+        """Whether other code would follow a seed that a step has set. Usually, that is only for the step's result."""
+        observed = self._observed
+        statements = observed.statements_of(step)
+        shows_seed = any(Act.SEEDS in use.acts for use in statements)
+        # On threads, the seed of another step looks like a draw. The nodes warn if two steps show their seeds.
+        later = [use for use in (*statements, *self._later(statements)) if is_apart or Act.SEEDS not in use.acts]
+        groups = {use.group for use in later}
+        drawing = self._drawing.get(name, set()) - {step}
+        if any(observed.group_of(other) in groups and observed.steps[other].seed is None for other in drawing):
+            return True
+        is_for_result = shows_seed or any(use.is_assignment for use in statements)
+        return is_apart and self._uses.assigns and not is_for_result
 
     def _of_setting(self, statements: list[Use], name: str, *, is_apart: bool) -> str:
         # The settings of a context end with their step. On a thread, the others reach the notebook, but at any time.

@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mpreg_lab.cells.reading.scopes import free_names, root_of
+from mpreg_lab.cells.reading.seeds import seeded_in
 from mpreg_lab.errors import InvalidStepError, NotationError
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.workflow.cell_lines import CellLine
@@ -192,6 +193,7 @@ def parse(
     unsendable: Callable[[object, bool], bool] | None = None,
     stays: str = "",
     defers_annotations: bool = False,
+    seeded: tuple[str, ...] | None = None,
 ) -> Draft:
     """Parse the text of a cell without evaluating it.
 
@@ -202,12 +204,16 @@ def parse(
         unsendable: See `Rules`. Lines that use such a value run in the notebook.
         stays: Why all statements must run in the notebook. Empty: they need not.
         defers_annotations: See `Source`.
+        seeded: See `Source`. None: no magic has observed them, so the history in `namespace` is the hint.
 
     Raises:
         NotationError: If a line is invalid. Reports the first invalid line.
     """
     source = Source(text, namespace)
     source.defers_annotations = defers_annotations
+    if seeded is None and type(history := namespace.get("In")) is list:
+        seeded = seeded_in(history, namespace)
+    source.seeded = seeded or ()
     try:
         cell = translate(source, namespace, assigns=assigns, earlier=earlier, unsendable=unsendable, stays=stays)
         return Draft(source, cell)
@@ -396,6 +402,9 @@ class _Evaluation:
                 exec(code, scope)  # noqa: S102  # statements that the caller wrote
         self._outcome.last = scope.pop(VALUE, self._outcome.last)
         self._values = {name: scope[name] for name in flow.made_here if name in scope}
+        for name in self._values:
+            if not name.isidentifier():  # The call in `scores.append(f(x))` has had a line of its own.
+                del scope[name]
         self._outcome.values = {name: value for name, value in self._values.items() if name not in flow.latest}
         names = names | self._values
         used = sorted(self._cell.free_names & names.keys())

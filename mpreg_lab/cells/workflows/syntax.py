@@ -65,6 +65,7 @@ class Source:
         variables: The names of the notebook, except modules.
         doubts: Messages about lines that can be read in two ways.
         defers_annotations: Whether an earlier cell has imported `annotations` from `__future__`.
+        seeded: The global generators that have a seed.
     """
 
     def __init__(self, text: str, namespace: Mapping[str, object] = MappingProxyType({})) -> None:
@@ -72,6 +73,7 @@ class Source:
         self.variables = {name for name, value in list(namespace.items()) if type(value) is not ModuleType}
         self.doubts: list[str] = []
         self.defers_annotations = False
+        self.seeded: tuple[str, ...] = ()
         self.text = dedented(text)
         self.lines = re.split(r"\r\n?|\n", self.text)
 

@@ -30,6 +30,7 @@ from mpreg_lab.workflow.model import SENT_FUNCTION, Ref
 from mpreg_lab.workflow.steps.blocks import (
     ALIASES,
     GENERATORS,
+    UNLESS_SEEDED,
     VALUE,
     Missing,
     detached,
@@ -113,7 +114,7 @@ def translate(
     elif (ordered := in_order(written, ())) is None and in_order(written, namespace) is None:
         return cell  # Its validation names the cycle.
     has_only_steps = cell is not None and ordered is not None and not assigns and cell.lines.keys() >= {*earlier}
-    rules = Rules(assigns, has_only_steps, unsendable=unsendable)
+    rules = Rules(assigns, has_only_steps, unsendable=unsendable, seeded=source.seeded)
     if stays:
         rules = dataclasses.replace(rules, here=len(written), reason=stays)
     if not has_only_steps:
@@ -137,7 +138,9 @@ def translate(
 def _keep_notation(cell: Cell, source: Source, namespace: Scope, written: Sequence[Written], doubts: list[str]) -> bool:
     """Complete a cell of steps only, unless its lines must be joined or ordered. Return whether it can stay."""
     skipped = {position_of(call) for line in cell.lines.values() for call in line.local_calls}
-    flow = _linked_flow(written, namespace, Rules(assigns=False, has_only_steps=True, skipped=skipped))
+    flow = _linked_flow(
+        written, namespace, Rules(assigns=False, has_only_steps=True, skipped=skipped, seeded=source.seeded)
+    )
     if _needs_repair(flow):
         return False
     source.doubts += doubts + flow.doubts
@@ -227,7 +230,7 @@ def own_steps(source: Source, namespace: Scope) -> set[str]:
 
 def _linked_flow(written: Sequence[Written], namespace: Scope, rules: Rules) -> Flow:
     flow = flow_of(written, namespace, rules)
-    link(flow, namespace)
+    link(flow)
     return flow
 
 
@@ -709,8 +712,10 @@ class _Translation:
             elif name not in definitions and (value := self._of_notebook(name, group, body)) is not None:
                 keywords.append(ast.keyword(name, value))
         keywords = self._with_aliases(keywords, group, inputs)
-        for seeded in filter(None, (each.seeded for each in group)):
-            keywords.append(ast.keyword(GENERATORS, self._helper(partial(_states, seeded))))
+        for each in group:
+            if each.seeded:
+                keyword = UNLESS_SEEDED if Act.SEEDS in each.effects.acts else GENERATORS
+                keywords.append(ast.keyword(keyword, self._helper(partial(_states, each.seeded))))
         if definitions:  # A function is sent and compared with those of its global variables that it names.
             mention = parse_expression(f"lambda: [{', '.join(definitions)}]")
             for part in ast.walk(mention):

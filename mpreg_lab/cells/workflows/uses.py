@@ -10,7 +10,7 @@ from typing import Any
 
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.scopes import free_names
-from mpreg_lab.cells.reading.seeds import SEEDED, seeded_before
+from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.values.comparing.snapshots import CONSTANTS
 from mpreg_lab.workflow.steps.findings import ARGUMENTS, PROCESS
 
@@ -35,6 +35,7 @@ class Use:
         mentions: All variables that it or its functions read or assign.
         outputs: The step for each variable that it assigns or changes.
         foreseen: See `Statement`, as for `with_callbacks`.
+        late_bound: The variables that it assigns, and that the functions which it defines read when they are called.
         keeps_seed: Whether its step continues the seeded generators, and returns their states.
         shares_values: Whether it is a fan-out whose items have a value in common.
         needs_figure: Whether it draws in the current figure of pyplot, or saves that.
@@ -51,10 +52,12 @@ class Use:
     outputs: dict[str, str]
     foreseen: frozenset[str]
     with_callbacks: frozenset[str]
+    late_bound: frozenset[str]
     acts: frozenset[Act]
     calls_own_code: bool
     has_options: bool
     is_expression: bool
+    is_assignment: bool
     keeps_seed: bool
     shares_values: bool
     needs_figure: bool
@@ -91,8 +94,7 @@ class Uses:
     def watched(self) -> dict[str, tuple[str, ...]]:
         """Return what a node must watch during each step or fan-out. Comparing large arguments takes time."""
         needed = {use.group for use in self.statements if self.assigns or use.shares_values} | self._seen_later()
-        always = PROCESS, *self.seeded
-        return {name: (*always, ARGUMENTS) if group in needed else always for name, group in self.groups.items()}
+        return {name: (PROCESS, ARGUMENTS) if group in needed else (PROCESS,) for name, group in self.groups.items()}
 
     def _seen_later(self) -> set[int]:
         """Return the groups after which another statement uses one of their inputs, or what may share parts with it."""
@@ -138,7 +140,7 @@ def uses_of(
     uses.variables = {step: version.name for version, step in steps.items()}
     # A function that seeds before it draws does not concern the other lines.
     has_seed = any(Act.SEEDS in each.effects.own_acts for each in (*flow.here, *flow.steps))
-    uses.seeded = tuple(SEEDED.values()) if has_seed else seeded_before(namespace)
+    uses.seeded = tuple(GLOBAL_GENERATORS) if has_seed else flow.rules.seeded
     for statement in flow.steps:
         names = {name for name in (*statement.inputs, *statement.late) if not statement.inputs.get(name)}
         data = {name for name in names if name in flow.made_here or _is_data(namespace.get(name))}
@@ -155,10 +157,12 @@ def uses_of(
             outputs={name: steps[version] for name, version in statement.outputs.items() if version in steps},
             foreseen=frozenset(statement.foreseen),
             with_callbacks=frozenset(statement.with_callbacks),
+            late_bound=_late_bound(statement),
             acts=frozenset(statement.effects.acts),
             calls_own_code=bool(statement.effects.called),
             has_options=bool(statement.written.options),
             is_expression=isinstance(statement.node, ast.Expr),
+            is_assignment=isinstance(statement.node, ast.Assign | ast.AnnAssign | ast.AugAssign),
             keeps_seed=statement.seeded is not None,
             shares_values=_shares_values(statement, list(reads)),
             needs_figure=_needs_figure(statement),
@@ -167,6 +171,12 @@ def uses_of(
         uses.statements.append(use)
     uses.note_addresses(namespace)
     return uses
+
+
+def _late_bound(statement: Statement) -> frozenset[str]:
+    names = {name for each in statement.effects.defined if each.code for name in each.code.names}
+    # A function may call itself.
+    return frozenset(names.intersection(statement.effects.assigns) - {getattr(statement.node, "name", "")})
 
 
 def _whole_names(statement: ast.stmt) -> set[str]:

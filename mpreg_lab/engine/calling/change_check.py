@@ -28,10 +28,11 @@ class Change(NamedTuple):
         name: The variable as the user knows it, such as "net", "helpers.seen" or "Model.count". For the other kinds, a
             name such as "numpy.random", "rcParams" or "figure".
         kind: "generator" stands for the global generator of a library. Other generators are values.
+            A `SeedWatch` tells "seed" and "draw" apart instead.
     """
 
     name: str
-    kind: Literal["value", "generator", "setting", "figure"]
+    kind: Literal["value", "generator", "seed", "draw", "setting", "figure"]
 
 
 class _Watched(NamedTuple):

@@ -6,12 +6,11 @@ shows that it seeds one; no library is patched for this.
 
 from __future__ import annotations
 
-import re
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
-from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
+from mpreg_lab.support.global_generators import GLOBAL_GENERATORS, seeded_by_name
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.comparing.library_names import library_names
 from mpreg_lab.values.comparing.parts import Parts
@@ -24,8 +23,6 @@ from mpreg_lab.workflow.steps.wrappers import name_of
 
 from .known_functions import MOST_FUNCTIONS, Known
 
-_SEEDS_ALL = re.compile(r".*\.(set_seed|set_random_seed|seed_everything)")
-"""The functions of transformers, Keras, Lightning and others that seed all global generators."""
 _CURRENT_S = 1.0
 """How long an answer for a function is used for other runs. The functions that it calls can be redefined."""
 
@@ -95,8 +92,7 @@ def _seeded_by(function: Any) -> frozenset[str]:
     if isinstance(function, type) and is_library(module_of(function)):
         return frozenset()
     names = [use.name for use in library_names(Parts(only_code).follow(function)) if not use.is_bare]
-    names = [name for name in names if "seed" in name]
-    if any(_SEEDS_ALL.fullmatch(name) and not name.startswith("torch.") for name in names):
-        return frozenset([*GLOBAL_GENERATORS][:2])
-    generators = GLOBAL_GENERATORS.items()
-    return frozenset(module for module, each in generators if any(re.fullmatch(each.seeders, name) for name in names))
+    seeded = {module for name in names if "seed" in name for module in seeded_by_name(name)}
+    # A function that seeds all generators leaves PyTorch alone if the program does not use it.
+    uses_torch = any(name.startswith("torch.") for name in names)
+    return frozenset(seeded if uses_torch else seeded - {"torch"})

@@ -13,6 +13,7 @@ from .changed_variables import is_of_module, watch_variables
 from .copied_generators import watch_draws
 from .generators import begin_seeding, end_seeding, seeding_of
 from .known_functions import known_of
+from .seed_watch import SeedWatch
 from .shared_connections import use_connections
 
 Copies = Literal["none", "sent", "all", "announced"]
@@ -38,12 +39,13 @@ class Guards:
         after_last: The check after the last call, also if that has failed.
     """
 
-    __slots__ = ("_release", "_seeding", "after_each", "after_last")
+    __slots__ = ("_release", "_seeding", "_seeds", "after_each", "after_last")
 
     def __init__(
         self, function: Any, run: RunId, step: StepName, copies: Copies, takes_turns: bool, is_async: bool = False
     ) -> None:
         known = known_of(function)
+        self._seeds: SeedWatch | None = None
         self.after_each: Callable[[], None] | None = None
         self.after_last: Callable[[], None] | None = None
         if is_checked(function):
@@ -62,8 +64,15 @@ class Guards:
         if self._seeding is not None:
             begin_seeding(self._seeding)
 
+    def watch_seeds(self, seeds: SeedWatch) -> None:
+        """Start a watch, which `end` stops however the calls have ended."""
+        self._seeds = seeds
+        seeds.start()
+
     def end(self) -> None:
-        """Note that it no longer does."""
+        """Note that the function no longer runs."""
+        if self._seeds is not None:
+            self._seeds.stop()
         if self._seeding is not None:
             end_seeding(self._seeding)
         if self._release is not None:

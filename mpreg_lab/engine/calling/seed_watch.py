@@ -19,7 +19,7 @@ from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.values.inspection.libraries import imported
 
-_watches: list[SeedWatch] = []
+_watches: set[SeedWatch] = set()
 _current: ContextVar[SeedWatch | None] = ContextVar("mpreg_seed_watch", default=None)
 
 
@@ -48,8 +48,7 @@ class SeedWatch:
 
     def start(self) -> None:
         """Begin with the present states, and notice the seeds of the current context. It may be called again."""
-        if self not in _watches:
-            _watches.append(self)
+        _watches.add(self)
         self._marks = {}
         for name in GLOBAL_GENERATORS:
             if (module := imported(name)) is not None:
@@ -98,6 +97,12 @@ class SeedWatch:
             self.drawn.add(name)
         self._seeded_now.add(name)
 
+    def note_state_after_seed(self, name: str) -> None:
+        """Note a seed that has not changed the state, because an earlier step has left the same one."""
+        module = None if name in self.seeded else imported(name)
+        if module is not None and GLOBAL_GENERATORS[name].mark(module) == self._marks.get(name):
+            self.seeded.add(name)
+
     def _has_moved(self, name: str) -> bool:
         """Return whether a state has changed since the last look."""
         module = imported(name)
@@ -121,6 +126,9 @@ def _noting(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
         is_fixed = any(each is not None for each in (*args, *kwargs.values()))
         if watch is not None and (is_fixed or name in watch.active):
             watch.note_seed(name)
+            result = original(*args, **kwargs)
+            watch.note_state_after_seed(name)
+            return result
         return original(*args, **kwargs)
 
     return seed

@@ -12,6 +12,7 @@ from typing import Any
 from mpreg_lab.engine.output import current_output
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
+from mpreg_lab.engine.tracking.network_errors import keep_out_of_cache
 from mpreg_lab.values.comparing.array_views import Memory
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
 from mpreg_lab.values.comparing.reached_variables import is_variable_name, variables_in
@@ -20,13 +21,22 @@ from mpreg_lab.values.comparing.sharing import figure_of, is_entangled, occurren
 from mpreg_lab.values.copies.class_rules import adapter, package_of
 from mpreg_lab.values.copies.copying import has_other_holders, owns_parts
 from mpreg_lab.values.copies.reducers import is_generator_class
-from mpreg_lab.workflow.steps.blocks import ALIASES, GENERATORS, UNPACKS
+from mpreg_lab.workflow.steps.blocks import (
+    ALIASES,
+    GENERATORS,
+    UNLESS_SEEDED,
+    UNPACKS,
+    generator_states,
+    set_generators,
+)
 from mpreg_lab.workflow.steps.findings import ARGUMENTS, OWNER, ChangedArgument, Findings, Link, Slot
 from mpreg_lab.workflow.steps.wrappers import name_of, owner_of, user_function, wrapper
 
 from .change_check import Change, ChangeCheck
 from .guards import Copies, Guards
+from .seed_watch import SeedWatch
 
+_OWN_KEYWORDS = (ALIASES, GENERATORS, UNLESS_SEEDED)
 _MOST_LINKS = 1000
 """Beyond so many in one argument, a step only reports that there are links."""
 
@@ -47,6 +57,7 @@ class StepWatch:
         self._noted: tuple[ChangeCheck, ProcessMarks] | None = None
         self._names: set[str] = set()
         self._variables: dict[str, Any] = {}
+        self._seeds = SeedWatch()
 
     def begin(self, guards: Guards) -> None:
         """Note the variables of the function, and the process. `end` replaces the guards' own check of variables."""
@@ -57,18 +68,41 @@ class StepWatch:
         self._names |= check.names
         if ARGUMENTS in self._watched:
             self._variables = variables_in(check.parts)
-        self._noted = check, ProcessMarks(self._watched)
+        self._noted = check, ProcessMarks(generators=())
+        guards.watch_seeds(self._seeds)
 
     def end(self) -> None:
         """Report the changes since `begin`. A batch also does so after each failure."""
         if self._noted is None:
             return
         check, process = self._noted
-        self._report((), (), check.changes() + [Change(*change) for change in process.changes(self._names)])
+        seeds = self._seeds
+        seeds.stop()
+        changes = check.changes() + [Change(*change) for change in process.changes(self._names)]
+        changes += [Change(name, "seed") for name in sorted(seeds.seeded)]
+        changes += [Change(name, "draw") for name in sorted(seeds.drawn)]
+        self._report((), (), changes)
 
     def around(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Return a function that also watches the arguments of each call."""
         return partial(_call_watched, function, self)
+
+    def call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
+        """Call the function, and note what it does with the global generators."""
+        seeds = self._seeds
+        seeds.enter()
+        unless_seeded = kwargs.get(UNLESS_SEEDED)
+        if states := unless_seeded or kwargs.get(GENERATORS):
+            set_generators(states)
+            seeds.start()  # That was no draw.
+        result = function(*args, **kwargs)
+        if type(result) is dict and GENERATORS in result:
+            seeds.stop()
+            # A block only returns the states that have changed. A seed can lead to the state that it has found.
+            result[GENERATORS] |= generator_states(sorted(seeds.active))
+            for name in sorted(seeds.drawn.intersection(unless_seeded or ())):
+                keep_out_of_cache(f"it has drawn from the generator of {name} without setting its seed first")
+        return result
 
     def note_arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Callable[..., None] | None:
         """Return what to call with the result. None: no argument can change, and it can share no object."""
@@ -77,7 +111,7 @@ class StepWatch:
         arguments = {
             slot: value
             for slot, value in given.items()
-            if type(value) not in CONSTANTS and value is not self._called and slot not in (ALIASES, GENERATORS)
+            if type(value) not in CONSTANTS and value is not self._called and slot not in _OWN_KEYWORDS
         }
         if not arguments:
             return partial(self._compare, None, {}, {}) if self._variables else None
@@ -141,7 +175,7 @@ class StepWatch:
 @wrapper
 def _call_watched(function: Callable[..., Any], watch: StepWatch, /, *args: Any, **kwargs: Any) -> Any:
     compare = watch.note_arguments(args, kwargs)
-    result = function(*args, **kwargs)
+    result = watch.call(function, args, kwargs)
     if compare is not None:
         is_held = has_other_holders(result)
         compare(result, is_held)

@@ -76,12 +76,12 @@ def known_seeds(namespace: Mapping[str, Any]) -> set[str]:
     return observed_seeds()
 
 
-def observed_seeds() -> set[str]:
-    """The same, without reading any further text."""
-    found = set(_seeded)
-    for name, generator in GLOBAL_GENERATORS.items():
+def observed_seeds(among: Collection[str] = tuple(GLOBAL_GENERATORS)) -> set[str]:
+    """The same for some modules, without reading any further text."""
+    found = _seeded.intersection(among)
+    for name in among:
         module = imported(name)
-        if module is not None and generator.shows_seed(module):
+        if module is not None and GLOBAL_GENERATORS[name].shows_seed(module):
             found.add(name)
     return found
 

@@ -27,6 +27,8 @@ ALIASES = "<aliases>"
 """A keyword argument with variables that may share objects. Separate arguments can travel separately."""
 GENERATORS = "<generators>"
 """The variable with the states of global random generators, by their modules."""
+UNLESS_SEEDED = "<unless seeded>"
+"""The same for statements that are expected to set a seed first. Cache keys do not get it."""
 UNPACKS = " = …"
 """Follows the names in the text of a step of a line such as `a, b = f()`."""
 STANDS_FOR = "<stands for>"
@@ -94,7 +96,7 @@ def run_block(body: FunctionType, outputs: str | tuple[str, ...], /, **inputs: A
             names[name] = with_globals(value, names)
         elif type(value) is not Missing:
             names[name] = value
-    set_generators(names.pop(GENERATORS, {}))
+    set_generators(names.pop(GENERATORS, {}) | names.pop(UNLESS_SEEDED, {}))
     before = generator_states() if GENERATORS in outputs else {}
     try:
         FunctionType(body.__code__, names)()
@@ -107,8 +109,7 @@ def run_block(body: FunctionType, outputs: str | tuple[str, ...], /, **inputs: A
     found = {name: _output(names, name) for name in outputs}
     if GENERATORS in outputs:
         # The state of a generator that was not used is arbitrary, so the result would differ each time.
-        states = generator_states().items()
-        found[GENERATORS] = {name: state for name, state in states if _plain(state) != _plain(before.get(name))}
+        found[GENERATORS] = changed_generators(dict.fromkeys(GLOBAL_GENERATORS) | before)
     return found
 
 
@@ -208,6 +209,11 @@ def generator_states(modules: Collection[str] = tuple(GLOBAL_GENERATORS)) -> dic
     """Return the states of the global random generators of those modules that are imported."""
     getters = {name: getattr(sys.modules.get(name), GLOBAL_GENERATORS[name].getter, None) for name in modules}
     return {name: getter() for name, getter in getters.items() if getter is not None}
+
+
+def changed_generators(earlier: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the present states of the generators that no longer have these."""
+    return {name: state for name, state in generator_states(earlier).items() if _plain(state) != _plain(earlier[name])}
 
 
 def set_generators(states: Mapping[str, Any]) -> None:

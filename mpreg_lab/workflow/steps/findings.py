@@ -13,15 +13,13 @@ from typing import Any, Literal
 import msgspec
 from msgspec.structs import replace
 
-from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
-
 from .notices import FINDINGS_MARK, Notice, NoticeKind
 
 _FINDINGS = re.compile(f"{FINDINGS_MARK}([A-Za-z0-9+/=]*)\x1b\\\\")
 
 PROCESS, ARGUMENTS = "process", "arguments"
-EVERYTHING = (PROCESS, ARGUMENTS, *GLOBAL_GENERATORS)
-"""What a node can watch during a step. PROCESS includes the variables of its functions."""
+EVERYTHING = PROCESS, ARGUMENTS
+"""What a node can watch during a step. PROCESS includes the variables of its functions, and the global generators."""
 
 Slot = int | str
 """The position or the keyword of an argument, or OWNER."""

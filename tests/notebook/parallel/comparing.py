@@ -5,11 +5,12 @@ import os
 import random
 import re
 import shutil
+import sys
 import textwrap
 import types
 from collections.abc import Iterator
 from contextlib import chdir, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from unittest import mock
 
@@ -18,9 +19,10 @@ import pandas as pd
 from IPython.core.interactiveshell import InteractiveShell
 from IPython.utils.capture import capture_output
 
-from mpreg_lab import running_clusters
+from mpreg_lab import running_clusters, terminal
 from mpreg_lab.cluster.templates import discard_template
 from mpreg_lab.engine.settings import earlier_cells
+from mpreg_lab.errors import NotationError
 from mpreg_lab.notebook.settings import reset
 from mpreg_lab.parallel_loops.reasons import UNREADABLE
 from mpreg_lab.parallel_loops.runtime.loop import Loop
@@ -164,6 +166,21 @@ class Notebook:
         plain = self.run(f"# plain\n{cell}")
         self.begin(setup)
         return plain, self.run(f"%%mpreg_parallel {flags}\n{cell}")
+
+    def both_as_workflow(self, setup: str, cell: str) -> tuple[Seen, Seen]:
+        """The same for `%%mpreg_workflow --assign`. Its messages count as standard error, and its view is left out."""
+        self.begin(setup)
+        plain = self.run(f"# plain\n{cell}")
+        self.begin(setup)
+        for cluster in running_clusters():
+            cluster.runs.clear()  # An error would mention the steps of earlier cells.
+        with mock.patch.object(terminal, "say", lambda text, _=None: sys.stderr.write(f"{text}\n")):
+            seen = self.run(f"%%mpreg_workflow --assign\n{cell}")
+        if seen.value == "Run":
+            seen = replace(seen, value=described(None, {}, "_"), printed=seen.printed.rpartition("Out: ")[0])
+        if isinstance(seen.error, NotationError) and seen.error.__cause__ is not None:  # The notebook has run the line.
+            seen = replace(seen, error=seen.error.__cause__)
+        return plain, seen
 
     def compare(self, setup: str, cell: str, flags: str = "--always") -> Seen:
         """Return what a cell does with the magic, which must be what it does without."""

@@ -1,0 +1,47 @@
+"""A workflow cell that changes an object of a module, or that defines functions in a step."""
+
+import pytest
+
+from tests.notebook.parallel.comparing import open_notebook
+
+MODULE = "from tests.oracle.reservoir import reset\nLIMITS, outflow, _ = reset()"
+
+
+@pytest.fixture(scope="module")
+def notebook(tmp_path_factory):
+    with open_notebook(tmp_path_factory.mktemp("cells"), "%mpreg start 1 --processes") as opened:
+        yield opened
+
+
+def test_a_module_sees_the_change_of_its_dict(notebook):
+    plain, seen = notebook.both_as_workflow(MODULE, "LIMITS['rate'] = slow(1)\nr = outflow(2)")
+
+    assert seen.differences(plain) == []
+    assert notebook.shell.ev("outflow(2)") == notebook.shell.ev("2 * slow(1)")
+
+
+def test_without_assign_a_message_says_that_the_module_does_not_see_the_change(notebook):
+    notebook.begin(MODULE)
+
+    seen = notebook.run("%%mpreg_workflow\nLIMITS['rate'] = slow(1)\nr = outflow(2)")
+
+    assert "line 2 changes a copy of 'LIMITS', so the module tests.oracle.reservoir" in seen.printed + seen.said
+    assert notebook.shell.user_ns["LIMITS"] == {"rate": 1.0}
+
+
+def test_a_function_of_a_step_reads_the_variables_of_the_notebook(notebook):
+    cell = "for i in range(3):\n  def shifted(v: int, by=1):\n    'Add.'\n    return slow(0) + v + i + by\n  shifted(1)"
+    _, seen = notebook.both_as_workflow("", cell)
+
+    notebook.run("i = 10")
+
+    assert (seen.here, seen.said) == (0, "")
+    assert notebook.shell.ev("shifted(1), shifted.__doc__, shifted.__annotations__") == (12, "Add.", {"v": int})
+
+
+def test_a_message_names_a_list_of_functions_that_read_the_variable_of_their_loop(notebook):
+    _, kept = notebook.both_as_workflow("made = []", "for i in range(3):\n  made.append(lambda v: v + i)")
+    _, used = notebook.both_as_workflow("made = []", "for i in range(3):\n  made.extend(map(lambda v: v + i, [1]))")
+
+    assert "line 2: a function in 'made' keeps the last value of 'i'" in kept.said
+    assert used.said == ""
