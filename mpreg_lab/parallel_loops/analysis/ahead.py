@@ -136,6 +136,7 @@ def with_statements_ahead(variables: LoopVariables, read: Callable[[list[ast.stm
         read: Returns the variables of another version of the body.
     """
     generators = {name for name in variables.generators if not variables.aliases_of(name)}
+    generators -= variables.context.learned.keys()  # A library draws from these too.
     while True:
         separated = read(_with_own_draws(variables, generators)) if generators else variables
         chosen = _chosen(separated)

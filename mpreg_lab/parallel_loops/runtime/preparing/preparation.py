@@ -376,7 +376,9 @@ class Prepared:
         for change in self._check.changes():
             if change.kind == "generator":
                 name = f"<{change.name}>"
-                is_known = name in variables.whole.reads or change.name not in self._seeded()
+                # A node watches its own generators. Threads share those of the notebook with all other iterations.
+                expected = variables.generators if self.context.on_threads else variables.whole.reads
+                is_known = name in expected or change.name not in self._seeded()
                 if has_run_work and not is_known and not self.options.independent:
                     return draws_from(change.name)
             elif change.kind == "value" and change.name not in self._check.incomparable:

@@ -39,9 +39,9 @@ def followed_seeds(options: CellOptions, notebook: Mapping[str, Any]) -> tuple[s
     return tuple(sorted(name for name in known_seeds(notebook) if not _has_seed_of_flag(name)))
 
 
-def seeds_of_user() -> set[str]:
+def seeds_of_user(among: Collection[str] = tuple(GLOBAL_GENERATORS)) -> set[str]:
     """Return the modules whose global generators are seen to have a seed, other than that of `--seed`."""
-    return {name for name in observed_seeds() if not _has_seed_of_flag(name)}
+    return {name for name in observed_seeds(among) if not _has_seed_of_flag(name)}
 
 
 def _has_seed_of_flag(name: str) -> bool:

@@ -6,10 +6,11 @@ import copy
 import io
 import math
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, redirect_stdout
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from itertools import islice
+from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.cells.reading import kinds
@@ -27,20 +28,14 @@ from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.copies.copying import SubmittedMemo, copied
 from mpreg_lab.values.copies.sizes import estimated_bytes
-from mpreg_lab.workflow.steps.blocks import generator_states, set_generators
+from mpreg_lab.workflow.steps.blocks import generator_states
 
+from .draws import Draws, RanAhead
 from .forecast import Forecast
 from .lazy_items import LazySource, has_iterator
 from .shared_items import SharedItems
 
 _ITEM_REUSED = Reason(0, "gets its items from a generator that changes them later", Cause.ITEMS)
-
-
-class RanAhead(NamedTuple):
-    """What a `before` line has printed, and the states of its generators before it ran."""
-
-    printed: str
-    states: dict[str, Any]
 
 
 @dataclass(slots=True)
@@ -113,7 +108,6 @@ class Prefetcher:
         self.error: Exception | None = None
         self.reason: Reason | None = None
         self.has_ended = False
-        self.has_wrong_draws = False
         self.last_words = ""
         division = prepared.division
         self._variables = variables = division.variables
@@ -130,6 +124,7 @@ class Prefetcher:
         self._refitted = {name for name in prepared.targets if variables.is_fitted_first(name)}
         self._drawn = [GENERATORS[name] for name in variables.generators if name in GENERATORS]
         self._shared = SharedItems(prepared)
+        self.draws = Draws(namespace)
         self._known_code: dict[int, Any] = {}
         self._last: Iteration | None = None
         self._rows = RowReader()
@@ -163,7 +158,12 @@ class Prefetcher:
 
     def read_ahead(self, count: int, most_bytes: float = math.inf) -> None:
         """Read until so many iterations are unsent, or until at least two are and the new ones are this large."""
-        most_bytes += self.waiting_bytes
+        if len(self.unsent) < count and not self.is_over:
+            self.draws.compare()
+            self._read_up_to(count, most_bytes + self.waiting_bytes)
+            self.draws.expect_no_change()
+
+    def _read_up_to(self, count: int, most_bytes: float) -> None:
         while len(self.unsent) < count and not self.is_over:
             if self.waiting_bytes > most_bytes and len(self.unsent) > 1:
                 return
@@ -349,7 +349,7 @@ class Prefetcher:
         for name in self._counters:
             inputs[name] = scope[name]
         for line, code in self._lines:
-            states = {name: self._state_of(name) for name in line.accesses.reads & self._variables.generators}
+            states = self.draws.states(line.accesses.reads & self._variables.generators)
             iteration.ahead.append(RanAhead("", states))
             if line.cost is Cost.HEAVY or line.accesses.in_functions:
                 with _printing() as printed:
@@ -365,54 +365,22 @@ class Prefetcher:
         for forecast in self._forecasts:
             forecast.add(inputs)
 
-    def _state_of(self, name: str) -> Any:
-        if name in GENERATORS:
-            return generator_states([GENERATORS[name]])
-        generator = self._namespace[name]
-        if hasattr(generator, "bit_generator"):
-            return generator.bit_generator.state
-        return generator.getstate() if hasattr(generator, "getstate") else generator.get_state()
-
     def undo(self, iterations: Sequence[Iteration]) -> None:
         """Give the generators the states that they had before the first draw of these iterations."""
-        self._set_states(_first_states(iterations))
-        for iteration in iterations:
-            iteration.ahead.clear()
+        self.draws.undo([iteration.ahead for iteration in iterations])
 
     @contextmanager
-    def rewound(self) -> Iterator[None]:
-        """Let the first waiting iteration make its draws again, because the notebook runs all of its lines.
+    def in_turn(self, *, draws_again: bool) -> Iterator[None]:
+        """See `Draws.turn`, for the first waiting iteration. Reading ends if the later ones have wrong numbers."""
 
-        If it draws more than its `before` lines did, the later iterations have wrong numbers. See `has_wrong_draws`.
-        """
-        first, *later = self.waiting
-        latest = {name: self._state_of(name) for name in _first_states([first])}
-        expected = latest | _first_states(later)
-        self.undo([first])
-        wrong = list(latest)
-        try:
+        def later() -> Iterator[list[RanAhead]]:
+            return (iteration.ahead for iteration in islice(self.waiting, 1, None))
+
+        with self.draws.turn(self.waiting[0].ahead, later, draws_again=draws_again):
             yield
-            wrong = [name for name in latest if _digest(self._state_of(name)) != _digest(expected[name])]
-        finally:
-            if wrong:
-                self.has_wrong_draws = True
-                self.reason = Reason(
-                    0, f"draws from {wrong[0].strip('<>')!r} in a line that would run in parallel", variable=wrong[0]
-                )
-                for iteration in later:
-                    iteration.ahead.clear()
-            else:
-                self._set_states(latest)
-
-    def _set_states(self, states: dict[str, Any]) -> None:
-        for name, state in states.items():
-            generator = self._namespace.get(name)
-            if name in GENERATORS or generator is None:
-                set_generators(state)
-            elif hasattr(generator, "bit_generator"):
-                generator.bit_generator.state = state
-            else:
-                (generator.setstate if hasattr(generator, "setstate") else generator.set_state)(state)
+        if name := self.draws.outdated:
+            in_work = Reason(0, f"draws from {name.strip('<>')!r} in a line that would run in parallel", variable=name)
+            self.reason = in_work if draws_again else drawn_in_order(name)
 
     def _has_changed(self, iteration: Iteration, name: str, value: Any) -> bool:
         """Whether a value differs from that of an input when it was read."""
@@ -449,16 +417,10 @@ class Prefetcher:
         return ""
 
 
-def _first_states(iterations: Iterable[Iteration]) -> dict[str, Any]:
-    first: dict[str, Any] = {}
-    for iteration in iterations:
-        for ran in iteration.ahead:
-            first = ran.states | first
-    return first
-
-
-def _digest(state: Any) -> bytes:
-    return fingerprint(state).digest
+def drawn_in_order(name: str) -> Reason:
+    """Return the reason for a draw that no text shows, from a generator of `Draws`."""
+    generator = f"the generator of {GENERATORS[name]}" if name in GENERATORS else repr(name)
+    return Reason(0, f"draws from {generator} in several lines, which must keep their order", variable=name)
 
 
 @contextmanager

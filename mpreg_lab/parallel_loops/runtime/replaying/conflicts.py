@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from mpreg_lab.engine.tracking.outside import Outside
 from mpreg_lab.engine.tracking.watch import are_observed
-from mpreg_lab.parallel_loops.analysis.accesses import FIGURE
+from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, GENERATORS
 from mpreg_lab.parallel_loops.reasons import Cause, Conflict, Reason
 from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared, changes, draws_from
 from mpreg_lab.parallel_loops.runtime.preparing.seed_streams import seeds_of_user
@@ -23,7 +23,11 @@ _DRAWS_UNSEEN = Reason(0, "draws on the open figure", variable=FIGURE)
 
 
 class Conflicts:
-    """Compares each iteration of a loop with those before it."""
+    """Compares each iteration of a loop with those before it.
+
+    Attributes:
+        has_seeds: Whether the work seeds a global generator.
+    """
 
     def __init__(self, prepared: Prepared) -> None:
         self._prepared = prepared
@@ -31,6 +35,11 @@ class Conflicts:
         variables = division.variables
         self._seeded = {*prepared.context.seeded, *prepared.seeds}
         self._follows_seeds = not prepared.options.independent and not prepared.options.overrides_seeds
+        self.has_seeds = bool(prepared.seeds)
+        self._drawn: set[str] = set()
+        """The generators without a seed from which the work has drawn."""
+        in_notebook = division.ordered.reads.union(*(line.accesses.reads for line in division.before))
+        self._drawn_here = {module for name, module in GENERATORS.items() if name in in_notebook}
         self._draws_here = FIGURE in division.ordered.reads
         self._opens_figure = FIGURE in variables.own_state and variables.whole.figure_acts[0] == "opens"
         self.files = SharedFiles(prepared.paths_for_native_code(), is_observed=are_observed(prepared.libraries))
@@ -40,11 +49,16 @@ class Conflicts:
         for name, kind in result.changed:
             if kind == "seed":
                 self._seeded.add(name)
+                self.has_seeds = True
+                if name in self._drawn_here:
+                    return Conflict(draws_from(name))
             elif kind == "seed of import":
                 return Conflict(Reason(0, f"imports a module that seeds the generator of {name}", Cause.DEFINITION))
             elif kind == "generator":
-                if self._follows_seeds and name in self._seeded:
+                if self._follows_seeds and (name in self._seeded or name in seeds_of_user([name])):
                     return Conflict(draws_from(name))
+                if self._follows_seeds:
+                    self._drawn.add(name)
             elif kind == "input" or (kind == "own item" and name in self._prepared.division.ordered.reads):
                 if not self._prepared.options.independent:
                     return Conflict(Reason(0, f"changes {name.strip('<>')!r}, an item of the loop", Cause.ITEM))
@@ -78,6 +92,13 @@ class Conflicts:
         conflict = self.files.conflict_of(outside)
         self.files.note_written(path for event, value in trace if event == Event.REMOVAL for path in value[1])
         return conflict
+
+    def seeded_for_work(self) -> Reason | None:
+        """Return why the work is wrong if a line in the notebook has since seeded a generator that it has used."""
+        for name in seeds_of_user(self._drawn - self._seeded) if self._drawn else ():
+            self._seeded.add(name)
+            return draws_from(name)
+        return None
 
     def after_run_here(self, outside: Outside | None) -> Conflict | None:
         """Check an iteration that the notebook has run while the nodes had later ones."""

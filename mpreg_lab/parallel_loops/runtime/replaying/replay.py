@@ -19,10 +19,11 @@ from typing import Any
 
 from mpreg_lab.engine.settings.earlier_cells import note_seeds
 from mpreg_lab.log_records import deliver
-from mpreg_lab.parallel_loops.runtime.reading.prefetch import Iteration, RanAhead
+from mpreg_lab.parallel_loops.runtime.reading.draws import RanAhead
+from mpreg_lab.parallel_loops.runtime.reading.prefetch import Iteration
 from mpreg_lab.parallel_loops.worker.places import is_constant, set_state
 from mpreg_lab.parallel_loops.worker.trace import Event, Trace
-from mpreg_lab.workflow.steps.blocks import set_generators
+from mpreg_lab.workflow.steps.blocks import changed_generators, set_generators
 
 _WARNING = re.compile(r".+:\d+: \w*Warning: ")
 _VALUE, _ERROR, _NEEDED, _OTHERS = map(int, (Event.VALUE, Event.ERROR, Event.NEEDED, Event.OTHERS))
@@ -41,6 +42,7 @@ class Player:
         inputs: Those of the current iteration.
         has_diverged: Whether it has caught an exception of the notebook, and so left the path of its work.
         missing: The temporaries that were deleted, because their values have stayed on a node.
+        has_seeds: Whether the work is known to seed a global generator.
     """
 
     def __init__(
@@ -58,14 +60,25 @@ class Player:
         self._ahead: list[RanAhead] = []
         self._raised: BaseException | None = None
         self._warnings: set[str] = set()
+        self.has_seeds = False
+        self._states: dict[str, Any] = {}
+        self._reaches_ahead: Callable[[], None] | None = None
 
-    def play(self, iteration: Iteration, trace: Trace) -> None:
-        """Replay an iteration, whose variables the namespace already has. Raises its exception."""
+    def play(self, iteration: Iteration, trace: Trace, reaches_ahead: Callable[[], None] | None = None) -> None:
+        """Replay an iteration, whose variables the namespace already has. Raises its exception.
+
+        Args:
+            reaches_ahead: Is called at the place of each `before` line.
+        """
         self.inputs = iteration.inputs
         self._ahead = iteration.ahead
         self._trace = trace
         self._position = 0
         self.has_diverged = False
+        self._reaches_ahead = reaches_ahead
+        self._states = {}
+        if self.has_seeds:
+            self._take_generators()
         try:
             self._replay(self)
         except BaseException as error:
@@ -80,6 +93,16 @@ class Player:
         finally:
             self._raised = None
             self._trace = []
+
+    def _take_generators(self) -> None:
+        """Set the states that the work has left. A library in a line below the work continues from them."""
+        self._states = next((value for event, value in reversed(self._trace) if event == Event.GENERATORS), {})
+        set_generators(self._states)
+        note_seeds(self._states)
+
+    def drawn_since_work(self) -> str:
+        """Return a module whose generator the work has seeded, and a line of the notebook has used since. Or ""."""
+        return next(iter(changed_generators(self._states)), "")
 
     def _finish(self) -> None:
         for event, value in self._trace[self._position :]:
@@ -140,6 +163,8 @@ class Player:
 
     def reach_ahead(self) -> None:
         """Pass the place of a `before` line. Its draws are not undone any more."""
+        if self._reaches_ahead is not None:
+            self._reaches_ahead()
         if printed := self._ahead.pop(0).printed:
             sys.stdout.write(printed)
 
@@ -182,7 +207,7 @@ class Player:
                 self.missing.difference_update(value)
             case Event.MODEL:
                 set_state(*value)
-            case Event.GENERATORS:
+            case Event.GENERATORS if not self.has_seeds:
                 set_generators(value)
                 note_seeds(value)
             case Event.REMOVAL:

@@ -34,7 +34,7 @@ from mpreg_lab.parallel_loops.runtime.planning.meter import Meter, Stopwatch
 from mpreg_lab.parallel_loops.runtime.planning.weights import item_pass_s
 from mpreg_lab.parallel_loops.runtime.preparing.nodes import POLL_S, Nodes
 from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared, reason_of
-from mpreg_lab.parallel_loops.runtime.reading.prefetch import Iteration, Prefetcher
+from mpreg_lab.parallel_loops.runtime.reading.prefetch import Iteration, Prefetcher, drawn_in_order
 from mpreg_lab.parallel_loops.runtime.replaying.conflicts import Conflicts
 from mpreg_lab.parallel_loops.runtime.replaying.replay import Player
 from mpreg_lab.parallel_loops.runtime.replaying.returned import Returned, iterations_of, reason_for_error
@@ -57,6 +57,11 @@ _BRIEFEST_INNER_S = 0.003
 """Shorter iterations of an inner loop would be slowed down by a head start for each."""
 _CHECK_REST = 50
 """The variables in the notebook are compared again after this multiple of the time that it takes."""
+_DRAWS_REST_S = 0.005
+"""Comparing the generators around a replay takes about 0.1 ms. It is done once for this much time of iterations."""
+_FIRST_TURNS = 50
+"""So many iterations are compared in addition, however brief they are."""
+_TOO_LATE = "the dependency was noticed too late"
 _FIRST_ITERATIONS = 3
 """If so many first iterations on nodes all catch the same error, the nodes probably lack something."""
 _END_THE_LOOP = (StepTimeoutError, NodeLostError, CancelledError, ClusterStoppedError)
@@ -124,6 +129,11 @@ class ParallelRun:
         self._replay_s = 0.0
         self._next_check_s = 0.0
         self._unchecked = 0
+        self._calls_in_order = prepared.division.ordered.cost is not Cost.NONE
+        generators = prepared.division.variables.generators
+        draws_ahead = any(line.accesses.reads & generators for line in prepared.division.before)
+        self._checks_draws = draws_ahead and not prepared.options.independent
+        self._draws_credit_s = _FIRST_TURNS * _DRAWS_REST_S
         with prepared.library_settings.sending(is_cached=prepared.options.cache):
             self._settings = CallerContext()
         self._contexts = ExitStack()
@@ -219,7 +229,7 @@ class ParallelRun:
         self._logbook.begin(iteration.variables)
         stopwatch = Stopwatch()
         try:
-            with reader.rewound():
+            with reader.in_turn(draws_again=True):
                 outside = head_start.run(self._course.body(iteration.variables if actual is None else actual))
         except BaseException as error:
             self._add_notes(error)
@@ -229,7 +239,7 @@ class ParallelRun:
         self._logbook.end()
         self._ran_here += 1
         reader.end_turn()
-        reason = reader.reason if reader.has_wrong_draws else None
+        reason = reader.reason if reader.draws.outdated else None
         if self.dispatcher is not None:
             if (conflict := self._conflicts.after_run_here(outside)) is not None:
                 self._goes_on(conflict)
@@ -309,7 +319,12 @@ class ParallelRun:
         self._namespace.update(iteration.variables if actual is None else actual)
         began_s = runtime.monotonic()
         try:
-            self._player.play(iteration, returned.trace)
+            if self._checks_draws and self._draws_credit_s >= 0:
+                self._draws_credit_s -= _DRAWS_REST_S
+                with self.reader.in_turn(draws_again=False):
+                    self._player.play(iteration, returned.trace, self.reader.draws.compare)
+            else:
+                self._player.play(iteration, returned.trace)
         except BaseException as error:
             self._add_notes(error)
             is_first_of_node = error is returned.error and not self._replayed
@@ -333,6 +348,11 @@ class ParallelRun:
                 self._line,
                 "a line that runs in order has raised inside try, but the parallel lines below it had already run",
             )
+        if self._checks_draws:
+            self._draws_credit_s += ended_s - began_s + (self.meter.work_s or 0.0)
+            self._check_draws()
+        if self._calls_in_order and (reason := self._conflicts.seeded_for_work()) is not None and self.waiting:
+            self._goes_on(Conflict(reason))
         if ended_s >= self._next_check_s and not self._prepared.context.on_threads:
             self._check_notebook()
         return True
@@ -383,6 +403,7 @@ class ParallelRun:
             self._irreversible = self._irreversible or next((f"it has {effect}" for effect in effects), "")
             if (conflict := self._conflicts.in_batch(returned.batch)) is not None:
                 self._goes_on(conflict)
+            self._player.has_seeds = self._conflicts.has_seeds
         if returned.is_left_out and not self._has_failed:
             self._collect()  # The later batches are too long as well. A further run can send shorter ones.
         if returned.unsendable is not None:
@@ -444,7 +465,7 @@ class ParallelRun:
         stopwatch = Stopwatch()
         try:
             with ExitStack() as stack:
-                stack.enter_context(self.reader.rewound())
+                stack.enter_context(self.reader.in_turn(draws_again=True))
                 if self._has_failed:
                     stack.enter_context(ledger.watching())
                 self._course.body(variables)()
@@ -462,7 +483,7 @@ class ParallelRun:
             self._go_back(reason, has_begun=True, are_later_valid=True, first=iteration)
         self._conflicts.after_run_here(ledger.take() or returned.outside)
         if self._returned and self._returned[0].trace is not None:
-            changed = self.reader.reason if self.reader.has_wrong_draws else None
+            changed = self.reader.reason if self.reader.draws.outdated else None
             if (changed := changed or self._prepared.changed_here(has_run_work=True)) is not None:
                 self._goes_on(Conflict(changed))
 
@@ -477,13 +498,18 @@ class ParallelRun:
             removed = {path for event, value in returned.trace or () if event == Event.REMOVAL for path in value[1]}
             for path in {*outdated_reads(returned.outside)} - removed:
                 reason = Reason(0, f"reads {short(path)}, which a line in the notebook writes", Cause.DEPENDENT)
+        if name := self._player.drawn_since_work():  # The work below this line has not seen that draw.
+            self._goes_on(Conflict(drawn_in_order(f"<{name}>"), _TOO_LATE))
+            return False
+        if reason is None and self._calls_in_order:
+            reason = self._conflicts.seeded_for_work()
         if reason is None and (is_suspect or not self._replayed) and not prepared.context.on_threads:
             reason = prepared.changed_here(has_run_work=False)
         if reason is None:
             return False
         is_ahead = any(reason.variable in line.accesses.reads for line in prepared.division.before)
         if is_ahead or self._irreversible or prepared.division.variables.own_state or not can_leave():
-            self._goes_on(Conflict(reason, self._irreversible or "the dependency was noticed too late"))
+            self._goes_on(Conflict(reason, self._irreversible or _TOO_LATE))
             return False
         self._overtaken = reason
         return True
@@ -498,6 +524,16 @@ class ParallelRun:
             reason = Reason(0, "gets its items from a generator that changes them later", Cause.ITEMS)
             return Conflict(reason, "the items have already been read")
         return Conflict(Reason(0, f"needs {name.strip('<>')!r} from an earlier iteration", Cause.DEPENDENT))
+
+    def _check_draws(self) -> None:
+        """Act on a draw of other code from a generator of the `before` lines."""
+        draws = self.reader.draws
+        if draws.disturbed:
+            self._checks_draws = False
+            self._goes_on(Conflict(drawn_in_order(draws.disturbed), _TOO_LATE))
+        elif draws.outdated and self.waiting:
+            self._checks_draws = False
+            self._goes_on(Conflict(drawn_in_order(draws.outdated)))
 
     def _check_notebook(self) -> None:
         """Find out whether the statements in the notebook have changed what the work reads."""
@@ -515,7 +551,7 @@ class ParallelRun:
         # What the lines that ran ahead have changed is not undone.
         is_ahead = any(reason.variable in line.accesses.reads for line in self._prepared.division.before)
         if is_ahead or not is_in_time:
-            self._goes_on(Conflict(reason, "the dependency was noticed too late"))
+            self._goes_on(Conflict(reason, _TOO_LATE))
         elif self.waiting or self._irreversible:
             self._goes_on(Conflict(reason))
 
@@ -610,6 +646,7 @@ class ParallelRun:
     def close(self, error: BaseException | None) -> None:
         """Cancel the remaining iterations, and undo what was done ahead for them."""
         self.is_closed = True
+        self.reader.draws.compare()
         self._logbook.log.in_order_s += self._replay_s + self.reader.source_s
         self._returned.clear()
         self._playing = Returned()
@@ -621,16 +658,24 @@ class ParallelRun:
         finally:
             self._contexts.close()
             self.reader.undo(self.waiting)
+        if self.dispatcher is not None and not isinstance(error, KeyboardInterrupt):
+            self._check_generators_at_end()
         if self.reader.overtaken is not None:
             self._goes_on(Conflict(self.reader.overtaken, "the items have already been read"))
         if self._unchecked and not self._has_warned and not self.is_explained:
             self._check_at_end(error)
 
+    def _check_generators_at_end(self) -> None:
+        if self._checks_draws and (name := self.reader.draws.disturbed):
+            self._goes_on(Conflict(drawn_in_order(name), _TOO_LATE))
+        elif self._replayed > 1 and (reason := self._conflicts.seeded_for_work()) is not None:
+            self._goes_on(Conflict(reason, _TOO_LATE))
+
     def _check_at_end(self, error: BaseException | None) -> None:
         on_threads = self._prepared.context.on_threads
         reason = self._prepared.changed_here(has_run_work=on_threads)
         if reason is not None and (on_threads or self._unchecked > 1) and not isinstance(error, KeyboardInterrupt):
-            self._goes_on(Conflict(reason, self._irreversible or "the dependency was noticed too late"))
+            self._goes_on(Conflict(reason, self._irreversible or _TOO_LATE))
 
 
 def _cannot_be_sent(error: Exception) -> Reason:

@@ -1,0 +1,213 @@
+"""Both magics observe who seeds a global generator and who draws from it, whatever the code is called."""
+
+import sys
+
+import pytest
+
+from tests.notebook.parallel.comparing import open_notebook
+
+# The magics do not read the code of installed packages, and none of these names suggests a seed or a draw.
+LIBRARY = """
+import random
+import numpy as np
+
+def prepare(number):
+    np.random.seed(number)
+
+def set_seed(number):
+    random.seed(number)
+    np.random.seed(number)
+
+def noise():
+    return np.random.rand()
+
+class Learner:
+    def __init__(self, source=None):
+        self.source, self.history = source, []
+
+    def update(self, value):
+        self.history.append(value + (self.source or np.random).rand())
+
+    def restart(self, number):
+        self.history.append(number)
+        np.random.seed(number)
+"""
+SET_UP = """
+import toolkit
+found, learner = [], toolkit.Learner()
+def trial(x):
+    return slow(x) + np.random.rand()
+def seeding(x):
+    np.random.seed(x)
+    return trial(x)
+"""
+FOLLOWING = "following = np.random.rand(), random.random()"
+
+
+@pytest.fixture(scope="module")
+def notebook(tmp_path_factory):
+    packages = tmp_path_factory.mktemp("environment") / "site-packages"
+    packages.mkdir()
+    (packages / "toolkit.py").write_text(LIBRARY)
+    (packages / "seeded_toolkit.py").write_text("import numpy\nnumpy.random.seed(5)")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(packages)
+        with open_notebook(tmp_path_factory.mktemp("cells"), "%mpreg start 2 --processes") as opened:
+            yield opened
+    for name in ("toolkit", "seeded_toolkit"):
+        sys.modules.pop(name, None)
+
+
+def workflow(notebook, cell, flags="--assign"):
+    """Return the variables after a workflow cell, and its messages."""
+    seen = notebook.run(f"%%mpreg_workflow {flags}\n{cell}\npass;")
+    assert seen.error is None
+    return notebook.shell.user_ns, seen.printed + seen.said
+
+
+# --- workflow cells ---
+
+SAME_IN_WORKFLOW = {
+    "a seed by a library": ("toolkit.prepare(3)", "r = [trial(x) for x in range(3)]"),
+    "a seed of random": ("vars(random)['seed'](3)", "r = [slow(x) + random.random() for x in range(3)]"),
+    "a loop that seeds has no items": ("np.random.seed(3)", "for x in []:\n  seeding(x)\nr = trial(1)"),
+    "a seed in a branch": ("np.random.seed(3)", "if found:\n  np.random.seed(0)\nr = trial(1)"),
+    "a draw above the seed": ("np.random.seed(3)", "for x in range(2):\n  r = trial(x)\n  np.random.seed(x)"),
+    "a seed for another generator": ("random.seed(3)", "np.random.seed(0)\nr = trial(1) + random.random()"),
+}
+
+
+@pytest.mark.parametrize("case", SAME_IN_WORKFLOW)
+def test_a_workflow_cell_has_the_numbers_of_python(notebook, case):
+    earlier, cell = SAME_IN_WORKFLOW[case]
+
+    plain, seen = notebook.both_as_workflow(SET_UP + earlier, cell)
+
+    assert seen.differences(plain) == []
+    assert seen.here == 0
+
+
+def test_the_notebook_continues_from_a_seed_that_leads_to_the_state_that_a_node_has(notebook):
+    notebook.begin(SET_UP)
+    notebook.run(f"np.random.seed(1)\nrandom.seed(1)\ntrial(0)\n{FOLLOWING}")
+    expected = notebook.shell.user_ns["following"]
+
+    for _ in range(4):  # So one of the nodes runs it again.
+        workflow(notebook, "np.random.seed(1)\nrandom.seed(1)\nr = trial(0)")
+        notebook.run(FOLLOWING)
+        assert notebook.shell.user_ns["following"] == expected
+
+
+def test_later_cells_follow_a_seed_that_a_library_has_set_in_a_step(notebook):
+    cells = "random.seed(1)\nr = toolkit.prepare(2), random.random()", "r = [trial(x) for x in range(3)]"
+    notebook.begin(SET_UP)
+    expected = [notebook.run(cell) for cell in cells][-1].variables["r"]
+
+    notebook.begin(SET_UP)
+    seen = [notebook.run(f"%%mpreg_workflow --assign\n{cell}") for cell in cells][-1]
+
+    assert seen.variables["r"] == expected
+
+
+NAMED_IN_WORKFLOW = {
+    "a later line draws": ("r = toolkit.prepare(1)\ns = toolkit.noise()", "", "line 2 has seeded"),
+    "a later cell may draw": ("toolkit.prepare(1)", "--assign", "line 2 has seeded"),
+    "a loop": ("for x in range(2):\n  toolkit.prepare(x)\n  found.append(trial(x))", "--assign", "line 2 has seeded"),
+    "an import in the cell": ("import seeded_toolkit\nr = toolkit.noise()", "--assign", "line 3 has used"),
+}
+
+
+@pytest.mark.parametrize("case", NAMED_IN_WORKFLOW)
+def test_a_workflow_cell_names_the_line_if_numbers_do_not_follow_a_seed(notebook, case):
+    cell, flags, words = NAMED_IN_WORKFLOW[case]
+    notebook.begin(SET_UP)
+    notebook.run("%%mpreg_workflow\nimport seeded_toolkit\nr = [slow(x) for x in range(9)]")
+    notebook.begin(SET_UP + "import sys\nsys.modules.pop('seeded_toolkit')")
+
+    assert f"{words} the global generator of numpy.random" in workflow(notebook, cell, flags)[1]
+
+
+def test_a_workflow_cell_says_nothing_of_draws_without_a_seed_or_of_a_seed_for_one_result(notebook):
+    notebook.begin(SET_UP + "def own(x):\n  toolkit.prepare(x)\n  return toolkit.noise()")
+
+    assert "generator" not in workflow(notebook, "r = [toolkit.noise() for x in range(9)]")[1]
+    assert "generator" not in workflow(notebook, "r = [own(x) for x in range(9)]\ns = own(1)")[1]
+
+
+def test_a_step_that_seeds_is_cached_whatever_the_state_before_it_unless_it_draws_first(notebook):
+    cell = "for x in xs:\n  r = seeding(x)\ns = trial(0)"
+
+    def hits(items):
+        notebook.run(f"xs = {items}\nnp.random.rand()")
+        variables, _ = workflow(notebook, cell, "--assign --cache -o last")
+        (block,) = (step for name, step in variables["last"].record.steps.items() if "for" in name)
+        return block.status.value == "cached"
+
+    notebook.begin(SET_UP + "np.random.seed(3)")
+
+    assert [hits([1, 2]), hits([1, 2])] == [False, True]
+    assert [hits([]), hits([])] == [False, False]
+
+
+# --- parallel cells ---
+
+SEEDED = "np.random.seed(3)\nrandom.seed(3)\n"
+SAME_IN_PARALLEL = {
+    "the work seeds for a draw that could run ahead": ("", "toolkit.set_seed(x)\n  found.append(trial(x))"),
+    "the same under another name": (SEEDED, "toolkit.prepare(x)\n  found.append(slow(np.random.rand()))"),
+    "the work seeds for a line in the notebook": (
+        "total = 0",
+        "toolkit.prepare(x)\n  total += np.random.normal(total) + slow(x)",
+    ),
+    "a line in the notebook seeds for the work": ("", "learner.restart(x)\n  found.append(trial(x))"),
+    "the same if the text shows that it runs in order": ("", "toolkit.prepare(len(found))\n  found.append(trial(x))"),
+    "a line in the notebook draws between draws that run ahead": (
+        SEEDED,
+        "y = slow(np.random.randint(9))\n  learner.update(y)",
+    ),
+    "it only does so later": (SEEDED, "y = slow(np.random.randint(9))\n  if x == 3:\n    learner.update(y)"),
+    "it has the same generator object": (
+        SEEDED + "rng = np.random.RandomState(1)\nlearner.source = rng",
+        "y = slow(rng.randint(9))\n  learner.update(y)",
+    ),
+    "a line in the notebook draws after the seed of the work": ("", "y = seeding(x)\n  learner.update(y)"),
+}
+
+
+@pytest.mark.parametrize("case", SAME_IN_PARALLEL)
+def test_a_parallel_loop_has_the_numbers_of_python(notebook, case):
+    earlier, body = SAME_IN_PARALLEL[case]
+    cell = f"for x in range(6):\n  {body}\nhistory = learner.history\nfollowing = np.random.rand()"
+
+    assert "may differ" not in notebook.compare(SET_UP + earlier, cell).said
+
+
+NAMED_IN_PARALLEL = {
+    "above a draw that runs ahead": (SEEDED, "learner.update(x)\n  found.append(slow(np.random.rand()))", ""),
+    "below the draws of the work": ("", "found.append(trial(x))\n  learner.restart(x)", ""),
+    "on threads": ("", "toolkit.prepare(x)\n  found.append(trial(x))", "--threads"),
+}
+
+
+@pytest.mark.parametrize("case", NAMED_IN_PARALLEL)
+def test_a_parallel_loop_names_the_generator_if_it_cannot_take_a_draw_back(notebook, case):
+    earlier, body, flags = NAMED_IN_PARALLEL[case]
+
+    _, seen = notebook.both(SET_UP + earlier, f"for x in range(6):\n  {body}", f"--always {flags}")
+
+    assert "generator of numpy.random" in seen.said
+
+
+def test_a_loop_stays_on_the_nodes_if_its_lines_in_the_notebook_draw_after_the_seed_of_the_work(notebook):
+    cell = "for x in range(6):\n  y = seeding(x)\n  learner.update(y)\nhistory = learner.history"
+
+    assert notebook.compare(SET_UP, cell).here == 0
+
+
+def test_a_draw_is_noticed_among_iterations_that_are_too_brief_to_be_checked_one_by_one(notebook):
+    cell = "for x in range(3000):\n  y = slow(np.random.rand())\n  if x == 2900:\n    learner.update(y)"
+
+    plain, seen = notebook.both(SET_UP + SEEDED, f"{cell}\nhistory = learner.history", "--always")
+
+    assert "generator of numpy.random" in seen.said
+    assert "may differ" in seen.said or not seen.differences(plain)
