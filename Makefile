@@ -112,9 +112,10 @@ hunt: $(READY)
 		--seeds $(or $(SEEDS),1000) $(if $(FIRST),--first $(FIRST)) $(if $(PROCESSES),--processes $(PROCESSES)))
 
 # Generated programs, compared with plain Python: `make oracle SEEDS=5000`, `make oracle SEED=123`.
-# With LOOPS=1, they are cells with %%mpreg_parallel.
+# With LOOPS=1, they are cells with %%mpreg_parallel, and with LOOPS=workflow, with %%mpreg_workflow.
 oracle: $(READY)
-	$(RUN) tests.oracle.$(if $(LOOPS),loops,search) $(if $(DASK),--dask) $(if $(CELLS),--cells) $(if $(SEED),$(ONE_SEED),\
+	$(RUN) tests.oracle.$(if $(LOOPS),loops,search) $(if $(filter workflow,$(LOOPS)),--workflow) \
+		$(if $(DASK),--dask) $(if $(CELLS),--cells) $(if $(SEED),$(ONE_SEED),\
 		--seeds $(or $(SEEDS),1000) $(if $(FIRST),--first $(FIRST)) $(if $(PROCESSES),--processes $(PROCESSES)))
 
 # The tests of CPython's executors and of joblib, on clusters. CPYTHON is a Python 3.13 with its package `test`, which

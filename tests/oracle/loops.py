@@ -1,8 +1,8 @@
-"""Draws cells with loops, and compares `%%mpreg_parallel` with plain Python: `make oracle LOOPS=1`.
+"""Draws cells with loops, and compares a magic with plain Python: `make oracle LOOPS=1`, or `LOOPS=workflow`.
 
 The bodies mix independent lines with accumulators, failures, aliases, files, random draws and hidden state, also
 in modules, classes and the code that makes the items.
-Two seeds in five have their loop in a function or a method.
+Under `%%mpreg_parallel`, two seeds in five have their loop in a function or a method.
 """
 
 import argparse
@@ -236,6 +236,9 @@ _EXPRESSIONS = (
     *("found = frame['x'].apply(lambda x: {x})", "found = frame.apply(lambda row: {row}, axis=1)"),
     *("found = frame[['x']].map(lambda x: {x})", "found = frame.groupby('k')[['x']].apply(lambda group: {group})"),
 )
+_USED_UP_GROUP = "members: _grouper -> tuple_iterator"
+"""Python pickles a group of `groupby` that has no items left as `iter(())`."""
+_NAMES_A_LOSS = re.compile("cannot see that change|cannot rely on that change|not follow (the|that) seed|do not see")
 _THRESHOLDS = {name: values for name, values in DRAWN.items() if name.startswith("parallel_loops.")}
 
 
@@ -248,10 +251,11 @@ class DrawnCell:
     text: str
     flags: str
     thresholds: dict
+    magic: str = "mpreg_parallel"
 
     def __str__(self) -> str:
         before = f"# seed {self.seed}, {self.thresholds}\n{'np.random.seed(1)' * ('seed(1)' in self.setup)}"
-        return f"{before}\n%%mpreg_parallel {self.flags}\n{self.text}"
+        return f"{before}\n%%{self.magic} {self.flags}\n{self.text}"
 
 
 class _Drawing:
@@ -335,7 +339,7 @@ def _thresholds_of(seed: int) -> dict:
     return {name: chance.choice(_THRESHOLDS[name]) for name, chance in chances.items() if chance.random() < share}
 
 
-def generate(seed: int) -> DrawnCell:
+def generate(seed: int, *, is_workflow: bool = False) -> DrawnCell:
     """Return the cell of a seed."""
     drawing = _Drawing(seed)
     choose = drawing.random.choice
@@ -345,10 +349,12 @@ def generate(seed: int) -> DrawnCell:
     setup = setup_for(text) + (
         "np.random.seed(1)\n" if "draw" in text or "np.random" in text or "seeding" in text else ""
     )
-    if seed % 5 in (1, 3):
+    if seed % 5 in (1, 3) and not is_workflow:
         text = in_function(text, bound_by(parse_module(setup)), drawing.random, is_method=seed % 5 == 3)
     setup = f"if True:{textwrap.indent(setup, '  ')}"  # IPython compiles each statement of a cell on its own.
     after = "\nfollowing = np.random.rand()" if "seed(1)" in setup else ""
+    if is_workflow:
+        return DrawnCell(seed, setup, text + after, "--assign", {}, "mpreg_workflow")
     return DrawnCell(seed, setup, text + after, flags, thresholds)
 
 
@@ -362,8 +368,7 @@ def outcomes(notebook: Notebook, seeds: Iterable[int]) -> Iterator[tuple[DrawnCe
         finally:
             override.stop()
         how = "travelled" if seen.here < plain.here else "came back" if "run twice" in seen.said else "stayed"
-        # Python pickles a group of `groupby` that has no items left as `iter(())`.
-        differences = [text for text in seen.differences(plain) if text != "members: _grouper -> tuple_iterator"]
+        differences = [text for text in seen.differences(plain) if text != _USED_UP_GROUP]
         if "advancing()" in cell.text and "has run ahead" in " ".join(getattr(seen.error, "__notes__", ())):
             differences = [text for text in differences if not text.startswith("box:")]
         # Files that iterations share, and items that have been read, are the only things that cannot be taken back.
@@ -376,17 +381,35 @@ def outcomes(notebook: Notebook, seeds: Iterable[int]) -> Iterator[tuple[DrawnCe
         yield cell, how, differences and [*differences, seen.said]
 
 
+def workflow_outcomes(notebook: Notebook, seeds: Iterable[int]) -> Iterator[tuple[DrawnCell, str, list[str]]]:
+    """The same under `%%mpreg_workflow --assign`. A message excuses only the differences that it can cause."""
+    for seed in seeds:
+        cell = generate(seed, is_workflow=True)
+        plain, seen = notebook.both_as_workflow(cell.setup, cell.text)
+        how = "travelled" if seen.here < plain.here else "stayed"
+        named = re.findall(r"'(\w+)' is not assigned", seen.said)
+        named += re.findall(r"a function in '(\w+)' keeps", seen.said)
+        if plain.error is not None and "Not assigned: " in seen.said:  # A failed step returns no variables.
+            named += [*plain.variables, *seen.variables]
+        differences = [text for text in seen.differences(plain) if text != _USED_UP_GROUP]
+        differences = [text for text in differences if text.partition(":")[0] not in named]
+        if differences and _NAMES_A_LOSS.search(seen.said):
+            how, differences = "warned", []
+        yield cell, how, differences and [*differences, seen.said]
+
+
 def main() -> int:
     """Return 1 if a seed failed, otherwise 0."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seed", type=int, help="show the cell of one seed")
     parser.add_argument("--seeds", type=int, default=1000)
     parser.add_argument("--first", type=int, default=random.randrange(10**9))
+    parser.add_argument("--workflow", action="store_true", help="use %%%%mpreg_workflow --assign")
     options = parser.parse_args()
     seeds = range(options.first, options.first + options.seeds) if options.seed is None else [options.seed]
     counts = Counter()
     with tempfile.TemporaryDirectory() as folder, open_notebook(Path(folder), "%mpreg start 2 --processes") as notebook:
-        for cell, how, differences in outcomes(notebook, seeds):
+        for cell, how, differences in (workflow_outcomes if options.workflow else outcomes)(notebook, seeds):
             counts["failed" if differences else how] += 1
             if differences or options.seed is not None:
                 print(cell, *(text[:600] for text in differences), "", sep="\n", flush=True)

@@ -431,3 +431,15 @@ def test_drawn_loops_give_the_result_of_python(notebook, seeds):
 
     assert [f"{cell}\n{differences}" for cell, _, differences in outcomes if differences] == []
     assert sum(how == "travelled" for _, how, _ in outcomes) > len(seeds) / 4
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    "seeds", [range(25), pytest.param(range(25, 300), marks=pytest.mark.slow)], ids=["few", "more"]
+)
+def test_drawn_loops_give_the_result_of_python_in_a_workflow_cell(notebook, seeds):
+    outcomes = list(loops.workflow_outcomes(notebook, seeds))
+
+    assert [f"{cell}\n{differences}" for cell, _, differences in outcomes if differences] == []
+    assert sum(how == "travelled" for _, how, _ in outcomes) > len(seeds) / 4
+    assert sum(how == "warned" for _, how, _ in outcomes) < len(seeds) / 5
