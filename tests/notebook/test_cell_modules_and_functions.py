@@ -45,3 +45,11 @@ def test_a_message_names_a_list_of_functions_that_read_the_variable_of_their_loo
 
     assert "line 2: a function in 'made' keeps the last value of 'i'" in kept.said
     assert used.said == ""
+
+
+def test_a_row_that_a_loop_leaves_in_a_variable_is_a_view_or_is_named(notebook):
+    cell = "for i in range(2):\n  line = grid[i]\n  line[0] = slow(i)"
+
+    plain, seen = notebook.both_as_workflow("grid = np.arange(6.0).reshape(3, 2)", cell)
+
+    assert "'line' may be a view of 'grid'" in seen.said or not seen.differences(plain)

@@ -387,7 +387,7 @@ def workflow_outcomes(notebook: Notebook, seeds: Iterable[int]) -> Iterator[tupl
         cell = generate(seed, is_workflow=True)
         plain, seen = notebook.both_as_workflow(cell.setup, cell.text)
         how = "travelled" if seen.here < plain.here else "stayed"
-        named = re.findall(r"'(\w+)' is not assigned", seen.said)
+        named = re.findall(r"'(\w+)' (?:is not assigned|may be a view)", seen.said)
         named += re.findall(r"a function in '(\w+)' keeps", seen.said)
         if plain.error is not None and "Not assigned: " in seen.said:  # A failed step returns no variables.
             named += [*plain.variables, *seen.variables]

@@ -110,8 +110,16 @@ def views_of(flow: Flow) -> list[View]:
             if only_looks_up(node) or effects.called or is_slice:
                 touched = changed & {*effects.reads, *names} | {*(names if each in joined else ())}
                 views.append(View(node.lineno, names, wholes, code, list(effects.reads), touched))
+        elif wholes and (parts := [name for name in names if name in _looked_up(node)]):
+            views.append(View(node.lineno, parts, wholes, None, list(effects.reads), set()))
         changed.update(each.outputs)
     return views[::-1]
+
+
+def _looked_up(statement: ast.stmt) -> set[str]:
+    """Return the variables of lines such as `row = grid[i]` inside a compound statement."""
+    lines = [each for each in ast.walk(statement) if isinstance(each, ast.Assign) and only_looks_up(each)]
+    return {ast.unparse(each.targets[0]) for each in lines if isinstance(each.value, ast.Subscript)}
 
 
 def _augmented(statement: ast.stmt) -> set[str]:

@@ -178,8 +178,9 @@ class Notebook:
             seen = self.run(f"%%mpreg_workflow --assign\n{cell}")
         if seen.value == "Run":
             seen = replace(seen, value=described(None, {}, "_"), printed=seen.printed.rpartition("Out: ")[0])
-        if isinstance(seen.error, NotationError) and seen.error.__cause__ is not None:  # The notebook has run the line.
-            seen = replace(seen, error=seen.error.__cause__)
+        # The error of a line that has run in the notebook is quoted.
+        if isinstance(seen.error, NotationError) and f"{type(plain.error).__name__}: {plain.error}" in str(seen.error):
+            seen = replace(seen, error=plain.error)
         return plain, seen
 
     def compare(self, setup: str, cell: str, flags: str = "--always") -> Seen:
