@@ -136,8 +136,8 @@ def code_pickler() -> Any:
                     return reduce_named_type(obj)
                 # cloudpickle knows only the class itself, and would copy all variables of a module such as mpmath.
                 is_special = kind is not ModuleType and issubclass(kind, ModuleType)
-                if is_special and is_library(obj.__name__) and sys.modules.get(obj.__name__) is obj:
-                    return importlib.import_module, (obj.__name__,)
+                if is_special and is_library(name := obj.__name__) and sys.modules.get(name) is obj:
+                    return importlib.import_module, (name,)
                 reducer = reducer_of(kind)
                 return NotImplemented if reducer is None else reducer(obj)
             reduced = super().reducer_override(obj)
