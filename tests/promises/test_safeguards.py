@@ -3,16 +3,57 @@
 import io
 import logging
 import logging.handlers
+import sys
 import urllib.error
 import urllib.request
+
+import numpy as np
+import pytest
 
 from tests.cluster.cache.test_outages import failing_service
 from tests.promises.entrances import ENTRANCES, MAGICS
 from tests.promises.on_nodes import value
-from tests.promises.table import NO_OPTIONS, promise
+from tests.promises.table import IN_PROCESSES, NO_OPTIONS, promise
 
 ITEMS = range(6)
 FUNCTIONS = tuple(name for name in ENTRANCES if name not in MAGICS)
+
+
+# --- Is a global generator seeded, and who has drawn from it? ---
+
+
+@promise(
+    without=dict.fromkeys(FUNCTIONS, "Only the cell magics follow a global seed."), clusters=IN_PROCESSES, may_stay=True
+)
+def test_draws_follow_the_seed_that_a_module_has_set(loop):
+    module = f"study_{loop.number}"
+    (loop.folder / f"{module}.py").write_text("import numpy as np\nnp.random.seed(5)\n")
+    expected = np.random.RandomState(5).random(len(ITEMS) + 1).tolist()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(loop.folder)
+        try:
+            work = loop.define(f"import numpy as np, {module}\ndef work(item): return np.random.random()")
+
+            assert [*loop(work, ITEMS), np.random.random()] == expected
+        finally:
+            del sys.modules[module]
+            np.random.set_bit_generator(np.random.MT19937())
+
+
+# On threads, items that run at once share the generator.
+@promise(clusters=IN_PROCESSES)
+def test_items_that_seed_get_the_numbers_of_python(loop):
+    loop.notebook["value"] = value
+    work = loop.define("""
+        import numpy as np
+        def work(item):
+            np.random.seed(value(item))
+            return np.random.random()
+    """)
+    try:
+        assert loop(work, ITEMS) == [np.random.RandomState(item).random() for item in ITEMS]
+    finally:
+        np.random.set_bit_generator(np.random.MT19937())
 
 
 # --- Which settings of libraries does a call get? ---
