@@ -22,6 +22,7 @@ FUNCTIONS = tuple(name for name in ENTRANCES if name not in MAGICS)
 # --- Is a global generator seeded, and who has drawn from it? ---
 
 
+# On threads, steps can draw in any order from the one generator, and a message says so.
 @promise(
     without=dict.fromkeys(FUNCTIONS, "Only the cell magics follow a global seed."), clusters=IN_PROCESSES, may_stay=True
 )
