@@ -1,4 +1,11 @@
-"""Divides a loop with the variables that exist when it is about to be sent, and makes the function for the nodes."""
+"""Divides a loop with the variables that exist when it is about to be sent, and makes the function for the nodes.
+
+The text alone cannot show that two names refer to one object, or that a value cannot be checked for changes. So the
+loop is divided again with each such finding, until none is left or no work remains.
+
+A `Prepared` holds only while the variables that the work reads are unchanged. `changed_here` tells whether they are,
+and a loop is prepared anew for each parallel run.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Reads the items of a loop ahead of their turn, and runs its `before` lines for them."""
+"""Reads the items of a loop ahead of their turn, and runs its `before` lines for them.
+
+Each item that has left its iterator gets its turn, in order, even if it cannot be sent. What the iterator and the
+`before` lines print or raise is kept until that turn. The states of random generators are saved before each draw, so
+that the draws of iterations that never get their turn can be undone. Inputs that can change are marked when they are
+read, and `first_changed` compares them at their turn.
+"""
 
 from __future__ import annotations
 

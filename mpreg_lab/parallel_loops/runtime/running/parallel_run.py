@@ -1,4 +1,12 @@
-"""Gives each iteration that was read ahead its turn: replays what a node has returned, or runs it in the notebook."""
+"""Gives each iteration that was read ahead its turn: replays what a node has returned, or runs it in the notebook.
+
+Iterations have their turns strictly in order, on the thread of the cell. Results from nodes change the notebook only at
+their turn, after `Conflicts` has checked them.
+
+After a conflict, nothing more is sent, the batches that have begun are collected, and the notebook runs the remaining
+iterations. Work that cannot be repeated, such as a request, keeps its result. If the results may then differ from
+Python's, the user gets one warning.
+"""
 
 from __future__ import annotations
 
