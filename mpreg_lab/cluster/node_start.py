@@ -124,4 +124,4 @@ def working_directory() -> str:
 
 def import_path(directory: str) -> tuple[str, ...]:
     """Return the import path for nodes, in which the working directory has its name."""
-    return tuple([entry or directory for entry in sys.path])
+    return tuple([str(entry or directory) for entry in sys.path])  # People also add `Path` objects.

@@ -173,6 +173,7 @@ CHANGES = {
     ),
     "directory": ("%mkdir -p inner\n%cd -q inner", "pathlib.Path.cwd().name", "'inner'", "%cd -q .."),
     "import path": ("sys.path.insert(0, '/first')", "sys.path[0]", "'/first'", "sys.path.remove('/first')"),
+    "Path in the import path": ("sys.path.append(pathlib.Path('/last'))", "sys.path[-1]", "'/last'", "sys.path.pop()"),
     "limit": (
         "import resource\nlimit = resource.getrlimit(resource.RLIMIT_MSGQUEUE)\n"
         "resource.setrlimit(resource.RLIMIT_MSGQUEUE, (7, limit[1]))",
