@@ -470,7 +470,7 @@ class Flow:
     @cached_property
     def _modules_by_value(self) -> dict[int, str]:
         """The module of the user that has each object, in a variable or as a part of one."""
-        found = {}
+        found: dict[int, str] = {}
         for name, module in own_modules().items():
             values = [value for variable, value in vars(module).copy().items() if not variable.startswith("__")]
             for value in values:
