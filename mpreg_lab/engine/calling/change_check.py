@@ -1,6 +1,6 @@
 """Finds what code has changed: in some values, in all that they reach, and in the process.
 
-Work that is sent away changes copies. Cells use this check to tell where that differs from plain Python.
+Work that is sent away changes copies. All entrances use this check to tell where that differs from plain Python.
 """
 
 from __future__ import annotations
@@ -17,6 +17,8 @@ from mpreg_lab.values.comparing.parts import Part, Parts, members_of
 from mpreg_lab.values.comparing.snapshots import CONTAINERS, LONG, Snapshots
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
+
+from .check_budget import Budget
 
 _ABSENT: Any = object()
 
@@ -107,6 +109,24 @@ class ChangeCheck:
         self.has_sets = self._fingerprints.has_sets
         self._process = ProcessMarks() if process else None
 
+    def watch(self, variables: Iterable[Part], budget: Budget | None = None) -> ChangeCheck:
+        """Note further variables, but not the code and the variables that they reach. Return this check."""
+        read = _Reading(self._fingerprints)
+        for part in variables:
+            summary = None if budget is None else budget.summary_for(part)
+            place = part._replace(value=None) if part.is_variable else part  # A call can free a value by replacing it.
+            current = place.current if summary is None else partial(_summarised, summary, place)
+            noted = read(current())
+            if budget is not None:
+                budget.note(part, noted)
+            self._watched.append(_Watched(part.name, current, noted))
+        return self
+
+    def was_noted(self, name: str, value: Any) -> bool:
+        """Return whether a value equals the noted state of a name."""
+        found = _Reading(self._fingerprints)(value)
+        return any(each.name == name and each.noted.digest == found.digest for each in self._watched)
+
     def expect_many_checks(self) -> None:
         """Let `changes` compare long containers of plain data without reading them. Call it before any can change."""
         self._snapshots = Snapshots()
@@ -169,6 +189,10 @@ class _Reading:
             # A copy, so that the snapshots of a container whose items are replaced by equal ones do not pile up.
             return Snapshots(self._snapshots).read(value, self._fingerprints) or self._fingerprints(value)
         return self._fingerprints(value)
+
+
+def _summarised(summary: Callable[[Any], object], part: Part) -> object:
+    return summary(part.current())
 
 
 def _is_long(value: Any) -> bool:

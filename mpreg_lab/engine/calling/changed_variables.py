@@ -3,28 +3,26 @@
 from __future__ import annotations
 
 import sys
-from collections import deque
 from collections.abc import Callable
 from functools import partial
 from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.values.comparing.fingerprint import CONSTANTS, LARGE, Fingerprint, ReadOnce, fingerprint, only_references
+from mpreg_lab.values.comparing.fingerprint import CONSTANTS, LARGE, Fingerprint, only_references
 from mpreg_lab.values.comparing.parts import DEFAULTS, Part, Parts
 from mpreg_lab.values.comparing.shallow import only_code
-from mpreg_lab.values.comparing.variables import record
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.copies.step_warnings import warn_of_step
 from mpreg_lab.values.inspection.bytecode import written_by
-from mpreg_lab.values.inspection.libraries import is_library
+from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.workflow.steps.notices import NoticeKind
 from mpreg_lab.workflow.steps.wrappers import layers_of, user_function
 
+from .change_check import ChangeCheck
+from .check_budget import Budget, is_data
 from .known_functions import Known
 
-_CONTAINERS = (list, dict, set, deque, bytearray)
-_TABLES = ("ndarray", "DataFrame", "Series")
 _MOST_RUNS = 16
 
 
@@ -33,8 +31,7 @@ def watch_variables(
 ) -> Callable[[], None] | None:
     """Note the variables of a function before a call or a batch. Return what compares them afterwards.
 
-    Any item may be the only one that changes a variable, so none is left out. Reading a large variable each time would
-    take longer than the calls. After the first time, only its size counts, unless the code visibly writes into it.
+    Any item may be the only one that changes a variable, so none is left out.
     """
     function = user_function(called)
     if type(function) is not FunctionType:
@@ -51,19 +48,16 @@ def watch_variables(
         return None
     variables, written = _variables_of(called, partial(_without_data, known, is_thorough), only_sent=only_sent)
     variables = [part for part in variables if part.name not in known.changed.get(run, ())]
-    can_change = any(type(part.value) not in CONSTANTS or part.attribute in written for part in variables)
+    # The user's objects are common, and rarely change. Without a visible write, only the thorough checks have them.
+    can_change = any(
+        part.attribute in written or (type(part.value) not in CONSTANTS and _is_watched(part.value))
+        for part in variables
+    )
     known.constant_in = None if can_change else run
-    by_size, whole = [], []
-    for part in variables:
-        if part.attribute not in written and (part.name, _size(part.value)) in known.large:
-            by_size.append(part)
-        else:
-            whole.append(part)
-    read = ReadOnce()
-    changed = record(whole, _digest, found=lambda part: read(_state(part.value)).digest)
-    known.large.update((part.name, _size(part.value)) for part in whole if id(part.value) in read.known)
-    resized = record(by_size, _size)
-    return (lambda: _warn(function, known, run, changed() + resized())) if variables else None
+    if not variables:
+        return None
+    check = ChangeCheck({}, process=False).watch(variables, Budget(known.large, written))
+    return lambda: _warn(function, known, run, [change.name for change in check.changes()])
 
 
 def _variables_of(called: Any, read: Callable[[Any], Fingerprint], *, only_sent: bool) -> tuple[list[Part], set[str]]:
@@ -75,7 +69,8 @@ def _variables_of(called: Any, read: Callable[[Any], Fingerprint], *, only_sent:
     found = [part for part in parts.found if not (only_sent and is_of_module(part.owner))]
     found += [each for part in found if part.attribute == DEFAULTS for each in _variables_in(part)]
     written = {name for each in parts.references if type(each) is FunctionType for name in written_by(each.__code__)}
-    return [part for part in found if _is_of_user(part) and _is_watched(part.value)], written
+    variables = filter(_is_of_user, found)
+    return [part for part in variables if _is_watched(part.value) or _is_own_object(part.value)], written
 
 
 def _warn(function: FunctionType, known: Known, run: RunId, changed: list[str]) -> None:
@@ -121,44 +116,22 @@ def _variables_in(defaults: Part) -> list[Part]:
     ]
 
 
-def _digest(value: Any) -> bytes:
-    return fingerprint(_state(value)).digest
-
-
-def _state(value: Any) -> Any:
-    if (modifications := rules_of(type(value)).modifications) is None:
-        return value
-    try:
-        return repr(modifications(value))
-    except Exception:  # noqa: BLE001 - runs code of the value's class, whose content is then compared instead
-        return value
-
-
 def _is_of_user(part: Part) -> bool:
     """Whether a part is a variable, other than the tables that dataclasses and pydantic keep in a class."""
     return part.is_variable and not (isinstance(part.owner, type) and part.attribute.startswith("__"))
 
 
 def _is_watched(value: Any) -> bool:
-    return _is_data(value) or rules_of(type(value)).modifications is not None
+    return is_data(value) or rules_of(type(value)).modifications is not None
 
 
-def _is_data(value: Any) -> bool:
-    """Whether a value is plain data. None usually stands for a value that is created on first use."""
-    kind = type(value)
-    return (kind in CONSTANTS and value is not None) or issubclass(kind, _CONTAINERS) or kind.__name__ in _TABLES
-
-
-def _size(value: Any) -> object:
-    kind = type(value)
-    if issubclass(kind, _CONTAINERS):
-        return len(value)
-    return getattr(value, "shape", None) if kind.__name__ in _TABLES else None
+def _is_own_object(value: Any) -> bool:
+    return not callable(value) and not isinstance(value, ModuleType) and not is_library(module_of(type(value)))
 
 
 def _without_data(known: Known, is_thorough: bool, value: Any) -> Fingerprint:
     """Lead to the code in a value. The attributes of a large object, such as a model, are rarely searched again."""
-    if _is_data(value):
+    if is_data(value):
         return Fingerprint(b"")
     if not is_thorough and id(type(value)) in known.large:
         return only_code(value)

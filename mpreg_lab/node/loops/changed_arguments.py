@@ -7,8 +7,10 @@ from functools import lru_cache
 from types import FunctionType, MethodType
 from typing import Any
 
+from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.node.cache.key_parts import parameter_names
-from mpreg_lab.values.comparing.lasting import LastingFingerprints
+from mpreg_lab.values.comparing.fingerprint import Fingerprint
+from mpreg_lab.values.comparing.parts import Part
 from mpreg_lab.values.copies.copying import IMMUTABLE
 from mpreg_lab.values.copies.reducers import CopyWarning, is_generator_class
 from mpreg_lab.values.copies.step_warnings import warn_of_step
@@ -29,22 +31,25 @@ def watch_changes(
         source: Returns what that was copied from.
         with_bound: Whether to watch the values that the function binds, which are the same for all items.
     """
-    read = LastingFingerprints()
-    watched = {
-        place: (name, value, read(value).digest)
-        for place, (name, value) in enumerate(_named_values(*copy, with_bound=with_bound))
+    named = _named_values(*copy, with_bound=with_bound)
+    watched = [
+        Part(str(place), None, "", value, Fingerprint(b""))
+        for place, (_, value) in enumerate(named)
         if _can_change(value)
-    }
+    ]
     if not watched:
         return None
+    noted = ChangeCheck({}, process=False).watch(watched)
 
     def check(result: Any) -> None:
-        for place, (name, value, before) in watched.items():
-            if _is_returned(value, result) or read(value).digest == before:
+        for change in noted.changes():
+            place = int(change.name)
+            name, value = named[place]
+            if _is_returned(value, result):
                 continue
             # What cannot be copied, such as a queue, is shared. Its changes are not lost.
             originals = _named_values(*source(), with_bound=with_bound)
-            if place < len(originals) and read(originals[place][1]).digest == before:
+            if place < len(originals) and noted.was_noted(change.name, originals[place][1]):
                 if _first_warning(run).pop("is_due", False):
                     _warn(copy[0], name)
                 return

@@ -39,13 +39,7 @@ class Variable(Generic[M]):
             self.left = self.left[0], now
 
 
-def record(
-    parts: Iterable[Part], mark: Callable[[Any], Hashable], found: Callable[[Part], Hashable] | None = None
-) -> Callable[[], list[str]]:
-    """Return a function that returns the names of those variables that have changed since this call.
-
-    Args:
-        found: Returns the first mark of a variable, in place of `mark`.
-    """
-    variables = [(part._replace(value=None), Variable(found(part) if found else mark(part.value))) for part in parts]
+def record(parts: Iterable[Part], mark: Callable[[Any], Hashable]) -> Callable[[], list[str]]:
+    """Return a function that returns the names of those variables that have changed since this call."""
+    variables = [(part._replace(value=None), Variable(mark(part.value))) for part in parts]
     return lambda: [part.name for part, variable in variables if not variable.is_unchanged(mark(part.current()))]

@@ -282,6 +282,24 @@ def test_a_function_that_changes_a_global_variable_is_a_warning(processes: Local
     assert "'seen' has changed while add() ran" in steps["add"].printed
 
 
+def test_a_function_that_changes_a_global_object_is_a_warning_unless_it_fills_a_cache(processes: LocalCluster):
+    notebook = Notebook()
+    notebook.run(
+        "class Stats:\n    def __init__(self): self.n, self.model, self._seen = 0, None, []\nstats = Stats()\n"
+        "def tally(): stats.n += 1\n"
+        "def load(): stats.model = [1]; stats._seen.append(1); stats.later = 1"
+    )
+
+    printed = {}
+    for name in ("load", "tally"):
+        call = processes.submit(notebook.names[name])
+        call.result()
+        printed[name] = call.run.record.steps[name].printed
+
+    assert "'stats' has changed while tally() ran" in printed["tally"]
+    assert "has changed" not in printed["load"]
+
+
 def test_a_function_that_changes_its_default_or_its_attribute_is_a_warning(capfd: pytest.CaptureFixture[str]):
     notebook = Notebook()
     notebook.run("def count(x, *, rows=[]): count.calls += 1; rows.append(x)\ncount.calls = 0")
