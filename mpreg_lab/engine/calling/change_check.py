@@ -74,6 +74,7 @@ class ChangeCheck:
     def __init__(self, values: Mapping[str, object], *, process: bool = True, is_strict: bool = False) -> None:
         self._fingerprints = LastingFingerprints(is_strict=is_strict)
         self._watched: list[_Watched] = []
+        self._summarised: list[tuple[Part, Callable[[Any], object], object]] = []
         self._snapshots: Snapshots[Fingerprint] | None = None
         self._namespaces: list[tuple[Callable[[], dict[str, Any]], dict[str, Any]]] = []
         """Functions that return variables which count by identity, each with its first result."""
@@ -113,13 +114,14 @@ class ChangeCheck:
         """Note further variables, but not the code and the variables that they reach. Return this check."""
         read = _Reading(self._fingerprints)
         for part in variables:
-            summary = None if budget is None else budget.summary_for(part)
             place = part._replace(value=None) if part.is_variable else part  # A call can free a value by replacing it.
-            current = place.current if summary is None else partial(_summarised, summary, place)
-            noted = read(current())
+            if budget is not None and (summary := budget.summary_for(part)) is not None:
+                self._summarised.append((place, summary, summary(part.value)))
+                continue
+            noted = read(part.value)
             if budget is not None:
                 budget.note(part, noted)
-            self._watched.append(_Watched(part.name, current, noted))
+            self._watched.append(_Watched(part.name, place.current, noted))
         return self
 
     def was_noted(self, name: str, value: Any) -> bool:
@@ -138,6 +140,7 @@ class ChangeCheck:
         """Return what differs from the noted state, each name once."""
         read = _Reading(self._fingerprints, self._snapshots)
         names = [each.name for each in self._watched if not _are_equal(each.noted, read(each.current()))]
+        names += [part.name for part, summary, noted in self._summarised if summary(part.current()) != noted]
         watched = {each.name for each in self._watched}
         for variables_of, noted in self._namespaces:
             names += [name for name in _rebound(noted, variables_of()) if name not in watched]
@@ -189,10 +192,6 @@ class _Reading:
             # A copy, so that the snapshots of a container whose items are replaced by equal ones do not pile up.
             return Snapshots(self._snapshots).read(value, self._fingerprints) or self._fingerprints(value)
         return self._fingerprints(value)
-
-
-def _summarised(summary: Callable[[Any], object], part: Part) -> object:
-    return summary(part.current())
 
 
 def _is_long(value: Any) -> bool:

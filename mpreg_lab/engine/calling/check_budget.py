@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Hashable
 from functools import partial
 from typing import Any, NamedTuple
 
-from mpreg_lab.values.comparing.fingerprint import CONSTANTS, LARGE, Fingerprint
+from mpreg_lab.values.comparing.fingerprint import CONSTANTS, LARGE, Fingerprint, fingerprint
 from mpreg_lab.values.comparing.parts import Part
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
@@ -72,4 +72,4 @@ def _modifications(value: Any) -> object:
     try:
         return repr(rules_of(type(value)).modifications(value))  # type: ignore[misc]  # None raises too.
     except Exception:  # noqa: BLE001 - runs code of the value's class, whose content is then compared instead
-        return value
+        return fingerprint(value).digest
