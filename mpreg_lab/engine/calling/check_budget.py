@@ -17,6 +17,7 @@ from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
 _CONTAINERS = (list, dict, set, deque, bytearray)
+_NUMBERS = (bool, int, float)
 _TABLES = ("ndarray", "DataFrame", "Series")
 
 
@@ -34,6 +35,8 @@ class Budget(NamedTuple):
     def summary_for(self, variable: Part) -> Callable[[Any], object] | None:
         """Return what to compare in place of a value. None: it is read."""
         value = variable.value
+        if type(value) in _NUMBERS:
+            return _number
         if rules_of(type(value)).modifications is not None:
             return _modifications
         if not is_data(value):
@@ -54,6 +57,10 @@ def is_data(value: Any) -> bool:
     """Whether a value is plain data. None usually stands for a value that is created on first use."""
     kind = type(value)
     return (kind in CONSTANTS and value is not None) or issubclass(kind, _CONTAINERS) or kind.__name__ in _TABLES
+
+
+def _number(value: Any) -> object:
+    return (type(value), value) if type(value) in _NUMBERS else None
 
 
 def _size(value: Any) -> object:

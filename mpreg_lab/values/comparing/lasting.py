@@ -36,7 +36,7 @@ class LastingFingerprints:
 
     Attributes:
         has_sets: Whether a value so far had a set. A fingerprint does not have its order.
-        attached: The attributes of the tables so far that neither a fingerprint nor a copy has.
+        attached: If it is strict, the attributes of the tables so far that neither a fingerprint nor a copy has.
         memoized: The user's functions with `functools.cache` so far, by address. Their caches are left out.
         cached_properties: The values that were left out of the user's objects, by name and the address of the object.
     """
@@ -126,7 +126,7 @@ class _LastingReader(_Reader):
         self._fingerprints.has_sets |= issubclass(kind, (set, frozenset))
         if kind is functools._lru_cache_wrapper and not is_library(module_of(value)):
             self._fingerprints.memoized[id(value)] = value
-        if kind.__name__ == "DataFrame":
+        if kind.__name__ == "DataFrame" and self._fingerprints._is_strict:
             self._fingerprints.attached.update(attached_to(value))
         if kind is getattr(sys.modules.get("numpy"), "memmap", None) and value.mode in ("r", "r+", "w+"):
             # All processes share its file, which can be larger than the memory.
