@@ -96,6 +96,26 @@ def test_the_result_of_a_failed_request_is_not_cached_and_a_message_says_why(loo
         assert service.requests == 4
 
 
+# --- Has the call changed a value? ---
+
+
+@promise(clusters=IN_PROCESSES, may_stay=True)
+def test_a_change_of_an_attribute_of_a_global_object_arrives_or_is_named(loop):
+    work = loop.define("""
+        class Stats_CELL:
+            def __init__(self): self.calls = 0
+        stats = Stats_CELL()
+        def work(item):
+            stats.calls += 1
+            return stats.calls
+    """)
+
+    counts = loop(work, ITEMS)
+
+    is_as_python = counts == [item + 1 for item in ITEMS] and loop.notebook["stats"].calls == len(ITEMS)
+    assert is_as_python or "'stats" in loop.shown()
+
+
 # --- What are the parts of an object? ---
 
 WITH_SLOTS = """
