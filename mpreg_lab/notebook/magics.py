@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from mpreg_lab import runtime, terminal
+from mpreg_lab.cells.reading.earlier_cells import seeded_generators
 from mpreg_lab.cells.workflows.notation import Draft, Nested, parse
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.cells.workflows.resuming import Rest
@@ -32,7 +33,6 @@ from mpreg_lab.client.runs.run_results import is_modified
 from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program
-from mpreg_lab.engine.settings.earlier_cells import seeded_generators
 from mpreg_lab.errors import MagicError, MpregError, NoClusterError, NotationError
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import StepName

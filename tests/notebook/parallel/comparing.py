@@ -20,8 +20,8 @@ from IPython.core.interactiveshell import InteractiveShell
 from IPython.utils.capture import capture_output
 
 from mpreg_lab import running_clusters, terminal
+from mpreg_lab.cells.reading import earlier_cells
 from mpreg_lab.cluster.templates import discard_template
-from mpreg_lab.engine.settings import earlier_cells
 from mpreg_lab.errors import NotationError
 from mpreg_lab.notebook.settings import reset
 from mpreg_lab.parallel_loops.reasons import UNREADABLE
