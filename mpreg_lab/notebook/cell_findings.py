@@ -8,13 +8,13 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
 from mpreg_lab import runtime, terminal
-from mpreg_lab.cells.reading.earlier_cells import note_seeds, observed_seeds
 from mpreg_lab.cells.workflows.lost_changes import LostChanges
 from mpreg_lab.cells.workflows.observed import Observed
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.cells.workflows.resuming import Rest, rest_of
 from mpreg_lab.cells.workflows.uses import Uses
 from mpreg_lab.client.runs.run import Run
+from mpreg_lab.earlier_cells import note_seeds, observed_seeds
 from mpreg_lab.errors import UnserialisableResultError
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.fingerprint import only_references

@@ -14,7 +14,7 @@ import IPython
 from IPython.core import magic as ipython
 from IPython.core.magic import Magics, cell_magic, line_magic, magics_class
 
-from mpreg_lab.cells.reading import earlier_cells
+from mpreg_lab import earlier_cells
 from mpreg_lab.support.frames import importing_much
 
 from . import settings

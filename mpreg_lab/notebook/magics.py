@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from mpreg_lab import runtime, terminal
-from mpreg_lab.cells.reading.earlier_cells import seeded_generators
 from mpreg_lab.cells.workflows.notation import Draft, Nested, parse
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.cells.workflows.resuming import Rest
@@ -30,6 +29,7 @@ from mpreg_lab.client.calls.advice import advise
 from mpreg_lab.client.loop.cookie_watch import CookieWatch
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.runs.run_results import is_modified
+from mpreg_lab.earlier_cells import seeded_generators
 from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program

@@ -29,6 +29,7 @@ LEVELS = {
     "protocol": 3,
     "view": 3,
     "terminal": 3,
+    "earlier_cells": 3,
     "transport": 4,
     "engine": 4,
     "store": 4,
@@ -170,7 +171,7 @@ RUNTIME_USERS = (
 """These parts must use `mpreg_lab.runtime` instead of the libraries in RUNTIME, so that tests can replace it."""
 
 RUNTIME_EXCEPTIONS = {
-    ("cells.reading.earlier_cells", "random"),  # It watches the generator of the user.
+    ("earlier_cells", "random"),  # It watches the generator of the user.
     ("system.regional", "time"),  # It reads the time zone, and no clock.
     *(("node.peers.membership", "random"), ("node.peers.roster", "random"), ("system.clock", "time")),
     *[(f"cluster.dask_pool.agent.{module}", "threading") for module in ("held", "host", "pipe")],

@@ -8,7 +8,7 @@ from IPython import get_ipython
 from IPython.core.interactiveshell import InteractiveShell
 from traitlets.config import Config
 
-from mpreg_lab.cells.reading import earlier_cells
+from mpreg_lab import earlier_cells
 from mpreg_lab.notebook.settings import reset
 from mpreg_lab.parallel_loops.runtime.loop import Loop
 from mpreg_lab.parallel_loops.runtime.planning.history import forget_loops

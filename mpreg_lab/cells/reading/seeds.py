@@ -1,6 +1,6 @@
 """Guesses from the text of earlier cells which global random generators they have seeded.
 
-This is only a hint, for seeds that were not observed. `cells/reading/earlier_cells.py` has the answer.
+This is only a hint, for seeds that were not observed. `earlier_cells.py` has the answer.
 """
 
 from __future__ import annotations

@@ -278,8 +278,8 @@ class Transformers(ast.NodeTransformer):
         return number
 
     def _seed_until_end_of_cell(self, seed: int, cell: ast.Module) -> None:
-        from mpreg_lab.cells.reading.earlier_cells import known_seeds
         from mpreg_lab.cells.reading.seeds import seeded_in
+        from mpreg_lab.earlier_cells import known_seeds
         from mpreg_lab.parallel_loops.runtime.preparing.seed_streams import SeedStreams
 
         text = ast.unparse(cell)

@@ -19,8 +19,7 @@ import pandas as pd
 from IPython.core.interactiveshell import InteractiveShell
 from IPython.utils.capture import capture_output
 
-from mpreg_lab import running_clusters, terminal
-from mpreg_lab.cells.reading import earlier_cells
+from mpreg_lab import earlier_cells, running_clusters, terminal
 from mpreg_lab.cluster.templates import discard_template
 from mpreg_lab.errors import NotationError
 from mpreg_lab.notebook.settings import reset

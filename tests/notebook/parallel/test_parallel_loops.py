@@ -350,7 +350,7 @@ def test_a_failure_leaves_the_variables_and_the_generator_as_python_does(noteboo
     assert (seen.here, seen.said) == (1, "")  # The notebook has tried the failed iteration too.
 
 
-def test_the_work_sees_what_cells_have_assigned_to_libraries_and_later_steps_do_not(notebook, monkeypatch):
+def test_the_work_sees_what_cells_have_assigned_to_libraries_and_so_do_later_steps(notebook, monkeypatch):
     monkeypatch.setattr(calendar, "EPOCH", 1970)
     monkeypatch.setattr(calendar.Calendar, "twice", None, raising=False)
     setup = """
@@ -365,7 +365,7 @@ def test_the_work_sees_what_cells_have_assigned_to_libraries_and_later_steps_do_
     notebook.run("import mpreg_lab\nlater = {row[1:] for row in mpreg_lab.parallel_map(f, [1] * 8)}")
 
     assert (seen.here, seen.said) == (0, "")
-    assert notebook.shell.user_ns["later"] == {(1970, 1)}
+    assert notebook.shell.user_ns["later"] == {(2000, 2)}
 
 
 @pytest.mark.parametrize("first_failure", [0, 1])

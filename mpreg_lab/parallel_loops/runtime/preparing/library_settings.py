@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from mpreg_lab.cells.reading import earlier_cells
+from mpreg_lab import earlier_cells
 from mpreg_lab.engine.settings.library_places import assigned_places, places_in
 from mpreg_lab.engine.settings.library_values import OfLoop, of_loop, read_values
 from mpreg_lab.parallel_loops.reasons import Cause, Reason

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import count
 from typing import Any
 
-from mpreg_lab.cells.reading.earlier_cells import known_seeds, observed_seeds, seeded_generators
+from mpreg_lab.earlier_cells import known_seeds, observed_seeds, seeded_generators
 from mpreg_lab.engine.settings.seeds import Seed, saved_generator, seed_generator
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS

@@ -15,7 +15,7 @@ from functools import lru_cache
 from types import ModuleType
 from typing import Any
 
-from mpreg_lab.cells.reading import earlier_cells
+from mpreg_lab import earlier_cells
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.scope import Scope
 from mpreg_lab.values.inspection.libraries import is_library, module_of

@@ -17,7 +17,7 @@ from pkgutil import resolve_name
 from types import FunctionType
 from typing import Any
 
-from mpreg_lab.cells.reading.earlier_cells import note_seeds
+from mpreg_lab.earlier_cells import note_seeds
 from mpreg_lab.log_records import deliver
 from mpreg_lab.parallel_loops.runtime.reading.draws import RanAhead
 from mpreg_lab.parallel_loops.runtime.reading.prefetch import Iteration
