@@ -185,6 +185,15 @@ def test_a_change_of_a_returned_column_reaches_its_table_only_if_it_does_in_pyth
     assert answers[1] == 1 or answers[0] == 50
 
 
+def test_an_array_that_a_step_returns_as_it_got_it_is_that_array_without_a_message(notebook):
+    setup = "def made(n): return np.full(4, slow(n))\ndef same(array): return array"
+
+    seen, is_same = after(notebook, WORKFLOW, setup, "first = made(1)\nsecond = same(first)", "second is first")
+
+    assert is_same
+    assert "view" not in seen.printed + seen.said
+
+
 def test_a_view_that_only_a_temporary_keeps_has_no_message(notebook):
     setup = "columns = list(np.ones((4, 3)).T)\ntotals = []"
     cell = "for column in columns:\n    head = column[:2]\n    totals.append(slow(head.sum()))"
