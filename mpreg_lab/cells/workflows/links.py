@@ -153,6 +153,8 @@ class Links:
                 whole, copy = self._original(step, link.slot, link.in_argument), part_at(value, place.path)
                 if Memory([whole]).around(copy) is not None:  # See `views.py`.
                     return value
+                if id(copy) in self._replaced:  # The same view in another place must stay one object.
+                    return with_part(value, place.path, self._replaced[id(copy)][1])
                 view = None if link.layout is None else view_like(copy, whole, Layout(*link.layout))
                 if view is not None:
                     return self._with_original(value, place.path, view)

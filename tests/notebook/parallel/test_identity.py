@@ -1,6 +1,7 @@
 """Under both magics, an object is the one that it would be in plain Python, or a message says that it is not."""
 
 import sys
+import textwrap
 
 import pytest
 
@@ -192,6 +193,17 @@ def test_an_array_that_a_step_returns_as_it_got_it_is_that_array_without_a_messa
 
     assert is_same
     assert "view" not in seen.printed + seen.said
+
+
+@under_both
+def test_a_view_in_two_places_is_one_object(notebook, magic):
+    setup = "grid = np.zeros((4, 2))\nkept = []\ndef rows_from(rows, n): return rows[int(slow(0)) + n :]"
+    cell = "for n in range(3):\n    view = rows_from(grid, n)\n    kept.append(view)"
+
+    _, answer = after(notebook, magic, setup, f"if not kept:\n{textwrap.indent(cell, '    ')}", "view is kept[-1]")
+
+    assert answer is True
+    assert notebook.shell.ev("np.shares_memory(view, grid)")
 
 
 def test_a_view_that_only_a_temporary_keeps_has_no_message(notebook):
