@@ -46,7 +46,8 @@ def observed_in(run: Run, outcome: Outcome, variables: Mapping[str, object]) -> 
     for name in findings if run.sent_functions else ():
         if name in steps and steps[name].function in run.sent_functions:
             findings[name] = [each.without_function() for each in findings[name]]
-    return Observed(outcome.uses, steps, findings, {**variables, **outcome.values})
+    cached = {str(table.names[row]) for row in rows if table.status[row] is StepStatus.CACHED}
+    return Observed(outcome.uses, steps, findings, {**variables, **outcome.values}, cached)
 
 
 def _kinds(findings: Findings) -> set[str]:

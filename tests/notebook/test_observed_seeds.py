@@ -149,6 +149,19 @@ def test_a_step_that_seeds_is_cached_whatever_the_state_before_it_unless_it_draw
     assert [hits([]), hits([])] == [False, False]
 
 
+def test_a_cell_names_a_cached_step_that_has_drawn_before_the_notebook_had_a_seed(notebook):
+    cell = "for x in found:\n  r = seeding(x)\ns = trial(7)"
+    notebook.begin(SET_UP)
+
+    before = [workflow(notebook, cell, "--assign --cache")[1] for _ in range(2)]
+    notebook.run("np.random.seed(3)")
+    _, after = workflow(notebook, cell, "--assign --cache")
+    _, uncached = workflow(notebook, cell)
+
+    assert "generator" not in "".join([*before, uncached])
+    assert "line 2 has a cached result that does not follow the seed" in after
+
+
 # --- parallel cells ---
 
 SEEDED = "np.random.seed(3)\nrandom.seed(3)\n"

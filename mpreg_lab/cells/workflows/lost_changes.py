@@ -9,6 +9,7 @@ from mpreg_lab.cells.reading.kinds import is_client
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.workflow.model import Ref
+from mpreg_lab.workflow.steps.blocks import UNLESS_SEEDED
 from mpreg_lab.workflow.steps.findings import ChangedArgument, Findings
 from mpreg_lab.workflow.steps.names import line_of
 
@@ -229,6 +230,13 @@ class LostChanges:
 
     def _of_generator(self, step: str, name: str, kind: str, *, is_apart: bool) -> str:
         statements = self._observed.statements_of(step)
+        # Such a draw keeps a result out of the cache. So this one was stored while the generator had no seed.
+        states = self._observed.steps[step].kwargs.get(UNLESS_SEEDED, ())
+        if kind == "draw" and name in states and step in self._observed.cached:
+            return (
+                f"line {statements[0].line} has a cached result that does not follow the seed of {name}, because it "
+                "was computed without that seed. Run the cell without --cache, or clear the cache"
+            )
         if self._observed.steps[step].seed is not None or self._uses.doubts_draws:
             return ""
         shows_seed = any(Act.SEEDS in use.acts for use in statements)

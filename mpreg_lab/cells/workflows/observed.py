@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import reduce
 from typing import Any, NamedTuple
 
@@ -38,6 +38,7 @@ class Observed:
         steps: The steps of the run.
         findings: Those of each step that has any, in the order of the run.
         variables: The variables of the notebook, and the constants of the cell.
+        cached: The steps among the findings whose results are from the cache.
     """
 
     def __init__(
@@ -46,8 +47,10 @@ class Observed:
         steps: Mapping[str, Step],
         findings: Mapping[str, list[Findings]],
         variables: Mapping[str, object],
+        cached: Collection[str],
     ) -> None:
         self.uses, self.steps, self.variables = uses, steps, variables
+        self.cached = cached
         self.findings = {name: found for name, found in findings.items() if self.group_of(name) is not None}
         self._statements: dict[int, list[Use]] = {}
         for use in uses.statements:
