@@ -29,7 +29,7 @@ LEVELS = {
     "protocol": 3,
     "view": 3,
     "terminal": 3,
-    "earlier_cells": 3,
+    "earlier_cells": 4,
     "transport": 4,
     "engine": 4,
     "store": 4,

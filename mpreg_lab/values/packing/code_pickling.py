@@ -44,6 +44,8 @@ from .type_pickling import (
     with_readable_annotations,
 )
 
+_MPMATH_CONTEXTS = {"MPContext": "mp", "FPContext": "fp", "MPIntervalContext": "iv"}
+"""The variables of mpmath, by the names of their classes."""
 _checked: ContextVar[frozenset[int]] = ContextVar("mpreg_checked", default=frozenset())
 
 
@@ -138,6 +140,11 @@ def code_pickler() -> Any:
                 is_special = kind is not ModuleType and issubclass(kind, ModuleType)
                 if is_special and is_library(name := obj.__name__) and sys.modules.get(name) is obj:
                     return importlib.import_module, (name,)
+                # Most names in mpmath are methods of its contexts. A copy cannot be loaded, and has no later precision.
+                if kind.__name__ in _MPMATH_CONTEXTS and (mpmath := sys.modules.get("mpmath")) is not None:
+                    variable = _MPMATH_CONTEXTS[kind.__name__]
+                    if getattr(mpmath, variable, None) is obj:
+                        return getattr, (mpmath, variable)
                 reducer = reducer_of(kind)
                 return NotImplemented if reducer is None else reducer(obj)
             reduced = super().reducer_override(obj)

@@ -33,6 +33,18 @@ def test_the_precision_of_mpmath_holds(notebook):
     assert (seen.here, notebook.shell.user_ns["v"][0][1]) == (0, "0." + "3" * 30)
 
 
+def test_names_that_are_imported_from_mpmath_reach_the_nodes_with_their_precision(notebook):
+    setup = "from mpmath import mp, mpf, sqrt\ndef third(i):\n  return slow(i), str(mp.mpf(1) / sqrt(mpf(9)))"
+
+    for magic in ("%%mpreg_parallel --always", "%%mpreg_workflow --assign"):
+        notebook.begin(f"{setup}\nmp.dps = 30")
+        seen = notebook.run(f"{magic}\nv = [third(i) for i in range(3)];")
+        notebook.run("mp.dps = 15")
+
+        assert (seen.error, seen.here) == (None, 0), magic
+        assert notebook.shell.user_ns["v"][0][1] == "0." + "3" * 30
+
+
 def test_molecules_keep_their_properties_and_coordinates_in_both_directions(notebook):
     setup = """
         from rdkit import Chem
