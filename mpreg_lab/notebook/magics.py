@@ -49,6 +49,7 @@ from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, signature
 from mpreg_lab.workflow.steps.text import plain as plain_text
 
 from . import notebook_shell, settings
+from .argument_draws import ArgumentDraws
 from .cell_findings import cannot_be_sent
 from .cell_identity import identities_of
 from .cell_names import BuiltCell, cell_names
@@ -92,6 +93,7 @@ class WorkflowCell:
         self._read: set[str] = set()
         self._outcome = Outcome()
         self._build_s = 0.0
+        self._draws = ArgumentDraws()
         self._evaluated: list[tuple[CodeType, dict[str, object]]] = []
 
     def run(
@@ -322,6 +324,7 @@ class WorkflowCell:
                 del names[unused]
         self._evaluated.clear()
         self._outcome = script.outcome
+        script.outcome.uses.drawn_here = self._draws.last_lines()
         self._lines, self._build_s = dict(script.lines), runtime.monotonic() - begun_s
         lines = draft.captions(script, self._notebook.names)
         for step, watched in script.outcome.uses.watched().items():
@@ -373,6 +376,7 @@ class WorkflowCell:
     def _evaluate(self, code: CodeType, local: Mapping[str, object]) -> object:
         names = {**self._earlier, **self._notebook.names, WITH_ITEMS: self._with_items, **local}
         self._evaluated.append((code, names))
+        self._draws.before(code)
         # This evaluates the user's own expressions in their own notebook.
         return eval(code, names)  # noqa: S307
 

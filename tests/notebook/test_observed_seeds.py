@@ -162,6 +162,28 @@ def test_a_cell_names_a_cached_step_that_has_drawn_before_the_notebook_had_a_see
     assert "line 2 has a cached result that does not follow the seed" in after
 
 
+@pytest.mark.parametrize(
+    ("cell", "is_named"),
+    [
+        ("toolkit.set_seed(1)\na = slow(np.random.rand())\nb = slow(toolkit.noise())", True),
+        ("a = seeding(1)\nb = slow(toolkit.noise())", True),
+        ("a = seeding(int(toolkit.noise()))\nb = slow(2)", False),
+    ],
+)
+def test_a_draw_in_an_argument_follows_the_seed_of_an_earlier_step_or_is_named(notebook, cell, is_named):
+    notebook.begin(SET_UP)
+    notebook.run(cell)
+    expected = notebook.shell.ev("a, b")
+    notebook.begin(SET_UP)
+
+    variables, said = workflow(notebook, cell)
+
+    if is_named:
+        assert (variables["a"], variables["b"]) == expected or "has seeded the global generator" in said
+    else:
+        assert ((variables["a"], variables["b"]), "has seeded" in said) == (expected, False)
+
+
 # --- parallel cells ---
 
 SEEDED = "np.random.seed(3)\nrandom.seed(3)\n"

@@ -241,7 +241,8 @@ class LostChanges:
             return ""
         shows_seed = any(Act.SEEDS in use.acts for use in statements)
         keeps_seed = any(use.keeps_seed for use in statements)
-        if kind == "seed" and not keeps_seed and self._loses_seed(step, name, is_apart=is_apart):
+        is_too_late = self._uses.drawn_here.get(name, 0) > statements[0].line
+        if kind == "seed" and (is_too_late or (not keeps_seed and self._loses_seed(step, name, is_apart=is_apart))):
             return (
                 f"line {statements[0].line} has seeded the global generator of {name} in its step, so later numbers do "
                 f"not follow that seed as in plain Python. Set the seed in an earlier cell, {_ELSEWHERE}"

@@ -75,6 +75,7 @@ class Uses:
         last_line: That of the last statement of the cell.
         seeded: The global generators that have a seed.
         doubts_draws: See `Flow`.
+        drawn_here: The last line that has used each global generator in the notebook, before any step ran.
     """
 
     statements: list[Use] = field(default_factory=list)
@@ -85,6 +86,7 @@ class Uses:
     last_line: int = 0
     seeded: tuple[str, ...] = ()
     doubts_draws: bool = False
+    drawn_here: dict[str, int] = field(default_factory=dict)
 
     def note_addresses(self, values: Mapping[str, object]) -> None:
         """Note the values of those variables that statements name."""
