@@ -41,6 +41,8 @@ CHROMIUM_OPTIONS = [
 expect.set_options(timeout=30_000)
 
 SETTINGS = {
+    # JupyterLab drops completions after a second. In any cell, the first one that asks Jedi can take longer.
+    "completer-extension/manager": {"providerTimeout": 30_000},
     "apputils-extension/notification": {"fetchNews": "false", "checkForUpdates": False, "doNotDisturbMode": True},
     "notebook-extension/tracker": {"windowingMode": "none", "scrollPastEnd": False, "autoStartDefaultKernel": True},
     "docmanager-extension/plugin": {"autosave": False},

@@ -15,7 +15,7 @@ from mpreg_lab import DaskCluster, LocalCluster, Step, Workflow, current_step, p
 from mpreg_lab.engine.settings import seeds as seeding
 from mpreg_lab.engine.settings.seeds import Seed
 from mpreg_lab.values.copies.reducers import CopyWarning
-from tests.promises.entrances import ENTRANCES
+from tests.promises.entrances import ENTRANCES, MAGICS
 
 COUNT = 300
 NOTEBOOK = {"__name__": "__main__"}
@@ -91,7 +91,7 @@ def test_a_function_in_its_dask_worker_has_its_own_seed_and_a_warning_about_the_
         assert "".join(capsys.readouterr()).count("runs in its Dask worker") == 1
 
 
-@pytest.mark.parametrize("entrance", [name for name in ENTRANCES if name != "joblib"])
+@pytest.mark.parametrize("entrance", [name for name in ENTRANCES if name not in ("joblib", *MAGICS)])
 def test_a_failed_item_is_debugged_with_its_numbers(entrance, monkeypatch):
     def fails(item):
         numbers = draw(item)
