@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import re
 import traceback
 from importlib.util import find_spec
@@ -12,7 +13,8 @@ from typing import Any
 from mpreg_lab.support.public import MODULES
 from mpreg_lab.system import IN_BROWSER
 
-_NOT_THEIRS = str(Path(__file__).parent)
+_NOT_THEIRS = (str(Path(__file__).parent), functools.cached_property.__get__.__code__.co_filename)
+"""This package, and the frames that its cached properties add."""
 _CELL = re.compile(r"[\\/]ipykernel_\d+[\\/]\d+\.py$|^<ipython-input-")
 
 UNSENDABLE_REMEDY = "Create such objects inside the function or with per_node, or give the loop threads=True"

@@ -24,7 +24,7 @@ from sklearn.linear_model import LinearRegression
 from mpreg_lab import Client, DaskCluster, LocalCluster, Ref, Step, Workflow
 from mpreg_lab.cluster.sending import module_files, variables
 from mpreg_lab.cluster.sending.versions import FunctionVersions
-from mpreg_lab.errors import UnknownFunctionError
+from mpreg_lab.errors import FunctionError, UnknownFunctionError
 from mpreg_lab.types import FunctionName, StepName
 from tests.cluster.launching import WAYS, launched
 
@@ -801,3 +801,14 @@ def test_large_variables_are_neither_kept_alive_nor_compared():
     gc.collect()
     assert held() is None
     assert versions.changed([WORK]) == {WORK: notebook.names["work"]}
+
+
+def test_the_error_of_a_function_that_cannot_be_sent_shows_only_lines_of_the_caller(processes: LocalCluster):
+    notebook = Notebook()
+    notebook.run("import threading\nlock = threading.Lock()\ndef guarded():\n    with lock:\n        return 1")
+
+    with pytest.raises(FunctionError) as raised:
+        processes.submit(notebook.names["guarded"]).result()
+
+    places = [line.partition(", line")[0].strip() for line in raised.value._render_traceback_()[1:]]
+    assert places == [__file__]
