@@ -78,6 +78,7 @@ class Loop:
 
     Attributes:
         reason: Why the rest runs in the notebook.
+        has_stayed_before: Whether it is an inner loop whose last execution used no nodes.
         lost_s: The time that its parallel runs have taken beyond that of their iterations.
     """
 
@@ -115,6 +116,7 @@ class Loop:
         self.planner = Planner(node, options, origin, sources, self._scope, self.nodes, nest.budget)
         self.parallel_run: ParallelRun | None = None
         self.has_used_nodes = False
+        self.has_stayed_before = False
         self._missing: list[str] = []
         self._began_s = runtime.monotonic()
         self._stopwatch = Stopwatch()
@@ -146,7 +148,8 @@ class Loop:
         self.logbook.begin_stretch()
         self.logbook.is_detailed &= self.reason is None or self.has_used_nodes
         if self.logbook.is_detailed and self.iteration_s < _STRETCH_S:
-            will_stay = self.planner.prepared is None and self.planner.done > _MOST_LOGGED_IN_VAIN
+            is_in_vain = self.has_stayed_before or self.planner.done > _MOST_LOGGED_IN_VAIN
+            will_stay = self.planner.prepared is None and is_in_vain
             self.logbook.is_detailed = not will_stay and not self._nest.budget.is_spent
         self._stopwatch = Stopwatch()
 

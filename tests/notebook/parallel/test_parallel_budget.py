@@ -112,3 +112,21 @@ def test_series_that_apply_returns_count_as_a_cost(notebook, clock, result, stay
     seen = notebook.compare(f"def f(i):\n  return {result}", "found = pd.Series(range(2500)).apply(f)", "")
 
     assert (seen.here == 2500) is stays
+
+
+@pytest.mark.parametrize(("step_s", "logged"), [(0.009, 20), (0.011, 20 + 9 * 19)])
+def test_an_inner_loop_that_has_stayed_does_not_log_brief_iterations_again(
+    notebook, clock, monkeypatch, step_s, logged
+):
+    clock.step_s = step_s
+    monkeypatch.setattr(site, "runtime", clock)
+    notebook.begin()
+
+    with (
+        mock.patch.object(planner.Planner, "begins_in_parallel", return_value=False),
+        mock.patch.object(planner.Planner, "goes_parallel", return_value=False),
+        mock.patch.object(logbook.Logbook, "begin", autospec=True, side_effect=logbook.Logbook.begin) as begin,
+    ):
+        notebook.run("%%mpreg_parallel\nt = k = 0\nwhile (k := k + 1) <= 10:\n  t += sum([slow(i) for i in range(20)])")
+
+    assert begin.call_count == logged

@@ -163,6 +163,7 @@ class Site:
         self._error: BaseException | None = None
         self._rounds = 0
         self._brief_executions = 0
+        self._has_stayed = False
         self._fed: list[Iterable[Any]] = []
 
     # --- the header of a loop ---
@@ -374,6 +375,7 @@ class Site:
         peek = None if self._frame is None else self._frame.peek
         loop = Loop(node, written.title, self._options, origin, notebook, nests[-1], sources, private, enclosing, peek)
         is_outermost = len(nests) == 1
+        loop.has_stayed_before = self._has_stayed and not is_outermost
         if not self._brief_executions:
             loop.planner.may_use_reserve = is_outermost
         elif not self._options.asks_for_nodes and (not is_outermost or self._cell.budget.is_spent):
@@ -399,6 +401,7 @@ class Site:
         self._cell.has_slow_loop |= loop.has_used_nodes or nest.is_explained
         if not self._cell.nests:
             self._cell.look_again()
+        self._has_stayed = not loop.has_used_nodes
         if loop.has_used_nodes:
             self._brief_executions = 0
         elif not self._options.always:
