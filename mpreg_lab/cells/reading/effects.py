@@ -336,6 +336,9 @@ class Reader:
                 self._change(owner, value)
                 if isinstance(target, ast.Subscript):
                     self._value(target.slice)
+                else:
+                    for each in owner:
+                        each.hold(target.attr, value)
 
     def _bind(self, name: str, value: Value) -> None:
         frame = self._frame
@@ -583,6 +586,7 @@ class Reader:
                 if each.method:
                     owner, name = frozenset(each.parts), each.method
         args, keywords = self._arguments(node)
+        self._call_attribute(owner, name, args, keywords)
 
         if results := self._follow_own_code(node, function, owner, name, args, keywords):
             return union(results) or new()
@@ -602,6 +606,14 @@ class Reader:
             return new()  # Only the cluster knows this function.
         call = LibraryCall(node, origin.rpartition(".")[2] or name, origin, owner, args, keywords, given, is_unused)
         return self._library_call(call)
+
+    def _call_attribute(self, owner: Value, name: str, args: list[Value], keywords: dict[str, Value]) -> None:
+        """Follow a function that an object holds, as in `self.function(item)`."""
+        if held := union(each.held.get(name, NOTHING) for each in owner):
+            wrappers = frozenset(each for each in held if not each.code and not each.method)
+            self._call_back(held | items(wrappers), args, keywords)
+            for special in ("__call__", "forward"):
+                self._own_method(held, special, args, keywords)
 
     def _follow_own_code(
         self, node: ast.Call, function: Value, owner: Value, name: str, args: list[Value], keywords: dict[str, Value]

@@ -95,6 +95,7 @@ class Object:
         text: Its value, if it is a string or a path.
         method: Its name, if it may be a method of its parts.
         arguments: Its items by position or keyword, if it is the `*args` or `**kwargs` of a call.
+        held: What a call of an attribute may run, by the name of the attribute. Also for the objects inside it.
     """
 
     traits: set[Trait] = field(default_factory=set)
@@ -104,6 +105,11 @@ class Object:
     text: str = ""
     method: str = ""
     arguments: tuple[list[Value], dict[str, Value]] | None = None
+    held: dict[str, Value] = field(default_factory=dict)
+
+    def hold(self, name: str, value: Value) -> None:
+        """Note a value of an attribute."""
+        self.held[name] = self.held.get(name, NOTHING) | value
 
 
 Value = frozenset[Object]
@@ -303,29 +309,32 @@ class Existing:
         if (owner := attribute_of(real, "__self__")) is not None:
             made.method = str(attribute_of(real, "__name__"))
             made.parts |= self.value(owner)
-        for inner in self._inside(real, 3):
+        for inner, attributes in self._inside(real, 3):
             made.parts |= self.value(inner)
+            for name in attributes:
+                made.hold(name, self.value(inner))
 
-    def _inside(self, real: Any, depth: int) -> Iterator[Any]:
-        """Yield the variables, models and code of the user that a value contains."""
+    def _inside(self, real: Any, depth: int, outer: tuple[str, ...] = ()) -> Iterator[tuple[Any, tuple[str, ...]]]:
+        """Yield the variables, models and code of the user in a value, each with the callable attributes on its way."""
         if type(real) is functools.partial:
-            parts = [real.func, *real.args]
+            parts = [(("item", position), part) for position, part in enumerate((real.func, *real.args))]
         elif issubclass(type(real), type | ModuleType):
             return
         else:
-            parts = [part for _, part in parts_of(real, most=_MOST_PARTS)]
-        for inner in parts:
+            parts = parts_of(real, most=_MOST_PARTS)
+        for (how, name), inner in parts:
             kind = type(inner)
+            attributes = (*outer, str(name)) if how == "attribute" and callable(inner) else outer
             is_kernel, has_code, is_own = self._judged(kind)
             if is_kernel or (type(inner) is dict and "__builtins__" in inner):
                 continue
             if has_code or id(inner) in self._named:
-                yield inner
+                yield inner, attributes
                 continue
             if is_own:
-                yield kind
+                yield kind, attributes
             if depth > 1:
-                yield from self._inside(inner, depth - 1)
+                yield from self._inside(inner, depth - 1, attributes)
 
     def _judged(self, kind: type) -> tuple[bool, bool, bool]:
         """Return whether a class is of the kernel, is that of a function or model, and is the user's."""

@@ -677,6 +677,47 @@ def test_draws_continue_from_a_seed_in_a_function_or_branch(cluster, notebook, e
     assert cluster.run(script_of(text, notebook, assigns=True).workflow)["x"] == expected
 
 
+HOLDERS = """
+import functools
+def noise(scale): return scale * np.random.rand()
+class Noise:
+    def __call__(self, scale): return noise(scale)
+class Job:
+    def __init__(self, function): self.function = function
+    def process(self, item): return self.function(item)
+class Outer:
+    def __init__(self, function): self.job = Job(function)
+    def process(self, item): return self.job.function(item)
+"""
+
+
+@pytest.mark.parametrize(
+    ("earlier", "line"),
+    [
+        ("work = Job(noise).process", "x = [work(k) for k in (1, 2)]"),
+        ("job = Job(noise)", "x = [job.function(k) for k in (1, 2)]"),
+        ("job = Job(functools.partial(noise))", "x = [job.process(k) for k in (1, 2)]"),
+        ("job = Job(Noise())", "x = [job.process(k) for k in (1, 2)]"),
+        ("job = Job(Outer(noise).process)", "x = [job.process(k) for k in (1, 2)]"),
+        ("job = Outer(noise)", "x = [job.process(k) for k in (1, 2)]"),
+        ("", "job = Job(noise)\nx = [job.process(k) for k in (1, 2)]"),
+    ],
+)
+def test_a_function_that_an_attribute_holds_draws_from_the_seed(cluster, notebook, earlier, line):
+    execute(HOLDERS + earlier, notebook)
+    script = script_of(f"np.random.seed(3)\n{line}", notebook, assigns=True)
+
+    assert cluster.run(script.workflow)["x"] == (np.random.RandomState(3).rand(2) * (1, 2)).tolist()
+
+
+def test_a_function_that_an_attribute_holds_counts_only_if_it_is_called(notebook):
+    execute(HOLDERS + "job = Job(abs)\njob.unused = noise", notebook)
+
+    script = script_of("np.random.seed(3)\nx = [job.process(k) for k in (1, 2)]", notebook, assigns=True)
+
+    assert [len(group.steps) for group in script.workflow.groups] == [2]
+
+
 @pytest.mark.parametrize("assigns", [False, True])
 def test_a_line_with_options_is_named_if_it_does_not_follow_the_seed_of_the_notebook(notebook, assigns):
     def doubts(option):
