@@ -38,7 +38,7 @@ from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import StepName
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
-from mpreg_lab.view.formats.style import duration, line
+from mpreg_lab.view.formats.style import duration, line, listed
 from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.cache_options import every_step, with_cache
 from mpreg_lab.workflow.cell_lines import CellLines
@@ -312,6 +312,8 @@ class WorkflowCell:
                 records = () if self._cluster is None else self._cluster.runs.records
                 if hint := hint_for(missing, self._notebook.names, records):
                     error.args = (hint,)
+            if assign and (skipped := draft.results_before(error.line)):
+                terminal.say(f"Not assigned: {listed(skipped, 8)}. Line {error.line} has failed before any step ran")
             # IPython keeps the exception, whose traceback refers to these copies of the notebook's variables.
             for _, names in self._evaluated:
                 names.clear()

@@ -240,6 +240,23 @@ def test_lines_that_run_first_are_not_assigned_after_an_error(shell):
     assert run(shell, "n, k, 'v' in dir()") == (5, 1, False)
 
 
+def test_an_error_before_the_run_names_the_variables_that_python_would_have_assigned(shell):
+    run(shell, "out = []\ndef twice(x): return 2 * x")
+
+    for cell, names in (
+        ("for i in (n for n in range(2)):\n    out.append(twice(unknown))", {"i"}),
+        ("for i in range(2): out.append(twice(unknown))", {"i"}),
+        ("rows = load()\nbest = twice(unknown)\nlater = load()", {"rows"}),
+        ("k = 2\nbest = twice(unknown)", set()),
+    ):
+        text = said(shell, f"%%mpreg --assign\n{cell}")
+
+        named = set(text.partition("Not assigned: ")[2].partition(".")[0].replace(",", " ").split())
+        assert named - {"out"} == names, cell
+        assert not names & shell.user_ns.keys(), cell
+    assert "Not assigned" not in said(shell, "%%mpreg\nrows = load()\nbest = twice(unknown)")
+
+
 def test_a_rerun_assigns_the_lines_that_ran_first(shell):
     run(shell, "k = 1\ndef top(): return [][0]")
 

@@ -151,6 +151,16 @@ class Draft:
         evaluation.add_all(self._order)
         return evaluation.script()
 
+    def results_before(self, line: int) -> list[str]:
+        """Return the variables that steps assign, and that plain Python may have assigned before an error in a line."""
+        names = []
+        for each in () if self._cell.flow is None else self._cell.flow.steps:
+            node = each.written.loop or each.node
+            is_compound = hasattr(node, "body")
+            if (node.lineno <= line) if is_compound else ((node.end_lineno or node.lineno) < line):
+                names += filter(str.isidentifier, [*each.effects.assigns, *each.changed])
+        return list(dict.fromkeys(names))
+
     @property
     def has_only_steps(self) -> bool:
         """Whether each line is a step or a fan-out of the notation, and none is other Python."""
