@@ -337,8 +337,8 @@ class Reader:
                 if isinstance(target, ast.Subscript):
                     self._value(target.slice)
                 else:
-                    for each in owner:
-                        each.hold(target.attr, value)
+                    for holder in owner:
+                        holder.hold(target.attr, value)
 
     def _bind(self, name: str, value: Value) -> None:
         frame = self._frame

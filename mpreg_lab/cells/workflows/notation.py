@@ -153,7 +153,7 @@ class Draft:
 
     def results_before(self, line: int) -> list[str]:
         """Return the variables that steps assign, and that plain Python may have assigned before an error in a line."""
-        names = []
+        names: list[str] = []
         for each in () if self._cell.flow is None else self._cell.flow.steps:
             node = each.written.loop or each.node
             is_compound = hasattr(node, "body")
