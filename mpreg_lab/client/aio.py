@@ -267,7 +267,14 @@ class AsyncClient:
         unsent = [each for each in context.assigned if each.digest and not each.pickled]
         if context.of_loop is not None or not (is_remote or (is_copied and unsent)):
             return
-        libraries = libraries_in(steps, lambda name: functions and functions.latest(name))
+        try:
+            libraries = libraries_in(steps, lambda name: functions and functions.latest(name))
+        except Exception as error:  # noqa: BLE001  # Code of the user's classes. The work may be sent all the same.
+            libraries = set()
+            for each in context.assigned:
+                if each in unsent or (is_remote and not each.concerns(self._sent_libraries)):
+                    text = f"the nodes may lack your value of {each.name}: the search for libraries raised {error!r}"
+                    warn_caller(f"{text}. Assign it inside the function", RuntimeWarning, repeats=False)
         if is_remote:
             self._sent_libraries |= libraries
             context.send_only_for(self._sent_libraries)

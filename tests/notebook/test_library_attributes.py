@@ -5,6 +5,7 @@ import ftplib
 import os
 import subprocess
 import sys
+import tabnanny
 import threading
 import warnings
 from textwrap import dedent
@@ -207,6 +208,106 @@ def test_a_value_that_cannot_be_sent_is_named_if_the_work_may_use_it(notebook):
 
         assert (count, found != 21) == (0, is_sent), value
         assert any("ftplib.FTP.port" in str(each.message) for each in caught) is not is_sent, value
+
+
+UNREADABLE = """
+    import ftplib
+    class Unreadable(set):
+        def __iter__(self): raise TypeError("not iterable")
+        def __reduce__(self): return Unreadable, (), vars(self)
+"""
+
+
+def test_a_value_that_cannot_be_compared_is_followed_and_keeps_no_old_result(notebook):
+    setup = dedent(UNREADABLE) + "def size(_): return vars(ftplib.FTP.port)['size']"
+    cell = "found = mpreg_lab.parallel_map(size, [0], cache=True)[0]"
+
+    first = found_after(notebook, setup, "ftplib.FTP.port = Unreadable()\nvars(ftplib.FTP.port).update(size=1)", cell)
+    replaced = found_after(notebook, "ftplib.FTP.port = Unreadable()\nvars(ftplib.FTP.port).update(size=2)", cell)
+    modified = found_after(notebook, "vars(ftplib.FTP.port).update(size=3)", cell)
+
+    assert (first, replaced, modified) == (1, 2, 3)
+
+
+def test_another_connection_keeps_no_old_result_on_threads(notebook):
+    setup = """
+        import ftplib, sqlite3
+        def connect(number):
+            connection = sqlite3.connect(":memory:", check_same_thread=False)
+            connection.execute(f"pragma user_version = {number}")
+            return connection
+        def version(_):
+            return ftplib.FTP.port.execute("pragma user_version").fetchone()[0], os.urandom(8)
+    """
+    cell = """
+        found = []
+        with mpreg_lab.LocalCluster(1, cache="cache") as threads:
+            for number in (1, 2):
+                ftplib.FTP.port = connect(number)
+                found += [threads.submit(version, 0).result() for _ in range(2)]
+                ftplib.FTP.port.close()
+    """
+
+    first, again, other, _ = found_after(notebook, setup, cell)
+
+    assert (first[0], again, other[0]) == (1, first, 2)
+
+
+UNLOADABLE = "class Unloadable:\n  def __reduce__(self): return int, ('no number',)\n"
+
+
+def test_a_value_that_cannot_be_loaded_is_named_if_a_module_of_the_user_imports_its_library(notebook, monkeypatch):
+    monkeypatch.setattr(tabnanny, "verbose", 0)
+    (notebook.folder / "imports_tabnanny.py").write_text("import tabnanny")
+    notebook.run(f"{UNLOADABLE}import tabnanny\ntabnanny.verbose = Unloadable()")
+
+    seen = notebook.run("cluster.submit(lambda: __import__('imports_tabnanny').tabnanny.verbose).result()")
+
+    assert "tabnanny.verbose (ValueError" in seen.said
+
+
+@pytest.mark.dask
+def test_dask_gets_a_value_from_the_module_that_imports_its_library(notebook, monkeypatch):
+    pytest.importorskip("distributed")
+    monkeypatch.setattr(tabnanny, "check", tabnanny.check)
+    monkeypatch.setattr(tabnanny, "main", tabnanny.main)
+    module = """
+        import tabnanny
+        def first(): return 1
+        def second(): return 2
+        tabnanny.check = tabnanny.main = first
+    """
+    (notebook.folder / "sets_tabnanny.py").write_text(dedent(module))
+    cell = """
+        import sets_tabnanny, tabnanny
+        tabnanny.main = sets_tabnanny.second
+        def both():
+            import sets_tabnanny, tabnanny
+            return tabnanny.check(), tabnanny.main()
+        with mpreg_lab.DaskCluster(1, processes=True) as dask:
+            found = dask.submit(both).result()
+    """
+    try:
+        seen = notebook.run(cell)
+    finally:
+        del sys.modules["sets_tabnanny"]
+
+    assert (notebook.shell.user_ns["found"], seen.said) == ((1, 2), "")
+
+
+def test_a_value_is_named_if_it_is_unknown_whether_work_on_another_machine_uses_it(notebook):
+    cell = """
+        ftplib.FTP.port = 2
+        with mpreg_lab.LocalCluster(1, transport="ws") as other, mpreg_lab.Client(other.url) as client:
+            other.register(port)
+            client.call("port", Unreadable())
+    """
+    notebook.run(UNREADABLE)
+
+    with pytest.warns(RuntimeWarning, match="ftplib.FTP.port.*not iterable"):
+        seen = notebook.run(cell)
+
+    assert seen.error is None
 
 
 def test_a_step_that_needs_another_value_than_a_running_one_says_so(notebook):

@@ -19,12 +19,13 @@ from mpreg_lab.step_context import is_in_step
 from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.copies.step_warnings import warn_of_step
-from mpreg_lab.values.inspection.libraries import imported, own_modules
+from mpreg_lab.values.inspection.libraries import imported
 from mpreg_lab.values.unpickling import load_with
 from mpreg_lab.workflow.steps.notices import NoticeKind
 
 from .library_places import ABSENT, OUTSIDE, Place, owner_at, value_at
 from .library_values import Assigned, digest_at
+from .unfinished_imports import after_own_import
 
 Attempt = tuple[RunId, StepName, int]
 
@@ -115,13 +116,20 @@ class LibraryFollower:
         try:
             _assign(place, load_with(b64decode(assigned.pickled), ()))
         except Exception as error:  # noqa: BLE001  # Unpickling can raise anything, and the step may not need the value.
-            # A module of the user that is importing the library has not defined its value yet, and will assign it.
-            if all(map(imported, own_modules())):
-                _warn(assigned, f"{type(error).__name__}: {error}")
+            cause = f"{type(error).__name__}: {error}"
+            # A module of the user that is importing the library may not have defined the value yet.
+            if not after_own_import(partial(self._set_again, assigned, cause)):
+                _warn(assigned, cause)
             return False
         self._originals[place] = present
         self._copies[place] = assigned.digest, digest_at(place, value_at(place))
         return True
+
+    def _set_again(self, assigned: Assigned, cause: str, is_imported: bool) -> None:
+        if not is_imported:
+            _warn(assigned, cause)
+        elif assigned in self.wanted:
+            self._set(assigned)
 
 
 follower = LibraryFollower()

@@ -11,11 +11,11 @@ import json
 import sys
 from base64 import b64encode
 from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
 from contextvars import ContextVar
 from types import FunctionType
 from typing import Any, NamedTuple
 
+from mpreg_lab import runtime
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, combined, only_references
 from mpreg_lab.values.comparing.parts import Parts
@@ -70,6 +70,7 @@ class OfLoop(NamedTuple):
 
 of_loop: ContextVar[OfLoop | None] = ContextVar("mpreg_settings_of_loop", default=None)
 _latest: dict[Place, tuple[Any, Assigned]] = {}
+_tokens: dict[Place, tuple[Any, str]] = {}
 
 
 def read_values(places: Places, most_bytes: int = MOST_BYTES) -> tuple[Assigned, ...]:
@@ -95,14 +96,25 @@ def read_values(places: Places, most_bytes: int = MOST_BYTES) -> tuple[Assigned,
 
 
 def digest_at(place: Place, value: Any) -> str:
-    """Return the digest of a value, with all that it reaches."""
+    """Return the digest of a value, with all that it reaches. If that cannot be compared, no other value has it."""
     if value is ABSENT:
         return ""
     try:
         parts = Parts().add(place[1], _as_code(value))
     except Exception:  # noqa: BLE001  # It runs code of the value's class.
-        return type(value).__name__
-    return combined(*map(parts.digest, parts.found)).hex()
+        return runtime.token_hex()
+    digests = [*map(parts.digest, parts.found)]
+    if addresses := [address for part in parts.found for address in part.fingerprint.addresses]:
+        digests.append(combined(_token_of(place, value), str(addresses)))
+    return combined(*digests).hex()
+
+
+def _token_of(place: Place, value: Any) -> str:
+    """Return a random text that stays the same while a place has this object."""
+    known = _tokens.get(place)
+    if known is None or known[0] is not value:
+        known = _tokens[place] = value, runtime.token_hex()
+    return known[1]
 
 
 def _as_code(value: Any) -> Any:
@@ -120,12 +132,14 @@ def _pickled(value: Any) -> str:
 
 
 def libraries_in(steps: Iterable[Step], function_of: Callable[[FunctionName], object]) -> set[str]:
-    """Return the packages that the functions and arguments of some steps name or import."""
+    """Return the packages that the functions and arguments of some steps name or import.
+
+    It runs code of the user's classes, which can raise anything.
+    """
     parts = Parts(only_references)
-    with suppress(Exception):  # It runs code of the user's classes. Sending the step reports the error.
-        for number, step in enumerate(steps):
-            values = substitute([*step.args, *step.kwargs.values()], lambda _: None)
-            parts.add(str(number), (function_of(step.function), values))
+    for number, step in enumerate(steps):
+        values = substitute([*step.args, *step.kwargs.values()], lambda _: None)
+        parts.add(str(number), (function_of(step.function), values))
     functions = [each for each in parts.references if type(each) is FunctionType]
     imports = [module for each in functions for _, module, _ in mentions(each.__code__).imports]
     return parts.libraries.union(map(library_of, imports))

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import importlib
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from importlib.machinery import ModuleSpec
 from types import FrameType, FunctionType, ModuleType
 
 from mpreg_lab import runtime
@@ -27,6 +28,7 @@ _WHY = (
     "outside of the step's function"
 )
 _PROGRAMS = ("__main__", "__mp_main__")
+_WAITING = "mpreg_waiting"
 
 running_imports: Mapping[str, object] = vars(importlib)["_bootstrap"]._module_locks
 """Empty unless a thread is importing a module. This is much faster to check than a stack."""
@@ -72,6 +74,19 @@ def warn_of_repetition() -> None:
         )
 
 
+def after_own_import(function: Callable[[bool], object]) -> bool:
+    """Call a function when this thread has ended its imports of the user's modules. False: it has none to wait for.
+
+    The function receives whether the outermost import has succeeded.
+    """
+    specs = [module.__spec__ for module in _being_executed(sys._getframe()) if not is_library(module.__name__)]
+    specs = [spec for spec in specs if type(spec) in (ModuleSpec, _AwaitedSpec) and vars(spec).get("_initializing")]
+    if specs:
+        vars(specs[-1]).setdefault(_WAITING, []).append(function)
+        specs[-1].__class__ = _AwaitedSpec
+    return bool(specs)
+
+
 def stand_in(name: str, folders: list[str] | None) -> None:
     """Prevent the import of a module in a node process. The modules of a package can still be imported."""
     stand_in_for(name, _WHY)
@@ -92,6 +107,17 @@ def needs_withheld(module: ModuleType) -> bool:
             if isinstance(used, ModuleType) and used not in found and not is_library(used.__name__):
                 found.append(used)
     return False
+
+
+class _AwaitedSpec(ModuleSpec):
+    """The spec of a module until its import ends. Python has no other hook for an import that has begun."""
+
+    def __setattr__(self, name: str, value: object) -> None:
+        super().__setattr__(name, value)
+        if name == "_initializing" and value is False:
+            object.__setattr__(self, "__class__", ModuleSpec)
+            for function in vars(self).pop(_WAITING):
+                function(self.name in sys.modules)
 
 
 class _ForOtherThreads:
