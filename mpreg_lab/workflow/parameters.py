@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import math
-import os
-import re
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence, Sized
 from datetime import date, time, timedelta
 from enum import Enum
@@ -21,8 +19,6 @@ from .steps.attributes import attribute_of, signature_of
 
 _LONGEST = 40
 """The maximum number of characters of a value. Longer texts are numbered."""
-_KEY = re.compile(r"(?<![^,;\s])(?=[\w-]*\d)(?=[\w-]*[A-Za-z])[\w-]{8,}(?![^,;\s])")
-"""A word with letters and digits, alone or in a list."""
 _MOST_ITEMS = 8
 _MOST_OBJECTS = 200
 """If a parameter has more than this many values other than numbers and short strings, they are simply numbered."""
@@ -170,19 +166,6 @@ def differing(group: Group) -> dict[str, tuple[ParameterValue, ...]]:
     """Return the parameters that differ between the steps, or all if none does but the fold."""
     columns = {name: column for name, column in group.parameters.items() if len(set(column)) > 1}
     return columns if columns.keys() - {FOLD} else dict(group.parameters)
-
-
-def without_keys(columns: Mapping[str, Sequence[ParameterValue]]) -> dict[str, tuple[ParameterValue, ...]]:
-    """Put `$NAME` in the place of what looks like a key from the environment. Labels are saved with the notebook."""
-    names = {key: name for name, text in os.environ.copy().items() for key in _KEY.findall(text)}
-
-    def hidden(value: ParameterValue) -> ParameterValue:
-        if isinstance(value, str):
-            for key, name in names.items():
-                value = value.replace(key, f"${name}")
-        return value
-
-    return {name: tuple(map(hidden, column)) for name, column in columns.items()}
 
 
 def _number(value: ParameterValue) -> str:

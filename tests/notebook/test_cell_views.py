@@ -152,6 +152,31 @@ def test_a_value_that_is_only_assigned_is_in_no_output(cell, shell, text, flags,
     assert "hush-42" not in json.dumps([*shown, ran._repr_mimebundle_()])
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "%%mpreg\nsizes = [len(key) for key in keys]",
+        "%%mpreg --assign\nsizes = [len(key) for key in keys]\nsizes",
+        "import mpreg_lab\nsizes = mpreg_lab.parallel_map(len, keys)",
+        "import mpreg_lab\nsizes = mpreg_lab.parallel_map(len, keys * 600)",
+    ],
+)
+def test_a_key_from_the_environment_is_masked_in_the_table_and_the_chart_of_a_fan_out(shell, text, monkeypatch):  # noqa: F811
+    monkeypatch.setenv("FIRST_KEY", "hush-42abc")
+    monkeypatch.setenv("SECOND_KEY", "hush-42defg")
+    run(shell, SETUP + "import os\nkeys = [os.environ['FIRST_KEY'], os.environ['SECOND_KEY']]")
+    with capture_output() as captured:
+        shell.run_cell(text).raise_error()
+    ran = run(shell, "%mpreg run")
+    ran.plain = False
+    report = ran.to_html()
+
+    shown = [captured.stdout, [output.data for output in captured.outputs], ran._repr_mimebundle_(), report]
+
+    assert "hush-42" not in json.dumps(shown)
+    assert "SECOND_KEY" in report
+
+
 def test_a_click_shows_a_value_that_is_only_assigned(cell):
     ran = cell("key = token()")
     live = RunDisplay(ran)

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from mpreg_lab import runtime
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.cells import Cell, cells_of, is_date, result_cells
 from mpreg_lab.view.formats.values import call_text
 from mpreg_lab.view.summaries.item_tables import Item, ItemTable
-from mpreg_lab.workflow.parameters import without_keys
 from mpreg_lab.workflow.record import RunRecord, StepRecord
+from mpreg_lab.workflow.steps.text import key_mask, without_keys
 
 from .previews import ViewedRun, small_result
 from .saved_run import Unavailable
@@ -56,7 +56,8 @@ class ItemResults:
         table = record.table
         if record.items is not None:
             rows = range(min(len(table), _MOST_ITEMS))
-            return len(table), [(StepRecord(table, row), self._arguments_at(row)) for row in rows]
+            hidden = key_mask()
+            return len(table), [(StepRecord(table, row), self._arguments_at(row, hidden)) for row in rows]
         group = record.group(name)
         assert group is not None
         columns = without_keys({name: column[:_MOST_ITEMS] for name, column in group.parameters.items()})
@@ -80,13 +81,14 @@ class ItemResults:
             dates.append(str(found))
         return tuple(dates) if len(set(dates)) > 1 else ()
 
-    def _arguments_at(self, row: int) -> dict[str, Cell]:
+    def _arguments_at(self, row: int, hidden: Callable[[Cell], Cell]) -> dict[str, Cell]:
         if row not in self._arguments:
             step = step_at(self._run, row)
             if step is not None and len(step.args) == 1:
-                self._arguments[row] = cells_of("item", step.args[0])
+                cells = cells_of("item", step.args[0])
             else:
-                self._arguments[row] = {"item": call_text(step)}
+                cells = {"item": call_text(step)}
+            self._arguments[row] = {name: hidden(cell) for name, cell in cells.items()}
         return self._arguments[row]
 
     def _load(self, step: StepRecord) -> None:

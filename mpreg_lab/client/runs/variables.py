@@ -38,9 +38,9 @@ from mpreg_lab.view.reports.results_tab import (
 from mpreg_lab.view.summaries.cell_lines import code_of
 from mpreg_lab.view.summaries.item_tables import Item, ItemQuery, ItemTable
 from mpreg_lab.view.summaries.stretches import value_counts
-from mpreg_lab.workflow.parameters import without_keys
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
 from mpreg_lab.workflow.steps.blocks import Missing
+from mpreg_lab.workflow.steps.text import without_keys
 
 from .item_results import ItemResults
 from .previews import ViewedRun

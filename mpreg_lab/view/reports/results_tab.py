@@ -26,6 +26,7 @@ from mpreg_lab.view.summaries.item_tables import (
 )
 from mpreg_lab.view.summaries.iterations import IterationsRecord
 from mpreg_lab.workflow.record import RunRecord, StepStatus
+from mpreg_lab.workflow.steps.text import without_keys
 
 _MOST_SAVED = 2000
 """A larger fan-out has a chart only in the tab Results, because a cell must not wait for it."""
@@ -127,8 +128,9 @@ def chart_of_result(record: RunRecord, name: str, results: Mapping[str, object])
     group = record.present(whole)
     if len(values) != len(group.steps):
         return None
+    columns = without_keys(group.parameters)
     items = [
-        Item(at, None, {key: column[at] for key, column in group.parameters.items()}, result_cells(value))
+        Item(at, None, {key: column[at] for key, column in columns.items()}, result_cells(value))
         for at, value in enumerate(values)
     ]
     return sweep_chart(columns_of(items), ChartQuery())

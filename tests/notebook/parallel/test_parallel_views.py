@@ -92,6 +92,18 @@ def test_nested_loops_are_counted_in_full_and_only_the_first_iterations_are_kept
     assert runs_of(notebook).frame().iloc[-1][["steps", "done"]].tolist() == [12, 12]
 
 
+@pytest.mark.parametrize("key", ["hush-42abc", "hush-42" + "abc" * 50], ids=["whole", "shortened"])
+def test_a_key_from_the_environment_is_masked_in_the_report_of_a_loop(notebook, monkeypatch, key):
+    monkeypatch.setenv("SERVICE_KEY", key)
+    setup = f"{SETUP}\nkeys = ['public', os.environ['SERVICE_KEY']]"
+
+    notebook.compare(setup, "sizes = []\nfor key in keys:\n  sizes.append(double(len(key)))")
+    report = runs_of(notebook)[-1].to_html()
+
+    assert "hush-42" not in report
+    assert "SERVICE_KEY" in report
+
+
 def test_the_exports_of_a_loop_name_its_items_and_no_batch(notebook):
     notebook.compare(SETUP, "out = {}\nfor tree in ('ash', 'elm'):\n  out[tree] = double(tree)")
     run = runs_of(notebook)[-1]
