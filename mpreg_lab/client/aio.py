@@ -17,7 +17,7 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext, contexts
-from mpreg_lab.engine.settings.library_values import libraries_in
+from mpreg_lab.engine.settings.library_values import PRINT, libraries_in
 from mpreg_lab.errors import (
     ConnectError,
     ConnectionLostError,
@@ -271,15 +271,15 @@ class AsyncClient:
             libraries = libraries_in(steps, lambda name: functions and functions.latest(name))
         except Exception as error:  # noqa: BLE001  # Code of the user's classes. The work may be sent all the same.
             libraries = set()
-            for each in context.assigned:
-                if each in unsent or (is_remote and not each.concerns(self._sent_libraries)):
-                    text = f"the nodes may lack your value of {each.name}: the search for libraries raised {error!r}"
-                    warn_caller(f"{text}. Assign it inside the function", RuntimeWarning, repeats=False)
+            withheld = [each for each in context.assigned if is_remote and not each.concerns(self._sent_libraries)]
+            if names := ", ".join(sorted({each.name for each in (*unsent, *withheld)})):
+                text = f"the nodes may lack your value of {names}: the search for libraries raised {error!r}"
+                warn_caller(f"{text}. Assign it inside the function", RuntimeWarning, repeats=False)
         if is_remote:
             self._sent_libraries |= libraries
             context.send_only_for(self._sent_libraries)
         for each in unsent:
-            if each.concerns(libraries):
+            if each.concerns(libraries) and (each.name != PRINT or PRINT in libraries):
                 text = f"the nodes lack your value of {each.name}, which is too large or cannot be pickled"
                 warn_caller(f"{text}. Assign it inside the function", RuntimeWarning, repeats=False)
 

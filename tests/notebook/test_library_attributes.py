@@ -1,7 +1,9 @@
 """What the program assigns to a library holds for the work of each entrance, wherever the assignment stands."""
 
+import builtins
 import calendar
 import ftplib
+import logging
 import os
 import subprocess
 import sys
@@ -208,6 +210,33 @@ def test_a_value_that_cannot_be_sent_is_named_if_the_work_may_use_it(notebook):
 
         assert (count, found != 21) == (0, is_sent), value
         assert any("ftplib.FTP.port" in str(each.message) for each in caught) is not is_sent, value
+
+
+def test_a_replaced_print_is_named_only_if_the_work_prints(notebook, monkeypatch):
+    monkeypatch.setattr(builtins, "print", print)
+    notebook.run("import builtins, functools\nbuiltins.print = functools.partial(print, flush=True)")
+
+    assert found_after(notebook, "found = cluster.submit(lambda: port(0)).result()") == 21
+    with pytest.warns(RuntimeWarning, match="builtins.print"):
+        notebook.run("cluster.submit(lambda: print(1)).result()")
+
+
+def test_a_handler_that_a_workflow_cell_adds_gets_the_records_of_its_steps(notebook, monkeypatch):
+    monkeypatch.setattr(logging.getLogger("job"), "handlers", [])
+    setup = """
+        import logging
+        found, logger = [], logging.getLogger("job")
+        class Collector(logging.Handler):
+            def emit(self, record): found.append(record.getMessage())
+        def work(item): logging.getLogger("job").warning("%s", item)
+    """
+    notebook.run(setup)
+
+    for start in ("logger.addHandler(Collector())", "logging.getLogger('job').addHandler(Collector())"):
+        cell = f"%%mpreg_workflow --assign\n{start}\ndone = [work(i) for i in range(2)]"
+
+        assert sorted(found_after(notebook, "found.clear()\nlogger.handlers.clear()", cell)) == ["0", "1"], start
+        assert len(logging.getLogger("job").handlers) == 1
 
 
 UNREADABLE = """

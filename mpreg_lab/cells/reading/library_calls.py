@@ -116,7 +116,7 @@ class LibraryCall:
         return (
             self.is_unused
             and origin.count(".") > 1
-            and self.name in ("append", "insert", "update", "setdefault", "setLevel")
+            and self.name in ("append", "insert", "update", "setdefault", "setLevel", "addHandler")
         )
 
     def acts(self) -> Iterator[Act]:

@@ -34,6 +34,8 @@ ASSIGNED, USERS = "assigned", "users"
 """Entries of `CallerContext.settings`: a list of `Assigned`, and the packages for whose keys a setting counts."""
 MOST_BYTES = 1 << 20
 """Each message with steps has the values, so a larger one is not sent. Parallel cells send few messages."""
+PRINT = "builtins.print"
+"""All work uses `builtins`, but this attribute only matters to work that prints."""
 _DPS, _PRECISION = ("mpmath", "mp.dps"), ("mpmath", "mp.prec")
 
 
@@ -134,6 +136,7 @@ def _pickled(value: Any) -> str:
 def libraries_in(steps: Iterable[Step], function_of: Callable[[FunctionName], object]) -> set[str]:
     """Return the packages that the functions and arguments of some steps name or import.
 
+    `PRINT` is among them if a function names it.
     It runs code of the user's classes, which can raise anything.
     """
     parts = Parts(only_references)
@@ -142,7 +145,8 @@ def libraries_in(steps: Iterable[Step], function_of: Callable[[FunctionName], ob
         parts.add(str(number), (function_of(step.function), values))
     functions = [each for each in parts.references if type(each) is FunctionType]
     imports = [module for each in functions for _, module, _ in mentions(each.__code__).imports]
-    return parts.libraries.union(map(library_of, imports))
+    prints = any("print" in mentions(each.__code__).names for each in functions)
+    return parts.libraries.union(map(library_of, imports), [PRINT] if prints else [])
 
 
 def settings_in_key(settings: str, parts: Parts) -> str:
