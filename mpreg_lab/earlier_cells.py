@@ -72,7 +72,7 @@ def known_seeds(namespace: Mapping[str, Any]) -> set[str]:
     while _earlier_modules:
         variables = vars(_earlier_modules.pop())
         if "seed" in (source := _source_of(variables)):
-            _seeded.update(seeded_in([source], variables))
+            _seeded.update(seeded_in([source], variables, are_imported=True))
     return observed_seeds()
 
 

@@ -28,11 +28,18 @@ _CALL = re.compile(r"(?<![\w.])([\w.]+) *\((\))?")
 _RUN = re.compile(r"^\s*%run (.*)", re.M)
 
 
-def seeded_in(cells: Iterable[object], namespace: Mapping[str, object]) -> tuple[str, ...]:
-    """Return the modules whose generators some cells or modules seed, themselves or in the functions that they call."""
+def seeded_in(
+    cells: Iterable[object], namespace: Mapping[str, object], *, are_imported: bool = False
+) -> tuple[str, ...]:
+    """Return the modules whose generators some cells or modules seed, themselves or in the functions that they call.
+
+    Args:
+        are_imported: Whether they are modules that have skipped their `if __name__ == "__main__"`. That block calls
+            a whole program, which can take seconds to read.
+    """
     found: set[str] = set()
     reader = Reader(Existing(namespace), ())
-    for name, is_command in {call for cell in cells for call in _calls(str(cell))}:
+    for name, is_command in {call for cell in cells for call in _calls(str(cell), is_imported=are_imported)}:
         if is_command and _SEEDING.fullmatch(name):
             found.update(seeded_by_name(name) or GLOBAL_GENERATORS)
         elif _names_a_seed(name, namespace):
@@ -43,7 +50,7 @@ def seeded_in(cells: Iterable[object], namespace: Mapping[str, object]) -> tuple
 
 
 @cache  # With a limit, a longer history would be parsed anew each time. IPython keeps all of its cells anyway.
-def _calls(cell: str, *, is_workflow: bool = False) -> frozenset[tuple[str, bool]]:
+def _calls(cell: str, *, is_workflow: bool = False, is_imported: bool = False) -> frozenset[tuple[str, bool]]:
     """Return the functions that a cell calls, and whether each call has arguments and is there for its effect."""
     if cell.startswith("%%mpreg"):  # IPython has not transformed it. Its options, such as `| seed(1)`, seed nothing.
         return _calls(cell.partition("\n")[2], is_workflow=True)
@@ -55,6 +62,9 @@ def _calls(cell: str, *, is_workflow: bool = False) -> frozenset[tuple[str, bool
     found: set[tuple[str, bool]] = set()
     for node in todo:
         match node:
+            case ast.If(ast.Compare(ast.Name("__name__"), [ast.Eq()], [ast.Constant("__main__")])) if is_imported:
+                todo += node.orelse
+                continue
             case ast.Call(ast.Attribute(attr="run_line_magic"), [ast.Constant("run"), ast.Constant(str(text))]):
                 found |= _calls_of_script(text)
             case ast.Call(

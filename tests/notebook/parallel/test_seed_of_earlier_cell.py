@@ -1,10 +1,13 @@
 """`--seed` leaves the notebook the numbers of a seed that the user has set."""
 
 import random
+import runpy
 import sys
 
 import numpy as np
+import pytest
 
+from mpreg_lab.cells.reading.seeds import seeded_in
 from tests.notebook.parallel.comparing import open_notebook
 
 
@@ -58,3 +61,21 @@ def test_a_seed_from_before_the_extension_was_loaded_counts_too(tmp_path):
         notebook.run("%%mpreg_parallel --seed 1\nfound = random.random()")
 
         assert notebook.shell.user_ns["found"] == random.Random(3).random()
+
+
+@pytest.mark.parametrize(
+    ("last_lines", "is_seeded"),
+    [
+        ("main()", True),
+        ("if __name__ == '__main__':\n  main()", False),
+        ("if __name__ == '__main__':\n  pass\nelse:\n  main()", True),
+        ("if __name__ != '__main__':\n  main()", True),
+    ],
+)
+def test_a_module_from_before_the_extension_has_not_run_its_main_block(tmp_path, last_lines, is_seeded):
+    (tmp_path / "training.py").write_text(f"import random\ndef main():\n  random.seed(3)\n{last_lines}")
+    variables = runpy.run_path(str(tmp_path / "training.py"), run_name="training")
+
+    found = seeded_in([(tmp_path / "training.py").read_text()], variables, are_imported=True)
+
+    assert ("random" in found) is is_seeded
