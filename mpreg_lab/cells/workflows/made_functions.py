@@ -57,4 +57,7 @@ def _attached(function: FunctionType, notebook: dict[str, Any]) -> FunctionType:
     made = with_globals(function, notebook)
     for attribute in WRAPPER_ASSIGNMENTS:
         setattr(made, attribute, getattr(function, attribute))
+    # Since Python 3.14, these are no longer among the assignments, and an unpickled function cannot compute them.
+    if getattr(function, "__annotate__", None) is None:
+        made.__annotations__ = function.__annotations__
     return made

@@ -20,6 +20,7 @@ from types import FrameType, FunctionType, GeneratorType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
+from mpreg_lab.cells.reading.objects import is_array
 from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop, loop_of_method
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.parallel_loops.worker.tasks import Arguments, as_call, run_task
@@ -44,8 +45,8 @@ _TASKS_BYTES = 64 << 20
 _PARTS_PER_SLOT = 4
 """Bagging makes one task for each job. With more, the notebook can measure the first."""
 _EMPTY: tuple[Iterable[Any], ...] = [], (), range(0), {}, {}.values(), {}.items()
-_OF_CONTAINERS = (product, *(type(iter(each)) for each in _EMPTY))
-"""The iterators that run no code for an item."""
+_OF_CONTAINERS = (product, *map(type, _EMPTY), *(type(iter(each)) for each in _EMPTY))
+"""The sources that run no code for an item. Since Python 3.15, a generator expression has the container itself."""
 _Task = tuple[Any, tuple[Any, ...], dict[str, Any]]
 
 
@@ -262,7 +263,8 @@ def _runs_foreign_code(source: Any) -> bool:
 
 
 def _is_of_array(source: Any) -> bool:
-    return type(source).__name__ == "iterator" and any(hasattr(each, "flat") for each in source.__reduce__()[1])
+    owners = source.__reduce__()[1] if type(source).__name__ == "iterator" else [source]
+    return any(map(is_array, owners))
 
 
 def _read_ahead(tasks: Iterator[_Task]) -> tuple[list[_Task], bool]:
