@@ -61,7 +61,8 @@ class Sender:
         fields = {**vars(record), "msg": record.getMessage(), "args": None, "exc_info": None}
         if record.exc_info and not record.exc_text:
             fields["exc_text"] = logging.Formatter().formatException(record.exc_info)
-        header = [recipient.key, self._name, next(self._numbers), self._logger, self._only, served]
+        name = f"{self._name} {os.getpid()}"  # Forks count on from the same number.
+        header = [recipient.key, name, next(self._numbers), self._logger, self._only, served]
         try:
             text = json.dumps([*header, fields], default=str)
         except (TypeError, ValueError):  # A value of `extra` has keys that JSON lacks, or contains itself.

@@ -10,10 +10,14 @@ from __future__ import annotations
 import itertools
 import os
 from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING
 
 from mpreg_lab import runtime
 from mpreg_lab.log_records import deliver
 from mpreg_lab.protocol.messages import CallFailed, CallReturned, Outcome
+
+if TYPE_CHECKING:
+    from .fork_records import ForkRecords
 
 HELD_LIMIT = 1 << 20
 """The characters of records that wait for the end of a step, about 600 for each. They are part of each report."""
@@ -25,17 +29,26 @@ class _Outlet:
     Attributes:
         post: Sends the mark of a record. It has left the process when this returns.
         note: Receives the number of a StepLog and a mark, or an empty text when its records have left.
+        forks: The way from the processes that this one forks. None: it has none, or no handler needs it.
     """
 
     def __init__(self) -> None:
         self.post: Callable[[str], object] = lambda _: None
         self.note: Callable[[int, str], object] = lambda _number, _mark: None
+        self.forks: ForkRecords | None = None
         self._pid = 0
 
     def open(self, post: Callable[[str], object]) -> None:
         """Let this process post records."""
         self.post = post
         self._pid = os.getpid()
+
+    def open_to_forks(self) -> None:
+        """Let later forks of this process post records through it."""
+        if self.is_open and self.forks is None and hasattr(os, "fork"):
+            from .fork_records import ForkRecords  # Most programs have no handler that needs it.
+
+            self.forks = ForkRecords(self.post)
 
     @property
     def is_open(self) -> bool:

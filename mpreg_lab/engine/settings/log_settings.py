@@ -140,6 +140,7 @@ class _Forwarder(logging.Handler):
         self._logger = logging.getLogger(name)
         self._only = only
         self._sender = Sender(name, only)
+        outlet.open_to_forks()
 
     def emit(self, record: logging.LogRecord) -> None:
         others = [each for each in self._logger.handlers if each is not self]
@@ -147,12 +148,18 @@ class _Forwarder(logging.Handler):
             if self._only and outlet.is_open:
                 outlet.post(self._sender.mark(record, ()))
             elif outlet.is_open and (current_output() is not None or not _is_about_node(record)):
-                served = [address_of(each) if hasattr(each, "mpreg_original") else identity_of(each) for each in others]
-                _send(self._sender.mark(record, served))
+                _send(self._sender.mark(record, _served(others)))
+            elif not outlet.is_open and outlet.forks is not None:
+                outlet.forks.send(self._sender.mark(record, () if self._only else _served(others)))
             elif not others or self._only:  # It belongs in the log of the node.
                 sys.stderr.write(f"{self.format(record)}\n")
         except Exception:  # noqa: BLE001  # Formatting runs code of the user, and logging must not raise.
             self.handleError(record)
+
+
+def _served(handlers: list[logging.Handler]) -> list[str]:
+    """Return which handlers of the program these stand for."""
+    return [address_of(each) if hasattr(each, "mpreg_original") else identity_of(each) for each in handlers]
 
 
 def _is_about_node(record: logging.LogRecord) -> bool:

@@ -4,6 +4,7 @@ import importlib
 import io
 import logging
 import logging.handlers
+import multiprocessing
 import os
 import sys
 import warnings
@@ -54,6 +55,32 @@ def test_each_kind_of_handler_gets_each_record_once(cluster, logger, tmp_path):
     assert stream.getvalue().split() == (tmp_path / "rotating").read_text().split() == [*"012345"]
     assert sorted((tmp_path / "plain").read_text().split()) == [*"012345"]
     assert sorted((tmp_path / "filtered").read_text().split()) == [*"135"]
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="it forks")
+@pytest.mark.parametrize("length", [1, 300_000])
+def test_the_records_of_processes_that_a_step_forks_pass_the_filter_of_their_handler(cluster, logger, tmp_path, length):
+    def log(n):
+        logging.getLogger("a_job").info("%s", str(n) * length, extra={"item": n})
+
+    def in_forks(count):
+        forks = [multiprocessing.get_context("fork").Process(target=log, args=(n,)) for n in range(count)]
+        for fork in forks:
+            fork.start()
+        for fork in forks:
+            fork.join()
+
+    stream = stream_of(logger)
+    filtered = logging.FileHandler(tmp_path / "filtered")
+    filtered.addFilter(lambda record: record.item % 2)
+    logger.handlers += [filtered, logging.FileHandler(tmp_path / "plain")]
+
+    cluster.submit(in_forks, 4).result()
+
+    wanted = [str(n) * length for n in range(4)]
+    wait_for(lambda: len(stream.getvalue()) >= 4 * (length + 1))
+    assert sorted(stream.getvalue().split()) == sorted((tmp_path / "plain").read_text().split()) == wanted
+    assert sorted((tmp_path / "filtered").read_text().split()) == wanted[1::2]
 
 
 def test_records_survive_a_bar_long_output_and_a_retry(cluster, logger, tmp_path):
