@@ -14,7 +14,7 @@ import pytest
 from IPython.core.interactiveshell import InteractiveShell
 from IPython.utils.capture import capture_output
 
-from mpreg_lab import Client, Run, Step, Store, Workflow, examples, running_clusters
+from mpreg_lab import Client, Run, Step, Store, Workflow, earlier_cells, examples, running_clusters
 from mpreg_lab.client.stored_runs import saving
 from mpreg_lab.notebook.clusters import Notebook
 from mpreg_lab.notebook.commands import COMMANDS
@@ -26,6 +26,7 @@ from tests.node.mpreg.mpreg_server import MpregCluster
 def shell() -> Iterator[InteractiveShell]:
     shell = InteractiveShell()
     shell.run_cell("%load_ext mpreg_lab")
+    earlier_cells.forget()  # The cells and modules of earlier tests would count as seeds of this notebook.
     yield shell
     for cluster in running_clusters():
         cluster.stop()
