@@ -1,5 +1,6 @@
 """`mpreg-lab lab` opens the tutorials of a checkout, or a copy of them. tests/scripts/test_wheel.py tests the wheel."""
 
+import json
 import subprocess
 from pathlib import Path
 
@@ -72,3 +73,8 @@ def test_a_checkout_can_follow_an_option(lab):
         f"--ServerApp.root_dir={ROOT}",
         "--no-browser",
     ]
+
+
+def test_the_scripts_of_jupyterlab_in_a_checkout_are_not_taken_for_es_modules():
+    """Node.js applies this file to `.venv` too. JupyterLab would start with a long error."""
+    assert "type" not in json.loads((ROOT / "package.json").read_text(encoding="utf-8"))

@@ -113,8 +113,11 @@ def test_a_run_can_be_inspected_while_its_cell_waits(lab: Lab):
 
     lab.use_theme("Dark")
     expect(view).to_have_attribute("data-theme", "dark")
+    box(view, "scores[0]").click()
     box(view, "scores[2]").hover()
     expect(view.locator(".mpreg-highlighting")).to_be_visible()
+    expect(box(view, "scores[1]")).to_have_css("opacity", "0.35")
+    expect(box(view, "scores[0]")).to_have_css("opacity", "1")
     lab.screenshot("live_dark", view)
 
     view.get_by_role("button", name="Cancel").click()
