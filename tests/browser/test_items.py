@@ -122,7 +122,7 @@ def test_a_parallel_cell_says_what_it_has_gained_and_shows_its_iterations(lab: L
 
     expect(lab.output(3)).to_contain_text("4 iterations (3 cached)")
     expect(lab.output(5).locator(".mpreg-head-mark .mpreg-outdated")).to_be_visible()
-    expect(lab.output(6).locator(".mpreg-advice")).to_contain_text("%%mpreg_workflow")
+    expect(lab.output(6).locator(".mpreg-advice")).to_contain_text("and mostly waited")
     expect(lab.output(7)).to_contain_text("%mpreg debug")
     expect(lab.notebook.locator('[data-mime-type="application/vnd.jupyter.stderr"]')).to_have_count(1)
     saved = json.dumps(lab.save())
