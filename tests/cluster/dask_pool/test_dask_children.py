@@ -306,7 +306,9 @@ def test_scikit_learn_works_with_filters_for_warnings_of_libraries_that_the_work
     here = os.getpid()
 
     def actions():
-        return os.getpid() != here and [each[0] for each in warnings.filters if each[2] is UnicodeWarning]
+        # Before 1.7, scikit-learn passes on no filters. The node then has them with classes of its own.
+        found = [each[0] for each in warnings.filters if issubclass(UnicodeWarning, each[2])]
+        return os.getpid() != here and found[:1]
 
     warnings.simplefilter("ignore", library.KernelWarning)
     warnings.simplefilter("always", UnicodeWarning)
