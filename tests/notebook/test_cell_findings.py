@@ -32,7 +32,9 @@ shelf = {'x': old}
 
 
 @pytest.fixture(params=["threads"])
-def notebook(request, shell):
+def notebook(request, shell, monkeypatch):
+    # On a busy machine, a line would count as a slow loop while its node imports pandas.
+    monkeypatch.setattr(cell_findings, "SLOW_LOOP_S", 60.0)
     options = " --processes" * (request.param == "processes")
     run(shell, f"%mpreg start 2{options}\n%mpreg config view none\n{NOTEBOOK}")
     yield shell
