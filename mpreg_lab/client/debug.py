@@ -7,6 +7,7 @@ import inspect
 import linecache
 import platform
 import reprlib
+import signal
 import sys
 from bdb import BdbQuit
 from collections.abc import Callable, Coroutine, Iterator, Mapping
@@ -251,7 +252,7 @@ def _call(function: Callable[..., Any], args: Any, kwargs: Any, debugger: Pdb | 
     if debugger is None:
         value = function(*args, **kwargs)
     else:
-        with _keeping_trace_function():
+        with _leaving_no_hooks(debugger):
             value = debugger.runcall(function, *args, **kwargs)
     if not inspect.iscoroutine(value):
         return value
@@ -269,19 +270,22 @@ def _call(function: Callable[..., Any], args: Any, kwargs: Any, debugger: Pdb | 
 async def _traced(coroutine: Coroutine[Any, Any, Any], debugger: Pdb) -> Any:
     """Like `runcall`, for a coroutine."""
     debugger.reset()
-    with _keeping_trace_function():
+    with _leaving_no_hooks(debugger):
         sys.settrace(debugger.trace_dispatch)
         return await coroutine
 
 
 @contextmanager
-def _keeping_trace_function() -> Iterator[None]:
-    """Restore the trace function of coverage or of another debugger, which pdb removes when it ends."""
+def _leaving_no_hooks(debugger: Pdb) -> Iterator[None]:
+    """Restore what pdb changes: it removes the trace function of coverage, and `continue` takes over Ctrl-C."""
     previous = sys.gettrace()
+    on_interrupt = signal.getsignal(signal.SIGINT)
     try:
         yield
     finally:
         sys.settrace(previous)
+        if signal.getsignal(signal.SIGINT) == debugger.sigint_handler:
+            signal.signal(signal.SIGINT, signal.SIG_DFL if on_interrupt is None else on_interrupt)
 
 
 @contextmanager
@@ -321,7 +325,7 @@ def post_mortem(debugger: Pdb, error: BaseException) -> None:
 
     debugger.get_stack = stack_at_start  # type: ignore[method-assign]
     debugger.reset()
-    with _keeping_trace_function():
+    with _leaving_no_hooks(debugger):
         debugger.interaction(None, traceback)
 
 

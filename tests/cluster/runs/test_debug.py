@@ -6,6 +6,7 @@ import asyncio
 import io
 import json
 import re
+import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -355,3 +356,12 @@ def test_the_debugger_leaves_an_earlier_trace_function_in_place(run: Run, debug:
         sys.settrace(previous)
 
     assert after is trace
+
+
+@pytest.mark.parametrize("step", ["bad", "good", "pages[0]"])
+def test_an_interrupt_after_the_debugger_has_ended_does_not_start_it_again(run: Run, debug: Debug, step: str):
+    before = signal.getsignal(signal.SIGINT)
+
+    debug(lambda: run.debug(step), "continue")
+
+    assert signal.signal(signal.SIGINT, before) is before
