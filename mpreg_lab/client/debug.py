@@ -284,7 +284,7 @@ def _leaving_no_hooks(debugger: Pdb) -> Iterator[None]:
         yield
     finally:
         sys.settrace(previous)
-        if signal.getsignal(signal.SIGINT) == debugger.sigint_handler:
+        if getattr(signal.getsignal(signal.SIGINT), "__self__", None) is debugger:
             signal.signal(signal.SIGINT, signal.SIG_DFL if on_interrupt is None else on_interrupt)
 
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from mpreg_lab import runtime
 from mpreg_lab.log_records import deliver
 from mpreg_lab.protocol.messages import CallFailed, CallReturned, Outcome
+from mpreg_lab.system import HAS_FORKS
 
 if TYPE_CHECKING:
     from .fork_records import ForkRecords
@@ -45,7 +46,7 @@ class _Outlet:
 
     def open_to_forks(self) -> None:
         """Let later forks of this process post records through it."""
-        if self.is_open and self.forks is None and hasattr(os, "fork"):
+        if self.is_open and self.forks is None and HAS_FORKS:
             from .fork_records import ForkRecords  # Most programs have no handler that needs it.
 
             self.forks = ForkRecords(self.post)

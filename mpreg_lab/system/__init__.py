@@ -24,9 +24,10 @@ from collections.abc import Callable
 
 IN_BROWSER = sys.platform == "emscripten"
 """Whether this is a browser tab. It has no processes and no sockets, and its files are in memory."""
+HAS_FORKS = hasattr(os, "register_at_fork")
 
 
 def after_fork(function: Callable[[], object]) -> None:
     """Call a function in each fork of this process, if the system has forks."""
-    if hasattr(os, "register_at_fork"):
+    if HAS_FORKS:
         os.register_at_fork(after_in_child=function)
