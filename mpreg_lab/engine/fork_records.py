@@ -26,31 +26,42 @@ class ForkRecords:
 
     def __init__(self, post: Callable[[str], object]) -> None:
         self._post = post
-        self._of_node, self._of_forks = socket.socketpair()
+        self._of_node, self._of_forks = _blocking_pair()
         after_fork(self._of_node.close)  # Otherwise, a fork that outlives the node would wait forever.
         runtime.Thread(target=self._receive_all, name="mpreg-fork-records", daemon=True).start()
 
     def send(self, mark: str) -> None:
-        """Let the node post a mark. Raises OSError if it has ended."""
-        own, other = socket.socketpair()
+        """Let the node post a mark. Raises OSError if it has not done so."""
+        own, other = _blocking_pair()
         with own:
             with other:
                 socket.send_fds(self._of_forks, [_END], [other.fileno()])
             own.sendall(mark.encode() + _END)
-            own.recv(1)
+            if not own.recv(1):
+                raise ConnectionError("the node could not pass on this log record")
 
     def _receive_all(self) -> None:
-        while True:
-            has_sender, descriptors, _, _ = socket.recv_fds(self._of_node, 1, 1)
-            if not has_sender:
-                return
-            for descriptor in descriptors:
-                with suppress(OSError):  # The fork or the program has ended.
-                    self._receive(descriptor)
+        with self._of_node:  # If this thread fails, forks get an error and do not wait for it.
+            while True:
+                has_sender, descriptors, _, _ = socket.recv_fds(self._of_node, 1, 1)
+                if not has_sender:
+                    return
+                for descriptor in descriptors:
+                    with suppress(OSError):  # The fork has ended, or it gets no confirmation.
+                        self._receive(descriptor)
 
     def _receive(self, descriptor: int) -> None:
         with socket.socket(fileno=descriptor) as connection, connection.makefile("rb") as stream:
+            connection.setblocking(True)
             line = stream.readline()
             if line.endswith(_END):
                 self._post(line.removesuffix(_END).decode())
                 connection.sendall(_END)
+
+
+def _blocking_pair() -> tuple[socket.socket, socket.socket]:
+    """Return connected sockets that ignore a `socket.setdefaulttimeout` of the user."""
+    pair = socket.socketpair()
+    for each in pair:
+        each.setblocking(True)
+    return pair

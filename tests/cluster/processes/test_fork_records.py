@@ -1,0 +1,45 @@
+"""A fork never waits forever for its node to take a log record. test_log_records.py has real forks."""
+
+import socket
+import threading
+import time
+
+import pytest
+
+from mpreg_lab.engine.fork_records import ForkRecords
+from mpreg_lab.system import HAS_FORKS
+
+pytestmark = pytest.mark.skipif(not HAS_FORKS, reason="only systems with forks can pass on descriptors")
+
+
+def test_a_default_timeout_of_sockets_loses_no_record():
+    posted = []
+
+    def post_slowly(mark):
+        time.sleep(0.1)
+        posted.append(mark)
+
+    socket.setdefaulttimeout(0.01)
+    try:
+        records = ForkRecords(post_slowly)
+        time.sleep(0.1)
+        with records._of_forks:
+            records.send("record")
+    finally:
+        socket.setdefaulttimeout(None)
+
+    assert posted == ["record"]
+
+
+@pytest.mark.parametrize("error", [BrokenPipeError, RuntimeError])
+def test_the_sender_learns_of_each_record_that_was_not_posted(monkeypatch, error):
+    def post(_):
+        raise error
+
+    monkeypatch.setattr(threading, "excepthook", lambda _: None)
+    records = ForkRecords(post)
+
+    with records._of_forks:  # On a node, the end of the process closes it.
+        for _ in range(2):
+            with pytest.raises(ConnectionError):
+                records.send("record")
