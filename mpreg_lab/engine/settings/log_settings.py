@@ -146,7 +146,10 @@ class _Forwarder(logging.Handler):
         others = [each for each in self._logger.handlers if each is not self]
         try:
             if self._only and outlet.is_open:
-                outlet.post(self._sender.mark(record, ()))
+                mark = self._sender.mark(record, ())
+                outlet.post(mark)
+                if (printed := current_output()) is not None:
+                    printed.log(mark)  # The result can overtake what was posted. The program handles it only once.
             elif outlet.is_open and (current_output() is not None or not _is_about_node(record)):
                 _send(self._sender.mark(record, _served(others)))
             elif not outlet.is_open and outlet.forks is not None:

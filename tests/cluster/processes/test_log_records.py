@@ -7,6 +7,7 @@ import logging.handlers
 import multiprocessing
 import os
 import sys
+import threading
 import warnings
 
 import pytest
@@ -55,6 +56,25 @@ def test_each_kind_of_handler_gets_each_record_once(cluster, logger, tmp_path):
     assert stream.getvalue().split() == (tmp_path / "rotating").read_text().split() == [*"012345"]
     assert sorted((tmp_path / "plain").read_text().split()) == [*"012345"]
     assert sorted((tmp_path / "filtered").read_text().split()) == [*"135"]
+
+
+def test_a_filtered_file_has_all_records_if_the_result_overtakes_them(cluster, logger, tmp_path):
+    def log(count):
+        from mpreg_lab.engine.step_log import outlet
+
+        post = outlet.post
+        outlet.post = lambda mark: threading.Timer(1, post, [mark]).start()
+        for n in range(count):
+            logging.getLogger("a_job").info("%s", n)
+        outlet.post = post
+
+    filtered = logging.FileHandler(tmp_path / "filtered")
+    filtered.addFilter(lambda _: True)
+    logger.addHandler(filtered)
+
+    cluster.submit(log, 5).result()
+
+    assert (tmp_path / "filtered").read_text().split() == [*"01234"]
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="it forks")
