@@ -12,6 +12,7 @@ from tests.notebook import test_magics
 from tests.notebook.test_magics import run
 
 shell = test_magics.shell
+SLOW_LOOP_S = cell_findings.SLOW_LOOP_S
 
 # The reader of cells cannot see what `operator` and `getattr` do.
 NOTEBOOK = """
@@ -304,6 +305,7 @@ def test_a_slow_loop_that_is_one_step_says_so_while_it_runs(notebook, monkeypatc
         "import sys\ndef wait(k):\n    while 'parallel' not in sys.stdout.getvalue():\n        time.sleep(0.01)",
     )
 
+    monkeypatch.setattr(cell_findings, "SLOW_LOOP_S", SLOW_LOOP_S)
     assert said(notebook, "for k in (1, 2):\n    n = count(old)\n    m = n + k") == []
     monkeypatch.setattr(cell_findings, "SLOW_LOOP_S", 0.0)
     (message,) = said(notebook, "a = load()\nfor k in a:\n    n = wait(k)\n    m = k", "--assign --timeout 20")
