@@ -21,6 +21,16 @@ def set_seed(number):
 def noise():
     return np.random.rand()
 
+def fixed(number):
+    np.random.seed(number)
+    return noise()
+
+def borrowed(number, through_object=False):
+    state = np.random.get_state()
+    value = fixed(number)
+    (np.random.mtrand._rand if through_object else np.random).set_state(state)
+    return value
+
 class Learner:
     def __init__(self, source=None):
         self.source, self.history = source, []
@@ -184,6 +194,20 @@ def test_a_draw_in_an_argument_follows_the_seed_of_an_earlier_step_or_is_named(n
         assert ((variables["a"], variables["b"]), "has seeded" in said) == (expected, False)
 
 
+@pytest.mark.parametrize("call", ["seeding(1)", "toolkit.fixed(1)", "toolkit.prepare(1)"])
+def test_a_seed_is_named_also_if_its_step_ends_in_the_state_that_it_has_found(notebook, call):
+    for _ in range(4):  # So one of the nodes runs it again.
+        notebook.begin(SET_UP)
+
+        assert "line 2 has seeded" in workflow(notebook, f"a = {call}\nb = slow(toolkit.noise())")[1]
+
+
+def test_a_workflow_cell_says_nothing_of_a_seed_after_which_the_state_is_restored(notebook):
+    notebook.begin(SET_UP)
+
+    assert "generator" not in workflow(notebook, "a = toolkit.borrowed(1)\nb = slow(toolkit.noise())")[1]
+
+
 # --- parallel cells ---
 
 SEEDED = "np.random.seed(3)\nrandom.seed(3)\n"
@@ -194,6 +218,8 @@ SAME_IN_PARALLEL = {
         "total = 0",
         "toolkit.prepare(x)\n  total += np.random.normal(total) + slow(x)",
     ),
+    "the work restores the state after its seed": (SEEDED, "found.append(slow(x) + toolkit.borrowed(x))"),
+    "it does so through the generator object": (SEEDED, "found.append(slow(x) + toolkit.borrowed(x, True))"),
     "a line in the notebook seeds for the work": ("", "learner.restart(x)\n  found.append(trial(x))"),
     "the same if the text shows that it runs in order": ("", "toolkit.prepare(len(found))\n  found.append(trial(x))"),
     "a line in the notebook draws between draws that run ahead": (

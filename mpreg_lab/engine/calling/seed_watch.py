@@ -3,6 +3,10 @@
 Both magics use this around the work on their nodes. A draw is a change of the generator's state. A seed is a call of
 its seeding function, which is replaced while a watch is open. Neither depends on the name of the code that does it.
 
+Code that has set a seed can end in the state that it has found, for two reasons. It may have restored that state, and
+then leaves no seed. Or the same code has run before, as when a cell is executed again. Calls of the function that sets
+the state tell these apart.
+
 A process has one generator of each library, so draws of other threads count for every open watch. A seed only counts
 for the watch of its context. A seeding function that was imported by name before the watch began looks like a draw.
 """
@@ -36,6 +40,7 @@ class SeedWatch:
         seeded: Those that it has left with a seed of its own.
         drawn: Those from which it has drawn without a seed of its own.
         seeded_by_import: Those that the import of a module has seeded.
+        has_new_states: Whether the generators begin with new entropy, to which no seed leads back.
     """
 
     def __init__(self, expected: Collection[str] = ()) -> None:
@@ -43,8 +48,10 @@ class SeedWatch:
         self.seeded: set[str] = set()
         self.drawn: set[str] = set()
         self.seeded_by_import: set[str] = set()
+        self.has_new_states = False
         self._marks: dict[str, object] = {}
         self._seeded_now: set[str] = set()
+        self._restored_now: set[str] = set()
 
     def start(self) -> None:
         """Begin with the present states, and notice the seeds of the current context. It may be called again."""
@@ -80,6 +87,8 @@ class SeedWatch:
         self.drawn |= moved - self._seeded_now
         # Code that restores the state after its seed leaves the notebook's generator alone too.
         self.seeded |= moved & self._seeded_now
+        if not self.has_new_states:
+            self.seeded |= self._seeded_now - self._restored_now
         seeded = self.seeded & self._seeded_now
         self._seeded_now = set()
         return seeded
@@ -96,12 +105,11 @@ class SeedWatch:
         if name not in self._seeded_now and self._has_moved(name):
             self.drawn.add(name)
         self._seeded_now.add(name)
+        self._restored_now.discard(name)
 
-    def note_state_after_seed(self, name: str) -> None:
-        """Note a seed that has not changed the state, because an earlier step has left the same one."""
-        module = None if name in self.seeded else imported(name)
-        if module is not None and GLOBAL_GENERATORS[name].mark(module) == self._marks.get(name):
-            self.seeded.add(name)
+    def note_restore(self, name: str) -> None:
+        """Note that the state of a generator is about to be set."""
+        self._restored_now.add(name)
 
     def _has_moved(self, name: str) -> bool:
         """Return whether a state has changed since the last look."""
@@ -119,25 +127,36 @@ def is_any_watching() -> bool:
     return bool(_watches)
 
 
-def _noting(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
+def _noting_seed(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(original)
     def seed(*args: Any, **kwargs: Any) -> Any:
         watch = _current.get()
         is_fixed = any(each is not None for each in (*args, *kwargs.values()))
         if watch is not None and (is_fixed or name in watch.active):
             watch.note_seed(name)
-            result = original(*args, **kwargs)
-            watch.note_state_after_seed(name)
-            return result
         return original(*args, **kwargs)
 
     return seed
 
 
+def _noting_restore(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(original)
+    def restore(*args: Any, **kwargs: Any) -> Any:
+        if (watch := _current.get()) is not None:
+            watch.note_restore(name)
+        return original(*args, **kwargs)
+
+    return restore
+
+
 def _patch(name: str, module: Any) -> list[Patch]:
     for watch in _watches.copy():  # The code may just have imported the module.
         watch.note_state(name, module)
-    return [Patch(module, GLOBAL_GENERATORS[name].seeder, functools.partial(_noting, name))]
+    generator = GLOBAL_GENERATORS[name]
+    return [
+        Patch(module, generator.seeder, functools.partial(_noting_seed, name)),
+        Patch(module, generator.setter, functools.partial(_noting_restore, name)),
+    ]
 
 
 _patches = Patches({name: functools.partial(_patch, name) for name in GLOBAL_GENERATORS})
