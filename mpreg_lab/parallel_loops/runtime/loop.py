@@ -48,7 +48,9 @@ _STRETCH_S = 0.01
 _MOST_IN_STRETCH = 4096
 """The notebook looks at the clock after about this time, and after at most so many iterations."""
 _SHARE_IN_STRETCH = 0.1
-"""A stretch can also have this share of the items so far. Millions of tiny iterations would notice the clock."""
+"""A stretch can also have this share of the items and the time so far. Tiny iterations would notice the clock."""
+_LONGEST_STRETCH_S = 0.05
+"""A loop that has stayed for long looks less often. A look and its decision take 0.3 ms with cold processor caches."""
 _FEWEST_STRETCHES = 32
 """Slow iterations can follow brief ones, as in a loop that skips what an earlier execution has finished."""
 _MOST_LOGGED_IN_VAIN = 200
@@ -166,7 +168,7 @@ class Loop:
         most = max(_MOST_IN_STRETCH, int(_SHARE_IN_STRETCH * planner.done))
         most = min(most, (self.sources.total or sys.maxsize) // _FEWEST_STRETCHES)
         self.iteration_s = duration_s / count
-        self.size = max(1, min(4 * count, most, int(_STRETCH_S / max(self.iteration_s, 1e-12))))
+        self.size = max(1, min(4 * count, most, int(self._stretch_s() / max(self.iteration_s, 1e-12))))
         if self._follow(self.reason is None and planner.goes_parallel(item)):
             return True
         if self.reason is None and (now_s := runtime.monotonic()) >= self._next_explanation_s:
@@ -174,6 +176,13 @@ class Loop:
             if planner.meter.has_evidence and (reason := planner.why_no_gain()) is not None:
                 self._explain(reason)
         return False
+
+    def _stretch_s(self) -> float:
+        """Return how long the next stretch should take."""
+        if self.planner.prepared is not None and self.reason is None:  # Its nodes may be ready at any moment.
+            return _STRETCH_S
+        share_s = _SHARE_IN_STRETCH * self.planner.meter.in_notebook_s
+        return min(max(_STRETCH_S, share_s), _LONGEST_STRETCH_S)
 
     def _follow(self, is_parallel: bool) -> bool:
         if self.reason is None and self.planner.reason is not None:

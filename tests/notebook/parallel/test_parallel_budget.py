@@ -1,6 +1,7 @@
 """All loops of a cell share one budget for our own time, and a slow loop does not depend on it."""
 
 import os
+from itertools import pairwise
 from unittest import mock
 
 import pytest
@@ -103,6 +104,27 @@ def test_a_loop_that_stays_stops_logging_brief_iterations(notebook, clock, step_
         notebook.run("%%mpreg_parallel\nfound = [slow(i) for i in range(1000)]")
 
     assert begin.call_count == 1000 if are_all_logged else 200 <= begin.call_count < 210
+
+
+@pytest.mark.parametrize(("is_prepared", "longest"), [(False, 16), (True, 3)])
+def test_a_loop_that_stays_is_judged_less_often_unless_it_waits_for_its_nodes(notebook, clock, is_prepared, longest):
+    clock.step_s = 0.003
+    notebook.begin()
+    judged_after = []
+
+    def stay(self, _item):
+        if is_prepared and self.prepared is None:
+            assert self._prepare()
+        judged_after.append(self.done)
+        return False
+
+    with mock.patch.object(planner.Planner, "goes_parallel", stay):
+        notebook.run("%%mpreg_parallel\nfound = [slow(i) for i in range(1000)]")
+
+    sizes = [after - before for before, after in pairwise(judged_after)]
+    assert sizes[:10] == [3] * 10
+    assert max(sizes) == longest
+    assert notebook.shell.user_ns["found"] == [i * 37 % 11 / 7 for i in range(1000)]
 
 
 @pytest.mark.parametrize(("result", "stays"), [("slow(i)", False), ("pd.Series([slow(i), 1.0])", True)])
