@@ -10,6 +10,8 @@ from mpreg_lab.cli import main
 from mpreg_lab.tutorials import FIRST
 from tests.environments import ROOT
 
+PRINTED_URL = f"--LabApp.default_url=/lab/tree/notebooks/{FIRST}"
+
 
 @pytest.fixture
 def lab(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
@@ -28,7 +30,7 @@ def lab(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
 def test_outside_a_checkout_the_tutorials_are_copied_with_the_pages_that_they_link_to(lab, tmp_path: Path, capsys):
     copy = tmp_path / "mpreg-lab-tutorials"
 
-    assert lab() == [str(copy / "notebooks" / FIRST), f"--ServerApp.root_dir={copy}"]
+    assert lab() == [str(copy / "notebooks" / FIRST), f"--ServerApp.root_dir={copy}", PRINTED_URL]
 
     for original in (
         *ROOT.glob("notebooks/*.ipynb"),
@@ -67,10 +69,15 @@ def test_the_value_of_an_option_of_jupyter_does_not_become_a_folder(lab, tmp_pat
     assert [path.name for path in tmp_path.iterdir()] == ["mpreg-lab-tutorials"]
 
 
+def test_a_url_of_the_user_replaces_that_of_the_first_tutorial(lab):
+    assert lab("--LabApp.default_url=/doc")[2:] == ["--LabApp.default_url=/doc"]
+
+
 def test_a_checkout_can_follow_an_option(lab):
     assert lab("--no-browser", str(ROOT)) == [
         str(ROOT / "notebooks" / FIRST),
         f"--ServerApp.root_dir={ROOT}",
+        PRINTED_URL,
         "--no-browser",
     ]
 

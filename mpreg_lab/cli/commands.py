@@ -42,6 +42,7 @@ from .run import run_file, show
 from .usage import ExitCode, Terminated, UsageError, complain, ignore_closed_pipe, tls_of, token_of
 
 _ROOT_OPTION = re.compile(r"--(notebook-dir|\w+\.(root|notebook)_dir)\b")
+_URL_OPTION = re.compile(r"--\w+\.default_url\b")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -158,7 +159,11 @@ def _lab(options: argparse.Namespace) -> int:
         terminal.say(f"Copied the tutorials to {folder}. Existing files were kept.", sys.stdout)
     if not any(_ROOT_OPTION.match(word) for word in jupyter):
         # By default, JupyterLab only sees the folder of the notebook, and its links to ../docs lead nowhere.
-        jupyter.insert(0, f"--ServerApp.root_dir={folder}")
+        defaults = [f"--ServerApp.root_dir={folder}"]
+        if not any(_URL_OPTION.match(word) for word in jupyter):
+            # JupyterLab only gives the notebook to a browser that it opens. The URL that it prints needs it too.
+            defaults.append(f"--LabApp.default_url=/lab/tree/{notebook.relative_to(folder).as_posix()}")
+        jupyter = defaults + jupyter
     return subprocess.call([sys.executable, "-m", "jupyterlab", str(notebook), *jupyter])
 
 
