@@ -8,6 +8,8 @@ one is copied, and the records for any other are posted. A record reaches either
 
 from __future__ import annotations
 
+import codecs
+import locale
 import logging
 import sys
 import warnings
@@ -16,6 +18,7 @@ from typing import Any
 
 from mpreg_lab.engine.output import current_output
 from mpreg_lab.engine.step_log import outlet
+from mpreg_lab.engine.tracking.hooks import unreported
 from mpreg_lab.log_records import Sender, address_of, identity_of, recipient
 from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.values.copies.step_warnings import issued
@@ -72,7 +75,7 @@ def _read_copy(handler: logging.Handler) -> tuple[Any, ...] | None:
     The place is empty for a file that only the handler itself can write. None: its records wait for the output.
     """
     target = None
-    if type(handler) is logging.FileHandler:
+    if type(handler) is logging.FileHandler and _can_share_file(handler):
         target = handler.baseFilename
     elif type(handler) is logging.StreamHandler:
         target = _standard_name(handler.stream)
@@ -81,6 +84,16 @@ def _read_copy(handler: logging.Handler) -> tuple[Any, ...] | None:
         return ("", address_of(handler), handler.level) if type(handler) is logging.FileHandler else None
     style = _STYLES.get(type(formatter._style), "%")
     return target, address_of(handler), handler.level, formatter._fmt, formatter.datefmt, style
+
+
+def _can_share_file(handler: logging.FileHandler) -> bool:
+    """Whether a handler appends UTF-8, as its copies do. In another mode, it would overwrite their lines."""
+    encoding = handler.encoding or "locale"
+    try:
+        codec = codecs.lookup(locale.getencoding() if encoding == "locale" else encoding)
+    except LookupError:  # With `delay`, the handler itself reports that.
+        return False
+    return "a" in handler.mode and codec.name == "utf-8"
 
 
 def _standard_name(stream: object) -> str | None:
@@ -189,6 +202,14 @@ class _Stream:
         return getattr(getattr(sys, self._name), name)
 
 
+class _FileCopy(logging.FileHandler):
+    """Its file is no output of the step that happens to log first, and no conflict between iterations."""
+
+    def _open(self) -> Any:
+        with unreported(None):
+            return super()._open()
+
+
 def _copy(logger: str, target: str, address: str, level: int, *layout: Any) -> logging.Handler:
     handler: logging.Handler
     if not target:
@@ -196,7 +217,7 @@ def _copy(logger: str, target: str, address: str, level: int, *layout: Any) -> l
     elif target in ("stdout", "stderr"):
         handler = logging.StreamHandler(_Stream(target))
     else:
-        handler = logging.FileHandler(target, encoding="utf-8", delay=True)
+        handler = _FileCopy(target, encoding="utf-8", delay=True)
     handler.setLevel(level)
     if layout:
         text, dates, style = layout
