@@ -637,6 +637,8 @@ class Reader:
     def _library_call(self, call: LibraryCall) -> Value:
         """Note the effects of a call into a library, and return its result."""
         self._read_texts(call)
+        if call.name in ("StreamHandler", "addHandler") and not self._calls:
+            mark(call.given, Trait.LOG)
         if call.is_setting():
             self._effects.settings.update(() if self._calls else [call.origin])
             return NOTHING

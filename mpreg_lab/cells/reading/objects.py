@@ -7,6 +7,7 @@ import dis
 import functools
 import inspect
 import linecache
+import logging
 import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping
@@ -52,6 +53,7 @@ class Trait(IntEnum):
     UNFAMILIAR = auto()  # It is from a library whose methods may all change it.
     RANDOM = auto()  # It uses a global random generator.
     VIEW = auto()  # Variables of the notebook share it in a way that their copies would not.
+    LOG = auto()  # It is a log handler or its stream, so any statement that logs changes it.
 
 
 @dataclass(eq=False)
@@ -289,6 +291,8 @@ class Existing:
             made.traits.add(Trait.INSTANCE)
         if defines(kind, "__next__") or conventions.is_iterator(kind.__name__):
             made.traits.add(Trait.ITERATOR)
+            if _is_log_stream(real):
+                made.traits.add(Trait.LOG)
         if is_local(real) or package in ("plotly", "bokeh"):
             made.traits.add(Trait.LOCAL)
         if defines(kind, "get_figure") or defines(kind, "savefig"):
@@ -361,6 +365,11 @@ class Existing:
         if kind.__module__ == self.namespace.get("__name__"):
             return Code(frozenset(), methods=methods)
         return Code(frozenset(), module={}, methods=methods)
+
+
+def _is_log_stream(real: object) -> bool:
+    handlers = [reference() for reference in list(vars(logging).get("_handlerList", ()))]
+    return any(attribute_of(handler, "stream") is real for handler in handlers)
 
 
 def _belongs_to_kernel(kind: type) -> bool:

@@ -211,6 +211,7 @@ class Flow:
         statement.is_here = statement.position < self.rules.here or self._can_run_first(statement)
         if statement.is_here:
             self.here.append(statement)
+            self._doubt_early_logging(statement)
             if effects.registers_callback:
                 self._note_hooked(statement)
             if statement.position < self.rules.here:
@@ -240,6 +241,7 @@ class Flow:
         self._check_place(statement)
         self._check_values(statement)
         self._check_callbacks(statement)
+        self._check_logs(statement)
         self._check_identities(statement)
         for name in (*effects.assigns, *statement.changed):
             is_certain = name in effects.certain or name in statement.inputs
@@ -330,6 +332,14 @@ class Flow:
             return any(each.effects.acts & {Act.PRINTS, Act.FORMATS} for each in self.steps)
         return bool(self.steps) and not setting.startswith(("sys.path", "logging", "warnings", "_py_warnings"))
 
+    def _doubt_early_logging(self, statement: Statement) -> None:
+        """Name a setting of logging that overtakes a step. That step stays one, because its result is the same."""
+        if self.steps and any(setting.startswith("logging") for setting in statement.effects.settings):
+            self.doubts.append(
+                f"line {statement.node.lineno} changes logging before the run, so the change also applies to line "
+                f"{self.steps[-1].node.lineno}. To keep the order of plain Python, begin a new cell with the change"
+            )
+
     def _check_place(self, statement: Statement) -> None:
         """Keep a statement with the values that cannot be sent to it."""
         is_free = not self.rules.has_only_steps
@@ -379,6 +389,13 @@ class Flow:
         for name in sorted({*statement.inputs, *statement.late}) if self._hooked else ():
             for each in reach(self._before(name)) & self._hooked.keys():
                 self._needs_originals(statement, f"uses {name!r}, which has the callback of line {self._hooked[each]}")
+                return
+
+    def _check_logs(self, statement: Statement) -> None:
+        """Keep a log handler and its stream in the notebook. Their copies would get no records."""
+        for name in sorted(statement.inputs):
+            if has(self._before(name), Trait.LOG) and not statement.effects.settings:
+                self._needs_originals(statement, f"uses {name!r}, which receives log records")
                 return
 
     def _note_hooked(self, statement: Statement) -> None:

@@ -37,6 +37,12 @@ class _Probe(NamedTuple):
     setters: tuple[str, ...] = ()
 
 
+def _handler_counts(_: object) -> dict[str, int]:
+    loggers = logging.root, *logging.root.manager.loggerDict.copy().values()
+    return {each.name: len(each.handlers) for each in loggers if isinstance(each, logging.Logger) and each.handlers}
+
+
+_HANDLERS = _Probe("the log handlers", "setting", "logging", _handler_counts, ("addHandler", "removeHandler"))
 _FILTERS = _Probe(
     "warnings.filters",
     "setting",
@@ -52,6 +58,7 @@ _PROBES = (
     _Probe("the working directory", "setting", "os", lambda _: os.getcwd()),  # noqa: PTH109  # A Path is slower.
     _Probe("sys.path", "setting", "sys", lambda _: list(sys.path), ("path",)),
     _Probe("the level of logging", "setting", "logging", lambda _: logging.root.level, ("basicConfig", "setLevel")),
+    _HANDLERS,
     _FILTERS,
     _Probe("figure", "figure", "matplotlib.pyplot", lambda _: adapter("matplotlib").open_figures()),
 )
@@ -89,8 +96,8 @@ class ProcessMarks:
         has_imported = len(sys.modules) != self._modules
         found: list[tuple[str, Kind]] = []
         for probe in self._probes:
-            # Libraries also change the filters for a moment, on any thread.
-            may_be_library = probe.setters and (has_imported or probe is _FILTERS)
+            # Libraries also change the filters for a moment, on any thread, and add handlers when they first log.
+            may_be_library = probe.setters and (has_imported or probe is _FILTERS or probe is _HANDLERS)
             if imported(probe.module) is None or (may_be_library and not any(name in names for name in probe.setters)):
                 continue
             mark = _read(probe)
