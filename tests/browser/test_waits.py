@@ -27,13 +27,30 @@ def slow(i):
     while not any(line._saved.is_shown for line in sys.modules["mpreg_lab.notebook.progress_display"]._current):
         time.sleep(0.01)
 """
+# JupyterLab polls for the model of a widget for 2 s. As on a busy page, its timer fires late: after anywidget has
+# begun to load the script of the model, and after the deadline.
+LATE_POLL = """() => {
+  const [{ setTimeout }, { createObjectURL }, { now }] = [window, URL, Date];
+  const polls = [];
+  window.setTimeout = (...args) => (new Error().stack.includes("get_model") ? polls.push(args) : setTimeout(...args));
+  URL.createObjectURL = (blob) => {
+    Object.assign(window, { setTimeout });
+    Object.assign(URL, { createObjectURL });
+    Date.now = () => now() + 2000;
+    for (const args of polls) setTimeout(...args);
+    setTimeout(() => (Date.now = now), 100);
+    return createObjectURL(blob);
+  };
+}"""
 
 
-def reload(lab: Lab) -> None:
-    """Save the notebook, and load the page again."""
+def reload(lab: Lab, before_opening: str = "") -> None:
+    """Save the notebook, and load the page again. `before_opening` is JavaScript for the new page."""
     path = lab.page.evaluate("jupyterapp.shell.currentWidget.context.path")
     lab.save()
     lab.start()
+    if before_opening:
+        lab.page.evaluate(before_opening)
     lab.page.evaluate("(path) => void jupyterapp.commands.execute('docmanager:open', { path })", path)
 
 
@@ -101,3 +118,17 @@ def test_a_reloaded_page_shows_a_waiting_cell_live_and_saves_its_end(lab: Lab):
         expect(lab.output(cell).locator(".mpreg-run-static")).to_be_hidden()
         assert saved_text(lab, cell) == f"Run({end})"
     lab.screenshot("reloaded")
+
+
+def test_a_view_appears_if_it_is_restored_just_as_jupyterlab_stops_waiting_for_it(lab: Lab):
+    lab.open("late.ipynb", notebook_of([SETUP, "%%mpreg_workflow\nb = [fit(i) for i in (2, 3)]"]))
+    lab.start_all()
+    expect(lab.output(1).locator(".mpreg-saved-note")).to_be_attached()
+
+    with lab.page.expect_console_message(lambda message: "widget model not found" in message.text):
+        reload(lab, before_opening=LATE_POLL)
+
+    expect(lab.output(1).locator(".mpreg-headline")).to_contain_text("1 of 2 done, 1 running")
+    expect(lab.output(1).locator(".mpreg-saved-note")).to_be_hidden()
+    lab.output(1).get_by_role("button", name="Cancel").click()
+    expect(lab.output(1).locator(".mpreg-headline")).to_contain_text("1 done, 1 cancelled")

@@ -7,7 +7,14 @@ import { ClusterPicture } from "./cluster_picture.js";
 import { moveSelection } from "./cluster_selection.js";
 import { ClusterUsage } from "./cluster_usage.js";
 import { createButton, element, setText } from "./dom.js";
-import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
+import {
+  createWhenReady,
+  followTheme,
+  hideSavedOutputs,
+  onChange,
+  renderIfMissed,
+  sendMessage,
+} from "./notebook_page.js";
 
 /** @import * as messages from "./cluster_messages.d.ts" */
 /** @import { Selection } from "./cluster_selection.js" */
@@ -205,9 +212,14 @@ export class ClusterView {
   }
 }
 
+/** @param {{ model: Model<Traits> }} context */
+function initialize({ model }) {
+  renderIfMissed(model);
+}
+
 /** @param {{ model: Model<Traits>, el: HTMLElement }} context */
 function render({ model, el }) {
   return createWhenReady(model, ["scene", "load"], () => new ClusterView(model, el));
 }
 
-export default { render };
+export default { initialize, render };

@@ -2,7 +2,14 @@
 // One line with the progress of a wait. Python computes its texts (see view/summaries/progress.py), and adds the full view below.
 
 import { createButton, element, setText, statusMark } from "./dom.js";
-import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
+import {
+  createWhenReady,
+  followTheme,
+  hideSavedOutputs,
+  onChange,
+  renderIfMissed,
+  sendMessage,
+} from "./notebook_page.js";
 import { keepSavedOutput } from "./saved_output.js";
 
 /** @import { Model } from "./notebook_page.js" */
@@ -118,6 +125,7 @@ function createLine(model, parent) {
 
 /** @param {{ model: Model<LineTraits> }} context */
 function initialize({ model }) {
+  renderIfMissed(model);
   return keepSavedOutput(model);
 }
 

@@ -21,7 +21,9 @@ def run(module: str, folder: Path) -> object:
     return json.loads(done.stdout)
 
 
-@pytest.mark.parametrize(("name", "hooks"), [("run_view", ["initialize", "render"]), ("cluster_view", ["render"])])
+@pytest.mark.parametrize(
+    ("name", "hooks"), [("run_view", ["initialize", "render"]), ("cluster_view", ["initialize", "render"])]
+)
 def test_a_widget_is_one_module_that_imports_nothing(name: str, hooks: list[str], tmp_path: Path):
     module = script(f"{name}.js").replace("export default", "const widget =")
 
