@@ -230,14 +230,14 @@ lite: $(READY) $(NODE_READY)
 # Nothing else should run on the machine.
 # `make bench LOADS="shuffle pairs"` only measures these loads with large data, and prints their figures.
 # `make bench ONLY=unchanged` only runs one part: cells, everyday, loops, speed, memory or unchanged.
-# ROUNDS=1 shortens the part `cells` from three rounds to one.
+# ROUNDS=1 shortens the parts cells, everyday and speed to one round.
 ONLY ?= $(if $(LOADS),memory,cells everyday loops speed memory unchanged)
 bench: $(READY)
 	$(if $(filter-out cells everyday loops speed memory unchanged,$(ONLY)),$(error ONLY must be cells, everyday, loops, speed, memory or unchanged))
 	$(if $(filter cells,$(ONLY)),$(RUN) benchmarks.cells $(if $(ROUNDS),--rounds $(ROUNDS)))
-	$(if $(filter everyday,$(ONLY)),$(RUN) benchmarks.everyday)
+	$(if $(filter everyday,$(ONLY)),$(RUN) benchmarks.everyday $(if $(ROUNDS),--rounds $(ROUNDS)))
 	$(if $(filter loops,$(ONLY)),$(RUN) benchmarks.loops)
-	$(if $(filter speed,$(ONLY)),$(RUN) benchmarks.speed)
+	$(if $(filter speed,$(ONLY)),$(RUN) benchmarks.speed $(if $(ROUNDS),--rounds $(ROUNDS)))
 	$(if $(filter memory,$(ONLY)),$(RUN) benchmarks.memory $(LOADS))
 	$(if $(filter unchanged,$(ONLY)),$(RUN) benchmarks.unchanged)
 

@@ -97,7 +97,8 @@ def main(rounds: int) -> None:
         lines = [line for line in code(version).splitlines() if line and not re.match("%|from |import ", line)]
         wall_s, cpu_s = statistics.median(run[0] for run in runs), statistics.median(run[1] for run in runs)
         rows.append(f"| {version} | {len(lines)} lines | {wall_s:.1f} | {cpu_s:.1f} |")
-    machine = f"Machine: {os.cpu_count()} processors, Python {platform.python_version()}. Medians of {rounds} runs."
+    machine = f"Machine: {os.cpu_count()} processors, Python {platform.python_version()}. "
+    machine += "One run." if rounds == 1 else f"Medians of {rounds} runs."
     replace_section(ROOT / "docs/reference/measurements.md", "comparison", "\n".join([machine, "", *rows]))
 
 

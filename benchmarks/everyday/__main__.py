@@ -85,7 +85,7 @@ def measure(tools: Sequence[str], scale: float) -> dict[str, dict[str, Any]]:
 
 
 def main() -> None:
-    """Only three or more rounds of all tools at the full size write the pages."""
+    """Only a measurement of all tools at the full size writes the page."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.everyday", description=__doc__)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--scale", type=float, default=1.0, help="a factor for the number of items")
@@ -95,7 +95,8 @@ def main() -> None:
         parser.error("--rounds and --scale must be positive")
     tools = [name for name in TOOLS if name in (LOOP, *(options.only or TOOLS))]
     footer = f"Machine: {os.cpu_count()} processors, Python {platform.python_version()}"
-    footer += f"{', busy with other work' if psutil.cpu_percent(1) > 20 else ''}. Medians of {options.rounds} rounds."
+    footer += f"{', busy with other work' if psutil.cpu_percent(1) > 20 else ''}. "
+    footer += "One round." if options.rounds == 1 else f"Medians of {options.rounds} rounds."
     if PANDARALLEL in tools and not install_pandarallel():
         tools.remove(PANDARALLEL)
         footer += " pandarallel could not be installed."
@@ -108,7 +109,7 @@ def main() -> None:
         rounds.append(measured)
     text = f"{tables(rounds)}\n\n{footer}"
     print(text if options.scale == 1 else f"{text} Scale: {options.scale:g}.")
-    if options.rounds >= 3 and options.scale == 1 and not options.only:
+    if options.scale == 1 and not options.only:
         write(rounds, footer, ROOT)
 
 
