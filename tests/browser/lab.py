@@ -111,6 +111,17 @@ class Lab:
         """Start to run all cells, without waiting. `finished` waits for them."""
         self._call("void (window.mpregRun = app.commands.execute('notebook:run-all-cells'))")
 
+    def start_from(self, index: int) -> None:
+        """The same for a cell and all cells below it."""
+        self._call("void (app.shell.currentWidget.content.activeCellIndex = argument)", index)
+        self._call("void (window.mpregRun = app.commands.execute('notebook:run-all-below'))")
+
+    def run_silently(self, code: str) -> bool:
+        """Run code in the kernel without a cell, and wait for it. Return whether it succeeded."""
+        kernel = "app.shell.currentWidget.sessionContext.session.kernel"
+        reply = self._call(f"{kernel}.requestExecute({{code: argument, silent: true}}).done", code)
+        return bool(reply["content"]["status"] == "ok")
+
     def finished(self) -> bool:
         """Wait for the cells that `start_all` started. Return whether all succeeded."""
         return bool(self._call("window.mpregRun"))

@@ -13,12 +13,26 @@ CELLS = nbformat.read(NOTEBOOK, 4).cells
 WORKFLOW, CHANGED, FAILING, REPAIRED, PARALLEL, _ = (
     index for index, cell in enumerate(CELLS) if cell.cell_type == "code" and cell.source.startswith("%%mpreg_")
 )
+UNTIL_PREPARED = """
+import asyncio, sys
+from mpreg_lab.cluster.templates import is_template_importing
+while is_template_importing() or "mpreg_lab.notebook.widgets.run_view" not in sys.modules:
+    await asyncio.sleep(0.1)
+"""
+
+
+def start_like_a_reader(lab: Lab, imports: int) -> None:
+    """Run the cell with the imports, and start the others once the nodes are prepared. Other tests turn that off."""
+    assert lab.run_silently("%env MPREG_PREPARE=on")
+    assert lab.run_cell(imports)
+    assert lab.run_silently(UNTIL_PREPARED)
+    lab.start_from(imports + 1)
 
 
 def test_the_first_cell_of_the_readme_runs_its_loop_as_parallel_steps(lab: Lab):
     start, cell, *_ = blocks(ROOT / "README.md")
     lab.open("readme.ipynb", notebook_of([start.text, cell.text]))
-    lab.start_all()
+    start_like_a_reader(lab, 0)
     view = lab.output(1).locator(".mpreg-run")
 
     expect(view.locator(".mpreg-node.mpreg-done").first).to_be_visible(timeout=lab.wait_ms)
@@ -64,7 +78,7 @@ def test_the_slow_cell_of_the_readme_ends_with_its_line(lab: Lab):
 
 def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(lab: Lab):
     lab.open("first.ipynb", NOTEBOOK)
-    lab.start_all()
+    start_like_a_reader(lab, [cell.cell_type for cell in CELLS].index("code"))
     expect(lab.output(PARALLEL)).not_to_contain_text("depth 10:")  # The saved output is removed first.
     expect(lab.output(PARALLEL)).to_contain_text("depth 10:", timeout=2 * lab.wait_ms)
     lab.finished()
