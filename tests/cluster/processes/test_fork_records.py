@@ -33,13 +33,19 @@ def test_a_default_timeout_of_sockets_loses_no_record():
 
 @pytest.mark.parametrize("error", [BrokenPipeError, RuntimeError])
 def test_the_sender_learns_of_each_record_that_was_not_posted(monkeypatch, error):
+    receivers, reported = [], []
+
     def post(_):
+        receivers.append(threading.current_thread())
         raise error
 
-    monkeypatch.setattr(threading, "excepthook", lambda _: None)
+    monkeypatch.setattr(threading, "excepthook", lambda failure: reported.append(failure.exc_type))
     records = ForkRecords(post)
 
     with records._of_forks:  # On a node, the end of the process closes it.
         for _ in range(2):
             with pytest.raises(ConnectionError):
                 records.send("record")
+
+    receivers[0].join()  # It reports its exception after the sender has gone on.
+    assert reported == ([RuntimeError] if error is RuntimeError else [])
