@@ -198,7 +198,8 @@ def test_both_magics_log_in_order_and_a_cached_cell_does_not_log_again(shell, lo
 @pytest.mark.parametrize(("flags", "end"), [("", "os._exit(1)"), ("--timeout 1", "time.sleep(5)")])
 def test_a_parallel_cell_keeps_the_records_of_an_iteration_that_never_ends(shell, logger, flags, end):  # noqa: F811
     stream = stream_of(logger)
-    run(shell, "%mpreg start 1 --processes\nimport logging, os, time")
+    # With more slots, the last iteration can end the process before an earlier one has logged.
+    run(shell, "%mpreg start 1 --processes --slots 1\nimport logging, os, time")
     run(shell, f"def last(n):\n    logging.getLogger('a_job').info('%s', n)\n    return n == 2 and {end}")
 
     with pytest.raises((NodeLostError, StepTimeoutError)):
