@@ -22,7 +22,7 @@ ROOT = Path(__file__).parents[1]
 PYODIDE = ROOT / "node_modules" / "pyodide"
 JUPYTERLITE = (
     *("--from", "jupyterlite-core==0.8.7"),
-    *("--with", "jupyterlite-pyodide-kernel==0.8.7,anywidget,jupyter-server"),
+    *("--with", "jupyterlite-pyodide-kernel==0.8.7,anywidget,jupyter-server,jupyterlab-server"),
 )
 KERNEL = "@jupyterlite/pyodide-kernel-extension:kernel"
 LIBRARIES = ["anywidget", "cloudpickle", "ipython", "micropip", "msgspec", "nest-asyncio2", "websockets", "xxhash"]
@@ -56,7 +56,16 @@ def main(site: Path) -> None:
             if path.stem not in UNSUITABLE:
                 (contents / path.parent.relative_to(ROOT)).mkdir(parents=True, exist_ok=True)
                 shutil.copy(path, contents / path.parent.relative_to(ROOT))
-        build = ["jupyter-lite", "build", "--no-sourcemaps", "--lite-dir", folder, "--contents", str(contents)]
+        build = [
+            "jupyter-lite",
+            "build",
+            "--no-libarchive",
+            "--no-sourcemaps",
+            "--lite-dir",
+            folder,
+            "--contents",
+            str(contents),
+        ]
         _run("uv", "tool", "run", *JUPYTERLITE, *_PINNED, *build, "--output-dir", str(site), cwd=folder)
     _replace(site, "index.html", r"await import\('./config-utils.js'\)", f'location.replace("{FIRST}")')
     # JupyterLite cancels the following cells after each error, unless its cause is an interrupt. With this change, "Run
