@@ -272,3 +272,15 @@ def test_a_draw_is_noticed_among_iterations_that_are_too_brief_to_be_checked_one
 
     assert "generator of numpy.random" in seen.said
     assert "may differ" in seen.said or not seen.differences(plain)
+
+
+def test_a_restored_state_does_not_replace_that_of_the_notebook_if_iterations_share_a_node(notebook):
+    notebook.begin()
+    notebook.run("%mpreg start 1 --processes --slots 4 --name shared")
+    waiting = "import time\ndef waiting(x):\n  time.sleep(0.1)\n  return toolkit.borrowed(x, True)"
+    cell = f"found = [waiting(x) for x in range(8)]\n{FOLLOWING}"
+
+    try:
+        notebook.compare(SET_UP + SEEDED + waiting, cell, "--always --cluster shared")
+    finally:
+        assert notebook.run("%mpreg stop shared").error is None

@@ -5,7 +5,7 @@ its seeding function, which is replaced while a watch is open. Neither depends o
 
 Code that has set a seed can end in the state that it has found, for two reasons. It may have restored that state, and
 then leaves no seed. Or the same code has run before, as when a cell is executed again. Calls of the function that sets
-the state tell these apart.
+the state tell these apart, but code can bypass that function. So they only decide messages, and never a state.
 
 A process has one generator of each library, so draws of other threads count for every open watch. A seed only counts
 for the watch of its context. A seeding function that was imported by name before the watch began looks like a draw.
@@ -40,7 +40,7 @@ class SeedWatch:
         seeded: Those that it has left with a seed of its own.
         drawn: Those from which it has drawn without a seed of its own.
         seeded_by_import: Those that the import of a module has seeded.
-        has_new_states: Whether the generators begin with new entropy, to which no seed leads back.
+        unrestored: Those that it has seeded, and was not seen to restore. Their states may be as it has found them.
     """
 
     def __init__(self, expected: Collection[str] = ()) -> None:
@@ -48,7 +48,7 @@ class SeedWatch:
         self.seeded: set[str] = set()
         self.drawn: set[str] = set()
         self.seeded_by_import: set[str] = set()
-        self.has_new_states = False
+        self.unrestored: set[str] = set()
         self._marks: dict[str, object] = {}
         self._seeded_now: set[str] = set()
         self._restored_now: set[str] = set()
@@ -87,8 +87,7 @@ class SeedWatch:
         self.drawn |= moved - self._seeded_now
         # Code that restores the state after its seed leaves the notebook's generator alone too.
         self.seeded |= moved & self._seeded_now
-        if not self.has_new_states:
-            self.seeded |= self._seeded_now - self._restored_now
+        self.unrestored |= self._seeded_now - self._restored_now
         seeded = self.seeded & self._seeded_now
         self._seeded_now = set()
         return seeded

@@ -79,7 +79,7 @@ class StepWatch:
         seeds = self._seeds
         seeds.stop()
         changes = check.changes() + [Change(*change) for change in process.changes(self._names)]
-        changes += [Change(name, "seed") for name in sorted(seeds.seeded)]
+        changes += [Change(name, "seed") for name in sorted(seeds.seeded | seeds.unrestored)]
         changes += [Change(name, "draw") for name in sorted(seeds.drawn)]
         self._report((), (), changes)
 

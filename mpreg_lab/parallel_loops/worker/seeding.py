@@ -43,7 +43,7 @@ class BatchSeeds(SeedWatch):
             try:
                 with _joining:
                     if not program.is_here:
-                        self.has_new_states = _seed_anew()
+                        _seed_anew()
                     self.start()
                 yield
             finally:
@@ -64,14 +64,10 @@ class BatchSeeds(SeedWatch):
         return [(name, kind) for kind, names in found.items() for name in sorted(names)]
 
 
-def _seed_anew() -> bool:
-    """Give this node other numbers than all others. An import or an earlier step may have seeded them alike.
-
-    Returns False if the global generators keep their states, because other work is using them.
-    """
+def _seed_anew() -> None:
+    """Give this node other numbers than all others. An import or an earlier step may have seeded them alike."""
     seed = Seed(int.from_bytes(os.urandom(16)), 0)
-    are_free = not is_any_watching() and not is_any_step_seeded()
-    if are_free:
+    if not is_any_watching() and not is_any_step_seeded():
         for name in GLOBAL_GENERATORS:
             if (module := imported(name)) is not None:
                 seed_generator(name, module, seed)
@@ -79,4 +75,3 @@ def _seed_anew() -> bool:
     if (opencv := imported("cv2")) is not None:
         given = current_step().seed if is_in_step() else None
         opencv.setRNGSeed((seed.narrow("own") if given is None else given) >> 1)
-    return are_free
