@@ -132,3 +132,16 @@ def test_a_view_appears_if_it_is_restored_just_as_jupyterlab_stops_waiting_for_i
     expect(lab.output(1).locator(".mpreg-saved-note")).to_be_hidden()
     lab.output(1).get_by_role("button", name="Cancel").click()
     expect(lab.output(1).locator(".mpreg-headline")).to_contain_text("1 done, 1 cancelled")
+
+
+def test_a_progress_line_appears_if_it_is_restored_just_as_jupyterlab_stops_waiting_for_it(lab: Lab):
+    lab.open("late_line.ipynb", notebook_of([SETUP, "list(cluster.map(fit, (2, 3)))"]))
+    lab.start_all()
+    expect(lab.output(1).locator(".mpreg-saved-note")).to_be_attached()
+
+    with lab.page.expect_console_message(lambda message: "widget model not found" in message.text):
+        reload(lab, before_opening=LATE_POLL)
+
+    expect(lab.output(1).locator(".mpreg-headline")).to_contain_text("1 of 2 done")
+    lab.output(1).get_by_role("button", name="Cancel").click()
+    expect(lab.output(1).locator(".mpreg-headline")).to_contain_text("cancelled")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import uuid
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -21,9 +22,12 @@ class View(anywidget.AnyWidget):
 
     saved = traitlets.Dict().tag(sync=True)
     """Changes when there is a new output for saved notebooks. See `offer_saved`."""
+    _comm_id = traitlets.Unicode().tag(sync=True)
+    """The `model_id`, which anywidget hides from scripts. See slow_page.js."""
 
     def __init__(self, **traits: object) -> None:
-        super().__init__(**traits)
+        comm_id = uuid.uuid4().hex
+        super().__init__(model_id=comm_id, _comm_id=comm_id, **traits)
         self._saved_output: Callable[[], dict[str, str]] | None = None
         self.on_msg(self._receive)
         if IN_BROWSER:

@@ -7,14 +7,8 @@ import { ClusterPicture } from "./cluster_picture.js";
 import { moveSelection } from "./cluster_selection.js";
 import { ClusterUsage } from "./cluster_usage.js";
 import { createButton, element, setText } from "./dom.js";
-import {
-  createWhenReady,
-  followTheme,
-  hideSavedOutputs,
-  onChange,
-  renderIfMissed,
-  sendMessage,
-} from "./notebook_page.js";
+import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
+import { tolerateSlowPage } from "./slow_page.js";
 
 /** @import * as messages from "./cluster_messages.d.ts" */
 /** @import { Selection } from "./cluster_selection.js" */
@@ -214,7 +208,7 @@ export class ClusterView {
 
 /** @param {{ model: Model<Traits> }} context */
 function initialize({ model }) {
-  renderIfMissed(model);
+  tolerateSlowPage(model);
 }
 
 /** @param {{ model: Model<Traits>, el: HTMLElement }} context */

@@ -65,45 +65,6 @@ export function createWhenReady(model, traits, create) {
   };
 }
 
-const WIDGET_MIME_TYPE = "application/vnd.jupyter.widget-view+json";
-/** Longer than the 100 ms between two polls of JupyterLab, so that its timer fires first. */
-const AFTER_LAST_POLL_MS = 200;
-
-/**
- * Renders the outputs of a new model again if JupyterLab has missed its arrival.
- *
- * After a reload, an output polls for its model for 2 s (`get_model` of jupyterlab_widgets 3.0.17). If the models are
- * restored during the last interval, which is long on a busy page, it reports "model not found" and never tries again.
- *
- * @param {Model<any> & { widget_manager?: any }} model
- */
-export function renderIfMissed(model) {
-  const manager = model.widget_manager;
-  if (!manager?.context) return; // Only JupyterLab and Notebook 7 give access to the outputs.
-  setTimeout(() => {
-    // Setting an output marks the notebook as changed, so do nothing unless one has failed.
-    const rendered = [...document.querySelectorAll(".jp-OutputArea-output.jupyter-widgets")];
-    if (!rendered.some((node) => node.textContent?.endsWith("model not found"))) return;
-    for (const { outputs } of manager.context?.model?.cells ?? []) {
-      for (let index = 0; index < (outputs?.length ?? 0); index += 1) renderAgain(outputs, index);
-    }
-  }, AFTER_LAST_POLL_MS);
-
-  /**
-   * @param {any} outputs
-   * @param {number} index
-   */
-  async function renderAgain(outputs, index) {
-    const output = outputs.get(index);
-    const id = output.data[WIDGET_MIME_TYPE]?.model_id;
-    if (!id || !manager.has_model(id)) return;
-    const found = await manager.get_model(id);
-    // anywidget's model has no ID, but each view has its own layout.
-    const isMissed = found.get("layout") === model.get("layout") && Object.keys(found.views ?? {}).length === 0;
-    if (isMissed && outputs.get(index) === output) outputs.set(index, output.toJSON());
-  }
-}
-
 /**
  * Sets the theme of a view to that of the page, now and whenever it changes. Returns a function that stops this.
  *

@@ -2,15 +2,9 @@
 // One line with the progress of a wait. Python computes its texts (see view/summaries/progress.py), and adds the full view below.
 
 import { createButton, element, setText, statusMark } from "./dom.js";
-import {
-  createWhenReady,
-  followTheme,
-  hideSavedOutputs,
-  onChange,
-  renderIfMissed,
-  sendMessage,
-} from "./notebook_page.js";
+import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
 import { keepSavedOutput } from "./saved_output.js";
+import { tolerateSlowPage } from "./slow_page.js";
 
 /** @import { Model } from "./notebook_page.js" */
 /** @import { ProgressLine, RunStatus } from "./run_messages.d.ts" */
@@ -125,7 +119,7 @@ function createLine(model, parent) {
 
 /** @param {{ model: Model<LineTraits> }} context */
 function initialize({ model }) {
-  renderIfMissed(model);
+  tolerateSlowPage(model);
   return keepSavedOutput(model);
 }
 

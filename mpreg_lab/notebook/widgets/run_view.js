@@ -7,17 +7,11 @@ import { percent, TimelineTab } from "./chart_tabs.js";
 import { createButton, element, setText, statusMark, withCode } from "./dom.js";
 import { GraphTab, pageWidth } from "./graph_tab.js";
 import { LatencyTab } from "./latency_tab.js";
-import {
-  createWhenReady,
-  followTheme,
-  hideSavedOutputs,
-  onChange,
-  renderIfMissed,
-  sendMessage,
-} from "./notebook_page.js";
+import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
 import { LastResult } from "./results.js";
 import { ResultsTab } from "./results_tab.js";
 import { keepSavedOutput } from "./saved_output.js";
+import { tolerateSlowPage } from "./slow_page.js";
 import { StepPanel } from "./step_panel.js";
 import { indexScene, mergeSteps, PROGRESS, runStatus } from "./steps.js";
 import { EventsTab, StepsTab } from "./table_tabs.js";
@@ -736,7 +730,7 @@ export class RunView {
 
 /** @param {{ model: Model<Traits> }} context */
 function initialize({ model }) {
-  renderIfMissed(model);
+  tolerateSlowPage(model);
   const noteArrival = () => ARRIVED_MS.set(model.get("state"), performance.now());
   noteArrival();
   model.on("change:state", noteArrival);
