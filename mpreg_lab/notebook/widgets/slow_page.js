@@ -35,9 +35,9 @@ function keepStyleSheet(id) {
   const style = document.getElementById(id);
   if (!(style instanceof HTMLStyleElement) || Object.hasOwn(style, "textContent")) return;
   Object.defineProperty(style, "textContent", {
-    get: () => style.innerHTML,
+    get: () => style.firstChild?.nodeValue ?? "",
     set: (text) => {
-      if (text !== style.innerHTML) style.replaceChildren(text);
+      if (text !== style.textContent) style.replaceChildren(text);
     },
   });
 }
