@@ -54,10 +54,12 @@ def kernel(tmp_path_factory):
 def outputs_of(client, cell, on_message=lambda message: None):
     """Return the texts and the displayed values of a cell in their order, without the progress line."""
     outputs = []
+    last_state = {}
 
     def take(message):
         on_message(message)
         content = message["content"]
+        last_state.update(content.get("data", {}).get("state", {}))
         data = content.get("data", {}) if message["msg_type"] in ("display_data", "execute_result") else {}
         if message["msg_type"] == "stream" and outputs and isinstance(outputs[-1], str):
             outputs[-1] += content["text"]
@@ -68,7 +70,11 @@ def outputs_of(client, cell, on_message=lambda message: None):
         elif data.get("text/plain") and not re.match(r"line |\d+ iterations|The items of", data["text/plain"]):
             outputs.append(data)
 
-    client.execute_interactive(textwrap.dedent(cell), output_hook=take, timeout=120, stop_on_error=False)
+    try:
+        client.execute_interactive(textwrap.dedent(cell), output_hook=take, timeout=120, stop_on_error=False)
+    except TimeoutError:
+        client.parent.interrupt_kernel()  # The later tests need the kernel.
+        pytest.fail(f"the cell has not ended. Its progress line: {last_state.get('line')}")
     return outputs
 
 

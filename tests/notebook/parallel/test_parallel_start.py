@@ -2,6 +2,7 @@
 
 import os
 import sys
+import time
 from itertools import count
 
 import numpy as np
@@ -9,7 +10,9 @@ import psutil
 import pytest
 
 from mpreg_lab import running_clusters
+from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.runtime.preparing import nodes
+from mpreg_lab.parallel_loops.runtime.reading.prefetch import Prefetcher
 from tests.notebook.parallel.comparing import open_notebook
 
 GATE = """
@@ -91,6 +94,27 @@ class TestWithRunningNodes:
         *numbers, following = np.random.default_rng(1).random(4)
         assert names["out"] == list(zip((True, False, False), numbers, strict=True))
         assert names["rng"].random() == following
+
+    @pytest.mark.parametrize(("paused", "read_first"), [({1}, 4), ({1, 2}, 3)], ids=["one pause", "slow items"])
+    def test_only_repeated_pauses_end_the_reading_ahead(self, notebook, gate, monkeypatch, paused, read_first):
+        complete = Prefetcher._complete
+        places = []
+
+        def with_pause(reader, iteration):
+            if iteration.variables["i"] in paused:
+                time.sleep(2 * policy.FIRST_BATCH_S)
+            places.append(len(reader.waiting))
+            complete(reader, iteration)
+
+        monkeypatch.setattr(Prefetcher, "_complete", with_pause)
+        monkeypatch.setattr(policy, "FIRST_BATCH_S", 0.5)  # Above the pauses that the machine adds.
+        notebook.begin(gate + "def f(i):\n  return gate.meet(i)")
+
+        notebook.run(f"%%mpreg_parallel\nout = [(f(i), {read_first}) for i in range(4)]")
+
+        assert notebook.shell.user_ns["out"] == [(i == 0, read_first) for i in range(4)]
+        # An item was read before the first iteration if all earlier ones were still waiting.
+        assert sum(place == i for i, place in enumerate(places)) == read_first
 
     def test_a_failure_of_the_first_iteration_undoes_only_the_later_draws(self, notebook, gate):
         notebook.begin(gate + "rng = np.random.default_rng(1)\ndef f(i, x):\n  return gate.meet(i) / i")

@@ -175,11 +175,22 @@ class ParallelRun:
             except Exception as error:  # noqa: BLE001  # Sending runs code of the values' classes.
                 self._go_back(_cannot_be_sent(error), has_begun=False)
         elif self._is_worth_reading():
-            until_s = runtime.monotonic() + policy.FIRST_BATCH_S
-            for count in range(2, policy.BATCHES_PER_SLOT * self._nodes.slots + 2):
-                reader.read_ahead(count)
-                if count > 2 and (reader.waiting_bytes > policy.AHEAD_BYTES or runtime.monotonic() > until_s):
-                    break
+            self._read_for_head_start()
+
+    def _read_for_head_start(self) -> None:
+        """Read the iterations that nodes can get while the notebook runs the next one, however long that takes."""
+        reader = self.reader
+        total_s = longest_s = 0.0
+        for count in range(2, policy.BATCHES_PER_SLOT * self._nodes.slots + 2):
+            began_s = runtime.monotonic()
+            reader.read_ahead(count)
+            took_s = runtime.monotonic() - began_s
+            total_s += took_s
+            longest_s = max(longest_s, took_s)
+            # A single pause, such as a garbage collection, does not show that the items are slow.
+            is_slow = total_s - longest_s > policy.FIRST_BATCH_S
+            if count > 2 and (reader.waiting_bytes > policy.AHEAD_BYTES or is_slow):
+                break
 
     def _is_time_to_send(self) -> bool:
         nodes = self._nodes
