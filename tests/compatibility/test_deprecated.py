@@ -14,6 +14,7 @@ from mpreg_lab import (
     CallFuture,
     Client,
     LocalCluster,
+    MapResults,
     Ref,
     Run,
     RunRecord,
@@ -170,3 +171,12 @@ def test_the_hooks_of_futures_and_open_runs_add_outcomes(cluster):
             assert [step.name for step in run.steps_of(part).values()] == ["abs"]
 
     assert (future.result(), run.results) == (1, {"abs": 2, "a": 1, "b": 1})
+
+
+def test_map_results_accepts_both_released_names_of_its_parameter(cluster):
+    first = cluster.map(abs, [-1, -2])
+    assert list(MapResults(mapping=first._loop)) == [1, 2]
+
+    second = cluster.map(abs, [-3])
+    with deprecated(line="MapResults", replacement="mapping"):
+        assert list(MapResults(loop=second._loop)) == [3]

@@ -50,12 +50,13 @@ CHANGED_OUTPUTS = [
 
 
 @pytest.mark.slow
-def test_a_notebook_passes_whether_this_release_or_0_7_0_has_saved_it(tmp_path: Path):
+def test_a_notebook_passes_whether_this_release_or_an_earlier_one_has_saved_it(tmp_path: Path):
     notebook = new_notebook(cells=[new_code_cell(cell) for cell in CHANGED_OUTPUTS])
     notebook.cells[4].metadata["tags"] = ["raises-exception"]
     text = nbformat.writes(execute(notebook, tmp_path))
     (tmp_path / "new.ipynb").write_text(text, encoding="utf-8")
-    shutil.copy(Path(__file__).with_name("saved_by_0_7_0.ipynb"), tmp_path)
+    for saved in Path(__file__).parent.glob("saved_by_*.ipynb"):
+        shutil.copy(saved, tmp_path)
     command = [sys.executable, "-m", "pytest", "-p", "tests.kernel_ports", "--nbval", "--nbval-current-env"]
     command += ["--nbval-sanitize-with", str(ROOT / "notebooks" / "nbval_sanitize.cfg")]
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
@@ -64,4 +65,4 @@ def test_a_notebook_passes_whether_this_release_or_0_7_0_has_saved_it(tmp_path: 
 
     for new in ("figures are missing here", "move its import", "had no effect", "mpreg-added"):
         assert new in text
-    assert "12 passed" in ran.stdout, ran.stdout
+    assert "20 passed" in ran.stdout, ran.stdout

@@ -20,6 +20,7 @@ FOLDERS = {
     "cached_iterations.py": HERE / "fixtures" / "iterations",
     "cached_cells.py": HERE / "fixtures" / "cells",
     "cached_assignments.py": HERE / "fixtures" / "assignments",
+    "cached_logs.py": HERE / "fixtures" / "logs",
 }
 WAYS = ("threads", "processes")
 # Keys contain the build of Python and the versions of libraries. These must not decide the test, also on the nodes.

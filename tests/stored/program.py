@@ -350,11 +350,32 @@ def pickles():
         Path("written/runs.pickle").write_bytes(pickle.dumps(pickled))
 
 
+def noted(x):
+    import logging
+
+    print("before")  # noqa: T201
+    logging.getLogger("job").warning("item %s", x, extra={"item": x})
+    print("after")  # noqa: T201
+    return x * RATE
+
+
+def logs(store="written/store"):
+    """Run a cached step that logs, and return its run and the log. 1.0.0 saves the records with the output."""
+    import io
+    import logging
+
+    log = io.StringIO()
+    logging.getLogger("job").addHandler(logging.StreamHandler(log))
+    with LocalCluster(1, processes=True, store=store) as cluster:
+        cluster.register(noted)
+        return cluster.run(Workflow([Step("noted", "noted", (2,), cache=True)], name="logs")), log
+
+
 PARTS = {
     part.__name__: part
     for part in (
         *(values, errors, code, json, failure, cached, maps, ranges, applies, cached_map, loops, pickles),
-        iterations,
+        *(iterations, logs),
     )
 }
 

@@ -190,6 +190,25 @@ def test_the_cache_of_a_release_is_used_after_an_upgrade(release, tmp_path):
         assert cached == set(found) - {"oddities"}
 
 
+LOG_AGAIN = """
+import contextlib, io
+run, log = logs("store")
+with launched(store="store") as cluster, contextlib.redirect_stdout(io.StringIO()) as shown:
+    saved = cluster.runs[0].wait()
+    saved.print_output()
+    answer = [saved["noted"], run["noted"]], saved.record.steps["noted"].printed, shown.getvalue(), log.getvalue()
+"""
+
+
+def test_stored_log_records_are_neither_shown_nor_logged_again(tmp_path):
+    results, printed, shown, logged = continued("1.0.0-logs", tmp_path, LOG_AGAIN)
+
+    assert results == [6, 6]
+    assert printed == "before\nafter\n"
+    assert "before\nafter\n" in shown
+    assert logged == ("" if PYTHON == "3.11" else "item 2\n")  # Another Python has other cache keys.
+
+
 def test_exceptions_have_the_digests_that_the_cache_keys_of_8207e20c_contain():
     assert fingerprint(ValueError(1)).digest.hex() == "6b5f9f3ad2ab8bbe3f38a91c3cdb86a3"
     assert fingerprint([ValueError(i) for i in range(20)]).digest.hex() == "d94e14c6f78ed655b100bf1991e9b8fb"

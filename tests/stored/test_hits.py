@@ -47,6 +47,12 @@ def test_cached_iterations_are_hits_after_assignments_to_libraries(release, tmp_
     assert_hits("cached_assignments.py", release, "processes", tmp_path)
 
 
+def test_cached_cells_that_have_logged_are_hits_and_do_not_log_again(tmp_path):
+    assert_hits("cached_logs.py", "1.0.0", "processes", tmp_path)
+
+    assert (tmp_path / "job.log").read_text() == ""
+
+
 def test_a_new_field_or_event_of_cached_iterations_gets_a_new_format():
     assert (FORMAT, len(BatchResult._fields), len(Outside._fields), max(Event)) == (3, 11, 5, 17)
     assert f"format-{FORMAT}" in WITH_ITERATIONS

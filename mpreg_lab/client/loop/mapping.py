@@ -24,7 +24,7 @@ from mpreg_lab.client.runs.stuck import running_note
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.engine.settings.seeds import seed_of_inner_loop
-from mpreg_lab.support.deprecation import warn_caller
+from mpreg_lab.support.deprecation import warn_caller, warn_deprecated
 from mpreg_lab.support.loop_thread import on_node_loop
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import Result
@@ -63,10 +63,15 @@ class MapResults(Iterator[Result]):
 
     __dir__ = public_dir
 
-    def __init__(self, loop: MapLoop) -> None:
-        self._loop = loop
-        self._arrived: list[Result] = loop.arrived
-        self._results: Generator[Result, None, None] = loop.results()
+    def __init__(self, mapping: MapLoop | None = None, *, loop: MapLoop | None = None) -> None:
+        if loop is not None:
+            warn_deprecated("MapResults(loop=...)", instead="MapResults(mapping=...)")
+            mapping = loop
+        if mapping is None:
+            raise TypeError("MapResults() needs the argument 'mapping'. To start a loop, call cluster.map")
+        self._loop = mapping
+        self._arrived: list[Result] = mapping.arrived
+        self._results: Generator[Result, None, None] = mapping.results()
 
     def __repr__(self) -> str:
         progress = self._loop.progress
