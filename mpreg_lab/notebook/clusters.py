@@ -29,7 +29,9 @@ AnyCluster = Launched | Client
 
 def members(cluster: AnyCluster) -> Iterable[Member]:
     """Return the nodes of a cluster."""
-    return cluster.members() if isinstance(cluster, Client) else cluster.nodes.values()
+    if isinstance(cluster, Client):  # The order in which its node has heard of the others depends on timing.
+        return sorted(cluster.members(), key=lambda member: member.name)
+    return cluster.nodes.values()
 
 
 def client_of(cluster: AnyCluster) -> Client:

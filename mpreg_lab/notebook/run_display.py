@@ -596,7 +596,8 @@ def watch(
             live.display()
         if not detach:
             uses = Uses() if outcome is None else outcome.uses
-            with StepOutput(run, outcome, notebook.names).following(), naming_slow_loops(run, uses):
+            output = StepOutput(run, outcome, notebook.names)
+            with output.following(cell_names(notebook.names).update), naming_slow_loops(run, uses):
                 _join(run, live)
         elif run.flush is not None:
             run.flush(_SAVED_S)

@@ -6,7 +6,7 @@ import contextvars
 import shlex
 import sys
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 
 from IPython.display import display
@@ -65,8 +65,12 @@ class StepOutput:
         """The figures that steps have left open. As in Python, they wait for `plt.show()` or the end of the cell."""
 
     @contextmanager
-    def following(self) -> Iterator[None]:
-        """Write the output while the cell waits in this context, and the rest at its end."""
+    def following(self, assign: Callable[[], object]) -> Iterator[None]:
+        """Write the output while the cell waits in this context, and the rest at its end.
+
+        Args:
+            assign: Assigns the variables of the cell. Displaying the last value runs code that may read them.
+        """
         over = threading.Event()
 
         def follow() -> None:
@@ -86,13 +90,14 @@ class StepOutput:
             for key in sorted(self._run.record.table.printed.copy(), key=self._place):
                 self._write(key)
             self._say_what_is_missing()
-            self._show_last_value()
+            self._show_last_value(assign)
             self._show(self._open)
 
-    def _show_last_value(self) -> None:
+    def _show_last_value(self, assign: Callable[[], object]) -> None:
         outcome = self._outcome
         if outcome is None or not outcome.has_value or self._run.status is not RunStatus.DONE:
             return
+        assign()
         value = outcome.value(self._run._shown) if find(((outcome.last,),), Ref) else outcome.last
         if type(value) is Missing:
             terminal.say(f"<a {value.kind}, which cannot be sent from its node>")

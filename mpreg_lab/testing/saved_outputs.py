@@ -16,6 +16,8 @@ PATTERNS = {
     # The text of the picture has the names and states of the steps.
     r'<img (?:class="mpreg-timing" )?(alt="Dependency graph: [^"]*") src="[^"]*">': r"<img \1>",
     r'<section class="mpreg-added">.*?</section>|<img class="mpreg-spread"[^>]*>': "",
+    # `%mpreg status` has this line only on some machines.
+    r"a template process prepares the next nodes.*\n?": "",
     # Messages whose words have changed.
     r"(belongs to a workflow cell, and is not a variable\.) To use it, .*": r"\1",
     "(cached with no output), (?:as by earlier releases|so any prints and figures are missing here)": r"\1",

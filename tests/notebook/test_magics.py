@@ -201,6 +201,26 @@ def test_start_again_replaces_the_cluster(shell: InteractiveShell):
     assert len(running_clusters()) == 1
 
 
+def test_functions_that_a_cell_registers_are_listed_in_a_fixed_order(shell: InteractiveShell):
+    names = [f"f{number}" for number in range(8)]
+    run(shell, "%mpreg start 1\n" + "".join(f"def {name}(): pass\n" for name in names))
+    run(shell, "%%mpreg_workflow\n" + "".join(f"of_{name} = {name}()\n" for name in names))
+
+    nodes = run(shell, "%mpreg nodes")
+    with capture_output() as status:
+        shell.run_cell("%mpreg status")
+
+    assert nodes["functions"].item() == ", ".join(["echo", "echos", *names])  # type: ignore[index]
+    assert "f0, f1, f2" in status.stdout
+
+
+def test_a_client_lists_nodes_by_name_in_whichever_order_they_have_joined(shell: InteractiveShell):
+    run(shell, "%mpreg start b c a\nfrom mpreg_lab import Client")
+
+    with run(shell, "client = Client(cluster.url)\nclient"):  # type: ignore[attr-defined]
+        assert list(run(shell, "%mpreg nodes client").index) == ["a", "b", "c"]  # type: ignore[attr-defined]
+
+
 def test_nodes_and_functions_are_tables(shell: InteractiveShell):
     run(shell, "%mpreg start a=gpu b")
     run(shell, "@cluster.function(resources=['gpu'])\ndef train(rows: list, epochs: int = 3) -> float:\n    'Fit.'")

@@ -117,3 +117,12 @@ def test_a_result_that_was_cached_without_output_says_how_to_get_it(printed):
     note = re.fullmatch("line 2: cached with no output.*: (%mpreg .*)\n", printed(cell))
 
     assert printed(note[1]) == printed(cell) == "early 7\n"
+
+
+@pytest.mark.parametrize("last", ["report", "Report()", "[report, size]"])
+def test_the_last_value_is_shown_after_the_variables_are_assigned(shell, printed, last):  # noqa: F811
+    run(shell, "class Report:\n    __repr__ = lambda self: f\"size {eval('size')}\"\nreport, size = Report(), 0")
+
+    assert "size 2" in printed(f"%%mpreg --assign\ndef two():\n    return 2\nearly(1)\nsize = two()\n{last}")
+    run(shell, "size = 0")
+    assert "size 2" in printed("%mpreg rerun")

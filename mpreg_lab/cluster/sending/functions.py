@@ -311,7 +311,8 @@ class FunctionRegistry:
         objects |= {name: self._sent(changed.pop(name)) for name in busy}
         if busy and self._shared is not None:
             await self._shared.update([Use(walked[name], (SENT_FUNCTION,)) for name in busy])
-        for name, function in (changed | missing).items():
+        # Nodes list their functions in this order, which must not depend on that of a set.
+        for name, function in sorted((changed | missing).items()):
             placed = self._placed.get(name, Registration(function, frozenset(), None))
             handles = tuple(self._launcher.handles.values())
             awake = [handle for handle in handles if not handle.paused]
