@@ -178,3 +178,55 @@ sets_process = _names(
     .*\.(seterr|set_config|set_default_dtype|setrecursionlimit|load_dotenv) importlib\.reload"""
 )
 returns_settings = _names(r"decimal\.getcontext logging\.getLogger")
+
+# --- databases, services and programs ---
+
+of_database = _names(
+    r"""_?(sqlite3|duckdb|dbm|gdbm)(\..*)? (sqlalchemy|sqlmodel|psycopg.*|pg8000|asyncpg|aiosqlite|apsw|shelve)(\..*)?
+    (pymysql|MySQLdb|mysql|mariadb|pyodbc|pymssql|oracledb|snowflake|clickhouse.*|adbc_.*|peewee|ibis)(\..*)?
+    (pymongo|redis|valkey|tinydb|lmdb|diskcache|neo4j|cassandra|chromadb|lancedb)(\..*)?"""
+)
+of_database_file = _names(r"_?(sqlite3|duckdb|dbm|shelve|aiosqlite)\..*")
+of_service = _names(
+    r"""(requests|httpx2?|urllib3|aiohttp|urllib\.request|(http|xmlrpc)\.client|smtplib|ftplib|paramiko|grpc)(\..*)?
+    (boto3|botocore|minio|s3fs|google\.cloud|azure|elasticsearch|openai|anthropic|ollama|slack_sdk)(\..*)?
+    _?socket\.(socket|create_connection)"""
+)
+runs_program = _names(
+    r"""subprocess\.(run|call|check_(call|output)|Popen|get(status)?output) asyncio\..*create_subprocess_.*
+    (os|posix|nt)\.(system|popen|(posix_)?spawn.*) (sh|pexpect)\..*"""
+)
+removes_files = _names("unlink rmdir rmtree removedirs")
+moves_files = _names(r"shutil\.move (os|posix|nt)\.(remove|renames?|replace)")
+opens_database = _names(
+    "connect open create_(async_)?engine create_pool from_url .*session(maker)? .*(Session|Client|Connection|Pool)"
+    " .*(Redis|Valkey|Database|DB|Cache) driver"
+)
+derives_handle = _names(
+    """connect (raw_)?connection cursor begin acquire getconn session client resource pipeline execution_options
+    execute sql table query filter(_by)? where (get|create|get_or_create)_(database|collection) bucket blob [A-Z].*"""
+)
+manages_connection = _names(
+    """connect (raw_)?connection cursor begin a?close dispose rollback fetch(one|many|all) mount client resource session
+    register create_function raise_for_status append extend format debug info warning"""
+)
+runs_sql = _names("execute(many|script)? exec_driver_sql sql")
+may_run_sql = _names("query exec scalars? fetch(row|val)? run command")
+reads_sql = _names("read_(sql.*|database.*|gbq)")
+writes_sql = _names("to_(sql|gbq|postgis) write_database commit (create|drop)_all (insert|update|delete)_(one|many)")
+sql_reads = _names("select with from values show describe explain summarize pragma set begin install load")
+sql_writes = _names("insert update delete merge replace create drop alter truncate copy")
+requests = _names("get head options post put patch delete request stream urlopen urlretrieve")
+changes_place = _names(
+    """(.*_)?(add|insert|upsert|update|delete|remove|replace|drop|create|put|post|upload|write|save|copy)(_.*)?
+    [a-z]?(set|add|push|pop|del|rem|incr|decr)(ex|nx|by)? (send|publish|invoke|flush|bulk|stor).* merge index open"""
+)
+"""Methods of connections and clients that write, even if their result is used."""
+keeps_text = _names(
+    """str Path text SQL dedent fspath [lr]?strip resolve bindparams where filter(_by)? (order|group)_by limit
+    select_from"""
+)
+is_script = _names(r".*\.(py|sh|[Rr]|jl|js|pl|rb|sql|bat|ps1|exe|jar|ipynb)")
+names_other_files = _names(r".*\.(zip|tar|t?gz|bz2|xz|7z|ya?ml|toml|ini|cfg|conf)")
+"""Files that make a program use further ones."""
+is_database_file = _names(r".*\.(d?db3?|sqlite3?|duckdb)")

@@ -10,7 +10,7 @@ import re
 from collections import ChainMap, Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import permutations, product
 from typing import Any
 
@@ -38,7 +38,9 @@ from .objects import (
     reach,
     union,
 )
+from .places import Access, accesses_of, accesses_of_code, accesses_of_function, describe_result
 from .scopes import IN_QUERY, Definition, identity_tests, outer_names
+from .texts import GAP, formatted, outlined, text_of
 
 _IS_CODE = re.compile(r"\w.*~|\bselect\b.*\bfrom\b", re.I | re.S)
 _WORD = re.compile(r"[^\W\d]\w*")
@@ -46,6 +48,8 @@ _ANY = "*"
 """The keyword for arguments that may go to any parameter."""
 _MOST_VISITS = 4
 """How often the calls of one function inside other functions are followed for a statement."""
+_MOST_VISITS_WITH_ACCESS = 40
+"""The same for a function such as `run(sql)`, whose last call may be the one that writes."""
 _MOST_FUNCTIONS = 100
 """Beyond so many for one statement, those of modules are not read. A large package would take minutes."""
 _DEEPEST = 8
@@ -66,6 +70,8 @@ class Effects:
         passed: The objects that its step receives.
         acts: What it does, also in functions.
         own_acts: What it does outside of functions.
+        accesses: The databases, services and programs that it uses, also in functions.
+        accesses_by_call: Those of each of its own calls, without those of the calls in the arguments.
         settings: The full names of the settings that it changes.
         seeds: The global generators whose own seeding functions it calls outside of functions.
         texts: The strings that it uses, which may be paths.
@@ -90,6 +96,8 @@ class Effects:
     passed: set[Object] = field(default_factory=set)
     acts: set[Act] = field(default_factory=set)
     own_acts: set[Act] = field(default_factory=set)
+    accesses: set[Access] = field(default_factory=set)
+    accesses_by_call: dict[ast.Call, set[Access]] = field(default_factory=dict)
     settings: set[str] = field(default_factory=set)
     seeds: set[str] = field(default_factory=set)
     texts: set[str] = field(default_factory=set)
@@ -140,6 +148,9 @@ class Reader:
         self._effects, self._frame = Effects(), _Frame()
         self._calls: list[Code] = []
         self._visits = Counter[Code]()
+        self._own_call: ast.Call | None = None
+        """The innermost call of the statement itself that is being read."""
+        self._with_access: set[Code] = set()
         self._replaced: dict[str, Value] = {}
         self._unused: ast.AST | None = None
         self._shows_changes = True
@@ -336,6 +347,7 @@ class Reader:
                 self._change(owner, value)
                 if isinstance(target, ast.Subscript):
                     self._value(target.slice)
+                    self._accesses_of_method(owner, "__setitem__", [], {})
                 else:
                     for holder in owner:
                         holder.hold(target.attr, value)
@@ -376,6 +388,20 @@ class Reader:
         self._prints += act is Act.PRINTS
         if not self._calls:
             self._effects.own_acts.add(act)
+
+    def _access(self, accesses: Iterable[Access]) -> None:
+        for access in accesses:
+            self._effects.accesses.add(access)
+            self._with_access.update(self._calls)
+            if self._own_call is not None:
+                self._effects.accesses_by_call.setdefault(self._own_call, set()).add(access)
+
+    def _accesses_of_method(self, owner: Value, name: str, args: list[Value], keywords: dict[str, Value]) -> None:
+        """Follow a method only for the places that it uses. Nodes report what else it changes."""
+        effects, self._effects = self._effects, Effects()
+        self._own_method(owner, name, args, keywords)
+        self._effects, found = effects, self._effects
+        self._access(found.accesses)
 
     # --- definitions ---
 
@@ -431,6 +457,7 @@ class Reader:
             case ast.Subscript():
                 whole = self._value(node.value)
                 self._value(node.slice)
+                self._accesses_of_method(whole, "__getitem__", [], {})
                 self._change(frozenset(each for each in whole if Trait.GROWS in each.traits), is_hidden=True)
                 if isinstance(node.slice, ast.Slice):
                     views = [each for each in whole if Trait.CONTAINER not in each.traits]
@@ -454,7 +481,13 @@ class Reader:
                 for left, right in identity_tests(node):
                     self._compare(operands[left], operands[right])
                 return new()
-        inside = self._children(node)
+        operands_in_order = [self._value(child) for child in ast.iter_child_nodes(node) if isinstance(child, ast.expr)]
+        value = self._combined(node, union(operands_in_order))
+        text = _joined_text(node, operands_in_order)
+        return value if text == GAP else outlined(value, text)
+
+    def _combined(self, node: ast.expr, inside: Value) -> Value:
+        """Return the value of an operator or a display, given the values inside it."""
         match node:
             case ast.IfExp() | ast.BoolOp() | ast.Await():
                 return inside
@@ -527,7 +560,10 @@ class Reader:
             return NOTHING
         if conventions.plain_attribute(name):
             return new()
-        is_own = any(name in each.code.methods for each in owner | items(owner) if each.code and each.code.methods)
+        classes = [each.code.methods for each in owner | items(owner) if each.code and each.code.methods]
+        is_own = any(name in methods for methods in classes)
+        if any(_is_property(method) for methods in classes for method in methods.get(name, ())):
+            self._accesses_of_method(owner, name, [], {})
         if is_own or conventions.changes_container(name) or conventions.fits(name):  # As in `add = rows.append`.
             return part(owner) | {Object(parts=set(owner), method=name)}
         return owner if conventions.indexer(name) else part(owner)
@@ -556,7 +592,9 @@ class Reader:
     # --- calls ---
 
     def _call(self, node: ast.Call) -> Value:
-        prints = self._prints
+        prints, outer_call = self._prints, self._own_call
+        if not self._calls:
+            self._own_call = node
         if self._calls or position_of(node) not in self._skipped:
             value = self._evaluate_call(node)
         else:
@@ -566,7 +604,10 @@ class Reader:
             effects.reads |= found.reads
             effects.texts |= found.texts
             effects.acts |= found.acts
+            effects.accesses |= found.accesses
+            effects.accesses_by_call |= found.accesses_by_call
             effects.early |= found.changes | found.early
+        self._own_call = outer_call
         if self._prints > prints and not self._calls:
             self._effects.printing.add(node)
         if has(value, Trait.LOCAL):
@@ -576,9 +617,11 @@ class Reader:
     def _evaluate_call(self, node: ast.Call) -> Value:
         is_unused = node is self._unused
         owner, function, name = NOTHING, NOTHING, getattr(node.func, "id", "")
+        of_module = NOTHING
         if isinstance(node.func, ast.Attribute):
             owner, name = self._value(node.func.value), node.func.attr
             if all(each.origin for each in owner):
+                of_module = union(self._existing.in_module(each.origin) for each in owner)
                 owner, function = NOTHING, self._attribute(owner, name)
         else:
             function = self._value(node.func)
@@ -604,7 +647,11 @@ class Reader:
         origin = min((each.origin for each in function if each.origin), default="")
         if not (owner or function or name == "display"):
             return new()  # Only the cluster knows this function.
-        call = LibraryCall(node, origin.rpartition(".")[2] or name, origin, owner, args, keywords, given, is_unused)
+        name = origin.rpartition(".")[2] or name
+        call = LibraryCall(node, name, origin, owner, args, keywords, given, is_unused, function)
+        if of_module:  # As in `shop.store.save(rows)`.
+            self._accesses_of_method(of_module, name, args, keywords)
+            self._access(accesses_of(replace(call, owner=of_module)))
         return self._library_call(call)
 
     def _call_attribute(self, owner: Value, name: str, args: list[Value], keywords: dict[str, Value]) -> None:
@@ -658,7 +705,10 @@ class Reader:
         for act in acts:
             self._act(act)
         self._library_changes(call, has_purpose=bool(acts - {Act.DRAWS}))
-        return call.result(plots=Act.PLOTS in acts)
+        self._access(accesses_of(call))
+        result = call.result(plots=Act.PLOTS in acts)
+        describe_result(call, result)
+        return result
 
     def _arguments(self, node: ast.Call) -> tuple[list[Value], dict[str, Value]]:
         args: list[Value] = []
@@ -692,6 +742,8 @@ class Reader:
                 self._act(Act.PLOTS)
             elif "random." in each.origin and conventions.of_generator(each.origin):
                 self._act(Act.DRAWS)
+            elif each.origin:
+                self._access(accesses_of_function(each.origin))
             elif each.method:
                 owner = frozenset(each.parts)
                 if not self._own_method(owner, each.method, args, keywords) and conventions.fits(each.method):
@@ -781,7 +833,8 @@ class Reader:
             self._own_method(instance, "__init__", args, keywords)
             return instance
         self._visits[code] += bool(self._calls)
-        if code in self._calls or len(self._calls) > _DEEPEST or (self._calls and self._visits[code] > _MOST_VISITS):
+        most = _MOST_VISITS_WITH_ACCESS if code in self._with_access else _MOST_VISITS
+        if code in self._calls or len(self._calls) > _DEEPEST or (self._calls and self._visits[code] > most):
             return new()
         if self._calls and code.module is not None and len(self._visits) > _MOST_FUNCTIONS:
             self._effects.is_incomplete = True
@@ -828,10 +881,30 @@ class Reader:
             self._frame.result = new(Trait.ITERATOR, Trait.LOCAL, parts=given)
         if may_change(code.compiled):
             self._change(given, is_hidden=True)
+        self._access(accesses_of_code(code.compiled))
         for name in code.compiled.co_names:
             for act, matches in ACTS_BY_NAME.items():
                 if matches(name):
                     self._act(act)
+
+
+def _joined_text(node: ast.expr, operands: list[Value]) -> str:
+    """Return the string, path or command that an expression makes of its operands."""
+    match node:
+        case ast.JoinedStr() | ast.FormattedValue(format_spec=None) | ast.BinOp(op=ast.Add()):
+            return "".join(map(text_of, operands))
+        case ast.BinOp(op=ast.Div()):
+            return "/".join(map(text_of, operands))
+        case ast.BinOp(op=ast.Mod()):
+            return formatted(text_of(operands[0]))
+        case ast.List():
+            return " ".join(map(text_of, operands))
+    return GAP
+
+
+def _is_property(method: Object) -> bool:
+    decorators = getattr(method.code and method.code.node, "decorator_list", ())
+    return any(ast.unparse(each).endswith("property") for each in decorators)
 
 
 def _learn_from(call: LibraryCall) -> None:

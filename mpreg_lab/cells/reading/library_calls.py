@@ -17,7 +17,7 @@ from typing import Any
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
 from . import conventions
-from .objects import Object, Trait, Value, constant, has, is_table, items, new, part, reach, union
+from .objects import NOTHING, Object, Trait, Value, constant, has, is_table, items, new, part, reach, union
 
 
 class Act(Enum):
@@ -35,6 +35,7 @@ class Act(Enum):
     READS_FILE = auto()
     LISTS_FILES = auto()
     WRITES_FILE = auto()
+    REMOVES_FILE = auto()  # Or it moves one. Both are writes too.
     RUNS_ALONE = auto()  # It reads the clock, or changes a setting for a while.
     ASSERTS = auto()
     DIFFERENTIATES = auto()  # Gradients flow back through the statements before it.
@@ -50,6 +51,7 @@ ACTS_BY_NAME = {
     Act.READS_FILE: conventions.reads_file,
     Act.LISTS_FILES: conventions.lists_files,
     Act.WRITES_FILE: conventions.writes_file,
+    Act.REMOVES_FILE: conventions.removes_files,
 }
 
 
@@ -62,6 +64,7 @@ class LibraryCall:
         owner: The object of a method.
         given: All arguments.
         is_unused: Whether its result is discarded, so that it is there for its effect.
+        callee: The object that is called, unless it is a method.
     """
 
     node: ast.Call
@@ -72,6 +75,7 @@ class LibraryCall:
     keywords: dict[str, Value]
     given: Value
     is_unused: bool
+    callee: Value = NOTHING
 
     @cached_property
     def _function(self) -> Any:
@@ -130,6 +134,8 @@ class LibraryCall:
             yield Act.DRAWS
         if self._writes_file():
             yield Act.WRITES_FILE
+            if conventions.moves_files(origin) or name == "rename":
+                yield Act.REMOVES_FILE
         if conventions.of_clock(origin) or conventions.sets_context(origin):
             yield Act.RUNS_ALONE
         if conventions.of_frontend(origin) or self._makes_widget() or has(self.given, Trait.WIDGET):

@@ -13,11 +13,11 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from enum import IntEnum, auto
+from enum import Enum, IntEnum, auto
 from itertools import combinations
 from pathlib import PurePath
 from types import CodeType, FunctionType, MethodType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.system.installed import is_installed
@@ -27,7 +27,7 @@ from mpreg_lab.values.inspection.frontend import is_of_kernel
 from mpreg_lab.values.inspection.identity_tests import is_marker
 from mpreg_lab.values.inspection.moved_code import line_in_file
 from mpreg_lab.workflow.steps.attributes import attribute_of
-from mpreg_lab.workflow.steps.blocks import is_local
+from mpreg_lab.workflow.steps.blocks import is_local, parts_in
 
 from . import conventions
 from .scopes import Definition, global_names
@@ -54,6 +54,29 @@ class Trait(IntEnum):
     RANDOM = auto()  # It uses a global random generator.
     VIEW = auto()  # Variables of the notebook share it in a way that their copies would not.
     LOG = auto()  # It is a log handler or its stream, so any statement that logs changes it.
+
+
+class Place(Enum):
+    """A kind of thing outside of Python through which lines can depend on each other."""
+
+    FILES = "a file"
+    DATABASE = "a database"
+    SERVICE = "a service"
+    PROGRAMS = "a program"
+
+
+class Handle(NamedTuple):
+    """What a connection or a client is connected to. An empty address is unknown."""
+
+    place: Place
+    address: str = ""
+
+
+def place_of(origin: str) -> Place | None:
+    """Return the place that a module, or something in it, is made for."""
+    if conventions.of_database(origin):
+        return Place.DATABASE
+    return Place.SERVICE if conventions.of_service(origin) else None
 
 
 @dataclass(eq=False)
@@ -98,6 +121,8 @@ class Object:
         method: Its name, if it may be a method of its parts.
         arguments: Its items by position or keyword, if it is the `*args` or `**kwargs` of a call.
         held: What a call of an attribute may run, by the name of the attribute. Also for the objects inside it.
+        outline: What is known of its text, if code puts it together: see `texts.py`.
+        handles: The places to which it, or an object inside it, is connected.
     """
 
     traits: set[Trait] = field(default_factory=set)
@@ -108,6 +133,8 @@ class Object:
     method: str = ""
     arguments: tuple[list[Value], dict[str, Value]] | None = None
     held: dict[str, Value] = field(default_factory=dict)
+    outline: str = ""
+    handles: frozenset[Handle] = frozenset()
 
     def hold(self, name: str, value: Value) -> None:
         """Note a value of an attribute."""
@@ -250,6 +277,12 @@ class Existing:
             return self.value(real)
         return constant(origin=origin)
 
+    def in_module(self, origin: str) -> Value:
+        """Return the description of a variable of a module, if it is a connection or an object of the user."""
+        module, _, name = origin.rpartition(".")
+        real = attribute_of(sys.modules.get(module), name)
+        return self.value(real) if _is_own(type(real)) or _handles_in(real, 0) else NOTHING
+
     def _describe(self, real: Any, made: Object) -> None:
         kind = type(real)
         if real is None or issubclass(kind, int | float | complex | str | bytes | range | PurePath):
@@ -285,6 +318,7 @@ class Existing:
         kind = type(real)
         package = kind.__module__.partition(".")[0]
         made.parts.add(Object())
+        made.handles = _handles_in(real)
         if _is_own(kind):
             made.parts |= self.value(kind)
         if _is_own(kind) or defines(kind, "fit") or defines(kind, "get_n_splits") or package == "torch":
@@ -365,6 +399,17 @@ class Existing:
         if kind.__module__ == self.namespace.get("__name__"):
             return Code(frozenset(), methods=methods)
         return Code(frozenset(), module={}, methods=methods)
+
+
+def _handles_in(real: object, depth: int = 2) -> frozenset[Handle]:
+    kind = type(real)
+    if place := place_of(f"{attribute_of(kind, '__module__')}.{attribute_of(kind, '__name__')}"):
+        return frozenset([Handle(place)])
+    if not depth or not (kind is dict or _is_own(kind)):
+        return frozenset()
+    # One of each class is enough, and a large dict has few.
+    parts = {id(type(inner)): inner for inner in parts_in(real)}
+    return frozenset(handle for inner in parts.values() for handle in _handles_in(inner, depth - 1))
 
 
 def _is_log_stream(real: object) -> bool:

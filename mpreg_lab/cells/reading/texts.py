@@ -1,0 +1,44 @@
+"""What is known before a run about the strings that code puts together, such as queries, URLs and commands."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from .objects import Value
+
+GAP = "\0"
+"""Stands for an unknown part of a string."""
+_LONGEST = 20_000
+_FIELD = re.compile(r"\{[^{}]*\}|%(\(\w+\))?[sdrf]")
+_WORD = re.compile(r"[\w./\\~-]+[(\[]?")
+_FILE = re.compile(r".*\.[A-Za-z]\w*")
+
+
+def text_of(value: Value) -> str:
+    """Return the string that a value is, with a `GAP` for each unknown part."""
+    texts = {each.text or each.outline or GAP for each in value}
+    text = texts.pop() if len(texts) == 1 else GAP
+    return text if len(text) <= _LONGEST else GAP
+
+
+def outlined(made: Value, text: str) -> Value:
+    """Note what is known about a new object if it is a string, and return the object."""
+    for each in made:
+        each.outline = text
+    return made
+
+
+def formatted(template: str) -> str:
+    """Return the result of `format` or `%` with unknown arguments."""
+    return _FIELD.sub(GAP, template)
+
+
+def words_in(texts: Iterable[str]) -> list[str]:
+    """Return the words and paths in commands, queries or paths."""
+    return [word.replace("\\", "/") for text in texts for word in _WORD.findall(text[:_LONGEST])]
+
+
+def files_in(texts: Iterable[str]) -> list[str]:
+    """Return those of `words_in` that have the extension of a file."""
+    return [word for word in words_in(texts) if _FILE.fullmatch(word[-200:])]
