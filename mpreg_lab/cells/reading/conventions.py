@@ -187,6 +187,8 @@ of_database = _names(
     (pymongo|redis|valkey|tinydb|lmdb|diskcache|neo4j|cassandra|chromadb|lancedb)(\..*)?"""
 )
 of_database_file = _names(r"_?(sqlite3|duckdb|dbm|shelve|aiosqlite)\..*")
+opens_duckdb = _names(r"_?duckdb\.(.*\.)?connect")
+is_scheme_of_file = _names("(sqlite|duckdb).*")
 of_service = _names(
     r"""(requests|httpx2?|urllib3|aiohttp|urllib\.request|(http|xmlrpc)\.client|smtplib|ftplib|paramiko|grpc)(\..*)?
     (boto3|botocore|minio|s3fs|google\.cloud|azure|elasticsearch|openai|anthropic|ollama|slack_sdk)(\..*)?

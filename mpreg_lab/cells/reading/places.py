@@ -135,12 +135,12 @@ def _of_program(call: LibraryCall) -> Iterator[Access]:
 
 def _database_file(call: LibraryCall) -> str:
     """Return the name of the file that a call opens as a database, without its folder. Empty: unknown, or none."""
-    if call.name == "connect" and "duckdb" in call.origin and not call.node.args and not call.node.keywords:
+    if conventions.opens_duckdb(call.origin) and not call.node.args and not call.node.keywords:
         return _IN_MEMORY
     text = text_of(_argument(call, 0, "database", "url", "filename"))
     if text == _IN_MEMORY:
         return text
-    if not conventions.of_database_file(call.origin) and not text.startswith(("sqlite", "duckdb")):
+    if not conventions.of_database_file(call.origin) and not conventions.is_scheme_of_file(text.partition(":")[0]):
         return ""
     name = re.split(r"[/\\:]", text.partition("?")[0])[-1]
     return "" if GAP in name else name.lower()
@@ -182,7 +182,7 @@ def _of_opening(call: LibraryCall) -> Iterator[Access]:
     address = _database_file(call)
     if call.name == "open":
         yield Access(Place.DATABASE, text_of(_argument(call, 1, "flag")) != "r", address)
-    elif "duckdb" in call.origin and call.name == "connect" and address != _IN_MEMORY:
+    elif conventions.opens_duckdb(call.origin) and address != _IN_MEMORY:
         yield Access(Place.DATABASE, not call.is_on("read_only"), address)
 
 
