@@ -30,7 +30,7 @@ from .refitting import (
     parameters_of,
     takes_learned,
 )
-from .rewriting import Written, call_place, is_definition, only_looks_up
+from .rewriting import Written, call_place, is_definition, is_fan_out_with_work, only_looks_up
 
 
 @dataclass(eq=False)
@@ -521,8 +521,10 @@ class Flow:
     def _join_sharing(self, statement: Statement, changes: set[Object], names: Sequence[str]) -> None:
         """Join a statement with those that have given other names to what it changes."""
         sharing = {each for each in self.steps if not each.shared.isdisjoint(changes)}
-        if not self.latest.keys() >= {*names}:  # A step has returned a copy of what the notebook still has.
-            sharing.update(each for each in self.steps if not each.returned.isdisjoint(changes))
+        # A step may have returned a copy of what the notebook still has. Objects that steps have made are not such.
+        of_notebook = changes & reach(union(self._before(name) for name in names if name not in self.latest))
+        sharing.update(each for each in self.steps if not each.returned.isdisjoint(of_notebook))
+        sharing -= _behind_fan_outs(statement)
         statement.joined |= sharing
         for earlier in sharing:  # Their step makes this change, also of variables that have been assigned again since.
             earlier.foreseen.update(name for name, held in earlier.reached.items() if not held.isdisjoint(changes))
@@ -742,6 +744,29 @@ class Flow:
 def _follows_globals(written: Written) -> bool:
     """Whether a statement is a `for` loop, or replaces one. With options, its author has asked for a fan-out."""
     return (written.loop is not None or isinstance(written.node, ast.For)) and not written.options
+
+
+def _behind_fan_outs(statement: Statement) -> set[Statement]:
+    """For a line such as `answer = best`, return the fan-outs that lead to its value, and the lines that lead to them.
+
+    It changes nothing, so it must not cost them their steps. Their results are copies, as they are without this line.
+    """
+    match statement.node:
+        case ast.Assign([ast.Name()], ast.Name(name)) if version := statement.inputs.get(name):
+            fan_outs = [each for each in _with_makers([version.maker]) if is_fan_out_with_work(each.written)]
+            return {each for each in _with_makers(fan_outs) if len(each.outputs) == 1 and not each.changed}
+    return set()
+
+
+def _with_makers(statements: Iterable[Statement]) -> set[Statement]:
+    """Return some statements, and those whose results they need, directly or not."""
+    found = set(statements)
+    todo = list(found)
+    for each in todo:
+        makers = {version.maker for version in each.inputs.values() if version}
+        todo += makers - found
+        found |= makers
+    return found
 
 
 def _only_stores(statement: Statement) -> bool:

@@ -483,6 +483,12 @@ def has_work(item: ast.expr) -> bool:
     )
 
 
+def is_fan_out_with_work(written: Written) -> bool:
+    """Whether a statement is a comprehension whose items are worth a step each."""
+    node = written.node
+    return isinstance(node, ast.Assign | ast.Expr) and written.is_fan_out and has_work(getattr(*call_place(node)))
+
+
 def is_too_long(items: ast.ListComp | ast.DictComp, namespace: Mapping[str, object]) -> bool:
     """Whether a comprehension is known to have more items than a workflow has steps."""
     return math.prod(_length(level.iter, namespace) for level in items.generators) >= MAX_STEPS

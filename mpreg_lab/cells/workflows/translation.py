@@ -20,7 +20,6 @@ from typing import Any, NamedTuple
 from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.library_calls import Act
-from mpreg_lab.cells.reading.objects import Trait, has
 from mpreg_lab.cells.reading.scopes import assigned_names, free_names, names_in, root_of
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.errors import NotationError
@@ -41,6 +40,7 @@ from mpreg_lab.workflow.steps.blocks import (
 from mpreg_lab.workflow.steps.step_options import option_name
 
 from .flow import Flow, Rules, Statement, Version, flow_of
+from .join_reasons import why_loop_stays, why_not_apart
 from .joining import Groups, link, shows
 from .outcome import Outcome
 from .rewriting import (
@@ -180,6 +180,8 @@ def _flow_with_fan_outs(source: Source, written: Sequence[Written], namespace: S
             if not repeats_call or first.changed or loop in listed:
                 changed = [*first.changed, *first.changed_globals]
                 kept[loop] = f"its items may change {changed[0]!r}" if changed else "its items depend on other lines"
+                if not first.is_here and (reason := why_loop_stays(first, Groups(flow).of(first))):
+                    doubts.append(f"line {loop.lineno}: the items {reason}, so they are one step")
             elif not first.effects.called:
                 listed.add(loop)
             else:  # Only its author knows whether the items of a generator are still valid after it has ended.
@@ -638,7 +640,7 @@ class _Translation:
         anchor = next(filter(shows, group), group[0]).node
         options = self._options(group)
         for each in group:
-            if reason := _why_not_apart(each, group):
+            if reason := why_not_apart(each, group):
                 self._source.doubts.append(f"line {each.node.lineno}: the items {reason}, so they are one step")
         value = with_options(at(anchor, call), options)
         self._add(at(anchor, _assignment(VALUE, value)), self._seen(group, inputs), {VALUE: step})
@@ -808,23 +810,6 @@ def _inputs_of_item(fan_out: Statement, item: ast.expr) -> dict[str, Version | N
     of_loops = {name.id for name in free_names(fan_out.node)}
     of_loops -= {name.id for name in free_names(item)} | fan_out.late
     return {name: version for name, version in fan_out.inputs.items() if name not in of_loops}
-
-
-def _why_not_apart(statement: Statement, group: Sequence[Statement]) -> str:
-    """Return why a comprehension is no fan-out, if its author would expect one."""
-    written, effects = statement.written, statement.effects
-    if not written.is_fan_out:
-        return ""
-    if written.options:
-        return "depend on each other"
-    if statement.changed and effects.compared:
-        return f"compare objects of {statement.changed[0]!r} with `is`"
-    is_stored = isinstance(written.node, ast.Assign) and not effects.assigns  # That is the change, as in `df["a"] =`.
-    if statement.changed and (effects.called or (has(effects.changes, Trait.INSTANCE) and not is_stored)):
-        return f"may change {statement.changed[0]!r}"
-    if effects.called and Act.DRAWS in effects.acts and any(each.seeded is not None for each in group):
-        return "draw from one seeded generator"
-    return ""
 
 
 def _is_for_output(group: Sequence[Statement]) -> bool:
