@@ -6,21 +6,17 @@ The generators of NumPy and PyTorch show a seed themselves. That of `random` doe
 
 from __future__ import annotations
 
-import functools
-import importlib
 import linecache
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from contextlib import ExitStack
-from types import MethodType, ModuleType
+from types import ModuleType
 from typing import Any
 
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
-from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.support.patches import Patches, observing
 from mpreg_lab.values.inspection.libraries import imported, own_modules
 
-_random: Any = importlib.import_module("random")
-_original_seed = _random.Random.seed
 _seeded: set[str] = set()
 _earlier_modules: list[ModuleType] = []
 """The user's modules that were imported before the watch began, and have not been read yet."""
@@ -101,10 +97,8 @@ def _source_of(variables: Mapping[str, Any]) -> str:
     return "".join(linecache.getlines(path)) if type(path) is str else ""
 
 
-@functools.wraps(_original_seed)
-def _seed(self: Any, a: Any = None, version: int = 2) -> None:
-    _original_seed(self, a, version)
-    if self is not _random._inst or is_in_step():
+def _note_seed(a: Any = None, *_: Any, **__: Any) -> None:
+    if is_in_step():
         return
     if a is None:
         _seeded.discard("random")
@@ -112,10 +106,4 @@ def _seed(self: Any, a: Any = None, version: int = 2) -> None:
         _seeded.add("random")
 
 
-def _patch(module: Any) -> Iterable[Patch]:
-    # `random.seed` stays a method of its class. So it is pickled by its name, and counts in cache keys as before.
-    yield Patch(module.Random, "seed", lambda _: _seed)
-    yield Patch(module, "seed", lambda _: MethodType(_seed, module._inst))
-
-
-_patches = Patches({"random": _patch})
+_patches = Patches({"random": lambda module: [observing(module, "seed", _note_seed)]})

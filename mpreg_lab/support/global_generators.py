@@ -19,6 +19,7 @@ class GlobalGenerator(NamedTuple):
         place: The module and the variable with the object whose methods the functions are. None: there is none.
         seeders: A pattern for the full names of all functions that seed it.
         replacement: The code with which a user makes a separate generator.
+        called_by_seeder: A submodule and its function, which `seeder` calls first, and which is watched in its place.
     """
 
     seeder: str
@@ -30,6 +31,7 @@ class GlobalGenerator(NamedTuple):
     place: tuple[str, str] | None
     seeders: str
     replacement: str
+    called_by_seeder: tuple[str, str] | None = None
 
     def state(self, module: Any) -> Any:
         """Return the state, for `restore`."""
@@ -92,6 +94,8 @@ GLOBAL_GENERATORS = {
         place=None,
         seeders=r"torch\.(cuda\.)?(random\.)?manual_seed(_all)?",
         replacement="torch.Generator().manual_seed(seed)",
+        # TorchScript knows `manual_seed` by its address, and cannot compile a replacement.
+        called_by_seeder=("cuda", "manual_seed_all"),
     ),
 }
 """By the names of their modules."""

@@ -12,8 +12,10 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from importlib.machinery import ModuleSpec
-from types import ModuleType
+from types import FunctionType, ModuleType
 from typing import Any
+
+from .replacements import Replacement
 
 _INHERITED = object()
 
@@ -35,7 +37,7 @@ class Patch:
         self._made: deque[tuple[Any, Any]] = deque(maxlen=16)
 
     def apply(self) -> None:
-        """Replace the present value, unless it is a replacement."""
+        """Replace the present value, unless it is a replacement, or a mock that a test will ask for its calls."""
         present = vars(self._owner).get(self._name, _INHERITED)
         for original, replacement in self._made:
             if present is replacement:
@@ -43,7 +45,7 @@ class Patch:
             if present is original:
                 self._swap(present, replacement)
                 return
-        if (value := getattr(self._owner, self._name, None)) is not None:
+        if (value := getattr(self._owner, self._name, None)) is not None and not _is_mock(value):
             self._made.appendleft((present, self._wrap(value)))
             self._swap(*self._made[0])
 
@@ -62,6 +64,27 @@ class Patch:
             setattr(self._owner, self._name, new)
         if self._on_swap is not None:
             self._on_swap(old, new)
+
+
+def _is_mock(value: Any) -> bool:
+    kind = getattr(sys.modules.get("unittest.mock"), "NonCallableMock", ())
+    # `autospec` makes a function that holds the mock.
+    return issubclass(type(vars(value).get("mock") if type(value) is FunctionType else value), kind)
+
+
+class _Observed(Replacement):
+    def __init__(self, owner: Any, name: str, original: Callable[..., Any], note: Callable[..., object]) -> None:
+        super().__init__(owner, name, original)
+        self._note = note
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        self._note(*args, **kwargs)
+        return self._original(*args, **kwargs)
+
+
+def observing(module: Any, name: str, note: Callable[..., object]) -> Patch:
+    """Return a patch that passes the arguments of each call of a module's function to `note` first."""
+    return Patch(module, name, lambda original: _Observed(module, name, original, note))
 
 
 Define = Callable[[Any], Iterable[Patch]]
@@ -84,8 +107,12 @@ class Patches:
     def is_held_by(self, holder: object) -> bool:
         return id(holder) in self._holders
 
-    def hold(self, holder: object) -> None:
-        """Apply the patches until the holder releases them. Repeating this patches what the program has replaced."""
+    def hold(self, holder: object, *, waits: bool = True) -> None:
+        """Apply the patches until the holder releases them. Repeating this patches what the program has replaced.
+
+        Args:
+            waits: Whether to wait for a module that is being imported.
+        """
         with _lock:
             self._holders.add(id(holder))
             _held[self] = None
@@ -94,6 +121,8 @@ class Patches:
         for name in self._modules:
             if (module := sys.modules.get(name)) is not None:
                 if getattr(getattr(module, "__spec__", None), "_initializing", False):
+                    if not waits:
+                        continue
                     try:
                         module = importlib.import_module(name)  # Waits for the thread that is importing it.
                     except Exception:  # noqa: BLE001 - that thread gets the error

@@ -171,7 +171,6 @@ RUNTIME_USERS = (
 """These parts must use `mpreg_lab.runtime` instead of the libraries in RUNTIME, so that tests can replace it."""
 
 RUNTIME_EXCEPTIONS = {
-    ("earlier_cells", "random"),  # It watches the generator of the user.
     ("system.regional", "time"),  # It reads the time zone, and no clock.
     *(("node.peers.membership", "random"), ("node.peers.roster", "random"), ("system.clock", "time")),
     *[(f"cluster.dask_pool.agent.{module}", "threading") for module in ("held", "host", "pipe")],

@@ -32,7 +32,6 @@ from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.workflow.steps.wrappers import layers_of
 
 from .known_functions import Known
-from .seeded_imports import seeded_by_imports
 
 _LATER_ITEM = re.compile(r".+\[[1-9]\d*\]( \d+)?", re.DOTALL)
 """The name of a step of a loop, other than its first."""
@@ -89,8 +88,6 @@ def _check(function: Any, states: list[tuple[_Found, bytes]], of_this_call: set[
     for found, before in states:
         if generator_state(found.generator) == before:
             continue
-        if step.seed is not None and found.generator in reducers.library_generators().values():
-            continue  # Another step is having its turn with it.
         if id(found.generator) not in of_this_call:
             warn_of_draws(function, step.run, found.name)
         # A single call may use up its own copy.
@@ -123,7 +120,7 @@ def _generators_of(function: Any) -> list[_Found]:
         if not _is_seeded(part, parts)
     ]
     found += [_Found(part.name, part.value, False) for part in parts.found if _spawns_seeds(part, parts)]
-    return found + [_Found(call, generator, False) for call, generator in seeded_by_imports(parts)]
+    return found
 
 
 def _is_of_notebook(part: Part) -> bool:

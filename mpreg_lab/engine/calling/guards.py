@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from types import FunctionType
 from typing import Any, Literal
 
@@ -14,6 +15,7 @@ from .copied_generators import watch_draws
 from .generators import begin_seeding, end_seeding, seeding_of
 from .known_functions import known_of
 from .seed_watch import SeedWatch
+from .seeded_imports import watch_draws_after_imports
 from .shared_connections import use_connections
 
 Copies = Literal["none", "sent", "all", "announced"]
@@ -37,9 +39,10 @@ class Guards:
     Attributes:
         after_each: The check after each call that has returned.
         after_last: The check after the last call, also if that has failed.
+        check_imports: The part of `after_last` that finds draws after the seed of an import.
     """
 
-    __slots__ = ("_release", "_seeding", "_seeds", "after_each", "after_last")
+    __slots__ = ("_release", "_seeding", "_seeds", "after_each", "after_last", "check_imports")
 
     def __init__(
         self, function: Any, run: RunId, step: StepName, copies: Copies, takes_turns: bool, is_async: bool = False
@@ -48,16 +51,22 @@ class Guards:
         self._seeds: SeedWatch | None = None
         self.after_each: Callable[[], None] | None = None
         self.after_last: Callable[[], None] | None = None
+        self.check_imports: Callable[[], None] | None = None
         if is_checked(function):
             self._seeding = None
             self._release = use_connections(function, known)
             return
         if copies in ("all", "announced") or (copies == "sent" and _is_copy(user_function(function))):
             self.after_each = watch_draws(function, known, run, is_announced=copies == "announced")
-            self.after_last = watch_variables(function, known, run, step, only_sent=copies == "sent")
+            self.check_imports = watch_draws_after_imports(function)
+            self.check_at_end(watch_variables(function, known, run, step, only_sent=copies == "sent"))
         self._seeding = None if takes_turns else seeding_of(function, known, run, step)
         # Last, because nothing would release the connections if one of the others raised.
         self._release = None if is_async else use_connections(function, known)
+
+    def check_at_end(self, check: Callable[[], None] | None) -> None:
+        """Set the part of `after_last` that checks the variables."""
+        self.after_last = partial(_call_each, check, self.check_imports)
 
     def begin(self) -> None:
         """Note that the function runs."""
@@ -82,6 +91,12 @@ class Guards:
 def is_checked(function: Any) -> bool:
     """Whether a function finds its own changes, and its caller acts on them: see `parallel_loops/worker`."""
     return type(function) is FunctionType and CHECKS_ITSELF in function.__dict__
+
+
+def _call_each(*checks: Callable[[], None] | None) -> None:
+    for check in checks:
+        if check is not None:
+            check()
 
 
 def _is_copy(function: Any) -> bool:

@@ -1,18 +1,22 @@
 """Measures the imports of a node process, and lets its threads import a library one after the other.
 
-The first step that needs a library would otherwise look seconds slower. See `library_locks` for the turns.
+The first step that needs a library would otherwise look seconds slower. See `library_locks` for the turns. This is
+also where a node notices what an import sets.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from functools import partial
 from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.settings import library_locks
 from mpreg_lab.support.patches import Patch, Patches
+
+from .seeded_imports import watching_import
 
 _KEPT = 64
 
@@ -63,24 +67,24 @@ def _patches(bootstrap: Any) -> Iterator[Patch]:
 
 def _timed_lock(bootstrap: Any, manager: Any) -> type:
     class TimedLock(manager):  # type: ignore[misc]
-        _library_lock: Any = None
+        def __init__(self, name: str, *args: Any, **kwargs: Any) -> None:
+            super().__init__(name, *args, **kwargs)
+            self._module = name
 
         def __enter__(self) -> Any:
-            _imports.begin()
-            try:
-                self._library_lock = library_locks.acquire(bootstrap, self._name)
-                return super().__enter__()
-            except BaseException:
-                self._end()
-                raise
+            with ExitStack() as at_end:
+                _imports.begin()
+                at_end.callback(_imports.end)
+                if (lock := library_locks.acquire(bootstrap, self._module)) is not None:
+                    at_end.callback(library_locks.release, lock)
+                    at_end.enter_context(watching_import(self._module))
+                entered = super().__enter__()
+                self._at_end = at_end.pop_all()
+            return entered
 
         def __exit__(self, *error: object) -> None:
             super().__exit__(*error)
-            self._end()
-
-        def _end(self) -> None:
-            library_locks.release(self._library_lock)
-            _imports.end()
+            self._at_end.close()
 
     return TimedLock
 

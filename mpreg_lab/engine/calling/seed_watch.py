@@ -14,15 +14,18 @@ for the watch of its context. A seeding function that was imported by name befor
 from __future__ import annotations
 
 import functools
+import sys
 from collections.abc import Callable, Collection
 from contextvars import ContextVar
 from typing import Any
 
 from mpreg_lab.engine.settings.process_settings import is_importing
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
-from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.support.patches import Patch, Patches, observing
 from mpreg_lab.values.inspection.libraries import imported
 
+listeners: set[Callable[[str, tuple[Any, ...], bool], None]] = set()
+"""Called before a generator is set while its `patches` apply: with its module, the arguments, and True for a seed."""
 _watches: set[SeedWatch] = set()
 _current: ContextVar[SeedWatch | None] = ContextVar("mpreg_seed_watch", default=None)
 
@@ -60,7 +63,8 @@ class SeedWatch:
         for name in GLOBAL_GENERATORS:
             if (module := imported(name)) is not None:
                 self.note_state(name, module)
-        _patches.hold(self)
+        for each in patches.values():
+            each.hold(self)
         self.enter()
 
     def enter(self) -> None:
@@ -75,7 +79,8 @@ class SeedWatch:
         if self not in _watches:
             return
         _watches.remove(self)
-        _patches.release(self)
+        for each in patches.values():
+            each.release(self)
         if _current.get() is self:
             _current.set(None)
         self.end_call()
@@ -126,36 +131,37 @@ def is_any_watching() -> bool:
     return bool(_watches)
 
 
-def _noting_seed(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
-    @functools.wraps(original)
-    def seed(*args: Any, **kwargs: Any) -> Any:
-        watch = _current.get()
-        is_fixed = any(each is not None for each in (*args, *kwargs.values()))
-        if watch is not None and (is_fixed or name in watch.active):
-            watch.note_seed(name)
-        return original(*args, **kwargs)
+def _note_call(name: str, is_seed: bool, /, *args: Any, **kwargs: Any) -> None:
+    arguments = *args, *kwargs.values()
+    for listener in listeners.copy():
+        listener(name, arguments, is_seed)
+    watch = _current.get()
+    if watch is None:
+        return
+    if not is_seed:
+        watch.note_restore(name)
+    elif name in watch.active or any(each is not None for each in arguments):
+        watch.note_seed(name)
 
-    return seed
 
-
-def _noting_restore(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
-    @functools.wraps(original)
-    def restore(*args: Any, **kwargs: Any) -> Any:
-        if (watch := _current.get()) is not None:
-            watch.note_restore(name)
-        return original(*args, **kwargs)
-
-    return restore
+def _note_inner_call(name: str, /, *args: Any, **kwargs: Any) -> None:
+    """Note a call of `called_by_seeder`, unless other code makes it. The seeder may make it through a helper."""
+    caller = sys._getframe(2)
+    is_of_library = caller.f_globals.get("__name__", "").startswith(f"{name}.")
+    if is_of_library and GLOBAL_GENERATORS[name].seeder in caller.f_code.co_name:
+        _note_call(name, True, *args, **kwargs)
 
 
 def _patch(name: str, module: Any) -> list[Patch]:
     for watch in _watches.copy():  # The code may just have imported the module.
         watch.note_state(name, module)
     generator = GLOBAL_GENERATORS[name]
-    return [
-        Patch(module, generator.seeder, functools.partial(_noting_seed, name)),
-        Patch(module, generator.setter, functools.partial(_noting_restore, name)),
-    ]
+    if generator.called_by_seeder is None:
+        seeder = observing(module, generator.seeder, functools.partial(_note_call, name, True))
+    else:
+        submodule, function = generator.called_by_seeder
+        seeder = observing(getattr(module, submodule), function, functools.partial(_note_inner_call, name))
+    return [seeder, observing(module, generator.setter, functools.partial(_note_call, name, False))]
 
 
-_patches = Patches({name: functools.partial(_patch, name) for name in GLOBAL_GENERATORS})
+patches = {name: Patches({name: functools.partial(_patch, name)}) for name in GLOBAL_GENERATORS}

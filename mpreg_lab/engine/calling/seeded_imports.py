@@ -1,70 +1,158 @@
-"""Finds the global random generators that a module of the user seeds when it is imported.
+"""Observes which global random generators an import seeds in a node process, and warns of draws from them.
 
-Each node process imports the module itself, so all of them draw the same numbers from such a generator.
+Each node imports the module itself, so all of them draw the same numbers. The calls that seed are reported by
+`seed_watch`: during imports, and from then on only if an import has set a seed. PyTorch shows its seed itself.
 """
 
 from __future__ import annotations
 
-import ast
-import functools
-import inspect
+import linecache
+import os
 import sys
-from collections.abc import Iterator
-from types import ModuleType
-from typing import Any
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import partial
+from types import FrameType
+from typing import Any, NamedTuple
 
-from mpreg_lab.support.parsing import parse_module
-from mpreg_lab.values.comparing.library_names import library_names
-from mpreg_lab.values.comparing.parts import Parts
-from mpreg_lab.values.copies.reducers import library_generators
-from mpreg_lab.values.inspection.libraries import is_own_module
+from mpreg_lab.engine.settings.seeds import is_any_step_seeded
+from mpreg_lab.step_context import current_step
+from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
+from mpreg_lab.support.replacements import original_of
+from mpreg_lab.values.copies.differences import warn_of_draws
+from mpreg_lab.values.inspection.libraries import imported, is_library
 
-_NOT_DRAWS = ("getstate", "get_state", "bit_generator")
+from . import seed_watch
+
+_REPORTED = [name for name, generator in GLOBAL_GENERATORS.items() if generator.place is not None]
 
 
-def seeded_by_imports(parts: Parts) -> Iterator[tuple[str, Any]]:
-    """Yield each such generator from which some code can draw without seeding it, with the call that has seeded it."""
-    names = [use.name.rpartition(".") for use in library_names(parts)]
-    if any("seed" in name or name in ("setstate", "set_state") for _, _, name in names):
+class _Seeded(NamedTuple):
+    """A generator at some moment.
+
+    Attributes:
+        origin: The code that has seeded it, for the warning. Empty: each node has another seed.
+        mark: Its state.
+        seeds: See `_seeds_of`.
+    """
+
+    origin: str
+    mark: object
+    seeds: object
+
+
+_seeded: dict[str, _Seeded] = {}
+"""The generators that have the seed of an import, as that import has left them."""
+_reseeded: dict[str, _Seeded] = {}
+"""Those that a step has seeded since, as it has found them. It may restore that state."""
+_calls = Counter[str]()
+_of_import: ContextVar[dict[str, _Seeded] | None] = ContextVar("mpreg_seeds_of_import", default=None)
+"""The generators that the running import has set, with their states before."""
+
+
+@contextmanager
+def watching_import(module: str) -> Iterator[None]:
+    """Note the seeds that an import leaves, also through the imports that it contains."""
+    if _of_import.get() is not None:
+        yield
         return
-    for (place, _), generator in library_generators().items():
-        modules = place, place.removesuffix(".mtrand")
-        used = [name for module, _, name in names if module in modules and name not in _NOT_DRAWS]
-        if any(hasattr(generator, name) for name in used):
-            for module in sys.modules.copy().values():
-                if type(module) is ModuleType and is_own_module(module) and (call := _seeding_in(module, generator)):
-                    yield f"{call} in {module.__name__}", generator
-                    break
-
-
-@functools.lru_cache(4096)
-def _seeding_in(module: ModuleType, generator: Any) -> str:
-    """Return the top-level statement that gives a generator a fixed seed. Empty if there is none."""
+    found: dict[str, _Seeded] = {}
+    before = {name: _seeds_of(name) for name in GLOBAL_GENERATORS}
+    seed_watch.listeners.add(_note_call)
+    token = _of_import.set(found)
     try:
-        statements = parse_module(inspect.getsource(module)).body
-    except (OSError, TypeError, SyntaxError, ValueError):
-        return ""
-    found = ""
-    for statement in statements:
-        if isinstance(statement, ast.Expr) and isinstance(call := statement.value, ast.Call):
-            function = _value_of(call.func, module)
-            if _is_seed_of(function, generator):
-                seeds = [_value_of(each, module) for each in (*call.args, *[word.value for word in call.keywords])]
-                found = ast.unparse(call) if seeds and seeds[0] is not None else ""
-    return found
+        for name in _REPORTED:
+            seed_watch.patches[name].hold(found, waits=False)
+        yield
+    finally:
+        _of_import.reset(token)
+        for name, (calls, shown) in before.items():
+            if name in found:
+                _note_seed(name, found[name].origin)
+            elif calls == _calls[name] and _shown_seed(name) not in (None, shown) and not is_any_step_seeded():
+                _note_seed(name, f"{name}.{GLOBAL_GENERATORS[name].seeder}(...) in {module}")
+        for name in _REPORTED:
+            seed_watch.patches[name].release(found)
 
 
-def _is_seed_of(function: Any, generator: Any) -> bool:
-    library = sys.modules[type(generator).__module__]
-    return function is vars(library)["seed"]
+def watch_draws_after_imports(function: Any) -> Callable[[], None]:
+    """Return what to call in the context of a step after some calls of a function, which may make such an import."""
+    for name, known in _reseeded.copy().items():
+        if known.mark == _mark_of(name):
+            _seeded[name] = known
+    return partial(_check, function, {name: _read(name, each.origin) for name, each in _seeded.copy().items()})
 
 
-def _value_of(node: ast.expr, module: ModuleType) -> Any:
-    """Return the value of a constant or of a dotted name. None for other expressions, such as `os.getpid()`."""
-    if isinstance(node, ast.Constant):
-        return node.value
-    if isinstance(node, ast.Name):
-        return vars(module).get(node.id)
-    if isinstance(node, ast.Attribute):
-        return inspect.getattr_static(_value_of(node.value, module), node.attr, None)
-    return None
+def _check(function: Any, at_start: dict[str, _Seeded]) -> None:
+    for name, after_import in _seeded.copy().items():
+        if name not in _REPORTED and _seeds_of(name) != after_import.seeds:
+            continue
+        before = at_start.get(name, after_import)
+        now = _read(name, before.origin)
+        step = current_step()
+        if now.mark != before.mark and now.seeds == before.seeds and step.seed is None:
+            warn_of_draws(function, step.run, before.origin)
+
+
+def _note_seed(name: str, origin: str) -> None:
+    if not origin:
+        _seeded.pop(name, None)
+        return
+    _seeded[name] = _read(name, origin)
+    if name in _REPORTED:  # A step can set a seed of its own.
+        seed_watch.patches[name].hold(_seeded, waits=False)
+
+
+def _note_call(name: str, arguments: tuple[Any, ...], is_seed: bool) -> None:
+    if name not in _REPORTED:
+        return
+    _calls[name] += 1
+    found = _of_import.get()
+    if found is not None and not is_any_step_seeded():
+        module, line = _line_of_import()
+        is_fixed = any(each is not None and not (type(each) is int and each == os.getpid()) for each in arguments)
+        first = found.get(name) or _read(name, "")
+        if not is_seed and _mark_after_setting(name, arguments) == first.mark:
+            found.pop(name, None)
+        elif is_seed or not is_library(module):  # A library that only sets a state restores it after its own draws.
+            found[name] = first._replace(origin=f"{line} in {module}" if is_fixed else "")
+    elif is_seed and (known := _seeded.pop(name, None)) is not None:
+        _reseeded[name] = _read(name, known.origin)
+
+
+def _mark_after_setting(name: str, arguments: tuple[Any, ...]) -> object:
+    """Set a state that is about to be set anyway. NumPy accepts it in several forms, which cannot be compared."""
+    original_of(getattr(sys.modules[name], GLOBAL_GENERATORS[name].setter))(*arguments)
+    return _mark_of(name)
+
+
+def _line_of_import() -> tuple[str, str]:
+    """Return the module that this thread is executing, and its current line."""
+    frame: FrameType = sys._getframe()
+    while frame.f_code.co_name != "<module>" and frame.f_back is not None:
+        frame = frame.f_back
+    line = linecache.getline(frame.f_code.co_filename, frame.f_lineno, frame.f_globals).strip()
+    return str(frame.f_globals.get("__name__")), line or "the seed"
+
+
+def _read(name: str, origin: str) -> _Seeded:
+    return _Seeded(origin, _mark_of(name), _seeds_of(name))
+
+
+def _mark_of(name: str) -> object:
+    return GLOBAL_GENERATORS[name].mark(sys.modules[name])
+
+
+def _seeds_of(name: str) -> tuple[int, object]:
+    """Return a value that changes when a generator is seeded or set, and not when it is drawn from."""
+    return _calls[name], _shown_seed(name)
+
+
+def _shown_seed(name: str) -> object:
+    """Return what a generator itself shows of its seed. None: nothing."""
+    module = imported(name)
+    if module is None or not GLOBAL_GENERATORS[name].shows_seed(module):
+        return None
+    return module.initial_seed() if hasattr(module, "initial_seed") else True

@@ -61,7 +61,7 @@ class StepWatch:
 
     def begin(self, guards: Guards) -> None:
         """Note the variables of the function, and the process. `end` replaces the guards' own check of variables."""
-        guards.after_last = self.end
+        guards.check_at_end(self.end)
         # The object of a method is compared like an argument.
         code = self._called if self._owner is None else only_code(user_function(self._called)).references
         check = ChangeCheck({name_of(self._called): code}, process=False)

@@ -21,6 +21,7 @@ from urllib.parse import unquote, urlsplit
 from mpreg_lab import runtime
 from mpreg_lab.protocol.file_states import Aspect
 from mpreg_lab.support.patches import Define, Patch
+from mpreg_lab.support.replacements import Replacement
 from mpreg_lab.system import after_fork, paths
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
@@ -396,27 +397,6 @@ _EVENTS: dict[str, Handler] = {
 
 
 # --- functions without audit events ---
-
-
-class Replacement:
-    """Stands for a function of a module. It is no function itself, so that it does not become a method of a class."""
-
-    def __init__(self, owner: Any, name: str, original: Callable[..., Any]) -> None:
-        functools.update_wrapper(self, original)
-        self._original = original
-        self.__module__, self._name = owner.__name__, name
-
-    def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        return self._original(*args, **kwargs)
-
-    def __eq__(self, other: object) -> bool:  # for `os.stat in os.supports_fd`
-        return other is self or other is self._original
-
-    def __hash__(self) -> int:
-        return hash(self._original)
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return getattr, (sys.modules[self.__module__], self._name)
 
 
 class _Reporting(Replacement):

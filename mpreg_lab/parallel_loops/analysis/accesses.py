@@ -22,6 +22,7 @@ from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.objects import definition_of
 from mpreg_lab.cells.reading.scopes import Definition, free_names, identity_tests, outer_names
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
+from mpreg_lab.support.replacements import original_of
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.inspection.bytecode import mentions
@@ -468,9 +469,7 @@ class _Syntax:
             return ""
         for module in ("random", "numpy.random"):  # Their functions are methods of a hidden generator.
             offered = getattr(sys.modules.get(module), name, None)
-            # `random.seed` may have been imported before `%load_ext` has replaced it.
-            is_replaced = type(offered) is MethodType and attribute_of(value, "__self__") is offered.__self__
-            if offered is value or is_replaced:
+            if original_of(offered) is original_of(value):
                 return f"{module}.{name}"
         return f"{module_of(value)}.{name}"
 

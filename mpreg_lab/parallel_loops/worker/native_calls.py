@@ -20,6 +20,7 @@ from mpreg_lab.engine.tracking import hooks
 from mpreg_lab.engine.tracking.outside import OutsideLedger, stamp_of
 from mpreg_lab.engine.tracking.watch import are_observed
 from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.support.replacements import Replacement
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 
@@ -62,10 +63,7 @@ def _patches_for(module: str, name: str) -> Patches:
     return Patches({module: lambda owner: [Patch(owner, name, functools.partial(_Stamping, owner, name))]})
 
 
-class _Stamping(hooks.Replacement):
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._original, name)
-
+class _Stamping(Replacement):
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         __tracebackhide__ = True
         ledger = _current.get()

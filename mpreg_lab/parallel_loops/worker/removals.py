@@ -28,6 +28,7 @@ from mpreg_lab.engine.tracking.ledger import Writing
 from mpreg_lab.engine.tracking.network_errors import keep_out_of_cache
 from mpreg_lab.engine.tracking.outside import Outside, OutsideLedger, Stamp, stamp_of
 from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.support.replacements import Replacement
 
 from .trace import Event, Recorder
 
@@ -217,7 +218,7 @@ def _uses_again(name: str) -> str:
     return f"removes or moves {_short(name)}, and then uses that path"
 
 
-class _PuttingOff(hooks.Replacement):
+class _PuttingOff(Replacement):
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         ledger = _current.get()
         parameters = ("path",) if _PATHS[self.__module__][self._name] == 1 else ("src", "dst")

@@ -36,6 +36,7 @@ from types import (
 )
 from typing import Any, ForwardRef, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
 
+from mpreg_lab.support.replacements import Replacement, as_in_module, original_of
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.copies.copying import OPEN_CONTAINERS, is_plain_class
 from mpreg_lab.values.copies.reducers import (
@@ -345,6 +346,8 @@ class _Reader:
         if value is os.system:  # Nodes replace it, which must not change cache keys.
             value = getattr(value, "__wrapped__", value)
             kind = type(value)
+        if issubclass(kind, Replacement):  # Likewise.
+            return self._of(original_of(value))
         if kind is FunctionType or issubclass(kind, (type, ModuleType)) or kind is object:
             return self._of_reference(value, kind)
         if kind is NAMED_SENTINEL and not is_library(module_of(value)):
@@ -602,7 +605,7 @@ def _contents(
             return reduced, evaluated(value, "value"), parameters, *map(limits_of, parameters)
         # Pickling fails unless the name leads to the object.
         own = None if is_library(module_of(value) or module_of(kind)) else vars(value)
-        return pickle.dumps(value, 5), own
+        return pickle.dumps(as_in_module(value, reduced), 5), own
     make, args, state, items, pairs = (*reduced, None, None, None)[:5]
     if type(state) is dict and "_stop_words_id" in state:  # The vectorizers of scikit-learn keep an address there.
         state = {key: item for key, item in state.items() if key != "_stop_words_id"}

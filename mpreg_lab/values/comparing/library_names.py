@@ -9,6 +9,7 @@ from itertools import takewhile
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
+from mpreg_lab.support.replacements import original_of
 from mpreg_lab.values.inspection.bytecode import ATTRIBUTE, instructions, with_inner
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 
@@ -79,6 +80,7 @@ def _uses_in(code: CodeType) -> tuple[dict[str, str], set[tuple[bool, str, tuple
 
 def _name_of(value: Any) -> str:
     """Return the full name of a module, class or function of a library. Empty for other values."""
+    value = original_of(value)
     kind = type(value)
     if issubclass(kind, ModuleType):
         return value.__name__ if is_library(value.__name__) else ""
@@ -88,8 +90,7 @@ def _name_of(value: Any) -> str:
             return f"{root}.{name}" if (root := _name_of(owner)) else ""
         module = module_of(type(owner))  # `random.seed` is a method of a hidden object.
         offered = getattr(sys.modules.get(module), "__dict__", {}).get(name)
-        # By its object, because it may have been imported before `%load_ext` has replaced `random.seed`.
-        is_offered = type(offered) is kind and getattr(offered, "__self__", None) is owner
+        is_offered = original_of(offered) == value
         return f"{module}.{name}" if is_library(module) and is_offered else ""
     is_named = issubclass(kind, (type, FunctionType, BuiltinFunctionType)) or kind.__name__.startswith(
         "cython_function"

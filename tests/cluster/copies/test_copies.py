@@ -197,8 +197,36 @@ def test_draws_from_a_generator_that_each_node_seeds_on_import_get_a_warning(lib
         for _ in range(2):
             assert ["library.seed(SEED) in seeded_" in text for text in loop(seeded.draws)] == [True]
         assert loop(seeded.draws, seed=1) == []
+        assert len(loop(seeded.draws)) == 1
         assert loop(seeded.draws_never) == []
         assert loop(seeded.seeds) == []
+
+
+SEEDS_OF_IMPORTS = {
+    "restored": ("state = r.get_state()\nr.seed(1)\nr.rand()\nr.set_state(state)", False),
+    "only_drawn": ("r.rand()", False),
+    "entropy": ("r.seed(1)\nr.seed()", False),
+    "helper": ("def fix(number): r.seed(number + 1)\nfix(1)", True),
+    "by_name": ("from numpy.random import seed as fix\nclass Config: fix(2)", True),
+    "state": ("r.set_state(r.RandomState(3).get_state())", True),
+}
+
+
+def test_the_seed_of_an_import_is_observed_however_it_is_set(tmp_path, monkeypatch):
+    for name, (code, _) in SEEDS_OF_IMPORTS.items():
+        (tmp_path / f"late_{name}.py").write_text(f"import numpy.random as r\n{code}\nr.rand()")
+    monkeypatch.syspath_prepend(tmp_path)
+    names = run_cell("def call(module, name): return getattr(__import__(module).r, name)()")
+
+    def warned(name, function):
+        texts = warnings_of(lambda: list(cluster.map(names["call"], [f"late_{name}"], [function])))
+        return [f"in late_{name}" in text for text in texts]
+
+    with LocalCluster(1, processes=True, slots=1) as cluster:
+        for name, (_, repeats) in SEEDS_OF_IMPORTS.items():
+            assert warned(name, "get_state") == [], name
+            assert warned(name, "rand") == [True] * repeats, name
+            assert warned(name, "seed") + warned(name, "rand") == [], name
 
 
 def test_a_loop_with_one_item_for_each_node_gets_the_warning():

@@ -1,5 +1,8 @@
 """Loops that call Numba's functions are parallel. `make check-long` installs the library."""
 
+import subprocess
+import sys
+
 import pytest
 
 from tests.notebook.parallel.comparing import open_notebook
@@ -83,3 +86,39 @@ def test_a_function_with_a_loop_of_prange_is_sent_with_its_globals(notebook, lat
 
     assert (seen.error, seen.here, seen.reasons) == (None, 0, ())
     assert notebook.shell.user_ns["out"] == [0, 2, 4, 6]
+
+
+SEEDING = """
+import random, sys
+import numba, numpy as np
+from IPython.core.interactiveshell import InteractiveShell
+
+def draws(number):
+    def seeded(seed):
+        np.random.seed(seed)
+        random.seed(seed)
+        return np.random.rand(), random.random()
+    return numba.njit(seeded)(number)
+
+found = [draws(1)] if sys.argv[1] == "before" else []
+shell = InteractiveShell.instance(user_ns={"draws": draws, "found": found})
+for cell in (
+    f"%load_ext mpreg_lab\\n%mpreg start 1 {sys.argv[2]}",
+    "%%mpreg_workflow --assign\\nfirst = draws(1)",
+    "found += [first, cluster.submit(draws, 1).result(), draws(1)]",
+    "%%mpreg_parallel --always\\nlast = [draws(1) for _ in range(2)]",
+    "cluster.stop()\\n%unload_ext mpreg_lab\\nfound += [*last, draws(1)]",
+):
+    shell.run_cell(cell).raise_error()
+assert set(found) == {(np.random.RandomState(1).rand(),) * 2}, found
+"""
+
+
+@pytest.mark.parametrize("arguments", [("before", ""), ("during", ""), ("during", "--processes")])
+def test_seeds_compile_whenever_numba_first_sees_them(arguments, tmp_path):
+    pytest.importorskip("numba")
+    command = [sys.executable, "-c", SEEDING, *arguments]
+
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+
+    assert done.returncode == 0, done.stdout + done.stderr

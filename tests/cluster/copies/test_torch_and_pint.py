@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 
 from mpreg_lab import LocalCluster
+from mpreg_lab.engine.calling.seed_watch import SeedWatch
 from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.copies.differences import CopyWarning
@@ -273,3 +274,22 @@ def test_a_slow_cell_leaves_a_loader_with_processes_in_the_notebook(torch, tmp_p
         seen = notebook.compare(setup, cell)
 
     assert "may differ" not in seen.said
+
+
+@pytest.mark.filterwarnings("ignore:.*torch.jit")
+def test_a_watched_seed_is_seen_and_can_be_compiled():
+    torch = pytest.importorskip("torch")
+
+    def draw():
+        torch.manual_seed(1)
+        return torch.rand(1)
+
+    watch = SeedWatch()
+    watch.start()
+    try:
+        torch.cuda.manual_seed_all(1)
+        assert watch.active == set()
+        assert draw() == torch.jit.script(draw)()
+        assert watch.active == {"torch"}
+    finally:
+        watch.stop()
