@@ -104,6 +104,21 @@ def test_a_splitter_that_changes_nothing_keeps_the_later_tasks_parallel(notebook
     assert (seen.error, seen.here, seen.reasons) == (None, 1, ())
 
 
+@pytest.mark.parametrize("is_shared", [True, False])
+def test_a_splitter_draws_in_turn_with_a_model_that_has_its_generator(notebook, is_shared):
+    setup = f"""
+from sklearn.model_selection import RepeatedKFold
+shared = np.random.RandomState(1)
+class Noisy(Slow):
+    def fit(self, X, y): return super().fit(X, y + {"shared.rand(len(y))" if is_shared else 0})
+"""
+    cell = "found = cross_val_score(Noisy(), X, y, cv=RepeatedKFold(n_splits=2, n_repeats=2, random_state=shared))"
+
+    seen = notebook.compare(SETUP + setup, cell)
+
+    assert (seen.error, seen.here < 4) == (None, not is_shared)
+
+
 def test_a_choice_of_the_user_wins(notebook):
     for call in (
         "found = cross_val_score(Slow(), X, y, cv=2, n_jobs=1)",

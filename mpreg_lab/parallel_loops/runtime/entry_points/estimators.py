@@ -25,7 +25,9 @@ from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop, loop_of_met
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.parallel_loops.worker.tasks import Arguments, as_call, run_task
 from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.values.inspection.libraries import module_of
+from mpreg_lab.workflow.steps.attributes import attribute_of
 
 _CALLS = (
     *("fit", "fit_transform", "fit_predict", "cross_validate", "cross_val_score", "cross_val_predict"),
@@ -249,7 +251,10 @@ def _variables_of(generator: Any) -> dict[str, Any]:
 
 
 def _runs_foreign_code(source: Any) -> bool:
-    """Whether reading an iterator can run other code than that of scikit-learn, as a splitter of the user does."""
+    """Whether reading an iterator can run other code than that of scikit-learn, as a splitter of the user does.
+
+    A draw from a random generator of the user counts too, because the model may share that generator.
+    """
     if type(source) in (enumerate, zip):
         return any(_runs_foreign_code(each) for each in source.__reduce__()[1] if type(each) is not int)
     if type(source) is not GeneratorType:
@@ -258,6 +263,8 @@ def _runs_foreign_code(source: Any) -> bool:
     variables = _variables_of(source)
     if "self" in variables:  # A subclass can inherit `split`.
         modules.append(module_of(type(variables["self"])))
+        if is_generator_class(type(attribute_of(variables["self"], "random_state"))):
+            return True
     is_foreign = not all(module.startswith("sklearn.") for module in modules)
     return is_foreign or (".0" in variables and _runs_foreign_code(variables[".0"]))
 
