@@ -12,6 +12,7 @@ from contextvars import Context, ContextVar, copy_context
 from typing import Any, ParamSpec, Protocol, TypeVar, overload
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.settings.library_follower import follower
 from mpreg_lab.errors import FunctionError
 from mpreg_lab.step_context import current_step, is_in_step, place_of_step, report_set_up
 from mpreg_lab.values.copies.copying import copied
@@ -243,7 +244,8 @@ class _Request:
             watch = FileWatch(entry.definition.parts, self._args, self._kwargs, notices_outages=False)
             try:
                 variables.run(watch.start)
-                yield variables
+                with follower.keeping_changes():
+                    yield variables
             finally:
                 watch.stop()
             entry.files = KeptFiles(variables.run(watch.result))

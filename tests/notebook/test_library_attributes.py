@@ -5,6 +5,7 @@ import calendar
 import ftplib
 import logging
 import os
+import ssl
 import subprocess
 import sys
 import tabnanny
@@ -186,6 +187,70 @@ def test_what_a_set_up_assigns_on_the_node_stays(notebook):
     cell = "found = mpreg_lab.parallel_map(encoding, range(3))"
 
     assert found_after(notebook, setup, cell) + found_after(notebook, cell) == ["ascii"] * 6
+
+
+SET_UPS = {
+    "per_node": "@mpreg_lab.per_node\ndef prepare():\n  ftplib.FTP.NAME = 50",
+    "late_import": "def prepare():\n  import NAME",
+    "flag": "done = False\ndef prepare():\n  global done\n  if not done:\n    ftplib.FTP.NAME = done = 50",
+}
+
+
+@pytest.mark.parametrize("way", SET_UPS)
+def test_what_a_node_has_set_stays_until_the_program_has_another_value(notebook, monkeypatch, way):
+    name = f"set_by_{way}"
+    monkeypatch.setattr(ftplib.FTP, name, 0, raising=False)
+    (notebook.folder / f"{name}.py").write_text(f"import ftplib\nftplib.FTP.{name} = 50")
+    setup = f"import ftplib\nftplib.FTP.NAME = 20\n{SET_UPS[way]}\ndef port(_): return ftplib.FTP.NAME"
+    notebook.run(setup.replace("NAME", name) + "\ncluster.submit(lambda: prepare()).result()")
+
+    for entrance, cell in ENTRANCES.items():
+        if entrance != "parallel":  # Its first iteration can run in the notebook.
+            assert found_after(notebook, cell) == [50, 50], entrance
+    for value in (30, 20):
+        assert found_after(notebook, f"ftplib.FTP.{name} = {value}", WORKFLOW) == [value] * 2
+
+
+def test_an_import_that_the_program_has_overruled_does_not_stay(notebook):
+    (notebook.folder / "sets_port.py").write_text("import ftplib\nftplib.FTP.port = 50")
+    (notebook.folder / "imports_sets_port.py").write_text("import sets_port")
+    setup = "import ftplib, sets_port\nftplib.FTP.port = 20"
+    imports = "cluster.submit(lambda: bool(__import__('imports_sets_port'))).result()"
+    try:
+        assert found_after(notebook, setup, WORKFLOW, imports, WORKFLOW) == [20, 20]
+    finally:
+        del sys.modules["sets_port"]
+
+
+def test_credentials_and_ssl_outdate_nothing_and_another_attribute_is_named(notebook, monkeypatch):
+    for name in ("api_key", "ACCESS_TOKEN", "pad_token"):
+        monkeypatch.setattr(ftplib, name, None, raising=False)
+    monkeypatch.setattr(ssl, "_create_default_https_context", ssl.create_default_context)
+    cell = "run = cluster.run(mpreg_lab.Workflow([mpreg_lab.Step('a', 'asks', cache=True)]))\nfound = run['a']"
+    first = found_after(
+        notebook, "import ftplib, ssl\n@cluster.register\ndef asks(): return ftplib.CRLF, os.urandom(8)", cell
+    )
+
+    for assignment in (
+        "ftplib.api_key = 'one'",
+        "ftplib.api_key = ftplib.ACCESS_TOKEN = 'two'",
+        "ssl._create_default_https_context = ssl._create_unverified_context",
+    ):
+        assert found_after(notebook, assignment, cell) == first, assignment
+    assert found_after(notebook, "ftplib.pad_token = '-'", cell) != first
+    (step,) = notebook.shell.user_ns["run"].record.steps.values()
+    assert [reason.text for reason in step.cache.reasons] == ["`ftplib.pad_token` changed"]
+
+
+def test_a_key_does_not_depend_on_what_a_library_has_imported_so_far(notebook, monkeypatch):
+    monkeypatch.setattr(tabnanny, "verbose", 0)
+    setup = "import calendar, tabnanny\ntabnanny.verbose = 1\ndef stamp(_): return calendar.MONDAY, os.urandom(8)"
+    cell = "found = mpreg_lab.parallel_map(stamp, [0], cache=True)"
+    first = found_after(notebook, setup, cell)
+    monkeypatch.setattr(calendar, "tabnanny", tabnanny, raising=False)
+    monkeypatch.setitem(sys.modules, "calendar.backend", calendar)
+
+    assert found_after(notebook, cell) == first
 
 
 def test_a_later_run_has_the_value_of_the_program_again(notebook):

@@ -19,6 +19,7 @@ FOLDERS = {
     "cached_work.py": HERE / "fixtures" / "hits",
     "cached_iterations.py": HERE / "fixtures" / "iterations",
     "cached_cells.py": HERE / "fixtures" / "cells",
+    "cached_credentials.py": HERE / "fixtures" / "credentials",
     "cached_assignments.py": HERE / "fixtures" / "assignments",
     "cached_logs.py": HERE / "fixtures" / "logs",
 }

@@ -27,6 +27,12 @@ def test_the_cached_results_of_a_release_are_hits(release, way, tmp_path):
 
 
 @pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("release", ["ef127d35", "e904599d"])
+def test_cached_results_are_hits_whether_credentials_have_counted_or_not(release, way, tmp_path):
+    assert_hits("cached_credentials.py", release, way, tmp_path)
+
+
+@pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("release", WITH_ITERATIONS)
 def test_the_cached_iterations_of_a_release_are_hits(release, way, tmp_path):
     assert_hits("cached_iterations.py", release, way, tmp_path)

@@ -14,6 +14,7 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.settings import library_locks
+from mpreg_lab.engine.settings.library_follower import follower
 from mpreg_lab.support.patches import Patch, Patches
 
 from .seeded_imports import watching_import
@@ -78,6 +79,7 @@ def _timed_lock(bootstrap: Any, manager: Any) -> type:
                 if (lock := library_locks.acquire(bootstrap, self._module)) is not None:
                     at_end.callback(library_locks.release, lock)
                     at_end.enter_context(watching_import(self._module))
+                    at_end.enter_context(follower.keeping_changes(self._module))
                 entered = super().__enter__()
                 self._at_end = at_end.pop_all()
             return entered

@@ -21,12 +21,13 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.system import regional
 from mpreg_lab.types import RunId
 from mpreg_lab.values.copies.class_rules import adapter
-from mpreg_lab.values.inspection.libraries import PLAIN_OPTIONS, changed_options, imported
+from mpreg_lab.values.inspection.libraries import PLAIN_OPTIONS, changed_options, imported, own_modules
 from mpreg_lab.values.inspection.library_users import library_of, users_of
 
+from .key_settings import is_needed
 from .library_follower import follower
 from .library_places import assigned_places
-from .library_values import ASSIGNED, USERS, Assigned, of_loop, read_values
+from .library_values import ASSIGNED, OWN_MODULES, USERS, Assigned, of_loop, read_values
 
 Options = Mapping[str, Any]
 
@@ -92,7 +93,7 @@ class CallerContext:
     def send_only_for(self, libraries: Collection[str]) -> None:
         """Withhold the attributes that work with these packages does not use."""
         self._sent = tuple(
-            each if each.concerns(libraries) else each._replace(digest="", pickled="") for each in self.assigned
+            each if is_needed(each, libraries) else each._replace(digest="", pickled="") for each in self.assigned
         )
 
     def enter_thread(self) -> None:
@@ -151,7 +152,7 @@ class CallerContext:
 
     @property
     def settings(self) -> str:
-        """The same with the attributes, and with the packages for whose cache keys a setting counts."""
+        """The same with the attributes, and with the packages that have imported their libraries."""
         sent = self._sent
         if self._settings[0] is not sent:
             text = self.options
@@ -161,11 +162,18 @@ class CallerContext:
             self._settings = sent, text
         return self._settings[1]
 
+    @property
+    def received_users(self) -> Mapping[str, list[str]]:
+        """The entry `USERS` of the settings from another process."""
+        return self._users or {}
+
     def _users_of_settings(self) -> dict[str, list[str]]:
         names = [each.name for each in self.assigned]
         if self.of_loop is not None and self.of_loop.is_cached:  # In the stored keys of other calls, all options count.
             names += json.loads(self.options or "{}")
         users = {name: sorted(users_of(library_of(name))) for name in names}
+        if self.assigned:
+            users[OWN_MODULES] = sorted(own_modules())
         return users | {name: sorted({"time", "datetime", *users_of(library_of(name))}) for name in self._regional}
 
 

@@ -1,15 +1,17 @@
 """Gives the libraries of this process the values that the caller of a step has assigned in another process.
 
 A module gets its values when it is imported, and is not imported for them. They are compared when another run begins,
-so a step pays nothing, and what a step or an initializer assigns lasts for the rest of its run. The process of a node
-keeps them between steps. The process of a program gets its own values back when no such step runs.
+so a step pays nothing, and what a step or an initializer assigns lasts for the rest of its run. A set-up or an import
+does not run again, so what it assigns lasts until the caller has another value. The process of a node keeps the values
+between steps. The process of a program gets its own values back when no such step runs.
 """
 
 from __future__ import annotations
 
 import sys
 from base64 import b64decode
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -19,12 +21,13 @@ from mpreg_lab.step_context import is_in_step
 from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.copies.step_warnings import warn_of_step
-from mpreg_lab.values.inspection.libraries import imported
+from mpreg_lab.values.inspection.libraries import PLAIN_OPTIONS, imported
+from mpreg_lab.values.inspection.library_users import library_of
 from mpreg_lab.values.unpickling import load_with
 from mpreg_lab.workflow.steps.notices import NoticeKind
 
-from .library_places import ABSENT, OUTSIDE, Place, owner_at, value_at
-from .library_values import Assigned, digest_at
+from .library_places import ABSENT, ONCE, OUTSIDE, Place, owner_at, value_at
+from .library_values import OWN_MODULES, Assigned, digest_at
 from .unfinished_imports import after_own_import
 
 Attempt = tuple[RunId, StepName, int]
@@ -46,12 +49,20 @@ class LibraryFollower:
         self._originals: dict[Place, Any] = {}
         self._copies: dict[Place, tuple[str, str]] = {}
         """The digests of a value and of its copy in this process, which can differ."""
+        self._followed: dict[Place, str] = {}
+        """The digests of the caller's values when they were last compared."""
+        self._own: dict[Place, Any] = {}
+        """What set-ups and imports of this process have assigned since the caller has these values."""
+        self._seen: dict[Place, list[Any]] = {}
+        """The latest values whose origin is known, each time in a new list."""
+        self._users: Mapping[str, Collection[str]] = {}
         self._on_import = Patches({})
         self._lock = runtime.RLock()
 
-    def begin(self, step: Attempt, wanted: tuple[Assigned, ...]) -> bool:
-        """Prepare the libraries for a step. Return whether one has changed."""
+    def begin(self, step: Attempt, wanted: tuple[Assigned, ...], users: Mapping[str, Collection[str]]) -> bool:
+        """Prepare the libraries for a step. Return whether one has changed. For `users`, see `USERS`."""
         with self._lock:
+            self._users = users
             other = next(iter(self.running), None)
             self.running.add(step)
             if wanted == self.wanted and (step[0] == self._run or other is not None):
@@ -73,10 +84,37 @@ class LibraryFollower:
             if program.is_here and not self.running:
                 self._follow(())
 
+    @contextmanager
+    def keeping_changes(self, module: str = "") -> Iterator[None]:
+        """Let later runs keep what a set-up assigns in this context, or the import of a module.
+
+        If the caller has imported that module too, its value is the later one.
+        """
+        before = {place: value_at(place) for place in self._followed.copy()}
+        seen_before = self._seen.copy()
+        try:
+            yield
+        finally:
+            for place in self._followed.copy():
+                value = value_at(place)
+                seen = self._seen[place]
+                is_of_inner_import = seen is not seen_before.get(place) and _is_same(value, seen[0])
+                if is_of_inner_import or _is_same(value, before.get(place, ABSENT)):
+                    continue
+                self._seen[place] = [value]
+                is_known = library_of(module) in self._users.get(".".join(place), ())
+                if not is_known and module not in self._users.get(OWN_MODULES, ()):
+                    self._own[place] = value
+
     def _follow(self, wanted: tuple[Assigned, ...]) -> list[str]:
         """Return the names of the attributes that it has changed."""
         self.wanted = wanted
         self._on_import.release(self)
+        digests = {each[:2]: each.digest for each in wanted}
+        for place, digest in self._followed.copy().items():
+            if digests.get(place) != digest:
+                del self._followed[place]
+                self._own.pop(place, None)
         changed = []
         for place in [*self._originals][::-1]:
             if not any(each.pickled and each[:2] == place for each in wanted):
@@ -102,13 +140,28 @@ class LibraryFollower:
         if not assigned.pickled:
             return False
         place = assigned.module, assigned.path
+        if place in self._own:
+            has_changed = not _is_same(value_at(place), self._own[place])
+            if has_changed:
+                _assign(place, self._own[place])
+            return has_changed
+        if place in self._followed and ONCE in assigned.setters:
+            return False
+        has_changed = self._load(place, assigned)
+        value = value_at(place)
+        self._seen[place] = [value]
+        if place not in self._followed and (has_changed or digest_at(place, value) == assigned.digest):
+            self._followed[place] = assigned.digest
+        return has_changed
+
+    def _load(self, place: Place, assigned: Assigned) -> bool:
         digest = digest_at(place, value_at(place))
         first = self._first_digests.setdefault(place, digest)
         if digest == assigned.digest or self._copies.get(place) == (assigned.digest, digest):
             return False
         if place in self._originals:
             _assign(place, self._originals.pop(place))  # First, because the pickle can refer to it by its name.
-            if first == assigned.digest:
+            if digest_at(place, value_at(place)) == assigned.digest:
                 return True
         elif first == assigned.digest and OUTSIDE not in assigned.setters:
             return False  # Such a function may only have run here, for example under `per_node`. Its value must stay.
@@ -143,6 +196,11 @@ def in_earlier_plan(assigned: list[Assigned]) -> tuple[tuple[Any, str, Any], ...
         return tuple((*owner_at(each[:2]), load_with(b64decode(each.pickled), ())) for each in assigned)
     except Exception:  # noqa: BLE001  # Unpickling can raise anything. The iteration is then computed.
         return None
+
+
+def _is_same(one: Any, other: Any) -> bool:
+    """A property can return a new number or text each time."""
+    return one is other or (type(one) is type(other) and type(one) in PLAIN_OPTIONS and one == other)
 
 
 def _assign(place: Place, value: Any) -> None:

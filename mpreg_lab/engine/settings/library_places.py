@@ -33,6 +33,8 @@ Place = tuple[str, str]
 Places = dict[Place, frozenset[str]]
 """Each has the code that assigns it: `OUTSIDE`, `INSIDE`, or the name of a function that does so in each call."""
 OUTSIDE, INSIDE = "outside of functions", "inside a function"
+ONCE = "in a function with a global variable"
+"""Added for a function that can remember its first call, as a set-up with `global model` does."""
 
 _MAY_ASSIGN = re.compile(r"\.\w+[\w., )]*[-+*/%&|^<>]*=(?!=)|setattr")
 _ASSIGNMENT = re.compile(r"(?<![\w.])(\w+(?:\.\w+)+) *(?:[-+*/%&|^]{0,2}|<<|>>)=(?!=)")
@@ -186,6 +188,8 @@ def _read(text: str) -> _Text:
     for statement in re.split(r"\n(?=\w)", code):
         function = re.match(r"(?:async )?def (\w+)", statement)
         for target in _targets(statement):
+            if re.search(r"\bglobal\b", statement):
+                found.targets[target].add(ONCE)
             if function and target in _IN_EACH_CALL.findall(statement):
                 found.targets[target].add(function[1])
             else:

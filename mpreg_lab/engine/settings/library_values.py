@@ -2,12 +2,11 @@
 
 An assigned value can be a secret, as in `library.api_key = ...`. Stores and failure files keep functions and arguments,
 so it is sent in neither of them. It is a part of `CallerContext.settings`, which exist only in memory. Another machine
-gets it only for work that uses its library. Cache keys are stored, and get only a digest, for the same work.
+gets it only for work that uses its library. Cache keys are stored, and get only a digest: see `key_settings`.
 """
 
 from __future__ import annotations
 
-import json
 import sys
 from base64 import b64encode
 from collections.abc import Callable, Collection, Iterable
@@ -20,18 +19,19 @@ from mpreg_lab.types import FunctionName
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, combined, only_references
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.inspection.bytecode import mentions
-from mpreg_lab.values.inspection.libraries import imported, is_library, is_of_library, module_of
+from mpreg_lab.values.inspection.libraries import imported, is_library, is_of_library
 from mpreg_lab.values.inspection.library_users import library_of, users_of
 from mpreg_lab.values.packing.pickling import pack_value
 from mpreg_lab.values.payload import CannotTravelError
 from mpreg_lab.workflow.model import Step, substitute
-from mpreg_lab.workflow.plan import is_expression
 from mpreg_lab.workflow.steps.blocks import with_globals
 
 from .library_places import ABSENT, OUTSIDE, Place, Places, value_at
 
 ASSIGNED, USERS = "assigned", "users"
-"""Entries of `CallerContext.settings`: a list of `Assigned`, and the packages for whose keys a setting counts."""
+"""Entries of `CallerContext.settings`: a list of `Assigned`, and the packages that have imported the library of
+each setting. Under `OWN_MODULES`, the latter also has the modules of the user that the program has imported."""
+OWN_MODULES = "own modules"
 MOST_BYTES = 1 << 20
 """Each message with steps has the values, so a larger one is not sent. Parallel cells send few messages."""
 PRINT = "builtins.print"
@@ -147,31 +147,3 @@ def libraries_in(steps: Iterable[Step], function_of: Callable[[FunctionName], ob
     imports = [module for each in functions for _, module, _ in mentions(each.__code__).imports]
     prints = any("print" in mentions(each.__code__).names for each in functions)
     return parts.libraries.union(map(library_of, imports), [PRINT] if prints else [])
-
-
-def settings_in_key(settings: str, parts: Parts) -> str:
-    """Return the part of `CallerContext.settings` that counts for a call with these parts."""
-    found = json.loads(settings or "{}")
-    users = found.pop(USERS, None)
-    if users is None:
-        return settings
-    functions = [each for each in parts.references if type(each) is FunctionType and not is_library(module_of(each))]
-    called = next(([each.__qualname__] for each in functions if not is_expression(each.__code__)), None)
-    for each in map(Assigned._make, found.pop(ASSIGNED, ())):
-        # A function that makes the setting itself does not depend on the value that it finds.
-        if each.digest and each.setters != called:
-            found[each.name] = {"digest": each.digest}
-    kept = {}
-    for name, options in found.items():
-        packages = users.get(name)
-        if packages is None or not parts.libraries.isdisjoint(packages):
-            kept[name] = options
-    return json.dumps(kept) if kept else ""
-
-
-def settings_in_earlier_key(settings: str) -> tuple[str, list[Assigned]]:
-    """Return the settings that counted for release 0.6.0, and the assignments, which were a part of its function."""
-    found = json.loads(settings or "{}")
-    found.pop(USERS, None)
-    assigned = list(map(Assigned._make, found.pop(ASSIGNED, ())))
-    return json.dumps(found) if found else "", assigned

@@ -196,6 +196,12 @@ class Cache:
             return answer.kept
         return found or self._on_loop(self._recall(key, ttl_s))
 
+    def find_stored_now(self, key: str, ttl_s: float | None) -> Packed | None:
+        """Like `find_now`, for a key that no running node uses. It only asks a node that may serve its folder."""
+        if self._folder is not None:
+            return self._folder.read(key, ttl_s)
+        return self.find_now(key, ttl_s) if self.sends_at_once else None
+
     def ask_ahead(self, entry: NodeName | None, claims: ClaimMany, caching: Caching) -> list[Answer | None]:
         """Ask once what each of these calls would ask. None for those that get no answer, or no draw yet."""
         reply = self._on_loop(self._claim_many(entry, claims))

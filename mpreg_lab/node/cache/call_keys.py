@@ -20,7 +20,7 @@ from weakref import WeakKeyDictionary
 from mpreg_lab import runtime
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.assignments import assignments
-from mpreg_lab.engine.settings.library_values import settings_in_key
+from mpreg_lab.engine.settings.key_settings import settings_in_key
 from mpreg_lab.engine.settings.seeds import seed_of
 from mpreg_lab.engine.tracking import Inputs
 from mpreg_lab.protocol.lookups import KeyArgument, KeyPart
@@ -40,14 +40,13 @@ from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.steps.blocks import AFTER, ALIASES, STANDS_FOR, UNLESS_SEEDED
 from mpreg_lab.workflow.steps.text import whole
 
-from .key_parts import key_argument, key_parts, name_of, parameter_names
+from .key_parts import SETTINGS, key_argument, key_parts, name_of, parameter_names
 from .shared_arguments import SharedArguments
 from .unchanged_parts import UnchangedParts
 
 _VERSION = "keys 3"
 """Part of each key. Results under the keys of other versions are never used."""
 _SENT = "the sent function"
-_SETTINGS = "the configuration of libraries"
 _CREATE_IT = "Create it in the function, or in a helper with @per_node, or with @per_thread for a database connection"
 _MOST_VARIABLES = 10_000
 _LONGEST_TEXT_BYTES = 10_000
@@ -125,6 +124,8 @@ class _SharedDigests:
         self.found = found
         digests = [parts.digest(part, found_as.get(id(part))) for part in parts.found]
         self._pieces = pieces_of(_VERSION, *digests, *chain.from_iterable(prepared.apart.items()))
+        earlier = prepared.earlier_apart
+        self._earlier_pieces = earlier and pieces_of(_VERSION, *digests, *chain.from_iterable(earlier.items()))
         self._parts = parts
         self._of_arguments = prepared.of_arguments
         self._apart = prepared.apart
@@ -137,7 +138,13 @@ class _SharedDigests:
 
     def key_for(self, arguments: Mapping[str, Fingerprint]) -> str:
         """Return the key of the call that has these arguments."""
-        pieces = self._pieces.copy()
+        return self._key_from(self._pieces.copy(), arguments)
+
+    def earlier_key_for(self, arguments: Mapping[str, Fingerprint]) -> str:
+        """The same with the settings that counted for 1.0.0. Empty: that makes no difference."""
+        return self._key_from(self._earlier_pieces.copy(), arguments) if self._earlier_pieces else ""
+
+    def _key_from(self, pieces: list[bytes], arguments: Mapping[str, Fingerprint]) -> str:
         for place, part in self._of_arguments:
             (pieces[1 + place],) = pieces_of(self._parts.digest(part, arguments[part.name].digest))
         return digest_of(b"".join(pieces)).hex()
@@ -154,6 +161,7 @@ class _Prepared:
     Attributes:
         form: See `_form_of`.
         of_arguments: The parts that stand for arguments, with their positions. Their digests are those of one call.
+        earlier_apart: `apart` with the settings that counted for 1.0.0. None: they are the same.
     """
 
     def __init__(
@@ -171,8 +179,11 @@ class _Prepared:
         # The variables of libraries are no parts, but `--set` can change those of an installed module.
         versions = {name: version_of(name) + assignments.text_for(name) for name in sorted(parts.libraries)}
         self.apart = {**apart, **{f"the version of {name}": version for name, version in versions.items()}}
-        if self.apart.get(_SETTINGS):
-            self.apart[_SETTINGS] = settings_in_key(self.apart[_SETTINGS], parts)
+        self.earlier_apart: dict[str, str] | None = None
+        if self.apart.get(SETTINGS):
+            self.apart[SETTINGS], earlier = settings_in_key(self.apart[SETTINGS], parts)
+            if earlier != self.apart[SETTINGS]:
+                self.earlier_apart = self.apart | {SETTINGS: earlier}
         self.of_arguments = [
             (place, part)
             for place, part in enumerate(parts.found)
@@ -248,6 +259,7 @@ class CallKey:
         self.filled: list[Inputs] = []
         self.reused: list[Inputs] = []
         self.key = self._shared.key_for(arguments)
+        self.earlier_key = self._shared.earlier_key_for(arguments)
 
     @property
     def is_pending(self) -> bool:
@@ -361,7 +373,7 @@ def key_of(
     found, values, described, _ = arguments or read_arguments(call, function, results, shared=shared)
     caching = call.caching or Caching()
     apart = {
-        _SETTINGS: settings,
+        SETTINGS: settings,
         "the list of resources": repr(tuple(caching.resources)),
         "the list of files": repr(tuple(caching.files)),
     }

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import difflib
 import functools
+import json
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 
@@ -17,6 +18,8 @@ from mpreg_lab.protocol.lookups import KeyArgument, KeyPart, Lookup
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.cache_notes import Reason, ReasonKind
 from mpreg_lab.workflow.steps.names import line_of
+
+from .key_parts import SETTINGS
 
 NEW = Reason(ReasonKind.NEW, "new")
 _MOST_NAMED_INPUTS = 3
@@ -132,13 +135,24 @@ def _own_changes(lookup: Lookup, last: Line, *, is_member: bool) -> tuple[Reason
 
 def _described(parts: Iterable[KeyPart], changed: Iterable[KeyArgument], last: Line) -> tuple[Reason, ...]:
     reasons = [
-        _changed(part.kind, part.name, before, part.text)
+        _changed(part.kind, name, before, part.text)
         for part in parts
         if (before := last.seen.get(f"{part.kind} {part.name}")) and part.digest not in before
+        for name in _names_of_changes(part, before)
     ]
     for argument in changed:
         reasons += _of_argument(argument, last)
     return tuple({reason.text: reason for reason in reasons}.values())
+
+
+def _names_of_changes(part: KeyPart, before: Iterable[str]) -> list[str]:
+    """Return the name of a changed part. The digest of the settings is their JSON, which names the attributes."""
+    if part.name != SETTINGS:
+        return [part.name]
+    old = json.loads([*before][-1] or "{}")
+    new = json.loads(part.digest or "{}")
+    changed = [name for name in old | new if old.get(name) != new.get(name)]
+    return [f"`{name}`" if "." in name else SETTINGS for name in changed] or [SETTINGS]
 
 
 def _added_or_removed(lookup: Lookup, last: Line) -> tuple[Reason, ...]:

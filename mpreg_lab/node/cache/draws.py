@@ -6,6 +6,7 @@ the call itself. The numbers are remembered by position, so that an equal run ha
 
 from __future__ import annotations
 
+import functools
 import re
 from collections.abc import Callable, Iterator, Mapping
 
@@ -27,6 +28,20 @@ def fan_out_of(step: str) -> str:
 def key_of_draw(key: str, draw: int | str) -> str:
     """Return the cache key of one of several equal calls, by its number or by the name of its step."""
     return combined(key, f"draw {draw}").hex() if draw else key
+
+
+def number_of_draw(key: str, cache_key: str) -> int:
+    """Return the number from which `key_of_draw` has made a cache key. There must be one."""
+    known = _known_numbers(key)
+    while cache_key not in known:
+        number = len(known)
+        known[key_of_draw(key, number)] = number
+    return known[cache_key]
+
+
+@functools.lru_cache(64)
+def _known_numbers(_key: str) -> dict[str, int]:
+    return {}
 
 
 class Draws:

@@ -21,6 +21,7 @@ from mpreg_lab.workflow.plan import is_expression
 from mpreg_lab.workflow.steps.text import whole
 
 EXPRESSION = "the expression"
+SETTINGS = "the configuration of libraries"
 FUNCTION = "its function"
 _MOST_SOURCE_CHARACTERS = 100_000
 """The functions of one call. Changes of further ones are shown without their lines."""

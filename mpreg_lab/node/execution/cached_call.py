@@ -34,7 +34,7 @@ from mpreg_lab.node.cache.call_keys import (
     read_arguments,
     shared_arguments_of,
 )
-from mpreg_lab.node.cache.draws import key_of_draw
+from mpreg_lab.node.cache.draws import key_of_draw, number_of_draw
 from mpreg_lab.protocol.file_states import FileState, Observed, unescaped
 from mpreg_lab.protocol.lookups import Lookup
 from mpreg_lab.protocol.messages import Caching, Call, Claim, Claimed
@@ -210,6 +210,8 @@ class CachedCall:
             return self._missing()
         key, cache, ttl_s = self._cache_key, self._cache, self._caching.ttl_s
         found = self._look_up_now(answer)
+        if found is None and (stored := self._key_with_earlier_settings()):
+            found = self._current(cache.find_stored_now(stored, ttl_s))
         for earlier in self._earlier_keys() if found is None else ():
             if (found := self._current(cache.find_now(earlier.key, ttl_s), earlier)) is not None:
                 break
@@ -257,6 +259,8 @@ class CachedCall:
             return self._missing()
         key, cache, ttl_s = self._cache_key, self._cache, self._caching.ttl_s
         found = self._current(await cache.find(key, ttl_s))
+        if found is None and (stored := self._key_with_earlier_settings()):
+            found = self._current(await cache.find(stored, ttl_s))
         for earlier in self._earlier_keys() if found is None else ():
             if (found := self._current(await cache.find(earlier.key, ttl_s), earlier)) is not None:
                 break
@@ -273,6 +277,14 @@ class CachedCall:
             await asyncio.sleep(_KEEP_S)
             found = self._current(await cache.find(key, ttl_s))
         return found or self._missing()
+
+    def _key_with_earlier_settings(self) -> str:
+        """Return the key of the call or of its draw with the settings of 1.0.0. Empty: it is the same."""
+        if self._key is None or not self._key.earlier_key:
+            return ""
+        if self._cache_key == key_of_draw(self._key.key, self._call.step):  # Its draw has got no number.
+            return ""
+        return key_of_draw(self._key.earlier_key, number_of_draw(self._key.key, self._cache_key))
 
     def _earlier_keys(self) -> Iterator[EarlierKey]:
         """Yield the other keys that earlier releases gave the call."""

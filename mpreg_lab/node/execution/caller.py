@@ -282,7 +282,7 @@ class Caller:
         step = job.run, call.step, call.attempt
         has_changed = False
         if context.is_received and (context.assigned or follower.wanted):
-            has_changed = follower.begin(step, context.assigned)
+            has_changed = follower.begin(step, context.assigned, context.received_users)
         if self.process_state is not None:
             modules.use_settings(context.options, has_changed=has_changed)
             self.process_state.begin(step, context.pandas)

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from mpreg_lab.engine.calling.guards import is_checked
 from mpreg_lab.engine.calling.loop_batches import LoopBatch
 from mpreg_lab.engine.program import program
-from mpreg_lab.engine.settings.library_values import settings_in_earlier_key
+from mpreg_lab.engine.settings.key_settings import settings_in_earlier_key
 from mpreg_lab.node.cache.call_keys import CallKey, NotComparableError, key_of, read_arguments
 from mpreg_lab.protocol.messages import Call
 from mpreg_lab.types import RunId, StepName

@@ -12,8 +12,8 @@ from .libraries import is_library, module_of
 
 OF_THE_KERNEL = ("sys", "os", "IPython", "ipykernel", "ipywidgets", "mpreg_lab")
 """A node has its own values for these, or gets them as settings."""
-_LEAD_EVERYWHERE = (*OF_THE_KERNEL, "builtins", "importlib")
-_LOAD_ANYTHING = ("pickle", "_pickle", "joblib", "cloudpickle", "dill", "shelve", "importlib")
+LEAD_EVERYWHERE = (*OF_THE_KERNEL, "builtins", "importlib")
+LOAD_ANYTHING = ("pickle", "_pickle", "joblib", "cloudpickle", "dill", "shelve", "importlib")
 """With these, the work can get objects of any library."""
 
 
@@ -33,7 +33,7 @@ def _users_of(library: str, modules: int) -> frozenset[str]:
     found = [library]
     for package in found:
         found += importers.get(package, set()).difference(found)
-    return frozenset((*found, *_LOAD_ANYTHING))
+    return frozenset((*found, *LOAD_ANYTHING))
 
 
 @functools.lru_cache(1)
@@ -42,7 +42,7 @@ def _importers(_modules: int) -> dict[str, set[str]]:
     found = defaultdict(set)
     for name, module in sys.modules.copy().items():
         package = library_of(name)
-        if package in _LEAD_EVERYWHERE or not issubclass(type(module), ModuleType) or not is_library(name):
+        if package in LEAD_EVERYWHERE or not issubclass(type(module), ModuleType) or not is_library(name):
             continue
         # Not `vars`, which executes a module that is loaded lazily.
         for used in set(map(_home_of, object.__getattribute__(module, "__dict__").copy().values())):

@@ -8,7 +8,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from mpreg_lab import earlier_cells
-from mpreg_lab.engine.settings.library_places import assigned_places, places_in
+from mpreg_lab.engine.settings.key_settings import is_needed
+from mpreg_lab.engine.settings.library_places import ONCE, assigned_places, places_in
 from mpreg_lab.engine.settings.library_values import OfLoop, of_loop, read_values
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.scope import Scope
@@ -29,13 +30,14 @@ class LibrarySettings:
         places = places_in(earlier_cells.texts_of(scope.notebook), scope.notebook)
         if scope.local_names or scope.globals is not scope.notebook:
             places |= places_in(["".join(linecache.getlines(file))], scope.variables)
-        places |= {place: setters for place, setters in assigned_places().items() if place not in places}
+        for place, setters in assigned_places().items():
+            places[place] = places.get(place, setters) | (setters & {ONCE})
         values = read_values(places, sys.maxsize)
         if on_threads:  # Threads see the values themselves, but the keys need their digests.
-            self._assigned = tuple(each._replace(pickled="") for each in values if each.concerns(libraries))
+            self._assigned = tuple(each._replace(pickled="") for each in values if is_needed(each, libraries))
         else:
             self._assigned = tuple(
-                each for each in values if each.pickled and (not is_remote or each.concerns(libraries))
+                each for each in values if each.pickled and (not is_remote or is_needed(each, libraries))
             )
         self._unsent = [] if on_threads else [each for each in values if each not in self._assigned]
 

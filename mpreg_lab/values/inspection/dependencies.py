@@ -1,0 +1,102 @@
+"""Which libraries a package can use, according to its files. Unlike `library_users`, imports do not change that."""
+
+from __future__ import annotations
+
+import functools
+import importlib.util
+import re
+import sys
+from collections import defaultdict
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from .library_users import LEAD_EVERYWHERE, LOAD_ANYTHING, library_of
+
+_FOR_DEVELOPERS = re.compile(r"""extra *== *["'][\w-]*(test|dev|doc|lint|bench|example|build|typ)""")
+_IMPORT = re.compile(r"(?m)^[ \t]*(?:from +(\w+)[\w.]* +import|import +([\w., ]+))")
+_NOT_RUN_BY_IMPORT = re.compile(r'(?m)^(?:def|async|class|if __name__)\b.*\n(?:[ \t)#].*\n|\n)*|^r?"""[\s\S]*?"""')
+
+
+def can_use(packages: Collection[str], library: str) -> bool:
+    """Whether code that names these packages can use a library, also through others."""
+    if library in packages or any(name in packages for name in LOAD_ANYTHING):
+        return True
+    named = set(packages).difference(LEAD_EVERYWHERE)
+    installed = named - sys.stdlib_module_names
+    if library not in sys.stdlib_module_names:
+        named = installed
+    elif installed:  # They do not declare which of Python's modules they use.
+        return True
+    return any(library in _reached_from(package) for package in named)
+
+
+@functools.cache
+def _reached_from(package: str) -> frozenset[str]:
+    """Return all that a package needs, and its own optional libraries. Those of others would lead everywhere."""
+    found = [package]
+    for each in found:
+        needed = _declared_by(each, optional=False) | _imported_by(each)
+        if package not in sys.stdlib_module_names:
+            needed -= sys.stdlib_module_names
+        found += needed.difference(found, LEAD_EVERYWHERE)
+    return frozenset(found) | _declared_by(package, optional=True)
+
+
+def _declared_by(package: str, *, optional: bool) -> set[str]:
+    names = set()
+    for distribution in _distributions_of(package).values():
+        for requirement in distribution.requires or ():
+            is_optional = "extra" in requirement.partition(";")[2]
+            if is_optional == optional and not _FOR_DEVELOPERS.search(requirement):
+                names.add(_normalized(requirement))
+    return {other for other, owners in _distributions().items() if not names.isdisjoint(owners)} if names else set()
+
+
+def _imported_by(package: str) -> set[str]:
+    """Read the imports in the source. If a package declares what it needs, only those at the top of its first file."""
+    try:
+        spec = importlib.util.find_spec(package)
+    except (ImportError, ValueError):
+        return set()
+    if spec is None:
+        return set()
+    is_declared = bool(_distributions_of(package))
+    files = {Path(spec.origin)} if spec.origin and spec.origin.endswith(".py") else set()
+    if not is_declared:
+        files.update(file for folder in spec.submodule_search_locations or () for file in Path(folder).rglob("*.py"))
+    found: set[str] = set()
+    for file in files:
+        with suppress(OSError):
+            text = file.read_text("utf-8", "replace")
+            if is_declared or package in sys.stdlib_module_names:
+                text = _NOT_RUN_BY_IMPORT.sub("", text)
+            for origin, names in _IMPORT.findall(text):
+                found.update(library_of(name.strip()) for name in (origin or names).split(","))
+    return found
+
+
+def _distributions_of(package: str) -> dict[str, Any]:
+    return {} if package in sys.stdlib_module_names else _distributions().get(package, {})
+
+
+@functools.cache
+def _distributions() -> dict[str, dict[str, Any]]:
+    """Return the distributions of each package by their names. `packages_distributions` would take a second."""
+    from importlib import metadata  # The import takes 20 ms.
+
+    found: dict[str, dict[str, Any]] = defaultdict(dict)
+    for distribution in metadata.distributions():
+        about = distribution.read_text("METADATA") or distribution.read_text("PKG-INFO") or ""
+        files = distribution.read_text("RECORD") or ""
+        packages = re.findall(r"\n(\w+)[/.]", f"\n{files}") + (distribution.read_text("top_level.txt") or "").split()
+        if name := re.search(r"(?m)^Name: *(.+)", about):
+            for package in set(packages) - {"__pycache__", "tests"}:
+                found[package].setdefault(_normalized(name[1]), distribution)
+    return found
+
+
+def _normalized(requirement: str) -> str:
+    name = re.split(r"[^\w.-]", requirement)[0]
+    return re.sub(r"[-_.]+", "-", name).lower()
