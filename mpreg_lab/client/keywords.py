@@ -12,7 +12,8 @@ lambda or a generic function its types. The others take any arguments, because a
 # No `from __future__ import annotations`: the lines of help are read from the annotations.
 
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
+from concurrent.futures import Future
 from os import PathLike
 from typing import Annotated, Any, Literal, NamedTuple, TypedDict, TypeVar
 
@@ -27,6 +28,7 @@ NoResult = Literal["raise", "skip"]
 """The values of `on_error` that do not become results."""
 Errors = type[BaseException] | str | Iterable[type[BaseException] | str]
 Paths = str | PathLike[str] | Iterable[str | PathLike[str]]
+Futures = Future[Any] | Collection[Future[Any]]
 
 
 class _Taught(TypedDict, total=False):
@@ -58,6 +60,7 @@ class _Taught(TypedDict, total=False):
     always_run: Annotated[bool, "Compute each time, even if the cell or the cluster caches all steps."]
     node: Annotated[str | None, "Run on this node only."]
     resources: Annotated[Iterable[str] | str, "Run on a node that holds all these resources."]
+    after: Annotated[Futures, "For `submit`: wait for these futures, without receiving their results."]
 
 
 class Options(_Taught, total=False):
@@ -95,9 +98,9 @@ def _keywords() -> dict[str, Keyword]:
     on_error = Annotated[Any, 'The result of a failed call, such as None. "skip" leaves it out.']
     annotations = _Taught.__annotations__ | {"on_error": on_error}
     defaults = {name: OPTION_DEFAULTS.get(value.field) for name, value in VALUES.items()}
-    defaults |= LoopSettings._field_defaults | {"cache": None, "resources": ()}
+    defaults |= LoopSettings._field_defaults | {"cache": None, "resources": (), "after": ()}
     found = {}
-    for name in (*LOOP_OPTIONS, *VALUES):
+    for name in (*LOOP_OPTIONS, *VALUES, "after"):
         annotated: Any = annotations[name]
         found[name] = Keyword(annotated.__origin__, defaults[name], annotated.__metadata__[0])
     return found
@@ -106,7 +109,11 @@ def _keywords() -> dict[str, Keyword]:
 KEYWORDS = _keywords()
 """All options by their one spelling."""
 
-_SHORT_TYPES = {"retry_on": "type[Exception] | tuple | None", "files": "str | Path | list | None"}
+_SHORT_TYPES = {
+    "retry_on": "type[Exception] | tuple | None",
+    "files": "str | Path | list | None",
+    "after": "Future | list",
+}
 """Their full types would fill the tooltip."""
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import difflib
 import itertools
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Executor
 from typing import (
     TYPE_CHECKING,
@@ -74,6 +74,7 @@ class CallOptions(Executor, Generic[Result]):
     def __init__(self, client: _Host, options: Mapping[str, Any], check: Callable[[], object]) -> None:
         self._client, self._check = client, check
         self._options, self._settings = _checked(options)
+        self._after = _futures(options.get("after", ()))
         self._key = JOBS_KEY + runtime.token_hex(4)
         """The key of the limit that stands for `n_jobs`."""
         self._positions = itertools.count()
@@ -116,7 +117,7 @@ class CallOptions(Executor, Generic[Result]):
         options = self._with_jobs_as_limit(place.jobs)
         if options.get("seed") is not None and options.get("seed_position") is None:
             options = options | {"seed_position": next(self._positions)}
-        return place.submitter.submit_call(place.function, args, kwargs, options)
+        return place.submitter.submit_call(place.function, args, kwargs, options, self._after)
 
     @overload  # type: ignore[override]  # as for `submit`
     def map(
@@ -242,6 +243,8 @@ class CallOptions(Executor, Generic[Result]):
         with checking_arguments():
             if self._options.get("seed_position") is not None:
                 raise TypeError("seed_position= would give all items the same numbers. Use it with submit()")
+            if self._after:
+                raise TypeError("after= is an option of submit(). Before a loop, call result() of these futures")
         submitter, function, jobs = self._place(function)
         options = self._options
         # The entry node counts the jobs of a run, so the loop must have exactly one, and have it to itself.
@@ -278,6 +281,8 @@ class CallOptions(Executor, Generic[Result]):
     def _given(self) -> dict[str, Any]:
         defaults = LoopSettings._field_defaults
         changed = {name: value for name, value in self._settings._asdict().items() if value != defaults[name]}
+        if self._after:
+            changed["after"] = self._after
         return {SPELLINGS[field]: value for field, value in self._options.items()} | changed
 
     def __repr__(self) -> str:
@@ -300,6 +305,15 @@ def _checked(options: Mapping[str, Any]) -> tuple[dict[str, Any], LoopSettings]:
     # `map` with `return_exceptions` needs no `on_error` for `max_failures`.
     checked = Step("options()", "function", **{"on_error": SKIP, **of_steps})
     return {VALUES[keyword].field: getattr(checked, keyword) for keyword in of_steps}, settings
+
+
+def _futures(after: object) -> tuple[CallFuture, ...]:
+    """Return the value of the option `after`."""
+    futures: tuple[Any, ...] = tuple(after) if isinstance(after, Collection) else (after,)
+    with checking_arguments():
+        if not all(isinstance(each, CallFuture) for each in futures):
+            raise TypeError(f"after= takes a future of submit(), or a list of them, not {after!r:.60}")
+    return futures
 
 
 def _spelled(options: Mapping[str, Any]) -> dict[str, Any]:

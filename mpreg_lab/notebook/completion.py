@@ -20,7 +20,7 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.examples import EXAMPLES
 from mpreg_lab.protocol.messages import FunctionInfo, Member, ParameterKind
 from mpreg_lab.view.cluster_status import Life
-from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, option_name, signature
+from mpreg_lab.workflow.steps.step_options import CELL_OPTIONS, STEP_OPTIONS, option_name, signature
 
 from .clusters import Notebook, members
 from .command_line import Command, Parameter, names
@@ -196,7 +196,7 @@ def _in_code(text: str, start: int, cursor: int, place: _Place, known: KnownName
             return []
         if place.operator == "=":
             return _words(known.functions, "function")
-        return _words(STEP_OPTIONS, "function") if place.operator == "|" else _quoted(known.resources, "resource")
+        return _words(CELL_OPTIONS, "function") if place.operator == "|" else _quoted(known.resources, "resource")
     if not place.brackets and not re.search(r"\b(in|if)\s+([^\s].*)?$", before, re.DOTALL):
         return []  # the name of a loop variable
     root, dot, _ = text[start:cursor].partition(".")
@@ -207,12 +207,14 @@ def _in_code(text: str, start: int, cursor: int, place: _Place, known: KnownName
         return _quoted(known.resources, "resource")
     call = place.call
     if call is not None and call.operator == "|":
-        return _in_option(call, text, known)
+        return _in_option(call, text, place.start, known)
     keywords = _keywords(call, known) if call is not None and call is place.brackets[-1] else []
     return [*keywords, *_words(_steps_of(text, place.start), "statement"), *_variables(known, text)]
 
 
-def _in_option(call: _Bracket, text: str, known: KnownNames) -> list[Completion]:
+def _in_option(call: _Bracket, text: str, start: int, known: KnownNames) -> list[Completion]:
+    if call.callee == "after":
+        return _words(_steps_of(text, start), "statement")
     name = option_name(call.callee)
     option = STEP_OPTIONS.get(name or "")
     if option is not None and call.arguments.count(",") >= (0 if option.is_switch else 1):
@@ -474,8 +476,8 @@ def described(text: str, cursor: int, members: Iterable[Member]) -> str | None:
         name, operator = place.call.callee, place.call.operator
     if operator != "|":
         return _function(name, members)
-    option = option_name(name)
-    return None if option is None else _sections({"Option": signature(option), "Docstring": STEP_OPTIONS[option].text})
+    option = name if name in CELL_OPTIONS else option_name(name)
+    return None if option is None else _sections({"Option": signature(option), "Docstring": CELL_OPTIONS[option].text})
 
 
 def _function(name: str, members: Iterable[Member]) -> str | None:

@@ -83,6 +83,7 @@ MEMBERS = {
     "workflow.model.Group": "name parameters steps",
     "workflow.model.Ref": "attr otherwise path run step",
     "workflow.model.Step": """
+        after outdated_by_after
         always_run args backoff backoff_s cache cache_files cache_only cache_ttl_s files function jitter kwargs limit
         limit_key limit_per_node max_failures name node on_error rate rate_key rate_per rate_per_s resources retries
         retry_on seed seed_position timeout timeout_s ttl wait_for wait_for_s

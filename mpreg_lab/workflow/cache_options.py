@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from mpreg_lab.types import StepName
 
-from .model import OPTION_DEFAULTS, GrowingWorkflow, PlainArguments, Step, Workflow, references
+from .model import OPTION_DEFAULTS, GrowingWorkflow, PlainArguments, Step, Workflow, inputs_of, references
 from .plan import EARLIER_RESULT, SENT_FUNCTION, W, function_name, map_steps
 
 _OF_LOOKUPS = ("node", "wait_for_s", "seed", "seed_position")
@@ -58,7 +58,8 @@ def lookup_of(step: Step, plain: PlainArguments | None = None) -> Step:
         return replace(step, **{**_NO_OTHER_OPTIONS, "cache_only": True})
     named = partial(_never_cached)
     vars(named)["__name__"] = function_name(step)
-    return Step(step.name, SENT_FUNCTION, (named, *references(step, plain)), cache=True, cache_only=True)
+    args = named, *inputs_of(step, plain)
+    return Step(step.name, SENT_FUNCTION, args, cache=True, cache_only=True, after=step.after)
 
 
 def lookup_alone(step: Step, name: StepName, plain: PlainArguments) -> Step | None:
@@ -72,7 +73,7 @@ def lookup_alone(step: Step, name: StepName, plain: PlainArguments) -> Step | No
         return None
     # A member of a fan-out can depend on its list without using an item.
     is_pending = any(value is Pending for value in (*args, *kwargs.values()))
-    return lookup_of(replace(step, name=name, args=args, kwargs=kwargs)) if is_pending else None
+    return lookup_of(replace(step, name=name, args=args, kwargs=kwargs, after=())) if is_pending else None
 
 
 def _never_cached(*_: object) -> None:

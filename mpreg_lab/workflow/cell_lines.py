@@ -24,6 +24,7 @@ class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
         owner: For a helper that computes an argument, the step or fan-out that receives it.
         is_code: Whether its function is the code of the line, so that the parameters are variables of the cell.
         arguments: Otherwise, the code of the arguments that use variables, by their positions from 0 or their keywords.
+        waits: Why it waits for lines whose results it does not use, such as `line 3 may write a database`.
     """
 
     place: str
@@ -37,6 +38,7 @@ class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
     watched: tuple[str, ...] = ()
     is_code: bool = False
     arguments: dict[str, str] = {}
+    waits: tuple[str, ...] = ()
 
 
 class CellLines(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import compress
+from itertools import chain, compress
 from operator import attrgetter, index, is_not
 from os import PathLike
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, Self, SupportsIndex, cast
@@ -161,6 +161,12 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     files: tuple[str, ...] | UnsetType | None = UNSET
     """The spelling of `cache_files` in all options."""
 
+    # The last fields, because stored pickles have the others by position.
+    after: tuple[StepName | Ref, ...] = ()
+    """The steps and fan-outs that must end first, by name or as references. It does not receive their results."""
+    outdated_by_after: bool = True
+    """Whether its cached result is outdated when one of these has run again. False suits steps that only check."""
+
     if TYPE_CHECKING:
 
         def __init__(
@@ -199,6 +205,8 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
             rate_per: float | None = None,
             ttl: float | None = None,
             files: str | PathLike[str] | Iterable[str | PathLike[str]] | None = None,
+            after: str | Ref | Iterable[str | Ref] = (),
+            outdated_by_after: bool = True,
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -223,6 +231,10 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
             raise _wrong(name, "kwargs", "a dict with string keys", self.kwargs)
         if type(self.resources) is not frozenset:
             force_setattr(self, "resources", _resources(name, self.resources))
+        if type(self.after) is not tuple or self.after:
+            force_setattr(self, "after", _awaited(name, self.after))
+        if type(self.outdated_by_after) is not bool:
+            raise _wrong(name, "outdated_by_after", "True or False", self.outdated_by_after)
         # `cache=0` equals the default, but nodes would reject it. An array as `on_error` cannot be compared.
         options = astuple(self)[5 : 5 + len(_KEYWORDS)]  # A subclass can have further fields.
         if (
@@ -276,12 +288,14 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
         _RECEIVERS[keyword].__set__(self, UNSET)
 
     def __repr__(self) -> str:
-        fields = (field for field in self.__struct_fields__ if field not in _RECEIVERS)
+        fields = [field for field in self.__struct_fields__ if field not in _RECEIVERS]
+        if not self.after:
+            fields = [field for field in fields if field not in ("after", "outdated_by_after")]
         return f"{type(self).__name__}({', '.join(f'{field}={getattr(self, field)!r}' for field in fields)})"
 
 
-_KEYWORDS = Step.__struct_fields__[5:]
-_NO_OPTIONS = Step.__struct_defaults__[3:]
+_KEYWORDS = Step.__struct_fields__[5:-2]
+_NO_OPTIONS = Step.__struct_defaults__[3:-2]
 OPTION_DEFAULTS = {field: default for field, default in zip(_KEYWORDS, _NO_OPTIONS, strict=True) if field in SPELLINGS}
 """The fields of `Step` after `resources` that hold options, and their defaults."""
 
@@ -485,6 +499,20 @@ def _resources(step: str, resources: object) -> frozenset[Resource]:
     return frozenset(names)
 
 
+def _awaited(step: str, after: object) -> tuple[StepName | Ref, ...]:
+    """Return the value of `Step.after`. Only the steps of other runs remain references."""
+    items = (after,) if isinstance(after, str | Ref) or not isinstance(after, Iterable) else after
+    found: list[StepName | Ref] = []
+    for each in limited(items, "steps to wait for", InvalidStepError):
+        if isinstance(each, Ref):
+            found.append(each.step if each.run is None else each)
+        elif isinstance(each, str) and each:
+            found.append(StepName(each))
+        else:
+            raise _wrong(step, "after", "names of steps", after)
+    return tuple(found)
+
+
 OF_CALLS = "options()"
 """The name of the step that checks the options of calls. Errors leave it out, because the user has written no step."""
 _WRONG_FIELD = "_mpreg_wrong_field"
@@ -512,7 +540,17 @@ PlainArguments = dict[int, Any]
 """Arguments without references, by their ids. With it, a large argument of many steps is searched only once."""
 
 
+def awaited_by(step: Step) -> list[Ref]:
+    """Return references to the steps in `Step.after`."""
+    return [Ref(each) if isinstance(each, str) else each for each in step.after]
+
+
 def references(step: Step, plain: PlainArguments | None = None) -> list[Ref]:
+    """Return references to all steps that a step needs or waits for. See `inputs_of` for `plain`."""
+    return inputs_of(step, plain) + awaited_by(step) if step.after else inputs_of(step, plain)
+
+
+def inputs_of(step: Step, plain: PlainArguments | None = None) -> list[Ref]:
     """Return all references in the arguments of a step, including those in containers.
 
     Args:
@@ -562,7 +600,11 @@ def with_references(
     step: Step, resolve: Callable[[Any], object], kind: type = Ref, plain: PlainArguments | None = None
 ) -> Step:
     """Return a step whose references are replaced. See `substitute`, and `references` for `plain`."""
-    if plain is not None and not references(step, plain):
+    if step.after and kind is Ref:
+        # A fan-out resolves to a list of steps.
+        resolved = [each if isinstance(each, list) else [each] for each in map(resolve, awaited_by(step))]
+        step = msgspec.structs.replace(step, after=_awaited(step.name, chain.from_iterable(resolved)))
+    if plain is not None and not inputs_of(step, plain):
         return step
     values = [*step.args, *step.kwargs.values()]
     # Together, because several arguments can have the same container.

@@ -37,6 +37,7 @@ from .model import (
     Ref,
     Step,
     Workflow,
+    inputs_of,
     references,
     with_references,
 )
@@ -229,6 +230,9 @@ def validate(workflow: Workflow) -> Plan:
         return Plan(workflow, keys, ((),), ((),), (0,), tuple(keys))  # A shortcut, because each future has a plan.
     needs = []
     plain: PlainArguments = {}
+    if any(step.after for step in workflow.steps):
+        members = {group.name: group.steps for group in workflow.groups}
+        workflow = map_steps(workflow, partial(with_plain_waits, members=members, plain=plain))
     for step in workflow.steps:
         wanted: dict[int, None] = {}
         for ref in references(step, plain):
@@ -244,6 +248,18 @@ def validate(workflow: Workflow) -> Plan:
             wanted[keys[ref.step]] = None
         needs.append(tuple(wanted))
     return plan_of(workflow, keys, needs)
+
+
+def with_plain_waits(
+    step: Step, members: Mapping[StepName, Sequence[StepName]], plain: PlainArguments | None = None
+) -> Step:
+    """Return a step whose `after` has neither fan-outs nor its inputs. Nodes get no result of the steps in it."""
+    if not step.after:
+        return step
+    inputs = {ref.step for ref in inputs_of(step, plain) if ref.run is None}
+    names = [name for each in step.after if isinstance(each, str) for name in members.get(each, (each,))]
+    of_other_runs = [each for each in step.after if not isinstance(each, str)]
+    return replace(step, after=(*(name for name in dict.fromkeys(names) if name not in inputs), *of_other_runs))
 
 
 def with_earlier_results(workflow: W) -> tuple[W, dict[StepName, tuple[Any, StepName]]]:
@@ -503,9 +519,11 @@ def reusable(plan: Plan, reuse: Reuse) -> frozenset[int]:
     """
     wanted = plan.wanted
     run: set[int] = set()
+    awaited = [frozenset(step.after) for step in plan.workflow.steps]
     for key in reversed(plan.order):
         if key in reuse.steps:
-            asked_for = key in wanted or any(dependent in run for dependent in plan.dependents[key])
+            name = plan.workflow.steps[key].name
+            asked_for = key in wanted or any(user in run and name not in awaited[user] for user in plan.dependents[key])
             if key in reuse.results or not asked_for:
                 continue
         run.add(key)

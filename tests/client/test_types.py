@@ -60,7 +60,7 @@ def cluster():
 
 
 def test_type_checkers_know_exactly_the_keywords_that_calls_accept():
-    assert {*Options.__annotations__, "on_error"} == {*VALUES, *LOOP_OPTIONS, *RELEASED_IN_CALLS}
+    assert {*Options.__annotations__, "on_error"} == {*VALUES, *LOOP_OPTIONS, *RELEASED_IN_CALLS, "after"}
 
 
 def test_shift_tab_lists_each_option_with_its_default_and_one_line(cluster):

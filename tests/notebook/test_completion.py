@@ -39,7 +39,7 @@ class Known(KnownNames):
 
 OFFERS = Known({"text": "", "chunks": []})
 
-OPTIONS = "retries timeout wait_for limit rate on_error seed cache always_run node resources"
+OPTIONS = "retries timeout wait_for limit rate on_error seed cache always_run node resources after"
 QUOTED = '"csv" "gpu" "gpu-large"'
 NODES = '"ingest" "work"'
 

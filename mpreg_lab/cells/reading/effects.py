@@ -18,7 +18,7 @@ from mpreg_lab.support.global_generators import seeded_by_name
 from mpreg_lab.values.inspection.identity_tests import IDENTITY_FUNCTIONS
 
 from . import conventions
-from .library_calls import ACTS_BY_NAME, Act, LibraryCall
+from .library_calls import ACTS_BY_NAME, FILE_ACTS, Act, LibraryCall
 from .objects import (
     NOTHING,
     Code,
@@ -72,6 +72,7 @@ class Effects:
         own_acts: What it does outside of functions.
         accesses: The databases, services and programs that it uses, also in functions.
         accesses_by_call: Those of each of its own calls, without those of the calls in the arguments.
+        outside: Its own calls and attributes that use one of these places, or a file.
         settings: The full names of the settings that it changes.
         seeds: The global generators whose own seeding functions it calls outside of functions.
         texts: The strings that it uses, which may be paths.
@@ -98,6 +99,7 @@ class Effects:
     own_acts: set[Act] = field(default_factory=set)
     accesses: set[Access] = field(default_factory=set)
     accesses_by_call: dict[ast.Call, set[Access]] = field(default_factory=dict)
+    outside: set[ast.AST] = field(default_factory=set)
     settings: set[str] = field(default_factory=set)
     seeds: set[str] = field(default_factory=set)
     texts: set[str] = field(default_factory=set)
@@ -157,6 +159,7 @@ class Reader:
         self._assigns_globals = False
         self._prints = 0
         self._writes = 0
+        self._uses = 0
         self._compared: list[tuple[Value, Value]] = []
         """The operands of each `is` in the current call. `_addressed` has the arguments of `id`."""
         self._addressed = NOTHING
@@ -386,6 +389,8 @@ class Reader:
     def _act(self, act: Act) -> None:
         self._effects.acts.add(act)
         self._prints += act is Act.PRINTS
+        if act in FILE_ACTS and self._own_call is not None:
+            self._effects.outside.add(self._own_call)
         if not self._calls:
             self._effects.own_acts.add(act)
 
@@ -393,7 +398,9 @@ class Reader:
         for access in accesses:
             self._effects.accesses.add(access)
             self._with_access.update(self._calls)
+            self._uses += 1
             if self._own_call is not None:
+                self._effects.outside.add(self._own_call)
                 self._effects.accesses_by_call.setdefault(self._own_call, set()).add(access)
 
     def _accesses_of_method(self, owner: Value, name: str, args: list[Value], keywords: dict[str, Value]) -> None:
@@ -453,7 +460,11 @@ class Reader:
             case ast.Name():
                 return self._name(node.id, node)
             case ast.Attribute():
-                return self._attribute(self._value(node.value), node.attr)
+                owner, uses = self._value(node.value), self._uses
+                value = self._attribute(owner, node.attr)
+                if self._uses > uses and not self._calls:  # It is a property.
+                    self._effects.outside.add(node)
+                return value
             case ast.Subscript():
                 whole = self._value(node.value)
                 self._value(node.slice)
@@ -605,6 +616,7 @@ class Reader:
             effects.texts |= found.texts
             effects.acts |= found.acts
             effects.accesses |= found.accesses
+            effects.outside |= found.outside
             effects.accesses_by_call |= found.accesses_by_call
             effects.early |= found.changes | found.early
         self._own_call = outer_call
@@ -864,6 +876,8 @@ class Reader:
             is_shared = name in optional and not isinstance(optional[name], ast.Constant)
             self._frame.names[name] = given.get(name, defaults if is_shared else new())
             if name not in given:
+                if isinstance(text := getattr(optional.get(name), "value", None), str):
+                    outlined(self._frame.names[name], text)
                 self._frame.names[name] |= keywords.get(_ANY, NOTHING)
         self._frame.first = union(args[:1])
         more = args[len(positional) :]

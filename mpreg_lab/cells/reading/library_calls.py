@@ -43,6 +43,7 @@ class Act(Enum):
     NEEDS_NAMESPACE = auto()  # It names variables in a text.
 
 
+FILE_ACTS = frozenset((Act.READS_FILE, Act.LISTS_FILES, Act.WRITES_FILE))
 ACTS_BY_NAME = {
     Act.PRINTS: conventions.prints,
     Act.FORMATS: conventions.formats,

@@ -288,6 +288,7 @@ class Existing:
         if real is None or issubclass(kind, int | float | complex | str | bytes | range | PurePath):
             made.traits.add(Trait.CONSTANT)
             made.text = str(real) if kind is str or issubclass(kind, PurePath) else ""
+            made.outline = str(real) if kind in (int, float) else ""
         elif (kind is FunctionType or issubclass(kind, type)) and _is_own(real):
             made.code = self._function(real) if kind is FunctionType else self._class(real)
             inside = made.code.methods or made.code.outer

@@ -24,6 +24,8 @@ _NOT_CODE = re.compile(r"'[^']*'|--[^\n]*|/\*.*?\*/", re.S)
 _QUOTED = re.compile(r"""'[^']*'|"[^"]*\"""")
 _SCANS = re.compile(r"""\b(from|join)\s+'|\b(read_\w+|\w+_scan)\s*\(""", re.I)
 _CHANGES_ROWS = re.compile(r"\b(insert|update|delete|merge|into|nextval|setval)\b")
+_OPEN_ENDED = re.compile(rf"[{GAP}*$]|^\./|\s-m\s")
+"""Parts of a command that can stand for any file."""
 _SAFE_METHODS = ("get", "head", "options")
 
 
@@ -98,6 +100,8 @@ def _text_of_result(call: LibraryCall) -> str:
 def _opened(call: LibraryCall) -> frozenset[Handle]:
     """Return the places to which the result of a call is connected."""
     place = place_of(call.origin)
+    if call.name in ("closing", "enter_context"):
+        return _handles(call.given)
     if place is None:
         is_derived = conventions.derives_handle(call.name) or not call.owner
         return _handles(call.owner | call.callee) if is_derived else frozenset()
@@ -125,7 +129,15 @@ def _of_program(call: LibraryCall) -> Iterator[Access]:
     # Numbers and files are what differs between like calls.
     words = [word for word in words_in([command]) if word.isalpha() or conventions.is_script(word)]
     verb = " ".join([*words[:1], *filter(conventions.is_script, words[1:])])
-    yield Access(Place.PROGRAMS, writes=True, verb=verb)
+    files = [file for file in files_in([command]) if not file.endswith(".log")]
+    if (
+        _OPEN_ENDED.search(command)
+        or any(map(conventions.is_script, files))
+        or any(map(conventions.names_other_files, files))
+    ):
+        files = []
+    for file in files or [""]:
+        yield Access(Place.PROGRAMS, True, file, verb)
     if _HOST.search(command) or not {"curl", "wget"}.isdisjoint(words):
         yield Access(Place.SERVICE, writes=True)
 

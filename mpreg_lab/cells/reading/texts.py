@@ -9,6 +9,7 @@ from .objects import Value
 
 GAP = "\0"
 """Stands for an unknown part of a string."""
+_KNOWN = {"sys.executable": "python"}
 _LONGEST = 20_000
 _FIELD = re.compile(r"\{[^{}]*\}|%(\(\w+\))?[sdrf]")
 _WORD = re.compile(r"[\w./\\~-]+[(\[]?")
@@ -17,7 +18,7 @@ _FILE = re.compile(r".*\.[A-Za-z]\w*")
 
 def text_of(value: Value) -> str:
     """Return the string that a value is, with a `GAP` for each unknown part."""
-    texts = {each.text or each.outline or GAP for each in value}
+    texts = {each.text or each.outline or _KNOWN.get(each.origin, GAP) for each in value}
     text = texts.pop() if len(texts) == 1 else GAP
     return text if len(text) <= _LONGEST else GAP
 

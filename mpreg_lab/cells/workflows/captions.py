@@ -96,7 +96,10 @@ def captions(
                 found[line.name] = _of_line(source, statement, evaluated, is_alone=len(own) == 1)
             is_code = line.is_expression or body_of(evaluated.function) is not None
             found[line.name] = replace(found[line.name], is_code=is_code, arguments={} if is_code else _arguments(line))
-            found |= _of_inputs(evaluated, place, namespace)
+            of_inputs = _of_inputs(evaluated, place, namespace)
+            found |= of_inputs
+            for name in (line.name, *of_inputs) if line.waits else ():
+                found[name] = replace(found[name], waits=tuple([wait.reason for wait in line.waits]))
     return found
 
 

@@ -32,13 +32,15 @@ from mpreg_lab.workflow.model import (
     Ref,
     Step,
     Workflow,
-    references,
+    inputs_of,
     with_references,
 )
-from mpreg_lab.workflow.plan import expression_of, map_steps
+from mpreg_lab.workflow.plan import SENT_FUNCTION, expression_of, map_steps
 from mpreg_lab.workflow.steps.blocks import AFTER, UNPACKS, body_of, without_waits
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, StepOption, released_in_cells
 
+GATE = "after "
+"""The beginning of the name of a step that only waits, so that others can wait for this one step."""
 _VERSION = re.compile(r"^(\w+) \(\d+\)")
 _NEEDS = "\n# From the notebook:"
 _MOST_ITEMS = 1000
@@ -92,7 +94,24 @@ def to_notation(workflow: Workflow) -> str:
     if cell := _cell_of(workflow):
         return cell[0]
     workflow = map_steps(workflow, lambda step: msgspec.structs.replace(step, kwargs=without_waits(step.kwargs)))
-    return _Notation(workflow).text()
+    return _Notation(_with_named_waits(workflow)).text()
+
+
+def _with_named_waits(workflow: Workflow) -> Workflow:
+    """Return a workflow without gates, in which each `after` has the names of lines."""
+    steps = _all_steps(workflow)
+    if not any(step.after for step in steps.values()):
+        return workflow
+    gates = {name for name, step in steps.items() if name.startswith(GATE) and step.function == SENT_FUNCTION}
+    lines = {member: group.name for group in workflow.groups for member in group.steps}
+
+    def awaited(step: Step) -> Iterator[StepName]:
+        for name in step.after:
+            if isinstance(name, str):  # An earlier run has ended.
+                yield from awaited(steps[name]) if name in gates else [lines.get(name, name)]
+
+    workflow = msgspec.structs.replace(workflow, steps=tuple([s for s in workflow.steps if s.name not in gates]))
+    return map_steps(workflow, lambda step: msgspec.structs.replace(step, after=tuple(dict.fromkeys(awaited(step)))))
 
 
 class _Notation:
@@ -105,19 +124,30 @@ class _Notation:
         self._steps = _all_steps(workflow)
         self._names: set[str] = {*self._steps} | {group.name for group in workflow.groups}
         self._group_of = {name: group for group in workflow.groups for name in group.steps}
-        self._used = {ref.step for step in self._steps.values() for ref in references(step)}
+        self._used = {ref.step for step in self._steps.values() for ref in inputs_of(step)}
         self._used |= {self._group_of[name].name for name in self._used & self._group_of.keys()}
         self._used |= {fan_out.items for fan_out in fan_outs}
+        awaited = dict.fromkeys(str(name) for step in self._steps.values() for name in step.after)
+        unnamed = [name for name in awaited if not _is_name(_variable(name))]
+        self._given = {name: _fresh(f"done_{number}", self._names) for number, name in enumerate(unnamed, 1)}
+        """A name for each line that has none, and that others wait for."""
+        for step in self._steps.values():
+            if (unpacked := _unpacked(step)) is not None and unpacked[1] in self._given:
+                self._given[unpacked[1]] = _variable(step.name)
+
+    def _after(self, step: Step) -> str:
+        names = [self._given.get(str(name)) or _variable(str(name)) for name in step.after]
+        return f" | after({', '.join(names)})" if names else ""
 
     def text(self) -> str:
         """Return all lines."""
-        lines = self._values()
+        lines = {self._given.get(name, name): value for name, value in self._values().items()}
         order: Iterable[str] = lines
         if self._fan_outs:  # They are listed after all other steps, even after those that use them.
             uses = {name: [used for used in _used(line) if used in lines] for name, line in lines.items()}
             order = TopologicalSorter(uses).static_order()
         # A line without a name in the text is named after its call.
-        unused = self._names - self._used
+        unused = self._names - self._used - self._given.keys()
         unnamed = {name for name in unused if not _is_name(name) and _is_source(name, lines.get(name, ""))}
         returns = self._workflow.returns
         returned = unnamed & {*(returns or ())}
@@ -127,7 +157,7 @@ class _Notation:
             if name not in returned
         ]
         if returns is not None:
-            last = [lines[name] if name in returned else name for name in returns]
+            last = [lines[name] if name in returned else self._given.get(name, name) for name in returns]
             text.append(", ".join(last) + "," * (len(last) == len(returned) == 1) or "()")
         return "\n".join(text) + "\n"
 
@@ -140,6 +170,7 @@ class _Notation:
             group = waiting.pop(0)
             members = [self._steps[name] for name in group.steps]
             lines[group.name] = _fan_out(group, members, self._workflow, self._names)
+            lines[group.name] += self._after(members[0]) if members else ""
 
         for name, step in self._steps.items():
             if name in self._fan_outs and not self._is_inner(name):
@@ -147,12 +178,13 @@ class _Notation:
                     raise WorkflowError(
                         "a fan-out over a result can only be exported if it was written in the notation"
                     )
-                lines[name] = f"[{self._call(step, variables)} {self._fan_outs[name].loops}]"
+                lines[name] = f"[{self._call(step, variables)} {self._fan_outs[name].loops}]{self._after(step)}"
             elif (unpacked := _unpacked(step)) is not None:
                 targets, whole = unpacked
                 lines[targets] = self._call(self._steps[whole]) if self._is_inner(whole) else _plain(whole)
+                lines[targets] += self._after(self._steps[whole]) if self._is_inner(whole) else ""
             elif name not in self._group_of and not self._is_inner(name):
-                lines[name] = self._call(step)
+                lines[name] = self._call(step) + self._after(step)
             # This includes empty fan-outs before this one, as they have no steps.
             while self._group_of.get(name) in waiting:
                 write_group()
@@ -299,7 +331,7 @@ def _parameter(group: Group, values: tuple[Any, ...]) -> str | None:
 def _shape(step: Step) -> tuple[object, ...]:
     # A switch takes no value, so it cannot use a loop variable.
     switches = (getattr(step, option.value.field) for option in STEP_OPTIONS.values() if option.is_switch)
-    return step.function, len(step.args), tuple(step.kwargs), *switches
+    return step.function, len(step.args), tuple(step.kwargs), step.after, *switches
 
 
 def _tuples(columns: Sequence[Sequence[str]]) -> str:
@@ -389,6 +421,8 @@ def python_script(workflow: Workflow) -> str:
     Raises:
         WorkflowError: If an argument cannot be written as a Python literal. Names the step and the argument.
     """
+    if any(step.after and step.name.startswith(GATE) for step in workflow.steps):
+        workflow = _with_named_waits(workflow)
     expressions = [step for step in _all_steps(workflow).values() if expression_of(step) is not None]
     if cell := _cell_of(workflow):
         functions = {step.function.partition(".")[0] for step in _all_steps(workflow).values()}
@@ -407,7 +441,7 @@ def python_script(workflow: Workflow) -> str:
             lines.append(f"workflow = workflow.keeping({workflow.keep!r})")
         return _script("parse_workflow", lines)
     uses_group = ["Group, "] if workflow.groups else []
-    uses_ref = ["Ref, "] if any(map(references, workflow.steps)) else []
+    uses_ref = ["Ref, "] if any(map(inputs_of, workflow.steps)) else []
     parts = ["    [", *(f"        {_step(step)}," for step in workflow.steps), "    ],"]
     if workflow.returns is not None:
         parts.append(f"    returns={_tuple(map(repr, workflow.returns))},")
@@ -469,6 +503,8 @@ def _step(step: Step) -> str:
         parts.append(f"kwargs={{{', '.join(pairs)}}}")
     if step.resources:
         parts.append(f"resources={sorted(step.resources)!r}")
+    if step.after:
+        parts.append(f"after={_literal(list(step.after), step, 'after')}")
     for name, default in OPTION_DEFAULTS.items():
         if (value := getattr(step, name)) != default:
             parts.append(f"{name}={_literal(value, step, name) if name == 'on_error' else _option(value)}")

@@ -31,6 +31,8 @@ from .refitting import (
     takes_learned,
 )
 from .rewriting import Written, call_place, is_definition, is_fan_out_with_work, only_looks_up
+from .stated_waits import Stated
+from .syntax import Wait
 
 
 @dataclass(eq=False)
@@ -75,6 +77,8 @@ class Statement:
         figures: The statements whose figures it uses through variables.
         joined: The statements that must run in the same step.
         waits: The statements that must end before it starts, although it uses none of their variables.
+        stated: The names in its option `after`. None: it does not have that option.
+        is_ordered: Whether what it does outside of Python must follow an earlier statement.
         is_block: Whether it cannot be a line of the notation, even if it looks like one.
         seeded: The generators whose states it takes from the notebook. None: it does not return their states either.
     """
@@ -97,7 +101,9 @@ class Statement:
     wholes: list[str] = field(default_factory=list)
     figures: set[Statement] = field(default_factory=set)
     joined: set[Statement] = field(default_factory=set)
-    waits: set[Statement] = field(default_factory=set)
+    waits: dict[Statement, Wait] = field(default_factory=dict)
+    stated: tuple[str, ...] | None = None
+    is_ordered: bool = False
     is_here: bool = False
     is_block: bool = False
     seeded: tuple[str, ...] | None = None
@@ -121,6 +127,7 @@ class Rules:
         on_nodes: The positions of definitions that cannot run in the notebook.
         here: How many statements from the top must run in the notebook.
         reason: Why the last of these must.
+        stated: The options `after` of the cell.
     """
 
     assigns: bool
@@ -131,6 +138,7 @@ class Rules:
     on_nodes: set[int] = field(default_factory=set)
     here: int = 0
     reason: str = ""
+    stated: Sequence[Stated] = ()
 
 
 def flow_of(written: Sequence[Written], namespace: Mapping[str, object], rules: Rules) -> Flow:

@@ -1,9 +1,8 @@
-"""Decides which statements of a cell form one step, and which wait for each other. In doubt, they do."""
+"""Decides which statements of a cell form one step. In doubt, they do."""
 
 from __future__ import annotations
 
 import ast
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
@@ -13,10 +12,8 @@ from mpreg_lab.cells.reading.objects import has_array_formatter
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 
 from .flow import Flow, Statement, Version
+from .ordering import order
 from .rewriting import kind_of_option
-
-_PATH = re.compile(r"\S*\.[A-Za-z]\w*")
-_FILES = frozenset((Act.READS_FILE, Act.LISTS_FILES, Act.WRITES_FILE))
 
 
 def link(flow: Flow) -> None:
@@ -25,7 +22,7 @@ def link(flow: Flow) -> None:
     doubts = len(flow.doubts)
     _join_draws(flow)
     flow.doubts_draws = len(flow.doubts) > doubts
-    _order(flow)
+    order(flow)
     _doubt_formatter(flow)
     _doubt_modules(flow)
     for each in flow.steps:
@@ -154,67 +151,6 @@ def _has_own_seed(statement: Statement) -> bool:
     return any(ast.unparse(option).startswith("seed(") for _, option in statement.written.options)
 
 
-def _order(flow: Flow) -> None:
-    gates: list[Statement] = []
-    checks: list[Statement] = []
-    with_files: list[Statement] = []
-    writers: list[Statement] = []
-    # One reading of the clock is a date. Several measure the lines between them.
-    alone = [each for each in flow.steps if Act.RUNS_ALONE in each.effects.own_acts]
-    for position, each in enumerate(flow.steps):
-        acts = each.effects.acts
-        each.waits.update(gates[-1:])
-        if each in alone and (len(alone) > 1 or isinstance(each.node, ast.With)):
-            each.waits.update(flow.steps[:position])
-            gates.append(each)
-        elif Act.ASSERTS in each.effects.own_acts:
-            gates.append(each)
-        if Act.WRITES_FILE in acts and not flow.rules.has_only_steps:
-            each.waits.update(checks)
-        elif Act.WRITES_FILE in acts and checks:
-            flow.doubts.append(
-                f"line {each.node.lineno} writes a file, even if the check in line {checks[-1].node.lineno} fails. To "
-                "write only after the check, use assert, or add --assign"
-            )
-        elif Act.ASSERTS in acts and Act.WRITES_FILE not in acts and isinstance(each.node, ast.Expr):
-            checks.append(each)  # As `validate(table)`, it is there to keep bad data from being saved.
-        if acts & _FILES:
-            others = with_files if Act.WRITES_FILE in acts else writers
-            each.waits.update(other for other in others if _may_share_file(other, each))
-            each.waits -= _sources(each) - {*gates}
-            with_files.append(each)
-            if Act.WRITES_FILE in acts:
-                writers.append(each)
-
-
-def _sources(statement: Statement) -> set[Statement]:
-    """Return the statements whose results a statement needs, directly or not."""
-    found: set[Statement] = set()
-    todo = [statement] if statement.waits else []
-    for each in todo:
-        makers = {version.maker for version in each.inputs.values() if version}
-        todo += makers - found
-        found |= makers
-    return found
-
-
-def _may_share_file(earlier: Statement, later: Statement) -> bool:
-    first, second = earlier.effects, later.effects
-    if not (first.own_acts | second.own_acts) & _FILES:
-        # Functions that only write, or calls of one function, usually have a file each or share a log.
-        is_read = Act.WRITES_FILE in first.acts and second.acts & {Act.READS_FILE, Act.LISTS_FILES}
-        if first.called == second.called or not is_read:
-            return False
-        if Act.WRITES_FILE in second.acts:
-            return _may_name_one_file(first.texts, second.texts)
-    return Act.LISTS_FILES in first.acts | second.acts or _may_name_one_file(first.texts, second.texts)
-
-
-def _may_name_one_file(*texts: set[str]) -> bool:
-    paths, others = ([text for text in each if _PATH.fullmatch(text[-200:].replace(" ", ""))] for each in texts)
-    return not paths or not others or any(path in other or other in path for path in paths for other in others)
-
-
 class Groups:
     """The statements of a cell, in groups that can each be a step.
 
@@ -264,7 +200,7 @@ class Groups:
     def _needs(self, first: Statement) -> set[Statement]:
         needed: set[Statement] = set()
         for each in self.of(first):
-            needed |= each.waits
+            needed.update(each.waits)
             for version in filter(None, (*each.inputs.values(), *each.outputs.values())):
                 needed.update(candidate.maker for candidate in version.candidates())
         return {self.of(each)[0] for each in needed} - {first}

@@ -29,7 +29,6 @@ from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.model import (
     EACH,
-    Attr,
     FanOut,
     Group,
     GrowingWorkflow,
@@ -42,14 +41,14 @@ from mpreg_lab.workflow.model import (
 )
 from mpreg_lab.workflow.parameters import parameters_of, step_with
 from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
-from mpreg_lab.workflow.steps.blocks import AFTER, VALUE, Missing, body_of, with_globals
+from mpreg_lab.workflow.steps.blocks import VALUE, Missing, body_of, with_globals
 from mpreg_lab.workflow.steps.containers import TemporaryList, find
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
 from mpreg_lab.workflow.steps.names import line_of, normal_name
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS
 
 from .captions import Evaluated, captions
-from .export import described_cell
+from .export import GATE, described_cell
 from .export import to_notation as to_notation
 from .joined_items import joined_items
 from .outcome import Outcome
@@ -164,7 +163,7 @@ class Draft:
     @property
     def has_only_steps(self) -> bool:
         """Whether each line is a step or a fan-out of the notation, and none is other Python."""
-        return self._cell.flow is None
+        return self._cell.flow is None or self._cell.only_waits
 
     def captions(self, script: Script, namespace: Mapping[str, object]) -> dict[str, CellLine]:
         """Return what each step and fan-out from `build` is in the text."""
@@ -270,7 +269,7 @@ def _evaluation_order(source: Source, lines: Mapping[StepName, Line]) -> list[Li
             message = f"fan-outs depend on each other: {ring}. Remove one of these references"
             raise source.error(line.statement, message, step=line.name)
         for fan_out in fan_outs:
-            if fan_out.name in line.uses.values() and fan_out.name not in order:
+            if fan_out.name in (*line.uses.values(), *line.after) and fan_out.name not in order:
                 add(fan_out, (*users, line.name))
         order[line.name] = line
 
@@ -590,7 +589,8 @@ class _Evaluation:
             group.append(name)
         defaults = {} if "retries" in line.options else self._defaults
         if line.after:
-            kwargs = {**kwargs, AFTER: self._ends(line.after)}
+            outdates = any(wait.outdates for wait in line.waits)
+            options = {**options, "after": self._ends(line.after), "outdated_by_after": outdates}
         is_output = line.always_runs and "cache" not in options and line_of(name) == line_of(line.name)
         if options.get("cache") is False or is_output:
             options = {**options, "always_run": True}
@@ -609,10 +609,9 @@ class _Evaluation:
         made.fan_outs.append(FanOut(step, made.items, line.loops, made.whole))
         return Ref(name, (EACH,))
 
-    def _ends(self, names: Sequence[StepName]) -> list[Ref]:
-        """Return references that wait for steps. No result has their field, so they do not copy it."""
-        steps = [step for name in names for step in (self._groups[name].steps if name in self._groups else [name])]
-        return [Ref(step, (Attr("_"),), "") for step in steps]
+    def _ends(self, names: Sequence[StepName]) -> list[StepName]:
+        """Return the names with those of its steps in place of each fan-out whose length is known."""
+        return [step for name in names for step in (self._groups[name].steps if name in self._groups else [name])]
 
     def _unused(self) -> tuple[StepName, ...] | None:
         """Return the results that no line uses, if they are not simply those of the last steps."""
@@ -620,7 +619,7 @@ class _Evaluation:
         if not any(line.after for line in lines.values()):
             return None
         used = {step for line in lines.values() for step in line.uses.values()}
-        return tuple([name for name in lines if name not in used and not name.startswith(("assert ", "after "))])
+        return tuple([name for name in lines if name not in used and not name.startswith(("assert ", GATE))])
 
     def _returns(self, returned: Line) -> tuple[StepName, ...]:
         with self._blaming(returned.statement):

@@ -24,6 +24,7 @@ from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
 from mpreg_lab.workflow.steps.step_options import FIRST_OPTIONS, option_name
 
+from .stated_waits import Stated, without_after
 from .statements import at, is_call
 from .syntax import FILENAME, Source, are_strings
 
@@ -41,6 +42,7 @@ class Written:
     Attributes:
         node: The statement without its options.
         options: The operators and operands that follow its call, the call of its fan-out, or the `append` of its loop.
+        after: Its option `after`, which is not among these.
         has_value: Whether a notebook shows its value.
         is_setup: Whether it is a magic that concerns no variable.
         by_name: The names whose calls mean a function, although a step has the same name.
@@ -59,6 +61,7 @@ class Written:
     loop: ast.For | None = None
     start: ast.stmt | None = None
     collects: tuple[str, ast.ListComp] | None = None
+    after: Stated | None = None
 
     @property
     def is_fan_out(self) -> bool:
@@ -82,11 +85,11 @@ def statements_of(source: Source, namespace: Mapping[str, object]) -> list[Writt
         for name in assigned_names(node)
     }
     found = []
-    for node in nodes:
+    for node, after in without_after(source, nodes, namespace):
         _refuse_await(source, node)
         if isinstance(node, ast.AnnAssign) and node.value is not None:
             node = at(node, ast.Assign([node.target], node.value))
-        written = Written(node, is_setup=bool(_SETUP.match(source.lines[node.lineno - 1])))
+        written = Written(node, is_setup=bool(_SETUP.match(source.lines[node.lineno - 1])), after=after)
         if isinstance(node, ast.Assign | ast.Expr):
             owner, place = call_place(node)
             call, written.options = _split_options(getattr(owner, place), namespace, assigned)
@@ -319,6 +322,9 @@ def in_order(statements: Sequence[Written], defined: Collection[str]) -> tuple[l
         if not isinstance(getattr(each.node, "value", None), ast.Lambda):
             names = [name.id for name in free_names(each.node) if name.id not in each.functions]
             needs[each] = [name for name in names if makers.get(name, each) is not each and name not in defined]
+    for each in statements:
+        awaited = [name.id for name in each.after.names] if each.after else []
+        needs.setdefault(each, []).extend(name for name in awaited if makers.get(name, each) is not each)
     done: dict[Written, None] = {}
     early: dict[str, int] = {}
     waiting: set[Written] = set()

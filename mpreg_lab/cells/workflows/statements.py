@@ -39,6 +39,7 @@ class Statements:
 
     Args:
         variables: The variables of the notebook.
+        lists_late: Whether a step must list the items of a fan-out, because that has to wait for other steps.
 
     Raises:
         PlainPython: If a statement is no line of the notation.
@@ -51,7 +52,8 @@ class Statements:
         returned: The names in it, and the members of fan-outs such as `scores[0]`.
     """
 
-    def __init__(self, source: Source, variables: Mapping[str, object]) -> None:
+    def __init__(self, source: Source, variables: Mapping[str, object], *, lists_late: bool = False) -> None:
+        self._lists_late = lists_late
         self._source, self._variables = source, variables
         self.assigned: dict[StepName, Assignment] = {}
         self.kinds: dict[str, Kind] = {}
@@ -110,7 +112,7 @@ class Statements:
                 note(items_of(name), "step")
             if isinstance(value, ast.ListComp) and (key_variables is not None or not only_selects(value, self.visible)):
                 fan_outs[name] = value
-                note(name, "list" if is_plain else "group")
+                note(name, "list" if is_plain or self._lists_late else "group")
         while found := [name for name, value in fan_outs.items() if loops_over_result(value, self.visible)]:
             for name in found:
                 del fan_outs[name]

@@ -246,6 +246,18 @@ ZIP = "<zip>"
 """A name of `zip` that the notebook cannot redefine."""
 
 
+class Wait(NamedTuple):
+    """Why a line waits for another one, without using its result.
+
+    Attributes:
+        reason: Such as `line 3 may write a database`.
+        outdates: Whether the cached result of the line is outdated when the other one has run again.
+    """
+
+    reason: str
+    outdates: bool = False
+
+
 class Assignment(NamedTuple):
     """A line of the form `name = value`, or a part of another line in this form.
 
@@ -288,6 +300,7 @@ class Line:
         written: How the line names each of these options, such as `timeout(s)` or `backoff=`.
         uses: The steps and fan-outs that it refers to, by their names in the line.
         after: The steps and fan-outs that it only waits for.
+        waits: Why it does.
         group: See `Use.group`. None: it is none of the user's statements.
         always_runs: Whether it stays out of the cache, unless it has that option.
         inner_steps: How many expressions with results its arguments contain.
@@ -322,6 +335,7 @@ class Line:
         self.written: dict[str, str] = {}
         self.uses: dict[str, StepName] = {}
         self.after: list[StepName] = []
+        self.waits: tuple[Wait, ...] = ()
         self.always_runs = self.is_expression = False
         self.local_calls: list[ast.Call] = []
 

@@ -39,9 +39,11 @@ from mpreg_lab.workflow.steps.blocks import (
 )
 from mpreg_lab.workflow.steps.step_options import option_name
 
+from .export import GATE
 from .flow import Flow, Rules, Statement, Version, flow_of
 from .join_reasons import why_loop_stays, why_not_apart
 from .joining import Groups, link, shows
+from .ordering import lists_late, too_early, waits_of
 from .outcome import Outcome
 from .rewriting import (
     Options,
@@ -57,8 +59,9 @@ from .rewriting import (
     with_fan_outs,
     with_options,
 )
+from .stated_waits import refuse_circles, refuse_later_names, without_after
 from .statements import Statements, at, free_name, is_call
-from .syntax import ITEMS, Assignment, Kind, Line, PlainPython, Source, are_strings
+from .syntax import ITEMS, Assignment, Kind, Line, PlainPython, Source, Wait, are_strings
 from .uses import uses_of
 
 Scope = Mapping[str, Any]
@@ -75,6 +78,7 @@ class Cell:
         first: The statements that run in the notebook, with their code.
         helpers: Make the values of the names that the translation has added, from the variables of the notebook.
         flow: None if the text is all notation.
+        only_waits: Whether it has a flow only because some of its steps wait for others.
         with_whole: Returns the cell whose later lines use the `whole` of a fan-out. The lines up to it are the same.
     """
 
@@ -87,6 +91,7 @@ class Cell:
         self.helpers: dict[str, Callable[[Scope], object]] = {}
         self.outcome = Outcome()
         self.flow: Flow | None = None
+        self.only_waits = False
         self.with_whole: Callable[..., Cell] | None = None
 
 
@@ -108,18 +113,22 @@ def translate(
         SyntaxError: If it is not valid Python.
     """
     written = statements_of(source, namespace)
+    stated = [each.after for each in written if each.after]
+    if stated and in_order(written, namespace) is None:
+        refuse_circles(source, [each.node for each in written], stated)
     cell = None if stays else _as_notation(source, namespace, written)
     if cell is None:
         ordered = None
     elif (ordered := in_order(written, ())) is None and in_order(written, namespace) is None:
         return cell  # Its validation names the cycle.
     has_only_steps = cell is not None and ordered is not None and not assigns and cell.lines.keys() >= {*earlier}
-    rules = Rules(assigns, has_only_steps, unsendable=unsendable, seeded=source.seeded)
+    rules = Rules(assigns, has_only_steps, unsendable=unsendable, seeded=source.seeded, stated=stated)
     if stays:
         rules = dataclasses.replace(rules, here=len(written), reason=stays)
     if not has_only_steps:
         ordered = in_order(written, {*namespace, *vars(builtins)} - {*earlier})
     written, early = ordered or (written, {})
+    refuse_later_names(source, [each.node for each in written], stated)
     doubts = [
         f"line {line}: {name!r} is the step further down, and not the variable of the notebook"
         for name, line in early.items()
@@ -132,17 +141,23 @@ def translate(
     flow = _linked_flow(written, namespace, rules) if stays else _flow_with_fan_outs(source, written, namespace, rules)
     source.doubts[:] = doubts + flow.doubts
     # A copy, because statements of the cell can assign variables before `with_whole` is called.
-    return _translated(source, dict(namespace), flow, earlier)
+    translated = _translated(source, dict(namespace), flow, earlier)
+    translated.only_waits = cell is not None and cell.only_waits
+    return translated
 
 
 def _keep_notation(cell: Cell, source: Source, namespace: Scope, written: Sequence[Written], doubts: list[str]) -> bool:
     """Complete a cell of steps only, unless its lines must be joined or ordered. Return whether it can stay."""
     skipped = {position_of(call) for line in cell.lines.values() for call in line.local_calls}
-    flow = _linked_flow(
-        written, namespace, Rules(assigns=False, has_only_steps=True, skipped=skipped, seeded=source.seeded)
-    )
-    if _needs_repair(flow):
-        return False
+    stated = [each.after for each in written if each.after]
+    rules = Rules(assigns=False, has_only_steps=True, skipped=skipped, seeded=source.seeded, stated=stated)
+    flow = _linked_flow(written, namespace, rules)
+    if not _must_stay_notation(flow):
+        if _needs_repair(flow):
+            return False
+        cell.only_waits = any(each.waits or any(too_early(each, [each.node])) for each in flow.steps)
+        if cell.only_waits:
+            return False
     source.doubts += doubts + flow.doubts
     cell.outcome.unseen = flow.unseen
     groups = {statement: number for number, statement in enumerate(flow.steps)}
@@ -151,6 +166,11 @@ def _keep_notation(cell: Cell, source: Source, namespace: Scope, written: Sequen
     numbers = {(statement.node.lineno, statement.node.col_offset): number for statement, number in groups.items()}
     for line in cell.lines.values():
         line.group = numbers.get((line.statement.lineno, line.statement.col_offset))
+    if any(each.waits for each in flow.steps):
+        ends = {each: [name for name, line in cell.lines.items() if line.group == groups[each]] for each in flow.steps}
+        for each, names in ends.items():
+            for name in names:
+                cell.lines[name].after, cell.lines[name].waits = waits_of([each], ends.__getitem__)
     return True
 
 
@@ -248,7 +268,7 @@ def _as_notation(source: Source, namespace: Scope, written: Sequence[Written]) -
 
 def _read_notation(source: Source, namespace: Scope, written: Sequence[Written]) -> Cell:
     cell, read = Cell(), Statements(source, namespace)
-    read.read_all(source.tree().body)
+    read.read_all([node for node, _ in without_after(source, source.tree().body, namespace)])
     for name, assignment in read.assigned.items():
         cell.lines[name] = line = Line(source, read.kinds, cell.free_names).read(name, assignment, read.kinds[name])
         line.always_runs = line.function in ("print", "display")
@@ -263,8 +283,8 @@ def _read_notation(source: Source, namespace: Scope, written: Sequence[Written])
     return cell
 
 
-def _needs_repair(flow: Flow) -> bool:
-    """Whether a text of single assignments would differ from Python if each line were a step of its own."""
+def _must_stay_notation(flow: Flow) -> bool:
+    """Whether a line that Python cannot run would be joined with others."""
     joined = {other for each in flow.steps if each.is_block or each.joined for other in (each, *each.joined)}
     for each in flow.steps:
         if each in joined and (flow.calls_registered(each) or flow.calls_async(each)):
@@ -274,17 +294,26 @@ def _needs_repair(flow: Flow) -> bool:
                     f"line {each.node.lineno} calls {kind} function, so it works on copies, and other lines do "
                     "not see what it changes"
                 )
-            return False
-    if joined or flow.rules.here or any(each.effects.settings for each in flow.here):
+            return True
+    return False
+
+
+def _needs_repair(flow: Flow) -> bool:
+    """Whether a text of single assignments would differ from Python if each line were a step of its own."""
+    if any(each.is_block or each.joined for each in flow.steps):
+        return True
+    if flow.rules.here or any(each.effects.settings for each in flow.here):
         return True
     others = [each for each in flow.steps if not flow.calls_registered(each) and not flow.calls_async(each)]
-    return any(each.waits for each in flow.steps) or any(_is_misread(each, flow) for each in others)
+    return any(_is_misread(each, flow) for each in others)
 
 
 def _must_loop(statement: Statement) -> bool:
     """Whether a statement that replaces a loop would not do the same."""
     if isinstance(statement.node, ast.For):  # It evaluates the iterable once more.
-        return bool(statement.changed or statement.effects.called or statement.effects.acts)
+        return bool(
+            statement.changed or statement.effects.called or statement.effects.acts or statement.effects.accesses
+        )
     if isinstance(
         statement.node, ast.If
     ):  # It appends the results to a list, which the items may know by another name.
@@ -456,23 +485,26 @@ class _Translation:
         for name in added:
             for line in filter(None, (self.cell.lines[name], self.cell.lines[name].whole)):
                 line.group = number
-        awaited = {self._groups.of(other)[0] for each in group for other in each.waits} - {group[0]}
-        after = sorted({name for other in awaited for name in self._ends[other]})
+        after, waits = waits_of(group, lambda other: self._ends[self._groups.of(other)[0]])
         # Others, such as the parts of a result, follow these.
         self._ends[group[0]] = [name for name in added if not {*self.cell.lines[name].uses.values()} & {*added}]
-        if any(self._kinds[name] != "step" for name in added) and any(self._kinds[name] != "step" for name in after):
-            after = [self._add_gate(group[0].node, after)]
+        are_fan_outs = all(any(self._kinds[name] != "step" for name in names) for names in (added, after))
+        # A step cannot both use a result and only wait for it, which the cache must know.
+        used = {step for name in added for step in self.cell.lines[name].uses.values()}
+        if are_fan_outs or (not used.isdisjoint(after) and any(wait.outdates for wait in waits)):
+            after = [self._add_gate(group[0].node, after, waits)]
         for name in self._ends[group[0]]:
             for line in filter(None, (self.cell.lines[name], self.cell.lines[name].whole)):
-                line.after = after
+                line.after, line.waits = after, waits
                 line.always_runs = _is_for_output(group)
 
-    def _add_gate(self, node: ast.stmt, after: list[StepName]) -> StepName:
+    def _add_gate(self, node: ast.stmt, after: list[StepName], waits: tuple[Wait, ...]) -> StepName:
         """Add a step between two fan-outs. Otherwise, each step of one would refer to each step of the other."""
         args = [self._helper(lambda _: variable), ast.Constant(""), ast.Constant(False), ast.Constant(None)]
         call = at(node, ast.Call(_name(SENT_FUNCTION), args, []))
-        name = self._add(_assignment(VALUE, call), {}, {VALUE: self._free_name(f"after {after[-1]}", ())})
+        name = self._add(_assignment(VALUE, call), {}, {VALUE: self._free_name(GATE + after[-1], ())})
         self.cell.lines[name].after = after
+        self.cell.lines[name].waits = waits
         return name
 
     # --- lines of the notation ---
@@ -502,7 +534,7 @@ class _Translation:
         in_loops = {name.id for name in free_names(node)}
         if in_loops & statement.detached or (statement.detached and variables & statement.late):
             return False
-        if not (has_work(item) or written.options) or (statement.waits and Act.LISTS_FILES in statement.effects.acts):
+        if not (has_work(item) or written.options):
             return False
         named = {name.id for name in free_names(item)}
         inputs = _inputs_of_item(statement, item)
@@ -515,11 +547,19 @@ class _Translation:
     def _needs_python(self, statement: Statement) -> bool:
         """Whether the calls of a line must be made by Python on a node, and not by name or before the run."""
         assert isinstance(statement.node, ast.Assign | ast.Expr)
-        if self._flow.calls_registered(statement):
-            return False
-        if _is_misread(statement, self._flow):
-            return True
         top = getattr(*call_place(statement.node))
+        early = [node for node in too_early(statement, [top]) if node is not top]
+        is_registered = self._flow.calls_registered(statement)
+        is_awaited = statement.is_ordered and self._flow.calls_async(statement)
+        if early and (is_registered or is_awaited):
+            self._source.doubts.append(
+                f"line {statement.node.lineno}: {ast.unparse(early[0])} runs before the lines that this one waits "
+                "for. Give it a line of its own"
+            )
+        if is_registered:
+            return False
+        if _is_misread(statement, self._flow) or (early and not is_awaited):
+            return True
         calls = [each for each in ast.walk(statement.node) if isinstance(each, ast.Call)]
         roots = {root.id for call in calls if isinstance(root := root_of(call.func), ast.Name)}
         if any(not statement.inputs.get(name) for name in roots & self._unknown_to_cluster) or any(
@@ -528,6 +568,7 @@ class _Translation:
             return True
         acts = statement.effects.acts
         is_ordered = bool(statement.waits) and bool(acts - {Act.PRINTS, Act.FORMATS, Act.ASSERTS, Act.DRAWS})
+        is_ordered &= not is_awaited
         is_early = any(
             call is not top and not any(statement.inputs.get(name.id) for name in free_names(call))
             for call in (calls if is_ordered else ast.walk(top))
@@ -547,7 +588,8 @@ class _Translation:
         doubts = len(self._source.doubts)
         seen = self._seen([statement], statement.inputs)
         try:
-            name = self._add(node, seen, targets, is_last=statement is self._last, whole=self._whole(statement))
+            is_last, whole = statement is self._last, self._whole(statement)
+            name = self._add(node, seen, targets, is_last=is_last, whole=whole, lists_late=lists_late(statement))
         except PlainPython:
             del self._source.doubts[doubts:]
             return False
@@ -592,9 +634,10 @@ class _Translation:
         *,
         is_last: bool = False,
         whole: Line | None = None,
+        lists_late: bool = False,
     ) -> StepName:
         """Add the lines for a statement in the notation, and return the name of the last one."""
-        read = Statements(self._source, self._namespace)
+        read = Statements(self._source, self._namespace, lists_late=lists_late)
         read.read_one(
             node, {name: self._kinds[step] for name, step in seen.items()}, targets, self._kinds, is_last=is_last
         )

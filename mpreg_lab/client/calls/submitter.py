@@ -50,6 +50,7 @@ from mpreg_lab.workflow.plan import (
     named_groups,
     shape_of,
     validate,
+    with_plain_waits,
     with_sent_functions,
 )
 from mpreg_lab.workflow.steps.wrappers import contents_of, name_of
@@ -176,10 +177,11 @@ class Submitter:
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
         options: Mapping[str, Any] | None = None,
+        after: Sequence[CallFuture] = (),
     ) -> CallFuture:
         """Call a function without waiting for it. As with other executors, the future raises all errors."""
         needs = futures_in((*args, *kwargs.values()) if kwargs else args)
-        waits = bool(needs) and not all(need.done() for need in needs)
+        waits = bool(needs or after) and not all(need.done() for need in (*needs, *after))
         options = options and with_keys(options, function)
         if has_seed() and (not options or options.get("seed") is None):
             warn_of_inner_call()
@@ -198,6 +200,8 @@ class Submitter:
                 step = Step(name, SENT_FUNCTION, (function, *args), kwargs, cache=self.caches)
             if options:
                 step = Step(name, step.function, step.args, kwargs, **self.with_cache(options))
+            if after:
+                step = replace(step, after=tuple([ref for ref in map(_reference, after) if type(ref) is Ref]))
             self._add_call(future, with_futures_as_references(step) if needs else step, waits=waits)
         except KeyboardInterrupt:
             future.cancel()
@@ -216,7 +220,7 @@ class Submitter:
         self.loop.check_not_here("submit()")
         aio, context = self.aio, CallerContext()
         is_plain = not step.kwargs and are_plain(step.args) and Ref not in map(type, step.args)
-        refs = () if is_plain else references(step)
+        refs = () if is_plain and not step.after else references(step)
         if not is_plain:
             check_arguments((_without_runs(step) if refs else step,))
         if any(ref.run is None for ref in refs):
@@ -231,7 +235,7 @@ class Submitter:
             inputs = {(ref.run, ref.step): run.input_for(self.row_of(ref)) for ref in refs}
             if None in inputs.values():
                 continue  # The run has just ended.
-            own = with_references(step, partial(_local, inputs)) if refs else step
+            own = with_plain_waits(with_references(step, partial(_local, inputs)), {}) if refs else step
             row = SubmittedStep(
                 run, run.name_of_call(step.name), own, tuple(dict.fromkeys(filter(None, inputs.values())))
             )
@@ -568,12 +572,12 @@ def with_futures_as_references(step: Step) -> Step:
     Raises:
         Exception: The exception of a call that could not be submitted.
     """
+    return with_references(step, _reference, CallFuture)
 
-    def reference(future: CallFuture) -> Any:
-        row = future.row
-        return future.result() if row is None else Ref(row.step.name, run=row)
 
-    return with_references(step, reference, CallFuture)
+def _reference(future: CallFuture) -> Any:
+    row = future.row
+    return future.result() if row is None else Ref(row.step.name, run=row)
 
 
 def with_keys(options: Mapping[str, Any], function: str | Callable[..., Any]) -> dict[str, Any]:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import math
 from bisect import bisect
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
 from mpreg_lab.engine.settings.caller_context import settings_of
+from mpreg_lab.node.cache.awaited import AwaitedRuns, LastRun
 from mpreg_lab.node.cache.step_history import RunNotes, StepHistory
 from mpreg_lab.node.execution.caller import INLINE_BYTES
 from mpreg_lab.node.execution.calls import NOT_SENT
@@ -281,7 +283,7 @@ class RunCalls:
         calls = {0: first}
         items: list[Item] = [b""]
         for position, key in enumerate(keys[1:], 1):
-            needs, own = rows.needs[key], None
+            needs, own = rows.inputs(key), None
             step = rows.steps[key]
             caching = self._caching(key, step) if step.cache or step.always_run else None
             # An item has the options of the first call, and the reasons of a cached step name its inputs.
@@ -307,7 +309,7 @@ class RunCalls:
         names = [
             self._name(need)
             for call in calls
-            for need in self._rows.needs[call.key]
+            for need in self._rows.inputs(call.key)
             if need not in keys and need not in self._fallbacks
         ]
         names += [shared.name for call in calls for shared in self._results.shared_with(call.key)]
@@ -320,7 +322,7 @@ class RunCalls:
         lists = {
             self._name(need)
             for key in keys
-            for need in rows.needs[key]
+            for need in rows.inputs(key)
             if (users := len(rows.dependents[need])) >= _MANY_USERS
             and type(value := values.get(need)) is RemoteResult
             and value.packed_bytes > INLINE_BYTES * users
@@ -342,12 +344,12 @@ class RunCalls:
             step.function,
             arguments,
             piece.attempt,
-            bool(self._rows.needs[key] or self._results.shared_with(key)),
+            bool(self._rows.inputs(key) or self._results.shared_with(key)),
             self._caching(key, step) if step.cache or step.always_run else None,
             self._discards(key) if fetches else (),
             fetches,
             len(self._arguments) if self._is_open else 0,
-            (self._fallbacks and fallbacks_for(self._scheduler.record.table, self._rows.needs[key])) or None,
+            (self._fallbacks and fallbacks_for(self._scheduler.record.table, self._rows.inputs(key))) or None,
             self._shortened_before(key) if self._fallbacks else (),
             is_temporary,
             _seed_of(step),
@@ -383,7 +385,12 @@ class RunCalls:
         resources, fresh = tuple(sorted(step.resources)), step.name in self._fresh
         batch = self._append_starts[bisect(self._append_starts, key) - 1]
         files, with_output = step.cache_files or (), self._cell is not None and not step.cache_only
-        return Caching(resources, step.cache_ttl_s, fresh, files, step.cache_only, batch, fan_out, with_output)
+        last = self._awaited_runs.before(key) if step.after and step.outdated_by_after else LastRun()
+        return Caching(resources, step.cache_ttl_s, fresh, files, step.cache_only, batch, fan_out, with_output, *last)
+
+    @cached_property
+    def _awaited_runs(self) -> AwaitedRuns:
+        return AwaitedRuns(self._scheduler.record.table, self._rows, self._cell)
 
     def _is_part_of_cached(self, key: int) -> bool:
         """Whether a step takes a variable out of a cached result. It then counts as cached too."""
@@ -409,7 +416,7 @@ class RunCalls:
                 message.held[shared.name] = RemoteResult(self._sender.name, self.id, shared.name)
                 fetches += (shared.name,)
         has = results.on(node)
-        for need in self._rows.needs[key]:
+        for need in self._rows.inputs(key):
             if need in has or need in made or need in self._fallbacks:
                 continue
             if type(value := results.values[need]) is RemoteResult:
@@ -592,7 +599,7 @@ class RunCalls:
         for key in keys:
             arguments = self._arguments[key]
             own = arguments.block.value if isinstance(arguments, InBlock) else arguments
-            for payload in (own, *map(self._results.values.get, self._rows.needs[key])):
+            for payload in (own, *map(self._results.values.get, self._rows.inputs(key))):
                 if not isinstance(payload, Payload) or payload in seen:
                     continue
                 seen.add(payload)
@@ -606,7 +613,7 @@ class RunCalls:
     def _could_discard(self, key: int) -> bool:
         """Whether `keep="returned"` would discard the result of a step, or one of its inputs."""
         results = self._results
-        return not results.released and not all(map(results.is_wanted, (key, *self._rows.needs[key])))
+        return not results.released and not all(map(results.is_wanted, (key, *self._rows.inputs(key))))
 
     def _one_way_s(self, node: NodeName, outcome: CallReturned | CallFailed, now_s: float) -> float:
         """Estimate how long the transfer of an outcome took: half of the time that the call was not on its node."""
@@ -625,7 +632,7 @@ class RunCalls:
         node = (scheduler.attempts.node[key] or node) if node == POOL else node
         size_bytes = self._arguments[key].packed_bytes
         size_bytes += sum(shared.value.packed_bytes for shared in self._results.shared_with(key))
-        for need in self._rows.needs[key]:
+        for need in self._rows.inputs(key):
             if scheduler.attempts.node[need] != node and need in scheduler.values:
                 parts = len(dependents[need]) if need in self._results.partial_inputs(key) else 1
                 size_bytes += scheduler.values[need].packed_bytes // parts

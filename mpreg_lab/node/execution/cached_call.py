@@ -383,6 +383,10 @@ class CachedCall:
             self._outputs = {unescaped(each.path) for each in about.files if each.is_output}
             self._reasons = tuple([Reason(ReasonKind.FILE, whole(str(change))) for change in changes[:_MOST_FILES]])
             return None
+        if about.computed_at < self._caching.not_before:
+            self._outputs = {unescaped(each.path) for each in about.files if each.is_output}
+            self._reasons = (Reason(ReasonKind.INPUT, f"it waits for `{self._caching.awaited}`, which has run again"),)
+            return None
         if self._lacks_files_of_items(about):
             return None
         found = Payload.packed(head, tuple(buffers))

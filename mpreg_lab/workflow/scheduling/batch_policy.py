@@ -117,7 +117,7 @@ class BatchPolicy:
         if not can_be_batched(self._rows.steps[key]):
             return False
         if self._results.counts:
-            for need in self._rows.needs[key]:
+            for need in self._rows.inputs(key):
                 # A step belongs where its large input is.
                 if size_bytes := self._results.size_bytes(need):
                     users = len(self._rows.dependents[need])

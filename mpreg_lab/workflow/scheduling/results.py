@@ -272,7 +272,7 @@ class Results:
 
     def near(self, key: int, nodes: dict[NodeName, int]) -> None:
         """Add to `nodes` how many bytes of the inputs of a step each node has, as far as they would be fetched."""
-        for need in self._rows.needs[key]:
+        for need in self._rows.inputs(key):
             if type(value := self.values.get(need)) is RemoteResult:
                 others = [node for node, keys in self._may_have.items() if need in keys and node != value.node]
                 for node in (value.node, *others):
@@ -325,7 +325,7 @@ class Results:
         """Note that a node has the result of a step, and the inputs that it keeps."""
         has = self._has[node]
         has.add(key)
-        needs = self._rows.needs[key]
+        needs = self._rows.inputs(key)
         has.update({*needs} - self._partial[key][1].keys() if key in self._partial else needs)
 
     def recovered(self, key: int) -> None:

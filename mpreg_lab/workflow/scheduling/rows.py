@@ -23,10 +23,11 @@ class Rows:
         keys: The key of each step, by name.
         needs: For each step, the keys of the steps that it refers to, without duplicates.
         dependents: For each step, the keys of the steps that refer to it so far.
+        awaited: For the steps with `after`, those of their needs whose results they do not receive.
         order: All keys in topological order.
     """
 
-    __slots__ = ("dependents", "keys", "needs", "order", "steps")
+    __slots__ = ("awaited", "dependents", "keys", "needs", "order", "steps")
 
     def __init__(self, plan: Plan) -> None:
         self.steps: Sequence[Step] = plan.workflow.steps
@@ -34,6 +35,20 @@ class Rows:
         self.needs: Sequence[tuple[int, ...]] = plan.needs
         self.dependents: Sequence[Sequence[int]] = plan.dependents
         self.order: Sequence[int] = plan.order
+        self.awaited: dict[int, frozenset[int]] = {}
+        self._note_awaited(self.steps, 0)
+
+    def _note_awaited(self, steps: Sequence[Step], first: int) -> None:
+        for key, step in enumerate(steps, first):
+            if step.after:
+                named = [self.keys.get(name) for name in step.after if isinstance(name, str)]
+                self.awaited[key] = frozenset(self.needs[key]).intersection(named)
+
+    def inputs(self, key: int) -> tuple[int, ...]:
+        """Return the keys of the steps whose results a step receives."""
+        if key not in self.awaited:
+            return self.needs[key]
+        return tuple([need for need in self.needs[key] if need not in self.awaited[key]])
 
     def __len__(self) -> int:
         return len(self.needs)
@@ -67,6 +82,7 @@ class GrowingRows(Rows):
         self.needs = new_column()
         self.dependents = new_column()
         self.order = new_column()
+        self.awaited = {}
 
     def common_step(self, keys: Sequence[int]) -> Step | None:
         found = self._steps.maker_of(keys)
@@ -117,6 +133,8 @@ class GrowingRows(Rows):
         self.keys.update(keys)
         self._steps.extend(steps)
         self.needs.extend(needs)
+        if linked:
+            self._note_awaited(steps, first)
         self.order.extend(order)
         self.dependents.extend([()] * len(steps))
         for key, wanted in linked:

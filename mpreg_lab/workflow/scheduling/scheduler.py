@@ -822,7 +822,7 @@ class RunScheduler:
         if self._deadlines.pauses and step.function in self._deadlines.pauses:
             return False
         near = {}
-        for need in self.rows.needs[key]:
+        for need in self.rows.inputs(key):
             if (holder := self.attempts.node[need]) is not None:
                 near[holder] = 0
         if near and self.results.counts:
@@ -906,7 +906,7 @@ class RunScheduler:
 
     def _compute_inputs_again(self, key: int, now_s: float) -> bool:
         """Compute the lost results that a step needs again. Return False if there are none, and the step can run."""
-        lost = [need for need in self.rows.needs[key] if need in self.results.lost]
+        lost = [need for need in self.rows.inputs(key) if need in self.results.lost]
         if not lost:
             return False
         self._table.status[key] = _WAITING
@@ -1047,6 +1047,8 @@ class RunScheduler:
             if self._table.status[follower] is not _WAITING or step.timeout_s is not None or step.on_error != RAISE:
                 break
             if follower in self._unchained or step.limit is not None or step.rate is not None:
+                break
+            if step.after:  # Whether its cached result is current depends on how those steps end.
                 break
             if not self._placer.can_run(step, node):
                 break

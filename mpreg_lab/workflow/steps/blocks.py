@@ -20,7 +20,7 @@ from .attributes import attribute_of
 from .wrappers import wrapper
 
 AFTER = "<after>"
-"""A keyword argument with the steps that a step only waits for. Functions and cache keys do not get it."""
+"""The keyword argument that stands for `Step.after` in workflows that 1.0.0 has stored. Functions do not get it."""
 VALUE = "<value>"
 """The variable with the value of an expression."""
 ALIASES = "<aliases>"

@@ -11,6 +11,7 @@ import difflib
 import math
 import os
 import re
+from collections import ChainMap
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from numbers import Integral
@@ -279,6 +280,16 @@ STEP_OPTIONS: dict[str, StepOption] = {
 }
 """The options by name, in the order in which `to_notation` writes them."""
 
+_OF_STATEMENTS = {
+    "after": StepOption(
+        "Wait for these steps or fan-outs, without receiving their results. If one of them fails, the step is skipped. "
+        "`after()` declines the waits that the cell infers from files, databases, services and programs.",
+        OptionValue("after", "steps", "names of steps", lambda _: True),
+    )
+}
+CELL_OPTIONS = ChainMap(_OF_STATEMENTS, STEP_OPTIONS)
+"""All options that help and completion offer in a cell. `after` takes no values, so `stated_waits.py` reads it."""
+
 VALUES = {
     keyword: value
     for name, option in STEP_OPTIONS.items()
@@ -331,6 +342,8 @@ def hint_in_cell(word: str) -> str:
     if word in LOOP_OPTIONS:
         instead = ". In a cell, write limit(n)" if word == "n_jobs" else ""
         return f"In Python, it is one of parallel_map, map and apply{instead}"
+    if difflib.get_close_matches(word, ["after"], 1, 0.8):
+        return "Did you mean 'after'? That option is not available if the notebook has a function of this name"
     keyword = RELEASED_IN_CALLS.get(word, word)
     for name, option in STEP_OPTIONS.items():
         if keyword in option.keywords:
@@ -341,7 +354,7 @@ def hint_in_cell(word: str) -> str:
 
 def signature(name: str) -> str:
     """Return an option with its arguments, such as `retries(n, backoff=s)`."""
-    return f"{name}({STEP_OPTIONS[name].arguments})"
+    return f"{name}({CELL_OPTIONS[name].arguments})"
 
 
 def signatures() -> str:

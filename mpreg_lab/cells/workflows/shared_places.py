@@ -1,0 +1,181 @@
+"""Whether two statements must keep their order, because they may use one file, database or service, or run programs.
+
+They must if one of them may write. The exceptions are like calls of one function, texts that show different files or
+hosts, and posts whose results are both kept.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Collection, Iterable
+from functools import cached_property
+from itertools import combinations, product
+
+from mpreg_lab.cells.reading import conventions
+from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
+from mpreg_lab.cells.reading.objects import Place
+from mpreg_lab.cells.reading.places import Access
+from mpreg_lab.cells.reading.texts import files_in, words_in
+
+from .flow import Statement
+from .rewriting import call_place
+from .syntax import Wait
+
+_PATH = re.compile(r"\S*\.[A-Za-z]\w*")
+_READS = frozenset((Act.READS_FILE, Act.LISTS_FILES))
+
+
+class Footprint:
+    """What a statement uses outside of Python.
+
+    Attributes:
+        is_bare: Whether it discards the result of a call that uses a place. That call counts as a write.
+    """
+
+    def __init__(self, statement: Statement) -> None:
+        self.statement = statement
+        self.effects = effects = statement.effects
+        bare = [getattr(*call_place(node)) for node in ast.walk(statement.node) if isinstance(node, ast.Expr)]
+        # In `requests.post(url).raise_for_status()`, both calls are bare.
+        for call in bare:
+            if isinstance(call, ast.Call) and isinstance(call.func, ast.Attribute):
+                bare.append(call.func.value)
+        of_bare = {access for call in bare for access in effects.accesses_by_call.get(call, ())}
+        self.is_bare = bool(of_bare)
+        accesses = [each._replace(writes=True) if each in of_bare else each for each in effects.accesses]
+        self.accesses = sorted(accesses, key=lambda each: (not each.writes, each.place.name))
+
+    @cached_property
+    def paths(self) -> list[str]:
+        """Its texts that look like the path of a file."""
+        return [text for text in self.effects.texts if _PATH.fullmatch(text[-200:].replace(" ", ""))]
+
+    @cached_property
+    def words(self) -> set[str]:
+        """The words in its texts, which can be folders."""
+        return {word.strip("./") for word in words_in(self.effects.texts)}
+
+    @cached_property
+    def files(self) -> list[Access]:
+        """Its use of files, except through programs and connections."""
+        acts = self.effects.acts
+        if not acts & FILE_ACTS:
+            return []
+        paths = [] if Act.LISTS_FILES in acts else self.paths
+        if any(each.place is Place.PROGRAMS for each in self.accesses):
+            return [Access(Place.FILES, True, path) for path in files_in(paths)]
+        if self.accesses and Act.REMOVES_FILE not in acts:  # `connect` and `response.read` have the names of such acts.
+            return [Access(Place.FILES, Act.WRITES_FILE in acts, path) for path in paths]
+        return [Access(Place.FILES, Act.WRITES_FILE in acts, path) for path in paths or [""]]
+
+    @cached_property
+    def shape(self) -> object:
+        """What like calls have in common. None: it is not the call of a function of the user."""
+        effects = self.effects
+        if not effects.called or not isinstance(self.statement.node, ast.Assign | ast.Expr):
+            return None
+        functions = {ast.unparse(call.func).rpartition(".")[2] for call in effects.accesses_by_call}
+        return functions, self.is_bare, {each._replace(address="") for each in effects.accesses}
+
+    @cached_property
+    def arguments(self) -> list[str]:
+        """The files that the line itself names, in order."""
+        constants = (node.value for node in ast.walk(self.statement.node) if isinstance(node, ast.Constant))
+        return files_in(value for value in constants if isinstance(value, str))
+
+
+def wait_between(earlier: Footprint, later: Footprint) -> Wait | None:
+    """Return why a statement must wait for an earlier one. None: it need not."""
+    line = earlier.statement.node.lineno
+    if earlier.accesses or later.accesses:
+        if earlier.shape is not None and earlier.shape == later.shape and not _passes_file(earlier, later):
+            return None
+        pairs = [*product(earlier.accesses, later.accesses + later.files), *product(earlier.files, later.accesses)]
+        for first, second in pairs:
+            if (first.writes or second.writes) and _may_meet(first, second, earlier, later):
+                return Wait(_reason(line, first), outdates=first.writes)
+    if _may_share_file(earlier, later):
+        # The cache compares the files themselves.
+        return Wait(_reason(line, Access(Place.FILES, Act.WRITES_FILE in earlier.effects.acts)))
+    return None
+
+
+def has_ordered_calls(statement: Statement) -> bool:
+    """Whether two calls of one line must keep their order, as in `count, total = insert(rows), revenue()`."""
+    for (call, accesses), (other, others) in combinations(statement.effects.accesses_by_call.items(), 2):
+        if accesses == others or call in ast.walk(other) or other in ast.walk(call):
+            continue
+        for first, second in product(accesses, others):
+            are_posts = first.place is Place.SERVICE and first.writes and second.writes
+            if first.place is second.place and (first.writes or second.writes) and not are_posts:
+                return True
+    return False
+
+
+def _reason(line: int, access: Access) -> str:
+    if access.place is Place.PROGRAMS:
+        return f"line {line} runs a program"
+    if not access.writes:
+        return f"line {line} reads {access.place.value} that this line may change"
+    return f"line {line} may write {'to ' if access.place is Place.SERVICE else ''}{access.place.value}"
+
+
+def _passes_file(earlier: Footprint, later: Footprint) -> bool:
+    """Whether two calls have one file in different places, as `convert("a.x", "b.x")` and `convert("b.x", "c.x")`."""
+    first, second = earlier.arguments, later.arguments
+    return any(first.index(file) != second.index(file) for file in {*first} & {*second})
+
+
+def _may_meet(first: Access, second: Access, earlier: Footprint, later: Footprint) -> bool:
+    """Whether two accesses, of which one writes, may affect each other."""
+    places = {first.place, second.place}
+    is_unknown = not first.address or not second.address
+    if Place.SERVICE in places:
+        are_questions = first.writes and second.writes and not earlier.is_bare and not later.is_bare
+        are_questions &= {first.verb, second.verb}.isdisjoint(("put", "patch", "delete"))
+        return len(places) == 1 and not are_questions and (is_unknown or first.address == second.address)
+    if places == {Place.DATABASE}:
+        return is_unknown or first.address == second.address
+    if places == {Place.DATABASE, Place.FILES}:
+        file, database, user = (first, second, earlier) if first.place is Place.FILES else (second, first, later)
+        if not file.address:
+            return Act.REMOVES_FILE in user.effects.acts
+        if any(each.place is Place.DATABASE for each in user.accesses):
+            return False  # Its access to that database decides.
+        name = file.address.lower()
+        return database.address in name if database.address else bool(conventions.is_database_file(name))
+    if is_unknown or _in_folder(first.address, later.words) or _in_folder(second.address, earlier.words):
+        return True
+    # A program often names its output after its input.
+    stems = [re.split(r"[/\\]", each.address.lower())[-1].partition(".")[0] for each in (first, second)]
+    return stems[0] == stems[1] or not all(stems)
+
+
+def _in_folder(path: str, folders: Collection[str]) -> bool:
+    return any(path[: slash.start()].strip("./") in folders for slash in re.finditer(r"(?<=\w)/", path))
+
+
+def _may_share_file(earlier: Footprint, later: Footprint) -> bool:
+    first, second = earlier.effects, later.effects
+    acts = first.acts | second.acts
+    if not first.acts & FILE_ACTS or not second.acts & FILE_ACTS or Act.WRITES_FILE not in acts:
+        return False
+    are_named = bool(earlier.paths and later.paths)
+    may_name_one = not are_named or _overlap(earlier.paths, later.paths)
+    if (first.own_acts | second.own_acts) & FILE_ACTS:
+        return Act.LISTS_FILES in acts or may_name_one
+    if first.called == second.called:  # Calls of one function usually have a file each, or share a log.
+        return _passes_file(earlier, later)
+    if Act.REMOVES_FILE in acts or (Act.WRITES_FILE in first.acts and second.acts & _READS):
+        is_listed = Act.LISTS_FILES in acts and Act.WRITES_FILE not in first.acts & second.acts
+        return is_listed or may_name_one
+    if first.acts & _READS and earlier.files and later.files:
+        return may_name_one
+    # Functions that only write need an order if they replace the same file.
+    is_log = "a" in first.texts & second.texts
+    return not is_log and any(not path.startswith((".", "_")) for path in {*earlier.paths} & {*later.paths})
+
+
+def _overlap(paths: Iterable[str], others: Collection[str]) -> bool:
+    return any(path in other or other in path for path in paths for other in others)

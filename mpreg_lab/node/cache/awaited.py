@@ -1,0 +1,48 @@
+"""Which cached results are too old for a step, because a step that it waits for has run since.
+
+Such a step changes something that no cache key has, such as a table of a database.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from mpreg_lab.workflow.cell_lines import CellLines
+from mpreg_lab.workflow.record import StepStatus, StepTable
+from mpreg_lab.workflow.scheduling.rows import Rows
+from mpreg_lab.workflow.steps.names import line_of
+
+_AFTER_ALL = 1e18
+"""Later than any result. JSON has no infinity."""
+
+
+class LastRun(NamedTuple):
+    """When a step has last run, in seconds since 1970, and what a message calls it."""
+
+    at: float = 0.0
+    step: str = ""
+
+
+class AwaitedRuns:
+    """Knows when the steps that others wait for have last run. Ask only for a step that is ready."""
+
+    def __init__(self, table: StepTable, rows: Rows, cell: CellLines | None) -> None:
+        self._table, self._rows, self._cell = table, rows, cell
+        self._of_gates: dict[int, LastRun] = {}
+
+    def before(self, key: int) -> LastRun:
+        """Return the latest run among the steps in the `after` of a step."""
+        only_looks_up = self._rows.steps[key].cache_only
+        return max((self._of(need, only_looks_up) for need in self._rows.awaited.get(key, ())), default=LastRun())
+
+    def _of(self, key: int, only_looks_up: bool) -> LastRun:
+        table, name = self._table, self._table.names[key]
+        if self._cell is not None and self._cell.is_part(name):  # It stands for the steps of a fan-out.
+            if key not in self._of_gates:
+                self._of_gates[key] = self.before(key)
+            return self._of_gates[key]
+        if table.status[key] is StepStatus.CACHED and key in table.cache:
+            # It can have run in a run that has not reached the waiting step.
+            return LastRun(table.cache[key].computed_at or 0.0, line_of(name))
+        # In a lookup, steps without the cache only stand for earlier results.
+        return LastRun() if only_looks_up else LastRun(_AFTER_ALL, line_of(name))

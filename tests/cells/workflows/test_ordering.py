@@ -1,0 +1,206 @@
+"""Which lines of a cell wait for which, although they use none of their results."""
+
+import os
+import shutil
+import sqlite3
+import subprocess
+import time
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+import requests
+
+from mpreg_lab import LocalCluster, parse_workflow
+from mpreg_lab.cells.workflows.export import python_script, to_notation
+from mpreg_lab.cells.workflows.notation import parse
+from mpreg_lab.errors import NotationError
+
+
+def sql(text, path="shop.db"):
+    with closing(sqlite3.connect(path)) as db, db:
+        return db.execute(text).fetchall()
+
+
+def insert(n):
+    time.sleep(0.05)  # A line that does not wait overtakes it.
+    sql(f"insert into t values ({n})", "shop.db")
+    return n
+
+
+def amounts(*_):
+    return [n for (n,) in sql("select n from t order by n", "shop.db")]
+
+
+async def awaited_amounts(_):
+    return amounts()
+
+
+def get(url):
+    return requests.get(url).json()
+
+
+def post(url):
+    return requests.post(url).json()
+
+
+def ask(url):
+    return requests.post(url).text
+
+
+def shell(command):
+    return subprocess.run(command, shell=True, check=True)
+
+
+def system(command):
+    return os.system(command)
+
+
+def read(path):
+    return Path(path).read_text()
+
+
+def write(path):
+    Path(path).write_text("")
+
+
+def clean_up(folder):
+    shutil.rmtree(folder)
+
+
+def same(*values):
+    return values
+
+
+class Shop:
+    def __init__(self):
+        self.session = requests.Session()
+
+    def look(self, path):
+        return self.session.get(path)
+
+    @property
+    def rows(self):
+        return amounts()
+
+
+shop = Shop()
+A, B = "http://127.0.0.1:1/x", "http://127.0.0.1:2/x"
+ORDERED = {
+    "insert(1)\nb = amounts()": "line 1 may write a database",
+    "a = amounts()\nb = insert(1)": "line 1 reads a database",
+    "a = insert(1)\ninsert(2)": "may write a database",
+    "sql('create table u(n)')\nsql('insert into u values (1)')": "may write a database",
+    "a = sql('delete from t')\nb = sql('select 1')": "may write a database",
+    "a = [insert(n) for n in (1, 2)]\nb = amounts(a[0])": "may write a database",
+    "a = amounts()\nos.remove('shop.db')": "reads a database",
+    "insert(1)\nb = read('shop.db')": "may write a database",
+    "a = post(A)\nb = get(A)": "may write to a service",
+    "a = post(A)\nb = shop.look('/x')": "may write to a service",
+    "a = post(A)\nask(A)": "may write to a service",
+    "get(A)\nb = get(A)": "may write to a service",
+    "a = shell('make')\nb = system('make')": "runs a program",
+    "shell('sort a.txt > b.txt')\nshell('sort b.txt > c.txt')": "runs a program",
+    "shell('python make.py a.txt')\nb = read('b.txt')": "runs a program",
+    "shell('make')\nb = amounts()": "runs a program",
+    "write('a.txt')\nb = shell('cat a.txt')": "may write a file",
+    "a = read('a.txt')\nwrite('a.txt')": "reads a file",
+    "write('out/a.txt')\nclean_up('out')": "may write a file",
+    "a = same()\nb = same() | after(a) | retries(1)": "after(a)",
+    "a = same()\nafter = same() | after(a)": "after(a)",
+}
+PARALLEL = [
+    "a = amounts()\nb = sql('select 1')",
+    "a = insert(1)\nb = insert(2)",
+    "insert(1)\ninsert(2)",
+    "insert(1)\nb = sql('select 1', 'other.db')",
+    "insert(1)\nb = get(A)",
+    "insert(1)\nb = read('a.txt')",
+    "insert(1)\nb = amounts() | after()",
+    "a = get(A)\nb = shop.look('/x')",
+    "a = post(A)\nb = ask(A)",
+    "post(A)\nb = get(B)",
+    "a = shell('solve mesh.txt 1')\nb = shell('solve mesh.txt 2')",
+    "shell('touch a.txt')\nb = system('cat b.txt')",
+    "a = read('a.txt')\nwrite('b.txt')",
+]
+
+
+def reasons(text, assigns):
+    lines = parse(text, globals(), assigns=assigns)._lines.values()
+    return "; ".join(wait.reason for line in lines if line.after for wait in line.waits)
+
+
+@pytest.mark.parametrize("assigns", [False, True])
+def test_lines_wait_if_one_may_write_what_the_other_uses(assigns):
+    assert {text: found for text, why in ORDERED.items() if why not in (found := reasons(text, assigns))} == {}
+    assert {text: found for text in PARALLEL if (found := reasons(text, assigns))} == {}
+
+
+@pytest.fixture
+def cluster(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    sql("create table t(n)")
+    with LocalCluster(2) as started:
+        for function in (insert, amounts, awaited_amounts, same):
+            started.register(function)
+        started.register(insert, name="unseen")
+        yield started
+
+
+RESULTS = {
+    "insert(1)\nfound = amounts()": [1],
+    "insert(1)\nfound = same(amounts())": ([1],),
+    "insert(1)\nfound = same(shop.rows)": ([1],),
+    "n = insert(1)\nfound = same(n, amounts())": (1, [1]),
+    "n, found = insert(1), amounts()": [1],
+    "insert(1)\nfound = awaited_amounts(str(1))": [1],
+    "insert(1)\nfound = [same(n) for n in amounts()]": [(1,)],
+    "insert(1)\nfound = {n: same(n) for n in amounts()}": {1: (1,)},
+    "insert(1)\nfound = []\nfor n in amounts():\n    found.append(same(n))": [(1,)],
+    "ns = same(1, 2)\n[insert(n) for n in ns]\nfound = [amounts(n) for n in ns]": [[1, 2]] * 2,
+    "insert(1)\nnone = [insert(n) for n in ()]\nfound = amounts()": [1],
+    "found = amounts() | after(n)\nn = unseen(1)": [1],
+    "n = unseen(1)\nfound = same(n, amounts()) | after(n)": (1, [1]),
+    "ns = [unseen(n) for n in (1, 2)]\nfound = [amounts(n) | after(ns) for n in (1, 2)]": [[1, 2]] * 2,
+    "n = unseen(1)\nfound = []\nfor k in (1, 2):\n    found.append(amounts(k)) | after(n)": [[1]] * 2,
+}
+
+
+def test_a_line_sees_what_it_has_waited_for_also_after_an_export(cluster):
+    for text, expected in RESULTS.items():
+        workflow = parse_workflow(text, globals()).workflow
+        for each in (workflow, parse_workflow(to_notation(workflow), globals()).workflow):
+            sql("delete from t")
+            assert cluster.run(each)["found"] == expected, text
+
+
+def test_exports_keep_an_inferred_wait_where_the_functions_are_unknown(cluster):
+    workflow = parse_workflow("[insert(n) for n in (1, 2)]\nfound = [amounts(n) for n in (1, 2)]", globals()).workflow
+    script = {"__name__": "exported"}
+    exec(python_script(workflow), script)
+
+    assert cluster.run(parse_workflow(to_notation(workflow), {}).workflow)["found"] == [[1, 2]] * 2
+    assert cluster.run(script["workflow"])["found"] == [[1, 1, 2, 2]] * 2
+
+
+def test_a_function_named_after_is_no_option(cluster):
+    text = "a = same(1)\nb = set(a) | after(a)"
+
+    assert cluster.run(parse_workflow(text, {"same": same, "after": lambda _: {2}}).workflow)["b"] == {1, 2}
+    assert cluster.run(parse_workflow(f"def after(_): return {{3}}\n{text}", globals()).workflow)["b"] == {1, 3}
+
+
+@pytest.mark.parametrize("assigns", [False, True])
+def test_mistakes_in_after_are_refused_at_their_position(assigns):
+    for text, line, words in [
+        ("count = f()\nb = g() | after(cuont)", 2, "Did you mean 'count'"),
+        ("a = f()\nb = g() | after('a')", 2, "without quotes"),
+        ("a = f() | after(a)", 1, "circle"),
+        ("a = f() | after(b)\nb = g(a)", 1, "circle"),
+        ("a = f() | after(b)\nb = g() | after(a)", 1, "circle"),
+        ("a = f(b)\nb = g() | after(a)", 2, "circle"),
+    ]:
+        with pytest.raises(NotationError, match=words) as raised:
+            parse(text, assigns=assigns)
+        assert (raised.value.line, raised.value.column) == (line, 16), text
