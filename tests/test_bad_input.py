@@ -121,7 +121,7 @@ CELLS: dict[str, tuple[str, str]] = {
             "a = echo([echo( 1 ), 2]) | retry(2)",
             "          ^^^^",
             "'echo' is a function of the cluster, but nested calls run in the notebook, which has "
-            "no such name. Make it a separate step:\n            echo_1 = echo( 1 )"
+            "no such name. Make it a separate step:\n            echo_1 = echo(1)"
             "\n            a = echo([echo_1, 2]) | retry(2)",
         ),
     ),

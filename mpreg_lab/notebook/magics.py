@@ -67,8 +67,6 @@ _SLOW_S = 0.5
 """If the arguments of a cell take longer than this, the calls in them are reported."""
 _FUTURE = re.compile(r"^\s*from __future__ import .*\bannotations\b", re.MULTILINE)
 _READS_KEYS = re.compile(r"\b(environ|getenv|getpass)\b")
-_ADVISED = 160
-"""The maximum length of a suggested line, which can contain long literals."""
 
 
 class WorkflowCell:
@@ -350,9 +348,10 @@ class WorkflowCell:
         for call in _of_cluster(nested, cluster):
             message = (
                 f"{call.function!r} is a function of the cluster, but nested calls run in the "
-                "notebook, which has no such name. Make it a separate step:"
+                "notebook, which has no such name. Make it a separate step"
             )
-            error.args = ("\n    ".join([message, *(line(written, _ADVISED) for written in call.advice)]),)
+            advice = draft.advice(call, {**self._notebook.names, **self._earlier})
+            error.args = ("\n    ".join([f"{message}:", *advice]) if advice else message,)
         if missing is not None and not nested and missing in _functions(cluster):
             message = f"{missing!r} is a function of the cluster, but expressions call functions of the notebook"
             error.args = (f"{message}. Call it in a separate step, and use its result here",)
@@ -371,9 +370,9 @@ class WorkflowCell:
             nested = [call for call in own if call in reported]
         first = {call.function: call for call in reversed(nested)}
         for call in reversed(first.values()):
-            advice = "".join(f"\n    {line(written, _ADVISED)}" for written in call.advice)
+            advice = "".join(f"\n    {written}" for written in draft.advice(call, {**names, **self._earlier}))
             ran = f"line {call.line}: {line(call.text)} ran here, in the notebook"
-            self._notebook.say(f"{ran}. To run it on the cluster, write:{advice}")
+            self._notebook.say(f"{ran}. To run it on the cluster, write:{advice}" if advice else ran)
 
     def _evaluate(self, code: CodeType, local: Mapping[str, object]) -> object:
         names = {**self._earlier, **self._notebook.names, WITH_ITEMS: self._with_items, **local}

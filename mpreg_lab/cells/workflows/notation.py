@@ -10,19 +10,18 @@ import ast
 import dataclasses
 import difflib
 import operator
-import re
 import warnings
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
-from itertools import chain, count, islice
+from itertools import chain, islice
 from types import CodeType, MappingProxyType
 from typing import Any, NamedTuple
 
 import msgspec
 
-from mpreg_lab.cells.reading.scopes import free_names, root_of
+from mpreg_lab.cells.reading.scopes import root_of
 from mpreg_lab.cells.reading.seeds import seeded_in
 from mpreg_lab.errors import InvalidStepError, NotationError
 from mpreg_lab.types import FunctionName, StepName
@@ -47,6 +46,7 @@ from mpreg_lab.workflow.steps.limits import MAX_STEPS
 from mpreg_lab.workflow.steps.names import line_of, normal_name
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS
 
+from .advice import advice_for
 from .captions import Evaluated, captions
 from .export import GATE, described_cell
 from .export import to_notation as to_notation
@@ -94,14 +94,14 @@ class Nested(NamedTuple):
         root: The first part of the name, which must exist in the notebook.
         line: The line number, from 1.
         text: The source code of the call.
-        advice: The lines to write so that the call becomes a separate step.
+        node: Its syntax tree.
     """
 
     function: str
     root: str
     line: int
     text: str
-    advice: tuple[str, ...]
+    node: ast.Call
 
 
 class Draft:
@@ -183,11 +183,13 @@ class Draft:
         for line in self._lines.values():
             for call in line.local_calls if line.is_group or not repeated else ():
                 function = ast.unparse(call.func)
-                step = next(name for n in count(1) if (name := f"{function.rpartition('.')[2]}_{n}") not in self.names)
-                advice = _advice(self._source, line, call, step)
-                advice = advice if _is_valid("\n".join(advice)) else advice[:1]
                 root = ast.unparse(root_of(call.func))
-                yield Nested(function, root, call.lineno, self._source.segment(call), advice)
+                yield Nested(function, root, call.lineno, self._source.segment(call), call)
+
+    def advice(self, call: Nested, namespace: Mapping[str, object] = MappingProxyType({})) -> tuple[str, ...]:
+        """Return the lines to write so that a call becomes a separate step. Empty: none would give the same result."""
+        lines = advice_for(self._source, call.node, namespace)
+        return lines if _is_valid("\n".join(lines)) else ()
 
     def __repr__(self) -> str:
         return f"Draft({', '.join(self.names)})"
@@ -277,23 +279,6 @@ def _evaluation_order(source: Source, lines: Mapping[StepName, Line]) -> list[Li
         if line.name not in order:
             add(line, ())
     return list(order.values())
-
-
-def _advice(source: Source, line: Line, call: ast.Call, step: str) -> tuple[str, ...]:
-    """Return the call as a step, and the line that uses this step instead. The latter is not always valid notation."""
-    text, value = source.segment(call), line.statement.value
-    if isinstance(value, ast.ListComp) and line.variables.keys() & {name.id for name in free_names(call)}:
-        loops = " ".join(ast.unparse(loop).strip() for loop in value.generators)
-        first = f"{step} = [{text} {loops}]"
-        rest = re.sub(rf"(?<![\w.]){re.escape(text)}", "each", source.segment(value.elt), count=1)
-        if not line.name.isidentifier() or {*re.findall(r"\w+", source.segment(value.elt).replace(text, "", 1))} & {
-            *line.variables,
-            "each",
-        }:
-            return (first,)
-        return first, f"{line.name} = [{rest} for each in {step}]"
-    replaced = re.sub(rf"(?<![\w.]){re.escape(text)}", step, source.segment(line.statement), count=1)
-    return (f"{step} = {text}", replaced)
 
 
 # --- evaluation ---

@@ -206,7 +206,8 @@ def _flow_with_fan_outs(source: Source, written: Sequence[Written], namespace: S
                 listed.add(loop)
             else:  # Only its author knows whether the items of a generator are still valid after it has ended.
                 kept[loop] = (
-                    "it must also assign its last item. To run it in parallel, write "
+                    "it must also assign its last item. If each item stays valid after the next, run it in "
+                    "parallel: write "
                     f"`all_items = list({ast.unparse(loop.iter)})`, and loop over that"
                 )
                 doubts.append(f"line {loop.lineno}: the loop is one step, because {kept[loop]}")

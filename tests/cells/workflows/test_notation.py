@@ -779,14 +779,15 @@ def test_a_workflow_that_the_notation_cannot_express_is_rejected(made, message):
          [("g_1 = a.g(1)", "x = f(g_1, k=[h()]) @ 'r' | retry(2)"),
           ("h_1 = h()", "x = f(a.g(1), k=[h_1]) @ 'r' | retry(2)")]),
         ("g_1 = f()\nx = f(\n  fg(1),\n  g(1))",
-         [("fg_1 = fg(1)", "x = f( fg_1, g(1))"), ("g_2 = g(1)", "x = f( fg(1), g_2)")]),
+         [("fg_1 = fg(1)", "x = f(fg_1, g(1))"), ("g_2 = g(1)", "x = f(fg(1), g_2)")]),
         ("x = f(g(1) + 1)", [("g_1 = g(1)", "x = f(g_1 + 1)")]),
         ("x = [f(g(c, h())) for c in cs if c]",
          [("g_1 = [g(c, h()) for c in cs if c]", "x = [f(each) for each in g_1]"),
-          ("h_1 = h()", "x = [f(g(c, h_1)) for c in cs if c]")]),
+          ()]),
         ("a = f()\nx = f(g(a, h(1)), a.g(h()), [g(s) for s in a])",
          [("h_1 = h(1)", "x = f(g(a, h_1), a.g(h()), [g(s) for s in a])")]),
-        ("x = [f(c, g(1)) for c in cs]", [("g_1 = g(1)", "x = [f(c, g_1) for c in cs]")]),
+        ("x = [f(c, g(1)) for c in cs]",
+         [("g_1 = [g(1) for c in cs]", "x = [f(c, each) for c, each in zip(cs, g_1)]")]),
         ("x = f(lambda g: g(1), lambda: g(1), [g(1) for g in gs]) @ r() | on(n())", []),
         ("a = f()\nx = a.head(g(1))", []),  # Runs on the node, like the method.
     ],
@@ -794,6 +795,6 @@ def test_a_workflow_that_the_notation_cannot_express_is_rejected(made, message):
 def test_errors_for_nested_calls_show_how_to_write_them_as_steps(text, advice):
     draft = parse(text)
 
-    assert [nested.advice for nested in draft.nested()] == advice
+    assert [draft.advice(nested) for nested in draft.nested()] == advice
     for lines in advice:
         parse("\n".join(lines))
