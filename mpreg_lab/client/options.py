@@ -35,7 +35,7 @@ from .calls.futures import CallFuture
 from .calls.submitter import Submitter, Submitting
 from .keywords import KEYWORDS, MapArguments, NoResult, Options, lists_options
 from .loop.mapping import MapLoop, MapResults
-from .loop.settings import LoopSettings, hint_for, jobs_among, settings_in
+from .loop.settings import LoopSettings, hint_for, settings_in, threads_for
 
 if TYPE_CHECKING:
     from .loop.apply import PandasEngine
@@ -260,11 +260,7 @@ class CallOptions(Executor, Generic[Result]):
         n_jobs = self._settings.n_jobs
         if not self._settings.threads:
             return _Place(self._client.submitter, function, self._client._jobs_for(function, n_jobs))
-        if n_jobs is None:
-            # Without a limit, as many threads as ThreadPoolExecutor has.
-            n_jobs = self._options.get("limit") or min(32, usable_processors() + 4)
-        elif n_jobs < 0:
-            n_jobs = jobs_among(n_jobs, usable_processors())
+        n_jobs = threads_for(n_jobs or self._options.get("limit"), usable_processors())
         submitter, function = self._client._on_threads(function)
         return _Place(submitter, function, n_jobs)
 

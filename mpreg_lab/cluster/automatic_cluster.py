@@ -30,9 +30,9 @@ _kept: dict[str, LocalCluster] = {}
 _starting = runtime.Lock()
 
 
-def automatic_cluster() -> Launched:
+def automatic_cluster(*, threads: bool = False) -> Launched:
     """Return the cluster that `parallel_map` would use. It is started if there is none."""
-    return _cluster(ExitStack(), LoopSettings())
+    return _cluster(ExitStack(), LoopSettings(threads=threads))
 
 
 def _preparing_start(n_jobs: int | None) -> AbstractContextManager[None]:

@@ -15,11 +15,13 @@ from mpreg_lab.client.loop.settings import MOST_THREADS
 from mpreg_lab.client.sync import Client
 from mpreg_lab.step_context import release_slot
 from mpreg_lab.support.loop_thread import LoopThread
-from mpreg_lab.types import ClusterId, NodeName
+from mpreg_lab.types import ClusterId, FunctionName, NodeName
 
 from .inprocess import InProcessLauncher
 from .launcher import EntryDialer, ListenConfig, all_done, cluster_token
 from .sending.functions import FunctionRegistry
+from .sending.sent_functions import Registration
+from .sending.versions import functions_of_program
 from .spec import NodeSpec
 
 if TYPE_CHECKING:
@@ -43,16 +45,40 @@ class LoopThreads:
     def __init__(self, store: Store | None) -> None:
         self.client: Client | None = None
         self._store = store
+        self._borrowed: set[FunctionName] = set()
         self._lock = runtime.Lock()
         self._cleanup = ExitStack()
 
     def submitter_for(self, cluster: Starter) -> Starter:
         """Return what submits calls to the threads. They appear as calls and runs of this cluster."""
         with release_slot(), self._lock:
-            if self.client is None:
-                self.client = self._start(share_values=cluster.aio._share_values)
-            self.client.submitter.act_for(cluster)
-            return self.client.submitter
+            return self._acting_for(cluster).submitter
+
+    def client_for(self, cluster: Starter, registry: FunctionRegistry) -> Client:
+        """Like `submitter_for`, for workflows. They call functions by name, so the node gets those of the cluster."""
+        with release_slot(), self._lock:
+            client = self._acting_for(cluster)
+            own = client.submitter.aio._functions
+            assert isinstance(own, FunctionRegistry)
+            loop = client.submitter.loop
+            names = tuple(registry.placed)
+            # The node finds the functions of the notebook by itself, and follows their new definitions.
+            of_program = functions_of_program(names)
+            wanted = {name for name in names if registry.latest(name) is not of_program.get(name)}
+            for name in self._borrowed - wanted:
+                loop.call(own.remove(name))
+            for name in wanted:
+                function = registry.latest(name)
+                if function is not None and own.latest(name) is not function:
+                    loop.call(own.place(name, Registration(function, frozenset(), None)))
+            self._borrowed = wanted
+            return client
+
+    def _acting_for(self, cluster: Starter) -> Client:
+        if self.client is None:
+            self.client = self._start(share_values=cluster.aio._share_values)
+        self.client.submitter.act_for(cluster)
+        return self.client
 
     def stop(self) -> None:
         """Stop the node if it is running. Its calls are cancelled."""

@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 from mpreg_lab.client.history import Runs, SavedRun
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.automatic_cluster import automatic_cluster
-from mpreg_lab.cluster.local import AUTOMATIC, Launched, LocalCluster, find_cluster, running_clusters
-from mpreg_lab.errors import MagicError, RoutingError
+from mpreg_lab.cluster.local import AUTOMATIC, AUTOMATIC_THREADS, Launched, LocalCluster, find_cluster, running_clusters
+from mpreg_lab.errors import MagicError, NoClusterError, RoutingError
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.workflow.cache_options import every_step
 from mpreg_lab.workflow.model import Workflow
@@ -42,6 +42,18 @@ def client_of(cluster: AnyCluster) -> Client:
 def has_only_threads(cluster: AnyCluster | None) -> bool:
     """Return whether all nodes of a cluster are in this process. None stands for the automatic cluster."""
     return isinstance(cluster, LocalCluster) and len(cluster._launcher.nodes_here) >= len(cluster.nodes)
+
+
+def running_cluster(notebook: Notebook, wanted: str | None) -> AnyCluster | None:
+    """Return the cluster of a workflow cell. None: it names none, and none is running that is meant for it."""
+    if wanted or settings.current.cluster:
+        return notebook.cluster(wanted)
+    try:
+        cluster = find_cluster()
+    except NoClusterError:
+        return None
+    # An earlier cell with --threads must not keep this one from using all processors.
+    return None if cluster.name == AUTOMATIC_THREADS and not cluster._registry.placed else cluster
 
 
 def cluster_for(workflow: Workflow, running: AnyCluster | None) -> AnyCluster:

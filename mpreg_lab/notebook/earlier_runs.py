@@ -104,7 +104,12 @@ class UsedResults:
         notes: dict[tuple[Run, StepName], CacheNote] = {}
         for run, keys in self._keys.items():
             steps = {key: run.record.members(run.record.known(key)) for key in keys}
-            found = outdated_results(client.submitter, run, [step for members in steps.values() for step in members])
+            # Without a store, the threads of a cluster and its nodes do not know each other's cached results.
+            of_cluster = [
+                each for cluster in running_clusters() if cluster.runs is client.runs for each in cluster._submitters()
+            ]
+            submitter = next((each for each in of_cluster if each.has_run(run)), client.submitter)
+            found = outdated_results(submitter, run, [step for members in steps.values() for step in members])
             notes |= {(run, step): note for step, note in found.items()}
             variable = variable_of(run, variables)
             for key, members in steps.items():

@@ -33,7 +33,7 @@ from mpreg_lab.earlier_cells import seeded_generators
 from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program
-from mpreg_lab.errors import MagicError, MpregError, NoClusterError, NotationError
+from mpreg_lab.errors import MagicError, MpregError, NotationError
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import StepName
 from mpreg_lab.values.inspection.bytecode import mentions
@@ -52,9 +52,10 @@ from . import notebook_shell, settings
 from .argument_draws import ArgumentDraws
 from .cell_findings import cannot_be_sent
 from .cell_identity import identities_of
+from .cell_jobs import can_use_threads, check_jobs, threads_of, with_jobs
 from .cell_names import BuiltCell, cell_names
-from .clusters import AnyCluster, Notebook, client_of, cluster_for, has_only_threads, members
-from .command_line import PARAMETERS, Command, in_columns, typed_line
+from .clusters import AnyCluster, Notebook, client_of, cluster_for, has_only_threads, members, running_cluster
+from .command_line import PARAMETERS, Command, Parameter, in_columns, signed, typed_line
 from .earlier_runs import UsedResults, hint_for, names_of_cell
 from .errors import displayed_as, error_lines, interrupt_lines
 from .parallel.magic import PARALLEL, run_as_magic
@@ -81,6 +82,7 @@ class WorkflowCell:
         # Replace the line of the magic by an empty line, so that errors contain the line numbers of the cell.
         self._text = "\n" + text
         self._stays = stays
+        self._on_threads = False
         self._began_at = runtime.time()
         self._lines: Mapping[StepName, int] = {}
         self._cluster: AnyCluster | None = None
@@ -110,6 +112,8 @@ class WorkflowCell:
         plain: bool = False,
         check: bool = False,
         sample: float | None = None,
+        jobs: int | None = None,
+        threads: bool = False,
     ) -> object:
         """Run the workflow in the cell, and show it.
 
@@ -123,7 +127,11 @@ class WorkflowCell:
             plain: Show the run as text
             check: Compute the cached steps again, and name those whose results differ. The functions really run
             sample: With --check, check only N steps, chosen at random. An N below 1 is a fraction of the steps
+            jobs: Run at most N steps at once. -2 uses all processors but one
+            threads: Run the steps on threads, for steps that wait for a service
         """
+        check_jobs(jobs, threads=threads)
+        self._on_threads = threads
         if check and dry_run:
             raise MagicError("%%mpreg_workflow: --check runs the functions, and --dry-run does not. Use one of them")
         if sample is not None and not check:
@@ -165,6 +173,7 @@ class WorkflowCell:
                     f"the notebook. Call it in a separate step, or write name = [{function}(x) for x in xs]"
                 )
             workflow = with_cache(workflow) if cache else workflow
+            workflow = with_jobs(workflow, target, jobs, threads=threads)
             if check:
                 found = target.check_cache(workflow, sample=sample, timeout=timeout or settings.current.timeout)
                 if out:
@@ -194,9 +203,10 @@ class WorkflowCell:
             watched = watch(notebook, run, out, detach=detach, cell=(self._text, self._lines), shown=shown)
         if built.rest is not None:
             options: dict[str, Any] = {"cluster": cluster, "out": out, "timeout": timeout, "keep": keep, "cache": cache}
-            return self._resume(built.rest, run, name, plain=plain, **options)
+            return self._resume(built.rest, run, name, plain=plain, jobs=jobs, threads=threads, **options)
         if not notebook.silent:
-            advise(run.record, in_magic=True)
+            may_use_threads = not (threads or jobs) and can_use_threads(workflow, target)
+            advise(run.record, may_use_threads=may_use_threads, in_magic=True)
         return watched
 
     @contextlib.contextmanager
@@ -224,12 +234,8 @@ class WorkflowCell:
 
     def _running_cluster(self, wanted: str | None) -> AnyCluster | None:
         """Return the cluster of the cell. None: it names none, and none is running."""
-        try:
-            return self._notebook.cluster(wanted)
-        except NoClusterError:
-            if wanted or settings.current.cluster:
-                raise
-            return None
+        cluster = running_cluster(self._notebook, wanted)
+        return threads_of(cluster) if self._on_threads else cluster
 
     def _parse(self, cluster: str | None, *, assign: bool) -> Draft:
         names = self._notebook.names
@@ -242,7 +248,9 @@ class WorkflowCell:
 
         def unsendable(value: object, is_argument: bool) -> bool:
             # Functions on threads use their global variables without copies.
-            return cannot_be_sent(value) and (is_argument or not has_only_threads(self._running_cluster(cluster)))
+            if not cannot_be_sent(value):
+                return False
+            return is_argument or not (self._on_threads or has_only_threads(self._running_cluster(cluster)))
 
         earlier = self._earlier.keys()
         return parse(
@@ -536,7 +544,9 @@ Afterwards, with -o run:
   run.latency()  run["scores", "svc", 10]  run.frame("scores")"""
 
 
-WORKFLOW = Command("%%mpreg_workflow", WorkflowCell.run, more=_notation_help)
+WORKFLOW = Command(
+    "%%mpreg_workflow", WorkflowCell.run, more=_notation_help, jobs=Parameter("N", read=signed, flags=("-j",))
+)
 FUNCTIONS = Command(
     "%%mpreg_functions",
     FunctionsCell.register,

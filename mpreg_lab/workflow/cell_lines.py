@@ -49,12 +49,14 @@ class CellLines(msgspec.Struct, frozen=True, omit_defaults=True):
         identities: Texts by which the cache finds the earlier runs of this cell, the most reliable one first.
         last: The steps and fan-outs whose results are in the value of its last line.
         shows_results: Whether its view also shows results that it only assigns. They can be secrets.
+        jobs: How many of its steps run at once at most. 0: as many as the nodes have slots.
     """
 
     lines: dict[str, CellLine]
     identities: Annotated[tuple[str, ...], msgspec.Meta(max_length=2)] = ()
     last: tuple[str, ...] = ()
     shows_results: bool = False
+    jobs: Annotated[int, msgspec.Meta(ge=0)] = 0
 
     def of(self, step: str) -> CellLine | None:
         """Return the line of a step. None for a result of an earlier run."""

@@ -84,3 +84,8 @@ def settings_in(options: Mapping[str, Any]) -> LoopSettings:
 def jobs_among(n_jobs: int, available: int) -> int:
     """Return the number of calls at once that `n_jobs` stands for, with so many processors or slots."""
     return n_jobs if n_jobs > 0 else max(1, available + 1 + n_jobs)
+
+
+def threads_for(n_jobs: int | None, processors: int) -> int:
+    """Return the number of threads that `n_jobs` stands for. None: as many as ThreadPoolExecutor has."""
+    return min(32, processors + 4) if n_jobs is None else jobs_among(n_jobs, processors)

@@ -141,6 +141,8 @@ class EntryRun:
             journal_of=partial(_journal_of, weakref.ref(self)),
             stack_of=TimeoutStacks(submit.u),
         )
+        if submit.workflow.cell is not None and submit.workflow.cell.jobs:
+            self._scheduler.attempts.limit_jobs(submit.workflow.cell.jobs)
         self._rows, self._results = self._scheduler.rows, self._scheduler.results
         self._results.wanted.update(plan.wanted)
         self._lazy = set(plan.wanted if submit.lazy else ())

@@ -44,6 +44,7 @@ class Slowness(NamedTuple):
 
 _REMEDIES = {
     "waiting": ("the options threads=True, n_jobs=32", "%%mpreg_parallel --threads --jobs 32"),
+    "blocked": ("%%mpreg_workflow --threads --jobs 32",) * 2,
     "threads": ("cluster = LocalCluster(-1, processes=True)", "%mpreg start {processors} --processes"),
     "data": (
         "parallel_map(lambda path: summarize(read(path)), paths), or use threads: cluster = LocalCluster(2)",
@@ -90,11 +91,27 @@ def mostly_waited(record: RunRecord) -> Slowness | None:
         return None  # The longest item would take as long on a thread.
     if ran_s / len(cpu_s) * len(table) < record.now_s / 2:
         return None  # The time went into something else than the items.
+    if record.cell is not None:
+        return _waited_for_slots(record, cpu_s)
     text = (
         "The items of this loop mostly waited, and hardly used a processor. If they call a service and are "
         "thread-safe, run more of them at once with "
     )
     return Slowness("waiting", table.functions[0], text)
+
+
+def _waited_for_slots(record: RunRecord, rows: Iterable[int]) -> Slowness | None:
+    """Unlike the items of a loop, the steps of a cell can wait for each other, which no thread would shorten."""
+    table = record.table
+    first_s = min(_known(table.started_s), default=0.0)  # Before that, the nodes were starting.
+    queued_s = max((table.started_s[row] or 0.0) - max(first_s, table.ready_s[row] or 0.0) for row in rows)
+    if record.status is not RunStatus.DONE or queued_s < max(SHORTEST_S, record.now_s / 3):
+        return None
+    text = (
+        "The steps of this cell mostly waited, and hardly used a processor. If they call a service and are "
+        "thread-safe, run more of them at once with "
+    )
+    return Slowness("blocked", "", text)
 
 
 def _known(times_s: Iterable[float | None]) -> Iterator[float]:

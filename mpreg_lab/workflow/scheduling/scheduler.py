@@ -89,6 +89,7 @@ from .results import Results
 from .retries import is_retried, pauses_loop
 from .rows import GrowingRows, Rows
 from .throttles import RunPermits, Throttle, Throttles, throttle_of
+from .wait_reasons import FREE_SLOT, WaitReasons
 
 CHAIN_LIMIT = 1000
 """The maximum number of steps that are sent as one chain. It limits the size of frames."""
@@ -182,6 +183,7 @@ class RunScheduler:
         self._policy = BatchPolicy(self.rows, self.results, self._missing, self.attempts, self._failures.nodes, batcher)
         self._newly_ready: list[int] = []  # steps that are placed when all events of a call have been handled
         self._ready_steps = ReadySteps(self.rows, self._table.status, self.results)  # steps that wait for a free slot
+        self._reasons = WaitReasons(record)
         self._waiters: dict[int, list[int]] = {}  # steps that wait for a lost result, by its step
         self._awaited: set[int] = set()  # rows that wait for a Supplied event
         self._unchained: set[int] = set()  # rows that cannot follow another in a chain
@@ -712,11 +714,11 @@ class RunScheduler:
         fill(self._table.status, keys, _QUEUED)
         self.record.changed_many(keys, now_s)
         throttle = throttle_of(step)
+        demand, ready = (step.function, step.resources, step.node, throttle), self._ready_steps
         if throttle is not None:
-            self._table.waits_for.update(dict.fromkeys(keys, self._reason_for(throttle)))
+            self._reasons.add(demand, keys)
             for key in keys:
                 self.record.changed(key, now_s)
-        demand, ready = (step.function, step.resources, step.node, throttle), self._ready_steps
         is_new = demand not in ready.queues
         ready.queues.setdefault(demand, Queue(ready.waiting)).add_range(keys)
         if is_new:  # Otherwise, they wait for a Freed event.
@@ -815,6 +817,7 @@ class RunScheduler:
             waiting: The length that the queue had with the step. 0: the step is still in it.
         """
         if self.attempts.jobs is not None and self.attempts.jobs.is_reached():
+            self._note_no_job(self._steps[key], self.attempts.jobs.most, now_s)
             return False
         if self.results.lost and self._compute_inputs_again(key, now_s):
             return True
@@ -849,7 +852,7 @@ class RunScheduler:
         if queue is not None and (size := self._policy.size(key, node, waiting or len(queue))) > 1:
             del self._ready_steps.waiting[key]  # Otherwise, it would join its own batch.
             beside = self._policy.take(queue, key, size - 1)
-        elif len(self.rows.dependents[key]) == 1:
+        elif len(self.rows.dependents[key]) == 1 and self.attempts.jobs is None:  # Each follower would take a job.
             then = self._chain_after(key, node)
         self._send(step, key, node, now_s, then, beside)
         return True
@@ -867,18 +870,35 @@ class RunScheduler:
     def _place_throttled(self, key: int, throttle: Throttle, near: Mapping[NodeName, int], now_s: float) -> bool:
         """Like `_place`, for a step with a limit or a rate."""
         step, avoid, pinned = self._steps[key], self._failures.nodes.get(key, ()), None
+        demand = step.function, step.resources, step.node, throttle
         if not self.permits.allows(throttle, now_s):
+            if self.permits.throttles.is_at_limit(throttle):
+                self._reasons.refused(demand, throttle.limit_text, now_s)
+            else:
+                self._reasons.refused_by_rate(demand, throttle, now_s)
             return False
         if throttle.per_node:
-            pinned = self._placer.pin(step, near, avoid, self.permits.throttles.full_nodes(throttle))
+            is_full = self.permits.throttles.full_nodes(throttle)
+            pinned = self._placer.pin(step, near, avoid, is_full)
             if pinned is None:
+                is_limited = any(map(is_full, (POOL, *self.record.nodes)))
+                self._reasons.refused(demand, throttle.limit_text if is_limited else FREE_SLOT, now_s)
                 return False
             step = step if pinned == POOL else msgspec.structs.replace(step, node=pinned)
         if (node := self._placer.choose(step, near, avoid)) is None:
+            self._reasons.refused(demand, FREE_SLOT, now_s)
             return False
         self.permits.take(key, pinned or node, throttle, now_s)
+        self._reasons.sent(demand, key, now_s)
         self._send(step, key, node, now_s)
         return True
+
+    def _note_no_job(self, step: Step, most: int, now_s: float) -> None:
+        """Note that a step waits for a job of its run, unless its limit would hold it back anyway."""
+        if (throttle := throttle_of(step)) is not None:
+            is_limited = self.permits.throttles.is_at_limit(throttle)
+            reason = throttle.limit_text if is_limited else f"a free job ({most} at once)"
+            self._reasons.refused((step.function, step.resources, step.node, throttle), reason, now_s)
 
     def _send(
         self,
@@ -973,9 +993,9 @@ class RunScheduler:
                 continue  # A later event has cancelled it, or it was placed.
             step = steps[key]
             throttle = None if step.limit is None and step.rate is None else throttle_of(step)
-            if throttle is not None:
-                self._table.waits_for[key] = self._reason_for(throttle)
             demand = step.function, step.resources, step.node, throttle
+            if throttle is not None:
+                self._reasons.add(demand, (key,))
             if (queue := queues.get(demand)) is None:
                 if queues or are_many:  # Otherwise, the placer has just refused it.
                     new_demands.add(demand)
@@ -1023,13 +1043,6 @@ class RunScheduler:
             else:
                 queues.pop(demand, None)
                 demands.discard(demand)
-
-    def _reason_for(self, throttle: Throttle) -> str:
-        """Return the text for the steps that wait for a throttle. Estimates of the time left need its rate."""
-        text = str(throttle)
-        if throttle.rate:
-            self._table.spacings_s[text] = throttle.per_s / throttle.rate
-        return text
 
     def _chain_after(self, last: int, node: NodeName) -> tuple[Execute, ...]:
         """Begin the attempts of the steps that can follow this one in a chain, and return them."""

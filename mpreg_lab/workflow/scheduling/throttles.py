@@ -47,6 +47,11 @@ class Throttle(NamedTuple):
         return " and ".join([text for text, value in ((limit, self.limit), (rate, self.rate)) if value])
 
     @property
+    def limit_text(self) -> str:
+        """The limit as the user has written it."""
+        return str(self._replace(rate=None))
+
+    @property
     def window(self) -> tuple[int, float]:
         """The number of starts that the rate allows in a window, and its length in seconds."""
         assert self.rate is not None
@@ -140,8 +145,7 @@ class Throttles:
 
     def allows(self, throttle: Throttle, now_s: float) -> bool:
         """Return whether a step may be sent now. For a limit per node, see `full_nodes`."""
-        usage = self._limits.get(throttle.limit_key)
-        if throttle.limit is not None and not throttle.per_node and usage and len(usage.permits) >= throttle.limit:
+        if self.is_at_limit(throttle):
             self._has_refused = True
             return False
         if throttle.rate is None or (usage := self._rates.get(throttle.rate_key)) is None:
@@ -157,6 +161,13 @@ class Throttles:
             self.due_s = due_s
             self.on_due()
         return False
+
+    def is_at_limit(self, throttle: Throttle) -> bool:
+        """Return whether all places of a limit for the whole cluster are taken."""
+        usage = self._limits.get(throttle.limit_key)
+        if throttle.limit is None or throttle.per_node or usage is None:
+            return False
+        return len(usage.permits) >= throttle.limit
 
     def full_nodes(self, throttle: Throttle) -> Callable[[NodeName], bool]:
         """Return a function that says whether a node has reached a limit per node."""
