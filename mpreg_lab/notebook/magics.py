@@ -206,7 +206,8 @@ class WorkflowCell:
             return self._resume(built.rest, run, name, plain=plain, jobs=jobs, threads=threads, **options)
         if not notebook.silent:
             may_use_threads = not (threads or jobs) and can_use_threads(workflow, target)
-            advise(run.record, may_use_threads=may_use_threads, in_magic=True)
+            kinds = ("step",) if threads else ()  # The other remedies are clusters, which --threads would not use.
+            advise(run.record, may_use_threads=may_use_threads, kinds=kinds, in_magic=True)
         return watched
 
     @contextlib.contextmanager

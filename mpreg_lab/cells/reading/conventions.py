@@ -48,7 +48,8 @@ only_reads = _names(
     value_counts n?unique count sum mean median std var min max corr any all is.* not(na|null) keys values items get
     index predict.* score transform groupby agg query copy astype reshape tolist join split strip lower upper
     mkdir unlink touch exists debug warning error pivot.* crosstab sort_(values|index) drop.* fillna rename replace
-    reset_index apply map merge nlargest nsmallest quantile duplicated most_common get_.* evaluate encode decode"""
+    reset_index apply map merge nlargest nsmallest quantile duplicated most_common get_.* evaluate encode decode
+    raise_for_status"""
 )
 """Methods that do not change their object even if they stand alone on a line."""
 returns_part = _names(

@@ -69,3 +69,14 @@ def test_a_loop_whose_function_reads_its_variable_says_so(notebook):  # noqa: F8
 
 def test_a_comprehension_without_work_is_joined_without_a_message(notebook):  # noqa: F811
     assert not parse("a = b = load()\nx = [v + 1 for v in a]\nb.append(sum(x))", notebook, assigns=True).doubts
+
+
+def test_checking_a_response_does_not_keep_a_loop_of_requests_in_order(notebook):  # noqa: F811
+    execute("import requests\nsession = requests.Session()", notebook)
+    execute(
+        "def fetch(url):\n    reply = session.get(url)\n    reply.raise_for_status()\n    return reply.text", notebook
+    )
+
+    draft = parse("x = []\nfor url in 'ab': x.append(fetch(url))", notebook, assigns=True)
+
+    assert not draft.doubts
