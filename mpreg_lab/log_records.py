@@ -1,126 +1,135 @@
-"""Log records in the output of a step, on their way from a node process to the handlers of the program.
+"""Log records that have arrived from node processes, until the output of their step says that it is their turn.
 
-A record is a mark without visible text, so it has its place among the prints. Each reaches its handlers at most once:
-output that is shown again, or that comes from the cache or from a saved run, logs nothing. Neither does output whose
-records the node has also sent directly: see `engine/step_log.py`.
+A node posts each record at once: see `engine/step_log.py`. The output of its step only gets a *mark*, which has no
+visible text and none of the record's data. So a crash loses no record, a store keeps none, and output that is shown
+again logs nothing.
 """
 
 from __future__ import annotations
 
-import io
-import itertools
-import json
-import logging
+import asyncio
 import os
-from base64 import b64decode, b64encode
-from collections.abc import Callable, Sequence
-from typing import Any
+import re
+from collections import deque
+from collections.abc import Callable
+from typing import NamedTuple
 
 from mpreg_lab import runtime
-from mpreg_lab.workflow.steps.notices import LOG_MARK, LOGGED
+from mpreg_lab.workflow.steps.notices import LOG_MARK
+
+KEY = os.urandom(8).hex()
+"""Is in the marks for this process. Those of other programs come from a store, and their records never arrive."""
+_MARK = re.compile(rf"{LOG_MARK}(\w+)\+(\w+)\+(\d+)\+(\d+)\x1b\\")
+_ARRIVAL_S = 5.0
+"""The longest wait for a record that the result of its step has overtaken. It is in a pipe by then."""
+
+relays: dict[str, Callable[[str], object]] = {}
+"""On a node, by the key of its program: what takes the marks of inner loops, which belong to the outer step."""
 
 
-class _Recipient:
-    """The program whose handlers receive the records.
-
-    Attributes:
-        key: Only its nodes know it, so records of other programs and text that a step prints are ignored.
-        handled: The numbers of the records that it has received, by their senders.
-        relay: On a node, it receives the marks of inner loops, which belong to the outer step.
-    """
-
-    def __init__(self) -> None:
-        self.key = os.urandom(8).hex()
-        self.handled: dict[str, set[int]] = {}
-        self.relay: Callable[[str], object] | None = None
-        self.lock = runtime.RLock()
+def mark_of(key: str, sender: str, log: int, number: int) -> str:
+    """Return the mark that stands for the records of one StepLog, up to the one with this number."""
+    return f"{LOG_MARK}{key}+{sender}+{log}+{number}\x1b\\"
 
 
-recipient = _Recipient()
+def replaces(mark: str, earlier: str) -> bool:
+    """Whether a text is an earlier mark of the same log, so that it is no longer needed."""
+    return earlier.rpartition("+")[0] == mark.rpartition("+")[0]
 
 
-class Sender:
-    """Turns records into marks for the handlers of one logger of the program.
+def deliver(printed: str, *, waits: bool = True) -> None:
+    """Pass the records of an output to their handlers, unless that has happened. Thread-safe.
 
     Args:
-        only: The address of the one handler that receives them. Empty: all that are not served on the node.
+        waits: Whether to wait for records that are on their way. Otherwise, they are handled when they arrive.
     """
-
-    def __init__(self, logger: str, only: str) -> None:
-        self._logger = logger
-        self._only = only
-        self._name = os.urandom(8).hex()
-        self._numbers = itertools.count()
-
-    def mark(self, record: logging.LogRecord, served: Sequence[str]) -> str:
-        """Return the mark of a record. Its message and its traceback become text.
-
-        Args:
-            served: The handlers that have their counterparts on this node: see `identity_of`.
-        """
-        fields = {**vars(record), "msg": record.getMessage(), "args": None, "exc_info": None}
-        if record.exc_info and not record.exc_text:
-            fields["exc_text"] = logging.Formatter().formatException(record.exc_info)
-        name = f"{self._name} {os.getpid()}"  # Forks count on from the same number.
-        header = [recipient.key, name, next(self._numbers), self._logger, self._only, served]
-        try:
-            text = json.dumps([*header, fields], default=str)
-        except (TypeError, ValueError):  # A value of `extra` has keys that JSON lacks, or contains itself.
-            text = json.dumps([*header, {name: _flat(value) for name, value in fields.items()}])
-        return f"{LOG_MARK}{b64encode(text.encode()).decode()}\x1b\\"
+    for mark in _MARK.finditer(printed) if LOG_MARK in printed else ():
+        key, sender, log, number = mark.groups()
+        if key == KEY:
+            held = held_for(sender)
+            if waits and not _is_on_cluster_loop():
+                held.wait_for(int(number))
+            held.release(int(log), int(number))
+        elif key in relays:
+            relays[key](mark[0])
 
 
-def _flat(value: object) -> object:
-    return value if value is None or isinstance(value, str | int | float) else str(value)
+def _is_on_cluster_loop() -> bool:
+    """Whether this thread may be the one that receives records."""
+    return asyncio._get_running_loop() is not None and runtime.current_thread().name.startswith("mpreg")
 
 
-def identity_of(handler: logging.Handler) -> str:
-    """Return a text that is equal for the handlers that one module creates in the program and on a node.
-
-    It is empty for a handler that writes to memory, whose twin on a node is of no use to the program.
-    """
-    if isinstance(getattr(handler, "stream", None), io.StringIO):
-        return ""
-    return f"{type(handler).__qualname__} {getattr(handler, 'baseFilename', '')}"
+class _Held(NamedTuple):
+    number: int
+    handle: Callable[[], object]
 
 
-def address_of(handler: logging.Handler) -> str:
-    """Return the text that stands for one handler of the program, also if given its copy on a node."""
-    return str(getattr(handler, "mpreg_original", id(handler)))
+class HeldRecords:
+    """The records of one node process, which arrive in the order of their numbers. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = runtime.Lock()
+        self._handling = runtime.RLock()
+        """Keeps records in order if two threads release them. Further ones can arrive while a handler runs."""
+        self._by_log: dict[int, deque[_Held]] = {}
+        self._due: dict[int, int] = {}
+        """For each log whose mark has overtaken its record, the number of that record."""
+        self._latest = 0
+        self._arrival: runtime.Event | None = None
+        self._is_silent = False
+
+    def add(self, log: int, number: int, handle: Callable[[], object], *, is_due: bool) -> None:
+        """Hold a record. If it is due, handle it after the earlier ones of its log."""
+        with self._lock:
+            self._by_log.setdefault(log, deque()).append(_Held(number, handle))
+            due = self._due.get(log, 0)
+            if due <= number:
+                self._due.pop(log, None)
+            self._latest = number
+            self._is_silent = False
+            if self._arrival is not None:
+                self._arrival.set()
+                self._arrival = None
+        if is_due or number <= due:
+            self.release(log, number)
+
+    def wait_for(self, number: int) -> None:
+        """Wait until a record has arrived, or no further ones do."""
+        while True:
+            with self._lock:
+                if number <= self._latest or self._is_silent:
+                    return
+                arrival = self._arrival = self._arrival or runtime.Event()
+            self._is_silent = not arrival.wait(_ARRIVAL_S)
+
+    def logs(self) -> list[int]:
+        """Return the logs of which records are held."""
+        with self._lock:
+            return list(self._by_log)
+
+    def release(self, log: int, number: int | None = None) -> None:
+        """Handle the records of a log up to a number. None: all that have arrived."""
+        with self._lock:
+            last = self._latest if number is None else number
+            if last > self._latest:
+                self._due[log] = max(last, self._due.get(log, 0))
+        with self._handling:
+            while (held := self._take(log, last)) is not None:
+                held.handle()
+
+    def _take(self, log: int, last: int) -> _Held | None:
+        with self._lock:
+            records = self._by_log.get(log)
+            if records is None or records[0].number > last:
+                return None
+            if len(records) == 1:
+                del self._by_log[log]
+            return records.popleft()
 
 
-def deliver(printed: str) -> None:
-    """Pass the records in an output to their handlers, unless that has happened. Thread-safe."""
-    for mark in LOGGED.findall(printed) if LOG_MARK in printed else ():
-        try:
-            key, sender, number, logger, only, served, fields = json.loads(b64decode(mark[len(LOG_MARK) : -2]))
-        except (ValueError, TypeError):  # A function can print anything.
-            continue
-        if key != recipient.key:
-            continue
-        with recipient.lock:  # The records of a step stay in order, also if two threads have them.
-            handled = recipient.handled.setdefault(sender, set())
-            if number in handled:
-                continue
-            handled.add(number)
-            if recipient.relay is None:
-                _handle(logging.getLogger(logger), only, served, fields)
-            else:
-                recipient.relay(mark)
+_by_sender: dict[str, HeldRecords] = {}
 
 
-def _handle(logger: logging.Logger, only: str, served: list[str], fields: dict[str, Any]) -> None:
-    record = logging.makeLogRecord(fields)
-    origin = logging.root if record.name == "root" else logging.root.manager.loggerDict.get(record.name)
-    if isinstance(origin, logging.Logger) and (origin.disabled or not origin.filter(record)):
-        return
-    for handler in tuple(logger.handlers):
-        if address_of(handler) in served or only not in ("", address_of(handler)):
-            continue
-        if (identity := identity_of(handler)) and identity in served:
-            served.remove(identity)  # A second handler of this kind is one that the program has added.
-        elif record.levelno >= handler.level:
-            try:
-                handler.handle(record)
-            except Exception:  # noqa: BLE001  # It is code of the user, and the call that has logged is over.
-                handler.handleError(record)
+def held_for(sender: str) -> HeldRecords:
+    """Return the records of a node process."""
+    return _by_sender.get(sender) or _by_sender.setdefault(sender, HeldRecords())

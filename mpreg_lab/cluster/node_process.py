@@ -55,7 +55,7 @@ def main() -> None:
             while line:
                 line = line[os.write(answers, line) :]
 
-    outlet.open(lambda mark: write(f"{mark}\n".encode()))
+    outlet.open(lambda line: write(f"{line}\n".encode()))
     loops.run(_live(orders, write))
 
 
@@ -98,8 +98,7 @@ async def _live(orders: int, write: Callable[[bytes], None]) -> None:
     handle.node.calls.executor.caller.process_state = state
     if setup.journal:
         with suppress(OSError):  # The launcher sees that no journal is kept.
-            noted = handle.node.calls.executor.journal = journal.Journal(attach(setup.journal, journal.SIZE_BYTES))
-            outlet.note = noted.logged
+            handle.node.calls.executor.journal = journal.Journal(attach(setup.journal, journal.SIZE_BYTES))
             handle.node.calls.executor.probed = ProbedNode(setup.probe)
     write(encode(Answer(handle.member)))
     answering: asyncio.Future[None] | None = None

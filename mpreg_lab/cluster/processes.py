@@ -16,7 +16,6 @@ import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import ClusterError, ClusterSpecError, ConnectError, FunctionError
-from mpreg_lab.log_records import deliver
 from mpreg_lab.node.connections import Dial
 from mpreg_lab.node.execution import journal, stack_probe
 from mpreg_lab.node.execution.module_copies import Differences
@@ -52,6 +51,7 @@ from .blocked_nodes import BlockedNodes
 from .draining import save_results
 from .inprocess import InProcessLauncher, has_joined, joined_to
 from .launcher import CLIENT, Handle, Launcher, ListenConfig, Location, all_done
+from .log_inbox import LogInbox
 from .node_process import (
     Answer,
     ApplyFaults,
@@ -148,6 +148,7 @@ class ProcessHandle(Handle):
         self._ended = self._loop.create_future()
         self._asked: deque[asyncio.Future[Answer]] = deque()
         self._log = _Tail(LOG_BYTES)
+        self._log_inbox = LogInbox()
         self._registering = asyncio.Lock()
         self._mapped: dict[FunctionName, list[bytes | memoryview]] = {}
         """The shared arrays of its functions. While they are kept, later functions and nodes can map them too."""
@@ -226,7 +227,7 @@ class ProcessHandle(Handle):
         """Return what the process had begun and ended. None if it is running."""
         if self._crash is None and self._journal is not None and not self.alive:
             self._crash = journal.Crash(self._journal.memory[:])
-            deliver(self._crash.unsent_log_records())
+            self._log_inbox.crashed()
         return self._crash
 
     def journal_reader(self) -> Callable[[], journal.Crash] | None:
@@ -408,7 +409,7 @@ class ProcessHandle(Handle):
         if line.startswith(b"{") and self._asked:
             self._asked.popleft().set_result(decode_answer(line))
         elif line.startswith(LOG_MARK.encode()):
-            deliver(line.decode(errors="replace"))
+            self._log_inbox.take(line.decode(errors="replace"))
         else:
             self._log.data_received(line + b"\n")  # Printed by sitecustomize.
 

@@ -21,7 +21,7 @@ class ForkRecords:
     """Is created on the node, before it forks. It lasts as long as that process.
 
     Args:
-        post: Sends the mark of a record from the node.
+        post: Sends a record from the node.
     """
 
     def __init__(self, post: Callable[[str], object]) -> None:
@@ -30,13 +30,13 @@ class ForkRecords:
         after_fork(self._of_node.close)  # Otherwise, a fork that outlives the node would wait forever.
         runtime.Thread(target=self._receive_all, name="mpreg-fork-records", daemon=True).start()
 
-    def send(self, mark: str) -> None:
-        """Let the node post a mark. Raises OSError if it has not done so."""
+    def send(self, record: str) -> None:
+        """Let the node post a record. Raises OSError if it has not done so."""
         own, other = _blocking_pair()
         with own:
             with other:
                 socket.send_fds(self._of_forks, [_END], [other.fileno()])
-            own.sendall(mark.encode() + _END)
+            own.sendall(record.encode() + _END)
             if not own.recv(1):
                 raise ConnectionError("the node could not pass on this log record")
 

@@ -17,6 +17,7 @@ from itertools import groupby
 from types import MappingProxyType, TracebackType
 from typing import Any, TextIO
 
+from mpreg_lab.log_records import replaces
 from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.system import after_fork
@@ -124,15 +125,27 @@ class Printed:
             self._writes += 1
         return log
 
-    def log(self, mark: str) -> None:
-        """Add the mark of a log record. It is neither overwritten nor cut off with the text."""
-        if not self.step_log.add(mark, is_limited=self.recorder is None):
-            return
+    def log(self, record: str) -> None:
+        """Post a log record, and add its mark."""
+        self._add_mark(self.step_log.add(record, is_replayed=self.recorder is not None))
+
+    def adopt_records(self, mark: str) -> None:
+        """Add the mark of log records of an inner step."""
+        self.step_log.adopt(mark)
+        self._add_mark(mark)
+
+    def _add_mark(self, mark: str) -> None:
+        """Add the mark of log records. It is neither overwritten nor cut off with the text."""
         if self.recorder is not None:
             self.recorder.log(mark)
+            return
+        self._writes += 1
+        parts = self._parts if self._screen is None else self._records
+        last = len(parts) - 1
+        if last >= 0 and replaces(mark, parts[last]):
+            parts[last] = mark
         else:
-            self._writes += 1
-            (self._parts if self._screen is None else self._records).append(mark)
+            parts.append(mark)
 
     def cancel(self) -> None:
         """Send the log records of a cancelled step without its output. Can be called on any thread."""

@@ -232,6 +232,7 @@ class RunDisplay:
         from .cell_names import cell_names
 
         cell_names(self._names).add_rerun(self._run, run)
+        run.on_end(run._deliver_records)
         if self._out:
             self._names[self._out] = run
         named = f" The variable {self._out!r} holds the new run." if self._out else ""
@@ -581,7 +582,9 @@ def watch(
 
     run.plain, run.cell = notebook.plain, cell
     run._is_folded = settings.current.finished == "folded"
-    if not detach:
+    if detach:
+        run.on_end(run._deliver_records)  # There may never be a wait for it.
+    else:
         run._has_output = True
         with_output.add(run)
     outcome = cell_names(notebook.names).outcome_of(run)

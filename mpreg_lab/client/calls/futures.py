@@ -256,7 +256,7 @@ class CallFuture(Future[Result]):
     def _row_ended(self, row: SubmittedStep) -> None:
         run = _run_of(row)
         if printed := run.table.printed.get(row.key):
-            deliver(printed)  # Now, because the result may never be requested.
+            deliver(printed, waits=False)  # Now, because the result may never be requested.
             self.output = [terminal.without_repeats(printed, _notes.setdefault(run, set()))]
         if run.was_cancelled(row.key):
             self.cancel()

@@ -452,8 +452,8 @@ class Run(SavedRun):
         return True
 
     def _deliver_records(self) -> None:
-        """Pass what the steps have logged to the handlers. A cell does that as it writes their output."""
-        if (printed := self.record.table.printed) and not self.cell[0]:
+        """Pass what the steps have logged to the handlers. A cell that waits does that as it writes their output."""
+        if (printed := self.record.table.printed) and not self._has_output:
             for _, text in sorted(printed.copy().items()):
                 deliver(text)
 

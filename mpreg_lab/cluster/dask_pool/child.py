@@ -69,7 +69,7 @@ def main() -> None:
     measure_process()
     pipe = Pipe(os.fdopen(incoming, "rb"), os.fdopen(outgoing, "wb"))
     session, inbox = ChildSession(pipe.send), runtime.SimpleQueue[tuple[Any, ...]]()
-    outlet.open(lambda mark: session.send(("logged", mark)))
+    outlet.open(lambda line: session.send(("logged", line)))
 
     def listen() -> None:
         while message := pipe.receive():
@@ -199,7 +199,6 @@ class ChildSession(Session):
         sys.meta_path.insert(0, self._finder)
         with suppress(OSError):  # A crash then costs whole batches.
             self.executor.journal = _journal_in(noted)
-            outlet.note = self.executor.journal.logged
         return has_disk, self.executor.journal is not None
 
     def _order_source(self, number: int, source: Source | str | None) -> None:
@@ -241,8 +240,8 @@ def _journal_in(path: str) -> journal.Journal:
 def _for_this_machine(text: str) -> str:
     """Return settings without the copies of handlers whose folder is missing here. The program gets their records."""
     settings = json.loads(text)
-    for _, _, copies, _ in settings["logging"]["loggers"].values():
-        for position, copy in enumerate(copies or ()):
-            if copy is not None and not Path(copy[0]).parent.is_dir():
-                copies[position] = None
+    for logger in settings["logging"]["loggers"].values():
+        for handler in logger["handlers"]:
+            if handler["copy"] is not None and not Path(handler["copy"][0]).parent.is_dir():
+                handler["copy"] = None
     return json.dumps(settings)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import zlib
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, nullcontext, suppress
 from types import FunctionType
@@ -17,11 +17,11 @@ from msgspec.structs import replace
 from mpreg_lab import runtime
 from mpreg_lab.cluster.inprocess import InProcessLauncher
 from mpreg_lab.cluster.launcher import Handle, Launcher, ListenConfig, Location, all_done
+from mpreg_lab.cluster.log_inbox import LogInbox
 from mpreg_lab.cluster.sending.functions import FunctionRegistry
 from mpreg_lab.cluster.sending.sent_functions import Registration
 from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import ClusterError, MpregError
-from mpreg_lab.log_records import deliver
 from mpreg_lab.node.execution.journal import Crash
 from mpreg_lab.node.functions import describe
 from mpreg_lab.protocol.messages import FunctionInfo, Member
@@ -94,6 +94,7 @@ class DaskLauncher(Launcher):
         self.network, self.workers = self._here.network, self._here.workers
         self.mpreg_servers, self.run_observers = self._here.mpreg_servers, self._here.run_observers
         self.handles: dict[str, Handle] = {}
+        self._log_inboxes = defaultdict[str, LogInbox](LogInbox)
         self.all_workers: dict[str, WorkerHandle] = {}
         self.own = None if isinstance(where, str) else where
         self.on_load: Callable[[], object] = lambda: None
@@ -307,8 +308,8 @@ class DaskLauncher(Launcher):
                 'worker without this warning, pass directory="worker"',
             )
 
-    def _on_logged(self, _: Connection, _address: str, mark: str) -> None:
-        deliver(mark)
+    def _on_logged(self, _: Connection, address: str, line: str) -> None:
+        self._log_inboxes[address].take(line)
 
     def _on_recalled(self, _: Connection, number: int) -> None:
         self.pool.recalled(number)
@@ -356,7 +357,7 @@ class DaskLauncher(Launcher):
     ) -> None:
         """Start another child on a worker. The worker still has its results."""
         crash = Crash(zlib.decompress(journal))
-        deliver(crash.unsent_log_records())
+        self._log_inboxes.pop(address, LogInbox()).crashed()
         if (old := self.all_workers.get(address)) is None:
             return
         reason = f"the process of its steps {why or describe_end(code)}"
@@ -392,6 +393,7 @@ class DaskLauncher(Launcher):
             self._avoid_until(preparing, new)
 
     def _on_left(self, connection: Connection, address: str, is_retired: bool = False) -> None:
+        self._log_inboxes.pop(address, LogInbox()).crashed()
         connection.takers.discard(address)
         worker = self.all_workers.pop(address, None)
         if worker is not None:

@@ -1,79 +1,176 @@
 """How a node process follows the logging of its program.
 
-A node gets the levels, and sends records to the program's handlers with the output of their step. Two kinds of
-handler do not wait for that. A plain one for a standard stream is copied, because its lines are part of
-`StepRecord.printed`. A `FileHandler` gets each record at once, because users follow its file during long steps: a plain
-one is copied, and the records for any other are posted. A record reaches either a handler or its copy, never both.
+A node gets the levels, and posts each record that a handler of the program accepts. Plain handlers are copied instead:
+the lines of one for a standard stream are part of `StepRecord.printed`, and a node can append to a file itself.
+A module that a node imports adds its handlers and filters there too. These are the *twins* of those in the program.
+A record reaches either a handler, or its copy or twin. It passes either a filter or its twin.
 """
 
 from __future__ import annotations
 
 import codecs
+import io
+import json
 import locale
 import logging
 import sys
 import warnings
-from collections.abc import Callable
-from typing import Any
+from collections import Counter
+from collections.abc import Callable, Iterator
+from operator import attrgetter
+from typing import Any, TypedDict
+from weakref import WeakSet
 
 from mpreg_lab.engine.output import current_output
 from mpreg_lab.engine.step_log import outlet
 from mpreg_lab.engine.tracking.hooks import unreported
-from mpreg_lab.log_records import Sender, address_of, identity_of, recipient
+from mpreg_lab.log_records import KEY, relays
 from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.values.copies.step_warnings import issued
+from mpreg_lab.values.packing.record_pickling import pack_record
 
 from .unfinished_imports import is_importing
 
 _UNUSED_LEVEL = -7
 _STYLES = {logging.StrFormatStyle: "{", logging.StringTemplateStyle: "$"}
+_OF_LOGGER = attrgetter("handlers", "filters", "propagate")
+_OF_HANDLER = attrgetter("level", "filters", "formatter")
 _OF_NODES = ("mpreg_lab", "websockets", "asyncio")
 """The loggers of a node itself."""
-_UNSET: list[Any] = [logging.NOTSET, True, None, None]
-
-_level_changes = 0
 
 
-def sources() -> object:
-    """Return a cheap value that differs after a change of the settings."""
-    global _level_changes  # it mirrors state of the process
-    root = logging.root
-    # Walking all loggers would take too long for each call. Setting any level clears the cache of each.
-    if _UNUSED_LEVEL not in vars(root).get("_cache", ()):
-        root.isEnabledFor(_UNUSED_LEVEL)
-        _level_changes += 1
-    of_root = [(each, each.level, each.formatter, len(each.filters)) for each in root.handlers]
-    return _level_changes, of_root, list(vars(logging).get("_handlerList", ())), warnings.showwarning
+class _HandlerSettings(TypedDict):
+    """A handler of the program. See `_identity_of` and `_read_copy`."""
+
+    address: int
+    level: int
+    identity: str
+    copy: list[Any] | None
+
+
+class _LoggerSettings(TypedDict):
+    """A logger of the program.
+
+    Attributes:
+        is_own: False for that of a module, whose handlers can have twins.
+        is_filtered: Whether it has handlers that get the records of a logger with filters.
+    """
+
+    level: int
+    propagates: bool
+    is_own: bool
+    is_filtered: bool
+    handlers: list[_HandlerSettings]
+
+
+_UNSET = _LoggerSettings(level=logging.NOTSET, propagates=True, is_own=False, is_filtered=False, handlers=[])
+
+
+class _Changes:
+    """Notices changes of the settings. Walking all loggers would take too long for each call."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._existing: object = None
+        self._empty: list[list[Any]] = []
+        """The very lists that have the handlers and the filters of loggers, if they were empty."""
+        self._loggers: list[logging.Logger] = []
+        self._handlers: list[logging.Handler] = []
+        self._copies: list[tuple[Any, ...]] = []
+
+    def sources(self) -> object:
+        """Return a cheap value that differs after a change of the settings."""
+        root = logging.root
+        existing = len(root.manager.loggerDict), list(vars(logging).get("_handlerList", ()))
+        # Setting any level clears the cache of each logger.
+        has_new_level = _UNUSED_LEVEL not in vars(root).get("_cache", ())
+        if has_new_level or existing != self._existing or any(self._empty) or self._watched() != self._copies:
+            root.isEnabledFor(_UNUSED_LEVEL)
+            self._count += 1
+            self._existing = existing
+            self._watch_anew()
+        return self._count, warnings.showwarning, logging.getLogRecordFactory()
+
+    def _watched(self) -> list[tuple[Any, ...]]:
+        return [*map(_OF_LOGGER, self._loggers), *map(_OF_HANDLER, self._handlers)]
+
+    def _watch_anew(self) -> None:
+        loggers = _all_loggers().values()
+        self._empty = [each for logger in loggers for each in (logger.handlers, logger.filters) if not each]
+        self._loggers = [logger for logger in loggers if logger is logging.root or logger.handlers or logger.filters]
+        self._handlers = [each for logger in self._loggers for each in _handlers_of(logger)]
+        self._copies = [tuple(part[:] if type(part) is list else part for part in row) for row in self._watched()]
+
+
+sources = _Changes().sources
 
 
 def read() -> dict[str, Any]:
-    """Return the settings of this process, for JSON.
-
-    Each logger has its level, whether it propagates, the handlers to copy, and the number of all its handlers.
-    """
+    """Return the settings of this process, for JSON."""
+    all_loggers = _all_loggers()
+    with_filters = [logger for logger in all_loggers.values() if logger.filters]
+    filtered = {each for logger in with_filters for each in _chain_of(logger)}
     loggers = {}
-    for name, logger in {"": logging.root, **logging.root.manager.loggerDict}.items():
-        # A library with its own class of loggers must be the one that creates them.
-        if logger is logging.root or type(logger) is logging.Logger:
-            handlers = [each for each in logger.handlers if not isinstance(each, logging.NullHandler)]
-            # A module adds its handlers when it is imported, on a node too.
-            is_own = name == "__main__" or name.partition(".")[0] not in sys.modules
-            copies = list(map(_read_copy, handlers)) if is_own else None
-            if logger.level or handlers:
-                loggers[name] = logger.level, logger.propagate, copies, len(handlers)
+    for name, logger in all_loggers.items():
+        is_own = name == "__main__" or name.partition(".")[0] not in sys.modules
+        handlers = [_read_handler(each, may_copy=is_own) for each in _handlers_of(logger)]
+        # A library with its own class of loggers must be the one that creates them. But structlog gives its class,
+        # which adds no method, to all later loggers of the program.
+        home = type(logger).__module__
+        is_plain = home == "logging" or (is_own and home == "structlog.stdlib")
+        if is_plain and (logger.level or handlers):
+            loggers[name] = _LoggerSettings(
+                level=logger.level,
+                propagates=logger.propagate,
+                is_own=is_own,
+                is_filtered=bool(handlers) and logger in filtered,
+                handlers=handlers,
+            )
     return {
         "loggers": loggers,
+        "filters": {logger.name: list(map(name_of_filter, logger.filters)) for logger in with_filters},
         "disabled": logging.root.manager.disable,
         "warnings": getattr(warnings.showwarning, "__module__", "") == "logging",
-        "key": recipient.key,
+        "key": KEY,
     }
 
 
-def _read_copy(handler: logging.Handler) -> tuple[Any, ...] | None:
-    """Return where a handler writes, its address, its level and its format.
+def name_of_filter(log_filter: object) -> str:
+    """Return a text that is equal for a filter and its twin."""
+    named: Any = log_filter if hasattr(log_filter, "__qualname__") else type(log_filter)
+    return f"{getattr(named, '__module__', '')}.{named.__qualname__}"
 
-    The place is empty for a file that only the handler itself can write. None: its records wait for the output.
-    """
+
+def _all_loggers() -> dict[str, logging.Logger]:
+    found = {"": logging.root, **logging.root.manager.loggerDict}
+    return {name: each for name, each in found.items() if isinstance(each, logging.Logger)}
+
+
+def _handlers_of(logger: logging.Logger) -> list[logging.Handler]:
+    return [each for each in logger.handlers if not isinstance(each, logging.NullHandler)]
+
+
+def _chain_of(logger: logging.Logger | None) -> Iterator[logging.Logger]:
+    """Yield the loggers whose handlers get the records of a logger."""
+    while logger is not None:
+        yield logger
+        logger = logger.parent if logger.propagate else None
+
+
+def _read_handler(handler: logging.Handler, *, may_copy: bool) -> _HandlerSettings:
+    copy = _read_copy(handler) if may_copy else None
+    return _HandlerSettings(address=id(handler), level=handler.level, identity=_identity_of(handler), copy=copy)
+
+
+def _identity_of(handler: logging.Handler) -> str:
+    """Return a text that is equal for a handler and its twin. Empty: it writes to memory, so a twin is of no use."""
+    if isinstance(getattr(handler, "stream", None), io.StringIO):
+        return ""
+    return f"{type(handler).__qualname__} {getattr(handler, 'baseFilename', '')}"
+
+
+def _read_copy(handler: logging.Handler) -> list[Any] | None:
+    """Return where a handler writes, and its format. None: a copy would not write the same."""
     target = None
     if type(handler) is logging.FileHandler and _can_share_file(handler):
         target = handler.baseFilename
@@ -81,9 +178,11 @@ def _read_copy(handler: logging.Handler) -> tuple[Any, ...] | None:
         target = _standard_name(handler.stream)
     formatter = handler.formatter or logging.Formatter()
     if target is None or handler.filters or type(formatter) is not logging.Formatter:
-        return ("", address_of(handler), handler.level) if type(handler) is logging.FileHandler else None
-    style = _STYLES.get(type(formatter._style), "%")
-    return target, address_of(handler), handler.level, formatter._fmt, formatter.datefmt, style
+        return None
+    has_own_fields = logging.getLogRecordFactory() is not logging.LogRecord or vars(formatter._style).get("_defaults")
+    if has_own_fields or "converter" in vars(formatter):
+        return None
+    return [target, formatter._fmt, formatter.datefmt, _STYLES.get(type(formatter._style), "%")]
 
 
 def _can_share_file(handler: logging.FileHandler) -> bool:
@@ -105,77 +204,119 @@ def _standard_name(stream: object) -> str | None:
 
 # --- on a node ---
 
+_filters_of_program: dict[str, list[str]] = {}
+_forwarded = WeakSet[logging.LogRecord]()
+
 
 def apply(before: dict[str, Any] | None, now: dict[str, Any]) -> None:
     """Apply the parts of a result of `read` that have changed. Others stay as steps have left them."""
-    recipient.key = now["key"]
-    recipient.relay = _send
+    global _filters_of_program  # it mirrors state of the process
+    _filters_of_program = now["filters"]
+    outlet.key = now["key"]
+    relays[outlet.key] = _relay
     logging.disable(now["disabled"])
     old = {} if before is None else before["loggers"]
     for name in old.keys() | now["loggers"].keys():
         if (wanted := now["loggers"].get(name, _UNSET)) != (earlier := old.get(name, _UNSET)):
-            _set_logger(name, *wanted, had_handlers=bool(earlier[3]), had_copies=bool(earlier[2]))
+            _set_logger(logging.getLogger(name), earlier, wanted)
     if now["warnings"]:
         _logged_warnings.hold(_logged_warnings)
     else:
         _logged_warnings.release(_logged_warnings)
 
 
-def _set_logger(
-    name: str, level: int, propagates: bool, copies: Any, count: int | None, *, had_handlers: bool, had_copies: bool
-) -> None:
-    logger = logging.getLogger(name)
-    logger.setLevel(level)
-    if not count and not had_handlers:
+def _set_logger(logger: logging.Logger, earlier: _LoggerSettings, wanted: _LoggerSettings) -> None:
+    logger.setLevel(wanted["level"])
+    handlers = wanted["handlers"]
+    if not handlers and not earlier["handlers"]:
         return
+    replaces_all = any(each["is_own"] and each["handlers"] for each in (earlier, wanted))
     kept = []
     for handler in logger.handlers:
-        if copies or had_copies or type(handler) is _Forwarder:
+        if replaces_all or type(handler) is _Forwarder:
             handler.close()
         else:
             kept.append(handler)
-    made = [_copy(name, *each) for each in copies or () if each is not None]
-    if len(made) < (count or 0):
-        made.append(_Forwarder(name))
-    logger.handlers = [*kept, *made]
-    logger.propagate = propagates
+    copies = {each["address"]: _copy(each["level"], *each["copy"]) for each in handlers if each["copy"]}
+    needs_program = wanted["is_filtered"] or len(copies) < len(handlers)
+    forwarders = [_Forwarder(logger, handlers, copies)] if needs_program else []
+    logger.handlers = [*forwarders, *kept, *copies.values()]
+    logger.propagate = wanted["propagates"]
 
 
 class _Forwarder(logging.Handler):
-    """Stands for the handlers of one logger of the program.
+    """Stands for the handlers of one logger of the program. The first that gets a record posts it for all of them."""
 
-    Args:
-        only: The address of one handler, which gets the records at once. Empty: all that have no counterpart here.
-    """
-
-    def __init__(self, name: str, only: str = "") -> None:
-        super().__init__()
-        self._logger = logging.getLogger(name)
-        self._only = only
-        self._sender = Sender(name, only)
+    def __init__(
+        self, logger: logging.Logger, handlers: list[_HandlerSettings], copies: dict[int, logging.Handler]
+    ) -> None:
+        super().__init__(min(each["level"] for each in handlers))
+        self._logger = logger
+        self._handlers = handlers
+        self._copies = copies
         outlet.open_to_forks()
 
     def emit(self, record: logging.LogRecord) -> None:
-        others = [each for each in self._logger.handlers if each is not self]
+        if record in _forwarded:
+            return
+        _forwarded.add(record)
         try:
-            if self._only and outlet.is_open:
-                mark = self._sender.mark(record, ())
-                outlet.post(mark)
-                if (printed := current_output()) is not None:
-                    printed.log(mark)  # The result can overtake what was posted. The program handles it only once.
-            elif outlet.is_open and (current_output() is not None or not _is_about_node(record)):
-                _send(self._sender.mark(record, _served(others)))
-            elif not outlet.is_open and outlet.forks is not None:
-                outlet.forks.send(self._sender.mark(record, () if self._only else _served(others)))
-            elif not others or self._only:  # It belongs in the log of the node.
+            send = _way_of(record)
+            if send is not None:
+                self._forward(record, send)
+            elif self._logger.handlers == [self]:  # It belongs in the log of the node.
                 sys.stderr.write(f"{self.format(record)}\n")
         except Exception:  # noqa: BLE001  # Formatting runs code of the user, and logging must not raise.
             self.handleError(record)
 
+    def _forward(self, record: logging.LogRecord, send: Callable[[str], object]) -> None:
+        handlers = [each for logger in _chain_of(self._logger) for each in logger.handlers]
+        recipients = [found for each in handlers if type(each) is _Forwarder for found in each._recipients(record)]
+        if recipients:
+            traceback = logging.Formatter().formatException(record.exc_info) if record.exc_info else ""
+            send(json.dumps([recipients, _passed_filters(record), traceback, pack_record(record)]))
 
-def _served(handlers: list[logging.Handler]) -> list[str]:
-    """Return which handlers of the program these stand for."""
-    return [address_of(each) if hasattr(each, "mpreg_original") else identity_of(each) for each in handlers]
+    def _recipients(self, record: logging.LogRecord) -> Iterator[tuple[str, int]]:
+        """Yield the handlers of the program that accept a record, unless their copy or twin handles it."""
+        others = [each for each in self._logger.handlers if each is not self and each not in self._copies.values()]
+        for handler in self._handlers:
+            here = self._copies.get(handler["address"]) or _take_twin(handler["identity"], others)
+            if here is not None and _has_passed_all_filters(record):
+                continue
+            if here is not None and _has_passed_all_filters not in here.filters:
+                here.filters.insert(0, _has_passed_all_filters)
+            if record.levelno >= handler["level"]:
+                yield self._logger.name, handler["address"]
+
+
+def _take_twin(identity: str, handlers: list[logging.Handler]) -> logging.Handler | None:
+    """Remove a twin from a list, because a second handler of its kind is one that the program has added."""
+    for handler in handlers if identity else ():
+        if _identity_of(handler) == identity:
+            handlers.remove(handler)
+            return handler
+    return None
+
+
+def _passed_filters(record: logging.LogRecord) -> list[str]:
+    if record.name not in _filters_of_program:
+        return []
+    return list(map(name_of_filter, logging.getLogger(record.name).filters))
+
+
+def _has_passed_all_filters(record: logging.LogRecord) -> bool:
+    """Whether this node may write a record. Otherwise, a filter of the program may still change or remove it."""
+    wanted = _filters_of_program.get(record.name)
+    return wanted is None or Counter(wanted) <= Counter(_passed_filters(record))
+
+
+def _way_of(record: logging.LogRecord) -> Callable[[str], object] | None:
+    """Return what posts a record. None: it stays on the node."""
+    if not outlet.is_open:
+        return None if outlet.forks is None else outlet.forks.send
+    if (printed := current_output()) is not None:
+        return printed.log
+    return None if _is_about_node(record) else outlet.send  # A thread that a step has started has no output.
 
 
 def _is_about_node(record: logging.LogRecord) -> bool:
@@ -183,13 +324,11 @@ def _is_about_node(record: logging.LogRecord) -> bool:
     return record.name.partition(".")[0] in _OF_NODES or is_importing()
 
 
-def _send(mark: str) -> None:
-    """Add a record to the output of its step. A thread that a step has started has no output."""
-    printed = current_output()
-    if printed is None:
-        outlet.post(mark)
-    else:
-        printed.log(mark)
+def _relay(mark: str) -> None:
+    if (printed := current_output()) is not None:
+        printed.adopt_records(mark)
+    elif outlet.is_open:
+        outlet.release(mark)
 
 
 class _Stream:
@@ -210,19 +349,14 @@ class _FileCopy(logging.FileHandler):
             return super()._open()
 
 
-def _copy(logger: str, target: str, address: str, level: int, *layout: Any) -> logging.Handler:
+def _copy(level: int, target: str, text: str, dates: str | None, style: Any) -> logging.Handler:
     handler: logging.Handler
-    if not target:
-        handler = _Forwarder(logger, address)
-    elif target in ("stdout", "stderr"):
+    if target in ("stdout", "stderr"):
         handler = logging.StreamHandler(_Stream(target))
     else:
         handler = _FileCopy(target, encoding="utf-8", delay=True)
     handler.setLevel(level)
-    if layout:
-        text, dates, style = layout
-        handler.setFormatter(logging.Formatter(text, dates, style, validate=False))
-    vars(handler)["mpreg_original"] = address
+    handler.setFormatter(logging.Formatter(text, dates, style, validate=False))
     return handler
 
 

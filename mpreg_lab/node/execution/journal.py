@@ -4,8 +4,7 @@ Outcomes are reported some milliseconds late, and many steps wait on a node. Wit
 calls that were running: the outcomes of earlier ones are recovered, and later ones run elsewhere.
 
 The memory has a marker, a ring of starts of a fixed size, and a ring of outcomes. Each outcome is an array of msgpack
-that begins and ends with the marker, so that it is found wherever it is. Pickles have a checksum too. The ring of
-outcomes also has the log records of running calls, as if they were the results of one further run.
+that begins and ends with the marker, so that it is found wherever it is. Pickles have a checksum too.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache
-from itertools import chain, count, repeat
+from itertools import chain, repeat
 from typing import Any
 
 import msgspec
@@ -47,7 +46,6 @@ _LARGEST_BYTES = SIZE_BYTES // 16
 RESULT_BYTES_PER_S = 20e6
 """The entry node adds the time for a result at this speed to that of its step. So a node receives no more steps in
 advance than the journal can hold results of."""
-_OF_LOGS = RunId("log records")
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -70,7 +68,6 @@ class Journal:
         self.places = chain.from_iterable(repeat(range(_MARKER_BYTES, _OUTCOMES_AT, _START.size)))
         self._classes: dict[tuple[int, bytes], tuple[int, bytes]] = {}
         """Where the definitions of a run end in this round of the ring, and their checksum."""
-        self._log_places = count()
         memory.seek(_OUTCOMES_AT)
 
     def begin(self, tag: int, key: int, attempt: int, now_s: float) -> None:
@@ -105,10 +102,6 @@ class Journal:
             self.returned(tag, 0, _CLASSES, definitions)
             known = self._classes[tag, definitions] = self.memory.tell(), digest_of(definitions)
         return known[1]
-
-    def logged(self, number: int, mark: str) -> None:
-        """Note a record of a StepLog, or its end. In place of a duration, it has its position among all records."""
-        self.returned(tag_of(_OF_LOGS), number, next(self._log_places), mark)
 
     def ended(self, run: RunId, outcome: CallReturned | CallFailed) -> None:
         """Note any other outcome, unless its result stays on the node."""
@@ -162,13 +155,7 @@ class Crash:
             elif ran_s != _CLASSES:
                 yield CallReturned(key, 1, 0.0, ran_s, 0.0, payload_of(value), printed)
 
-    def unsent_log_records(self) -> str:
-        """Return the marks of the log records of the calls that were running."""
-        noted = sorted(self._records(_OF_LOGS, None), key=lambda record: record[1])
-        ended = {number for number, _, mark, _ in noted if not mark}
-        return "".join(mark for number, _, mark, _ in noted if number not in ended)
-
-    def _records(self, run: RunId, keys: set[int] | None) -> Iterator[tuple[int, float, Any, str]]:
+    def _records(self, run: RunId, keys: set[int]) -> Iterator[tuple[int, float, Any, str]]:
         """Yield the key, duration, value and output in the intact records of these steps, and in those of classes."""
         journal, marker, end = self._journal, self._marker, _OUTCOMES_AT
         prefix = _encode((marker, tag_of(run), *[None] * 6))[:-6]
@@ -179,7 +166,7 @@ class Crash:
                 _, _, key, ran_s, checksum, value, printed, _ = msgspec.msgpack.decode(record)
             except (ValueError, msgspec.DecodeError):
                 continue  # The process has ended while it was written.
-            if keys is not None and key not in keys and ran_s != _CLASSES:
+            if key not in keys and ran_s != _CLASSES:
                 continue
             head = value[-1] if type(value) is list and value else value
             if checksum == (digest_of(head) if type(head) is bytes else None):

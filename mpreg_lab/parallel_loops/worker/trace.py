@@ -15,6 +15,7 @@ from types import TracebackType
 from typing import Any, Literal
 
 from mpreg_lab.engine.output import current_output
+from mpreg_lab.log_records import replaces
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.inspection.libraries import imported
 
@@ -181,7 +182,9 @@ class Recorder:
         self.trace.append((Event.DISPLAY.value, (_as_it_is(values), dict(options))))
 
     def log(self, mark: str) -> None:
-        """Take a log record. It only reaches its handlers if the iteration is replayed."""
+        """Take the mark of a log record, which only reaches its handlers if the iteration is replayed."""
+        if self.trace and self.trace[-1][0] == Event.LOG and replaces(mark, self.trace[-1][1]):
+            self.trace.pop()
         self.trace.append((Event.LOG.value, mark))
 
     def show_figures(self) -> None:

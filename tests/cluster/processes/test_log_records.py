@@ -63,10 +63,12 @@ def test_a_filtered_file_has_all_records_if_the_result_overtakes_them(cluster, l
         from mpreg_lab.engine.step_log import outlet
 
         post = outlet.post
-        outlet.post = lambda mark: threading.Timer(1, post, [mark]).start()
+        lines = []
+        outlet.post = lines.append
         for n in range(count):
             logging.getLogger("a_job").info("%s", n)
         outlet.post = post
+        threading.Timer(1, lambda: list(map(post, lines))).start()
 
     filtered = logging.FileHandler(tmp_path / "filtered")
     filtered.addFilter(lambda _: True)

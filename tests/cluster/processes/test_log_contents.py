@@ -1,0 +1,228 @@
+"""Filters, formatters and handlers get the records that they get in plain Python, and nothing else keeps them."""
+
+import base64
+import datetime
+import decimal
+import importlib
+import json
+import logging
+import re
+import sys
+import threading
+import traceback
+
+import numpy as np
+import pytest
+
+from mpreg_lab import LocalCluster
+from tests.cluster.processes.test_log_records import logger, stream_of  # noqa: F401
+from tests.notebook.parallel.comparing import open_notebook
+from tests.promises.on_nodes import wait_for
+
+# ruff: noqa: F811
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with LocalCluster(1, processes=True) as cluster:
+        yield cluster
+
+
+def records_of(logger):
+    records = []
+    handler = logging.Handler()
+    handler.emit = records.append
+    logger.addHandler(handler)
+    return records
+
+
+def test_fields_arguments_and_dicts_keep_their_types(cluster, logger):
+    extra = {"loss": np.float32(0.5), "day": datetime.date(2024, 2, 29), "sums": {(1, 2): [decimal.Decimal(3), {4}]}}
+    extra["deep"] = [[[[[[b"x", (1,)]]]]]]
+
+    def work():
+        logger.info("%s of %d", "one", 2, extra=extra)
+        logger.info("%(user)s", {"user": "ash"})
+        logger.info({"event": "fitted", "shape": (2, 3), "size": np.int64(6)})
+
+    records = records_of(logger)
+    work()
+    cluster.submit(work).result()
+
+    seen = [repr([vars(record).get(name) for name in ("msg", "args", *extra)]) for record in records]
+    assert seen[3:] == seen[:3]
+
+
+def test_only_the_values_that_cannot_be_sent_become_text(cluster, logger):
+    def work():
+        class Scratch:
+            def __del__(self): ...
+
+        class Unloadable:
+            def __reduce__(self):
+                return int, ("x",)
+
+        circle = []
+        circle.append(circle)
+        texts = [threading.Lock(), Scratch(), Unloadable(), np.zeros(9000)]
+        logger.info("odd", extra={"parts": [*texts, np.zeros(7000), circle]})
+
+    records = records_of(logger)
+    cluster.submit(work).result()
+
+    assert list(map(type, records[0].parts)) == [str, str, str, str, np.ndarray, list]
+    assert "lock" in records[0].parts[0]
+
+
+class AsJson(logging.Formatter):
+    def format(self, record):
+        kind, error, frames = record.exc_info
+        lines = [frame.line for frame in traceback.extract_tb(frames)]
+        return json.dumps([kind.__name__, error.args, repr(error.__cause__), lines, record.exc_text])
+
+
+@pytest.mark.parametrize("formatter", [AsJson, logging.Formatter])
+def test_a_formatter_gets_the_exception(cluster, logger, formatter):
+    def work():
+        try:
+            try:
+                return 1 + {}["tea"]
+            except KeyError as error:
+                raise ValueError("no price", 3) from error
+        except ValueError:
+            logger.exception("failed")
+
+    stream = stream_of(logger)
+    logger.handlers[-1].setFormatter(formatter())
+    logger.handlers = logger.handlers[-1:]
+    work()
+    plain = stream.getvalue()
+    cluster.submit(work).result()
+
+    assert "no price" in plain
+    assert stream.getvalue() == 2 * plain
+
+
+def test_an_event_that_asks_for_the_current_exception_has_it(cluster, logger):
+    def work():
+        try:
+            {}["tea"]
+        except KeyError:
+            logger.error({"exc_info": True})
+            logger.error({"exc_info": sys.exc_info()})
+
+    records = records_of(logger)
+    cluster.submit(work).result()
+
+    assert [repr(record.msg["exc_info"]) for record in records] == ["KeyError('tea')"] * 2
+
+
+MODULE = """
+import logging
+def numbered(record):
+    record.msg = f"1{record.msg}"
+    return True
+log = logging.getLogger(__name__)
+log.addFilter(numbered)
+log.addHandler(logging.FileHandler(__file__ + ".log"))
+def say(text):
+    log.warning(text)
+"""
+
+
+def test_each_filter_runs_once_for_all_handlers(cluster, tmp_path, monkeypatch):
+    def of_program(record):
+        seen.append(record.msg)
+        record.msg = f"2{record.msg}"
+        return "secret" not in record.msg
+
+    seen = []
+    (tmp_path / "filters_itself.py").write_text(MODULE)
+    monkeypatch.syspath_prepend(tmp_path)
+    module = importlib.import_module("filters_itself")
+    files = [logging.FileHandler(tmp_path / f"{mode}.log", mode) for mode in "aw"]
+    monkeypatch.setattr(logging.root, "handlers", files[:])
+    streams = [stream_of(module.log), stream_of(logging.root)]
+    try:
+        cluster.submit(module.say, "a").result()
+        module.log.addFilter(of_program)
+        cluster.submit(module.say, "b").result()
+        cluster.submit(module.say, "secret").result()
+    finally:
+        for handler in (*files, *module.log.handlers):
+            handler.close()
+        module.log.handlers, module.log.filters = [], []
+        del sys.modules["filters_itself"]
+
+    assert seen == ["1b", "1secret"]
+    assert [path.read_text() for path in tmp_path.glob("*.log")] == ["1a\n21b\n"] * 3
+    assert [stream.getvalue() for stream in streams] == ["1a\n21b\n"] * 2
+
+
+def test_a_format_can_have_defaults(cluster, logger, tmp_path):
+    handler = logging.FileHandler(tmp_path / "log")
+    handler.setFormatter(logging.Formatter("%(user)s %(message)s", defaults={"user": "ash"}))
+    logger.addHandler(handler)
+
+    cluster.submit(lambda: logger.info("came")).result()
+
+    assert (tmp_path / "log").read_text() == "ash came\n"
+
+
+def test_a_record_below_the_level_of_its_handlers_is_not_even_formatted(cluster, logger):
+    def work():
+        class Counting(list):
+            def __str__(self):
+                self.append(1)
+                return "counted"
+
+        logger.info("%s", formats := Counting())
+        return len(formats)
+
+    logger.handlers = []
+    stream = stream_of(logger)
+    logger.handlers[0].setLevel(logging.WARNING)
+    assert cluster.submit(work).result() == 0
+
+    logger.handlers[0].setLevel(logging.INFO)
+    assert cluster.submit(work).result() == 1
+    assert stream.getvalue() == "counted\n"
+
+
+NOTE = "import logging\ndef note(n):\n    logging.getLogger('a_job').info('%s', n)\n"
+
+
+@pytest.mark.slow
+def test_detached_runs_and_reruns_log(logger, tmp_path):
+    stream = stream_of(logger)
+    detached = "%%mpreg_workflow --detach -o run\ndone = [note(n) for n in range(3)]"
+    with open_notebook(tmp_path, "%mpreg start 1 --processes") as notebook:
+        notebook.run(NOTE)
+        for cells in ([detached, "run.wait()"], ["run.rerun()"], ["%mpreg rerun run"]):
+            assert [notebook.run(cell).error for cell in cells] == [None] * len(cells)
+            assert stream.getvalue().split() == [*"012"], cells
+            stream.seek(stream.truncate(0))
+
+        notebook.run(NOTE + "    __import__('time').sleep(0.1)")
+        notebook.run(detached)
+        wait_for(lambda: "2" in stream.getvalue(), 20)
+        assert stream.getvalue().split() == [*"012"]
+
+
+@pytest.mark.slow
+def test_a_store_keeps_nothing_that_a_filter_has_removed(logger, tmp_path, monkeypatch):
+    stream = stream_of(logger)
+    logger.addHandler(logging.StreamHandler(sys.__stderr__))
+    monkeypatch.setattr(logger, "filters", [lambda record: "SECRET" not in record.getMessage()])
+    store = tmp_path / "store"
+    (tmp_path / "cells").mkdir()
+    with open_notebook(tmp_path / "cells", f"%mpreg start 1 --processes --store {store.as_posix()}") as notebook:
+        notebook.run(NOTE + "def work(n):\n    note('secret'.upper())\n    note(n)")
+        for magic in ("%%mpreg_workflow --cache", "%%mpreg_parallel --always --cache"):
+            assert notebook.run(f"{magic}\ndone = [work(n) for n in range(2)]").error is None
+
+    stored = b"".join(path.read_bytes() for path in store.rglob("*") if path.is_file())
+    marks = re.findall(rb"_4/((?:[A-Za-z0-9+/]{4})+)", stored)
+    assert stream.getvalue().split() == [*"0101"]
+    assert marks
+    assert b"SECRET" not in stored + b"".join(map(base64.b64decode, marks))
