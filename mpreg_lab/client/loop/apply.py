@@ -332,3 +332,4 @@ def _on_group(function: Function, group: Any, label: Hashable) -> Any:
 
 
 vars(_on_group)["takes_groups"] = True  # See `values/adapters/pandas_groups.py`.
+vars(_with_arguments)["passes_item_first"] = True  # See `node/loops/sent_function.py`.

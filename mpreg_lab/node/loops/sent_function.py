@@ -1,12 +1,15 @@
 """The function that is sent with the items of a loop: a lambda, a partial function, a method or a callable object.
 
-Its global variables belong to the node. What it binds is an argument, of which each call has a copy.
+Its global variables belong to the node. What it binds is an argument, of which each call has a copy,
+unless the function provably only looks things up in it.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import chain, repeat
 from types import FunctionType, MethodDescriptorType, MethodType, WrapperDescriptorType
 from typing import Any
 
@@ -15,6 +18,7 @@ from mpreg_lab.values.comparing.fingerprint import method_of_class
 from mpreg_lab.values.copies.copying import CopiedBy
 from mpreg_lab.values.copies.originals import IsShared, Originals, needs_no_copy
 from mpreg_lab.values.copies.sizes import estimated_bytes
+from mpreg_lab.values.inspection.look_ups import innermost_parts
 from mpreg_lab.values.payload import Handed, Payload
 from mpreg_lab.workflow.steps.wrappers import contents_of
 
@@ -131,7 +135,7 @@ def _has_no_state(value: object, is_shared: IsShared) -> bool:
     if type(value) is partial:
         if partial in map(type, contents_of(value)[1:]):  # The call receives it, and can change its keywords.
             return False
-        return all(_has_no_state(part, is_shared) for part in (value.func, *value.args, *value.keywords.values()))
+        return all(_has_no_state(part, is_shared) for part in (value.func, *_within_reach(value)))
     if kind in (MethodDescriptorType, WrapperDescriptorType):
         return True
     try:
@@ -140,3 +144,20 @@ def _has_no_state(value: object, is_shared: IsShared) -> bool:
     except RecursionError:
         pass
     return kind is FunctionType and is_shared(value)
+
+
+def _within_reach(bound: partial[Any]) -> Iterator[Any]:
+    """Yield the values of a partial function. In place of a table for look-ups, yield a tuple of its contents."""
+    # The wrapper of `apply` has the user's function in the position of the item.
+    is_of_apply = type(bound.func) is FunctionType and hasattr(bound.func, "passes_item_first")
+    function = bound.args[0] if is_of_apply else bound.func
+    if type(function) is not FunctionType:
+        yield from (*bound.args, *bound.keywords.values())
+        return
+    code = function.__code__
+    positions = chain(code.co_varnames[: code.co_argcount], repeat(""))
+    keywords = code.co_varnames[code.co_posonlyargcount : code.co_argcount + code.co_kwonlyargcount]
+    named = [(name if name in keywords else "", value) for name, value in bound.keywords.items()]
+    for name, value in (*zip(positions, bound.args, strict=False), *named):
+        parts = innermost_parts(function, name, value) if name else None
+        yield value if parts is None else parts
