@@ -11,8 +11,12 @@ import sys
 from typing import Any
 
 from mpreg_lab import runtime
+from mpreg_lab.support.frames import current_frames
 
-_THREADS_OF_NODE = ("mpreg", "MainThread", "asyncio_")
+_OF_LOOPS = "asyncio_"
+_THREADS_OF_NODE = ("mpreg", "MainThread", _OF_LOOPS)
+_WAITING_PACKAGES = ("asyncio", "selectors", "threading")
+_LOOK_AGAIN_S = 0.005
 
 
 class _Held(runtime.local):
@@ -34,12 +38,26 @@ def acquire(bootstrap: Any, module: str) -> Any:
     if not runtime.current_thread().name.startswith(_THREADS_OF_NODE):
         return None
     lock = bootstrap._get_module_lock(f"all of {library}")
+    if runtime.current_thread().name.startswith(_OF_LOOPS) and not _becomes_free(lock):
+        return None
     try:
         lock.acquire()
     except bootstrap._DeadlockError:  # Two libraries import each other.
         return None
     _held.locks.append(lock)
     return lock
+
+
+def _becomes_free(lock: Any) -> bool:
+    """Wait while the owner of a lock works. False: it waits too, perhaps for this thread, as with `to_thread`."""
+    while (owner := lock.owner) not in (None, runtime.current_thread().ident):
+        frame = current_frames().get(owner)
+        if frame is None or frame.f_code.co_name == "acquire":
+            return False
+        if str(frame.f_globals.get("__name__")).partition(".")[0] in _WAITING_PACKAGES:
+            return False
+        runtime.Event().wait(_LOOK_AGAIN_S)  # Unlike a sleep, other threads recognize this as a wait.
+    return True
 
 
 def release(lock: Any) -> None:

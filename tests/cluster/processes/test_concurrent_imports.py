@@ -1,5 +1,6 @@
 """The threads of a node import different modules of one library at the same time."""
 
+import asyncio
 import importlib
 import sys
 import time
@@ -75,3 +76,31 @@ def test_an_import_can_wait_for_steps_that_import_its_package(cluster, package, 
     call = cluster.options(timeout=60).submit(lambda name: importlib.import_module(name).values, f"{package}.table")
 
     assert call.result() == [0, 2, 4]
+
+
+@pytest.mark.parametrize(
+    ("package", "call"),
+    [("handing", "to_thread(factor)"), ("pooling", "get_running_loop().run_in_executor(None, factor)")],
+)
+def test_an_import_can_wait_for_a_thread_of_its_own_event_loop(cluster, package, call, tmp_path, monkeypatch):
+    table = "import asyncio\ndef factor():\n  from . import units\n  return units.factor\n"
+    table += f"async def load(): return await asyncio.{call}\nvalue = asyncio.run(load())"
+    install(package, {"__init__": "", "units": "factor = 2", "table": table}, tmp_path, monkeypatch)
+
+    future = cluster.options(timeout=30).submit(lambda name: importlib.import_module(name).value, f"{package}.table")
+
+    assert future.result() == 2
+
+
+def test_the_threads_of_async_steps_wait_for_each_others_imports(cluster, tmp_path, monkeypatch):
+    install("knotted", TANGLED, tmp_path, monkeypatch)
+
+    async def doubled(module, after):
+        while after not in sys.modules:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+        return (await asyncio.to_thread(importlib.import_module, module)).doubled
+
+    later = cluster.submit(doubled, "knotted.second", "knotted.first")
+    earlier = cluster.submit(doubled, "knotted.first", "sys")
+
+    assert (earlier.result(), later.result()) == (2, 2)
