@@ -35,10 +35,7 @@ os.environ["DASK_DISTRIBUTED__WORKER__PROFILE__ENABLED"] = "False"
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Import the package as users do, and make sure that Python handles interrupts."""
-    # Pytest rewrites the assertions of all modules of a distribution that has a plugin. On Python 3.11 that fails where
-    # two threads import modules: "SystemError: AST constructor recursion depth mismatch".
-    config.pluginmanager.rewrite_hook._must_rewrite.discard("mpreg_lab")  # type: ignore[attr-defined]
+    """Register the marks, and make sure that Python handles interrupts."""
     config.addinivalue_line("markers", "other_way: runs in `make check-slow`, see tests/other_ways.py")
     config.addinivalue_line("markers", "python(major, minor, only=False): is left out on earlier or all other versions")
     # A shell ignores SIGINT in processes that it starts in the background, and Python inherits that.

@@ -7,17 +7,21 @@ import contextlib
 import functools
 import os
 import re
+import sys
 import sysconfig
 import threading
 import time
+import traceback
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager
 from typing import Any
 from urllib.parse import urlsplit
 
 from mpreg_lab.cluster.local import AUTOMATIC, AUTOMATIC_THREADS, running_clusters
+from mpreg_lab.cluster.templates import discard_template
 from mpreg_lab.support.frames import current_frames
 from mpreg_lab.system.processes import open_sockets
+from mpreg_lab.values.inspection.libraries import is_library
 
 from .clients import connected_clients
 from .clock import awaited_at
@@ -89,12 +93,13 @@ class Watch:
     def left(self) -> list[str]:
         """Return one line per leak. Leaked servers, clients and clusters are stopped, to protect the next test."""
         found = [*self._tasks, *self._ended()]
+        discard_template()  # The test has not asked for it, and the next cell starts another.
         late_s = time.monotonic() + _END_S
         wider = (_OF_LOOPS, _OF_NODES) if self._actors or self._clusters else (_OF_LOOPS,)
         for thread in set(threading.enumerate()) - self._threads:
-            if not thread.name.startswith(wider):
+            if not thread.name.startswith(wider) and not _is_of_library(thread):
                 thread.join(max(0.0, late_s - time.monotonic()))
-                if thread.is_alive():
+                if thread.is_alive() and not _is_of_library(thread):
                     found.append(_told_thread(thread))
         return found + [f"socket {told} is open" for told in self._new_sockets(late_s)]
 
@@ -145,6 +150,18 @@ def _told(task: asyncio.Task[Any]) -> str:
     name = getattr(work, "__qualname__", repr(work))
     hint = "cancel and await it, or append it to test_context.tasks"
     return f"task {task.get_name()!r} ({name}) has not ended at {place}: {hint}"
+
+
+def _is_of_library(thread: threading.Thread) -> bool:
+    """Whether a thread belongs to a library or a pool, and is in no code of the user. Tests cannot end these."""
+    frame = current_frames().get(thread.ident or 0)
+    if frame is None:  # It has ended, or native code has started it.
+        return True
+    packages = {str(each.f_globals.get("__name__")).partition(".")[0] for each, _ in traceback.walk_stack(frame)}
+    if "mpreg_lab" in packages or not all(map(is_library, packages)):
+        return False
+    # Libraries keep pools of the standard library. Its other threads, such as a Timer, are those of the test.
+    return not packages <= sys.stdlib_module_names - {"concurrent", "multiprocessing"}
 
 
 def _told_thread(thread: threading.Thread) -> str:

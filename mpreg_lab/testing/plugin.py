@@ -11,7 +11,7 @@ import inspect
 import secrets
 import warnings
 from collections.abc import Awaitable, Callable, Generator, Iterator
-from contextlib import ExitStack, nullcontext
+from contextlib import ExitStack, nullcontext, suppress
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -36,8 +36,12 @@ _context: pytest.StashKey[AsyncTestContext] = pytest.StashKey()
 # --- hooks ----------------------------------------------------------------------------------------------------------
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    """Register the ini option `mpreg_leaks`."""
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    """Register the ini option `mpreg_leaks`, and keep pytest from rewriting the assertions of this package."""
+    # It does that to each package with a plugin, and has no public way to decline. This takes seconds, and on Python
+    # 3.11 it fails where two threads import modules. Later hooks would come after the imports of a conftest.py.
+    with suppress(AttributeError):
+        pluginmanager.rewrite_hook._must_rewrite.discard("mpreg_lab")  # type: ignore[attr-defined]
     text = "how to report tests with mpreg_lab fixtures that leak resources: error, warn or off"
     parser.addini("mpreg_leaks", text, default="error")
 
@@ -108,6 +112,7 @@ def no_leaks(request: pytest.FixtureRequest) -> Iterator[None]:
     left = watch.left() if complains else []
     if left:
         message = "the test leaked:\n" + "\n".join(f"- {line}" for line in left)
+        message += '\nTo allow this, use @pytest.mark.mpreg_leaks("off"), or mpreg_leaks = off in the configuration.'
         if level == "error":
             pytest.fail(message, pytrace=False)
         warnings.warn(LeakWarning(f"{request.node.nodeid}: {message}"), stacklevel=1)

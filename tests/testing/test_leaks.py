@@ -77,6 +77,7 @@ def test_messages_name_the_leaked_resources(tmp_path: Path):
         "- AsyncClient of ws://127.0.0.1:",
         "AssertionError: its own error",
         "task 'lost too'",
+        '@pytest.mark.mpreg_leaks("off")',
     ):
         assert line in outcome.text, line
 
@@ -186,6 +187,51 @@ def test_resources_that_end_by_themselves_or_belong_to_a_fixture_are_not_leaks(t
     outcome = run(tmp_path, INNOCENT)
 
     assert outcome.counts == {"passed": 9}, outcome.text
+
+
+WITH_LIBRARIES = """
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+def test_tqdm(no_leaks):
+    from tqdm import tqdm
+    assert sum(tqdm(range(3))) == 3
+
+def test_joblib(no_leaks):
+    from joblib import Parallel, delayed
+    assert Parallel(2)(delayed(abs)(x) for x in (-1, -2)) == [1, 2]
+
+def test_dask(no_leaks):
+    import dask
+    assert dask.delayed(abs)(-1).compute() == 1
+
+def test_dask_cluster(no_leaks):
+    from mpreg_lab import DaskCluster
+    with DaskCluster(1) as cluster:
+        assert cluster.submit(abs, -1).result() == 1
+
+def test_template(no_leaks, monkeypatch):
+    from IPython.core.interactiveshell import InteractiveShell
+    monkeypatch.setenv("MPREG_PREPARE", "on")
+    InteractiveShell.instance().run_cell("%load_ext mpreg_lab").raise_error()
+
+over = threading.Event()
+
+def test_busy_pool(no_leaks):
+    ThreadPoolExecutor(1, "busy").submit(lambda: over.wait())
+
+def test_end():
+    over.set()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.dask
+def test_the_template_and_the_threads_of_libraries_are_no_leaks_unless_they_run_code_of_the_test(tmp_path: Path):
+    outcome = run(tmp_path, WITH_LIBRARIES)
+
+    assert outcome.counts == {"passed": 7, "error": 1}, outcome.text
+    assert "thread 'busy_0' runs" in outcome.text
 
 
 INTERRUPTED = """

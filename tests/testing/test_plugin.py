@@ -170,3 +170,18 @@ def test_cluster_that_is_not_asked_for(faults, lab_cluster):
     outcome = run_pytest(tmp_path)
 
     assert outcome.counts == {"passed": 3}, outcome.text
+
+
+@pytest.mark.slow
+def test_pytest_does_not_rewrite_the_modules_of_the_package(tmp_path: Path):
+    # Pytest does the same for the files of an installed wheel, before it loads the plugin.
+    (tmp_path / "as_wheel.py").write_text("import pytest\npytest.register_assert_rewrite('mpreg_lab')")
+    (tmp_path / "conftest.py").write_text("import mpreg_lab.workflow.plan")
+    test = (
+        "from mpreg_lab.workflow import plan\ndef test_it():\n    assert '@pytest_ar' in globals().keys() - vars(plan)"
+    )
+    (tmp_path / "test_it.py").write_text(test)
+
+    outcome = run_pytest(tmp_path, plugins=("as_wheel", "mpreg_lab.testing.plugin"))
+
+    assert outcome.counts == {"passed": 1}, outcome.text
