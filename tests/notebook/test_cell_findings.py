@@ -277,7 +277,8 @@ def test_a_loop_whose_function_changes_a_variable_gives_the_values_of_python(not
         "seen, total = [], 0\ndef add(k):\n    global total\n    total += k\n    seen.append(k)\n    return total",
     )
 
-    assert said(notebook, "sums = []\nfor k in (1, 2, 3):\n    sums.append(add(k))") == []
+    (reason,) = said(notebook, "sums = []\nfor k in (1, 2, 3):\n    sums.append(add(k))")
+    assert "may change 'seen', so they are one step" in reason
     assert run(notebook, "sums, seen, total") == ([1, 3, 6], [1, 2, 3], 6)
     said(notebook, "more = []\nfor k in (1, 2):\n    more.append(add(k))", "-o last")
     assert run(notebook, "last['more']") == [7, 9]
