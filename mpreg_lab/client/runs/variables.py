@@ -34,9 +34,10 @@ from mpreg_lab.view.reports.results_tab import (
     SavedVariables,
     Variable,
     page_of_items,
+    saved_chart,
 )
 from mpreg_lab.view.summaries.cell_lines import code_of
-from mpreg_lab.view.summaries.item_tables import Item, ItemQuery, ItemTable
+from mpreg_lab.view.summaries.item_tables import Item, ItemTable
 from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
 from mpreg_lab.workflow.steps.blocks import Missing
@@ -157,9 +158,9 @@ class RunVariables:
                 (step.usage.out_bytes or 0) > _MOST_PLOTTED_BYTES for step in steps
             ):
                 continue
-            page = page_of_items(self.items.table(record, name, until_s), ItemQuery(limit=1))
-            if page.chart is not None and not page.is_loading:
-                charts[name] = page.chart
+            table = self.items.table(record, name, until_s)
+            if not table.is_loading and (chart := saved_chart(table)) is not None:
+                charts[name] = chart
         return charts
 
     # --- the list ---

@@ -9,6 +9,7 @@ import { tableText } from "./text.js";
 
 /** @import { ItemFigure, ItemPage, Spread, SweepChart } from "./run_messages.d.ts" */
 /** @import { RunView } from "./run_view.js" */
+/** @import { ChartQuery } from "./sweep_chart.js" */
 
 const FIRST_ITEMS = 200;
 const MOST_ITEMS = 5000;
@@ -47,7 +48,7 @@ export class ItemTable {
       descending: false,
       limit: FIRST_ITEMS,
       selected: /** @type {number[]} */ ([]),
-      chart: {},
+      chart: /** @type {ChartQuery} */ ({}),
     };
     this.shown = "";
     this.copied = "";
@@ -74,7 +75,10 @@ export class ItemTable {
     this.all = createButton("mpreg-link", "Show all", () => this.select([]), { hidden: true });
     this.plot = new SweepPlot(
       (items) => this.select(items),
-      (role, column) => this.change({ chart: { ...this.query.chart, [role]: column }, selected: [] }),
+      (choice) => {
+        const { chart } = this.query;
+        this.change({ chart: { ...chart, ...choice, fixed: { ...chart.fixed, ...choice.fixed } }, selected: [] });
+      },
     );
     this.figures = element("div", { class: "mpreg-figures" });
     const copy = copyButton(() => this.copied);

@@ -3,9 +3,10 @@
 
 import { element, setText, svgElement } from "./dom.js";
 
-/** @import { Axis, ChartColumns, ColourScale, Mark, SweepChart } from "./run_messages.d.ts" */
+/** @import { Axis, ColourScale, Mark, SweepChart } from "./run_messages.d.ts" */
 
 /** @typedef {"result" | "first" | "second"} ChartRole */
+/** @typedef {Partial<Record<ChartRole, string>> & { fixed?: Record<string, string> }} ChartQuery */
 
 const MANY_POINTS = 60;
 
@@ -17,7 +18,7 @@ function inPercent(share) {
 export class SweepPlot {
   /**
    * @param {(items: number[]) => void} onSelect Receives the items of a mark, or none if the selection is removed.
-   * @param {((role: ChartRole, column: string) => void) | null} onChoose null: the columns cannot be changed.
+   * @param {((choice: ChartQuery) => void) | null} onChoose null: the columns cannot be changed.
    */
   constructor(onSelect, onChoose = null) {
     this.onSelect = onSelect;
@@ -40,8 +41,8 @@ export class SweepPlot {
    * @param {number[]} selected The numbers of the selected items.
    */
   show(chart, selected) {
-    const choices = JSON.stringify(chart.columns);
-    if (this.onChoose && this.shownChoices !== choices) this.showChoices(chart.columns, this.onChoose);
+    const choices = JSON.stringify([chart.columns, chart.selectors]);
+    if (this.onChoose && this.shownChoices !== choices) this.showChoices(chart, this.onChoose);
     this.shownChoices = choices;
     const shown = JSON.stringify(chart);
     if (this.shownChart !== shown) this.draw(chart);
@@ -55,10 +56,10 @@ export class SweepPlot {
   }
 
   /**
-   * @param {ChartColumns} columns
-   * @param {(role: ChartRole, column: string) => void} onChoose
+   * @param {SweepChart} chart
+   * @param {(choice: ChartQuery) => void} onChoose
    */
-  showChoices(columns, onChoose) {
+  showChoices({ columns, selectors }, onChoose) {
     const focused = this.choices.querySelector(":focus")?.getAttribute("aria-label");
     /**
      * @param {ChartRole} role
@@ -71,7 +72,7 @@ export class SweepPlot {
       /** @type {HTMLSelectElement} */
       const select = element(
         "select",
-        { "aria-label": label, onchange: () => onChoose(role, select.value) },
+        { "aria-label": label, onchange: () => onChoose({ [role]: select.value }) },
         ...options,
       );
       select.value = columns[role];
@@ -86,6 +87,16 @@ export class SweepPlot {
     );
     if (first && others.some((name) => name !== "#" || name === columns.second))
       this.choices.append("and", createSelect("second", "Second parameter", ["", ...others], "(nothing)"));
+    for (const { name, values, chosen } of selectors) {
+      /** @type {HTMLSelectElement} */
+      const select = element(
+        "select",
+        { "aria-label": `Value of ${name}`, onchange: () => onChoose({ fixed: { [name]: select.value } }) },
+        ...values.map((value) => element("option", { value }, value)),
+      );
+      select.value = chosen;
+      this.choices.append(element("label", {}, `${name} = `, select));
+    }
     for (const select of this.choices.querySelectorAll("select"))
       if (select.getAttribute("aria-label") === focused) select.focus({ preventScroll: true });
   }
@@ -93,7 +104,23 @@ export class SweepPlot {
   /** @param {SweepChart} chart */
   draw(chart) {
     const focused = this.marks.find(({ button }) => button === document.activeElement)?.mark.items[0];
-    this.marks = chart.marks.map((mark) => ({ mark, button: this.createMark(mark, chart) }));
+    this.marks = [];
+    const panels = [chart, ...chart.panels].map((each) => this.createPanel(each));
+    this.picture.style.setProperty("--left", `${chart.left_px}px`);
+    this.picture.replaceChildren(
+      element("div", { class: "mpreg-sweep-panels" }, ...panels),
+      ...(chart.legend ? [createColourScale(chart.legend)] : []),
+    );
+    // The chart is one stop of the key Tab.
+    const again = this.marks.find(({ mark }) => focused !== undefined && mark.items.includes(focused));
+    (again ?? this.marks[0])?.button.setAttribute("tabindex", "0");
+    again?.button.focus({ preventScroll: true });
+  }
+
+  /** @param {SweepChart} chart */
+  createPanel(chart) {
+    const marks = chart.marks.map((mark) => ({ mark, button: this.createMark(mark, chart) }));
+    this.marks.push(...marks);
     const plot = element(
       "div",
       {
@@ -108,19 +135,16 @@ export class SweepPlot {
       ...createAxisLabels(chart.x, "x"),
       ...createAxisLabels(chart.y, "y"),
       ...(chart.kind === "bars" ? chart.marks.map(createBarLabel) : []),
-      ...this.marks.map(({ button }) => button),
+      ...marks.map(({ button }) => button),
     );
-    this.picture.style.setProperty("--left", `${chart.left_px}px`);
-    this.picture.replaceChildren(
+    return element(
+      "div",
+      { style: `--left:${chart.left_px}px` },
+      chart.heading && !this.onChoose ? element("div", { class: "mpreg-panel-heading" }, chart.heading) : null,
       element("div", { class: "mpreg-axis-title" }, chart.y.title),
       plot,
       element("div", { class: "mpreg-axis-title mpreg-x-title" }, chart.x.title),
-      ...(chart.legend ? [createColourScale(chart.legend)] : []),
     );
-    // The chart is one stop of the key Tab.
-    const again = this.marks.find(({ mark }) => focused !== undefined && mark.items.includes(focused));
-    (again ?? this.marks[0])?.button.setAttribute("tabindex", "0");
-    again?.button.focus({ preventScroll: true });
   }
 
   /**

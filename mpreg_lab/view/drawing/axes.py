@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable
 import msgspec
 
 from mpreg_lab.view.formats.cells import Cell
-from mpreg_lab.view.formats.spreads import is_drawable, number_text
+from mpreg_lab.view.formats.spreads import float_text, is_drawable, number_text
 from mpreg_lab.view.formats.style import line
 from mpreg_lab.view.summaries.sweep_columns import dates_of
 
@@ -36,7 +36,7 @@ class Axis(msgspec.Struct, frozen=True):
 def value_text(cell: Cell) -> str:
     """Return the value of a parameter as a short text, with as many digits as in its table."""
     if type(cell) is float:
-        return number_text(cell, 6)
+        return float_text(cell).replace("e-0", "e-")
     return line(str(cell).removesuffix(" 00:00:00"), 40)  # The days of pandas have a time.
 
 

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from html import escape
 
 from mpreg_lab.view.formats.spreads import Spread
-from mpreg_lab.view.formats.style import shorten
+from mpreg_lab.view.formats.style import shorten, text_width
 
 from .sweeps import ColourScale, Mark, SweepChart
 
 _WIDTH = 440
+_PANEL_WIDTH, _PANELS_IN_ROW = 340, 2
 _TOP = 22
 _BELOW = 38
 _LEGEND = 26
@@ -27,15 +29,23 @@ _STYLE = (
 
 def sweep_svg(chart: SweepChart) -> str:
     """Return the document."""
-    frame = _Frame(chart)
-    parts = [*frame.axes(), *frame.line(), *(part for mark in chart.marks for part in frame.mark(mark))]
-    height = _TOP + chart.height_px + _BELOW
+    charts = [chart, *chart.panels]
+    plot_px = _PANEL_WIDTH if chart.panels else _WIDTH
+    panel_width = max(each.left_px for each in charts) + plot_px + 20
+    panel_height = _TOP + max(each.height_px for each in charts) + _BELOW
+    parts = []
+    for number, each in enumerate(charts):
+        row, column = divmod(number, _PANELS_IN_ROW)
+        drawn = "".join(_Frame(each, plot_px).parts())
+        shift = f"translate({column * panel_width} {row * panel_height})"
+        parts.append(f'<g transform="{shift}">{drawn}</g>' if number else drawn)
+    width = panel_width * min(len(charts), _PANELS_IN_ROW)
+    height = panel_height * math.ceil(len(charts) / _PANELS_IN_ROW)
     if chart.legend is not None:
-        parts += frame.legend(chart.legend, height)
+        parts += _Frame(chart, plot_px).legend(chart.legend, height)
         height += _LEGEND
-    width = chart.left_px + _WIDTH + 20
-    for text in filter(None, (chart.summary, chart.note)):
-        parts.append(_text(shorten(text, 1.15 * width, _TEXT_PX), 0, height + 11))
+    for text in (*_lines(chart.summary, width), *_lines(chart.note, width)):
+        parts.append(_text(text, 0, height + 11))
         height += 16
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" role="img" width="{width}" height="{height}">'
@@ -57,6 +67,17 @@ def spread_svg(spread: Spread) -> str:
     )
 
 
+def _lines(text: str, width_px: float) -> list[str]:
+    """Wrap a text, which SVG does not do."""
+    lines: list[str] = []
+    for word in text.split():
+        if lines and text_width(f"{lines[-1]} {word}", _TEXT_PX) <= width_px:
+            lines[-1] += f" {word}"
+        else:
+            lines.append(word)
+    return lines
+
+
 def _text(text: str, x: float, y: float, kind: str = "", style: str = "") -> str:
     styled = f' style="{style}"' if style else ""
     return f'<text class="{kind}" x="{x:g}" y="{y:g}"{styled}>{escape(text)}</text>'
@@ -65,11 +86,20 @@ def _text(text: str, x: float, y: float, kind: str = "", style: str = "") -> str
 class _Frame:
     """Converts the places of a chart to pixels."""
 
-    def __init__(self, chart: SweepChart) -> None:
+    def __init__(self, chart: SweepChart, width_px: int) -> None:
         self._chart = chart
+        self._width = width_px
+
+    def parts(self) -> Iterator[str]:
+        yield from self.axes()
+        if self._chart.heading:
+            yield _text(shorten(self._chart.heading, 0.8 * self._width, _TEXT_PX), self.x(1), 12, "e b")
+        yield from self.line()
+        for mark in self._chart.marks:
+            yield from self.mark(mark)
 
     def x(self, at: float) -> float:
-        return round(self._chart.left_px + at * _WIDTH, 1)
+        return round(self._chart.left_px + at * self._width, 1)
 
     def y(self, at: float) -> float:
         return round(_TOP + (1 - at) * self._chart.height_px, 1)
@@ -79,10 +109,10 @@ class _Frame:
         for label in across.labels:
             if across.has_grid:
                 yield f'<path class="g" d="M{self.x(label.at):g} {_TOP}V{self.y(0):g}"/>'
-            yield _text(shorten(label.text, across.room * _WIDTH, _TEXT_PX), self.x(label.at), self.y(0) + 15, "c")
+            yield _text(shorten(label.text, across.room * self._width, _TEXT_PX), self.x(label.at), self.y(0) + 15, "c")
         for label in up.labels:
             if up.has_grid:
-                yield f'<path class="g" d="M{self.x(0):g} {self.y(label.at):g}h{_WIDTH}"/>'
+                yield f'<path class="g" d="M{self.x(0):g} {self.y(label.at):g}h{self._width}"/>'
             yield _text(label.text, self.x(0) - 6, self.y(label.at) + 4, "e")
         yield _text(across.title, self.x(0.5), self.y(0) + 31, "c b")
         yield _text(up.title, 0, 12, "b")
@@ -99,7 +129,7 @@ class _Frame:
         if mark.is_failed:
             yield f'<path class="f" d="M{x - 4:g} {y - 4:g}l8 8m0-8l-8 8"/>'
         elif mark.width:
-            width, height = mark.width * _WIDTH, mark.height * chart.height_px
+            width, height = mark.width * self._width, mark.height * chart.height_px
             place = f'x="{x - width / 2:.1f}" y="{y - height / 2:.1f}"'
             yield f'<rect {fill} {place} width="{max(1, width - 1):.1f}" height="{max(1, height - 1):.1f}"/>'
         else:

@@ -1,13 +1,15 @@
 """The chart of a sweep: a result against one or two parameters, or its histogram.
 
 All places and sizes are shares of the plot, from its lower left corner. sweep_chart.js and sweep_svg.py draw them.
-A chart has a limited number of marks. A mark that stands for several items shows their mean.
+Only replicates are averaged. A further parameter has a selector, or a panel for each value. A chart has a limited
+number of marks, so a mark can still stand for several settings, and then shows the best of them.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Hashable, Iterable, Sequence
+import re
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import Any, Literal, NamedTuple
 
 import msgspec
@@ -16,10 +18,20 @@ from mpreg_lab.view.formats.colour_maps import colour_at, scale_colours
 from mpreg_lab.view.formats.spreads import is_drawable, number_text
 from mpreg_lab.view.formats.style import counted, shorten, text_width
 from mpreg_lab.view.summaries.item_tables import TIME, ChartQuery, Columns, is_numeric, with_numbers
-from mpreg_lab.view.summaries.sweep_columns import MOST_NAMES, ChartColumns, chart_columns, dates_of, is_axis
+from mpreg_lab.view.summaries.sweep_columns import (
+    MOST_NAMES,
+    ChartColumns,
+    chart_columns,
+    count_distinct,
+    dates_of,
+    is_axis,
+    parameters_in,
+    varying_in,
+)
 
 from .axes import Axis, AxisLabel, NameScale, NumberScale, is_geometric, round_step, value_text
 from .date_axes import DateScale
+from .sweep_captions import Setting, distribution_text, extremes_text, label_text, mean_of, result_text, setting_text
 
 _MOST_POINTS = 300
 """With more values of a parameter, neighbours share a point."""
@@ -27,6 +39,9 @@ _MERGED_POINTS = 150
 _MERGED_GRID = 20
 _MOST_LABELLED = 8
 """A heat map with at most so many columns has room for its numbers."""
+_MOST_PANELS = 6
+_COST = re.compile(r"(?!.*neg_).*(loss|error|mse|mae|cost|time|seconds|latency)", re.IGNORECASE)
+"""The lowest of such results counts as the best. That only decides what is drawn first: captions name both ends."""
 _HEIGHT_PX = 240
 _ROW_PX = 26
 _LABEL_PX = 11
@@ -69,15 +84,25 @@ class ColourScale(msgspec.Struct, frozen=True):
     colours: list[str]
 
 
+class Selector(msgspec.Struct, frozen=True):
+    """A parameter that has no axis. The chart shows the items with one of its values."""
+
+    name: str
+    values: list[str]
+    chosen: str
+
+
 class SweepChart(msgspec.Struct, frozen=True):
     """A chart.
 
     Attributes:
-        summary: The highest and the lowest result, or the mean and the deviation of replicates.
+        summary: The highest and the lowest result of all items, whatever the selectors choose.
         note: What the marks leave out or combine. May be empty.
         height_px: The height of the plot.
         left_px: The room that the labels of the vertical axis need.
         is_joined: Whether a line goes through the points. One result against another has none.
+        heading: The chosen values of the selectors as a text.
+        panels: The charts for their other values, where there is no kernel to ask.
     """
 
     kind: Literal["line", "bars", "heat map", "histogram"]
@@ -92,6 +117,9 @@ class SweepChart(msgspec.Struct, frozen=True):
     left_px: int
     is_joined: bool = False
     legend: ColourScale | None = None
+    selectors: list[Selector] = []
+    heading: str = ""
+    panels: list[SweepChart] = []
 
 
 class _Point(NamedTuple):
@@ -102,6 +130,34 @@ class _Point(NamedTuple):
     second: Any
     result: float | None
     is_failed: bool
+    setting: Setting
+
+
+class _Sweep(NamedTuple):
+    """What all panels share.
+
+    Attributes:
+        names: Those of the values in a setting.
+        replicates: The other variables in which items differ.
+        means: The result of each setting that has one.
+        results: Those of all items. The panels have the same scale, so that they can be compared.
+    """
+
+    chosen: ChartColumns
+    names: list[str]
+    replicates: list[str]
+    means: dict[Setting, float]
+    results: list[float]
+    wants_lowest: bool
+
+    def best(self, points: Iterable[_Point]) -> Setting:
+        """Return the best setting of items, of which one must have a result."""
+        settings = (point.setting for point in points if point.result is not None)
+        return (min if self.wants_lowest else max)(settings, key=self.means.__getitem__)
+
+    def value(self, points: Iterable[_Point]) -> float:
+        """Return what the mark of these items shows."""
+        return self.means[self.best(points)]
 
 
 class _Plot(NamedTuple):
@@ -114,19 +170,87 @@ class _Plot(NamedTuple):
     note: str = ""
 
 
-def sweep_chart(columns: Columns, query: ChartQuery) -> SweepChart | None:
-    """Return the chart of a table. None if none of its results is a finite number."""
+def sweep_chart(columns: Columns, query: ChartQuery | None = None) -> SweepChart | None:
+    """Return the chart of a table. None if none of its results is a finite number.
+
+    Args:
+        query: The choices of the user. None: the chart has no menus, so it gets panels.
+    """
     columns = with_numbers(columns)
-    chosen = chart_columns(columns, query)
+    chosen = chart_columns(columns, query or ChartQuery())
     if chosen is None:
         return None
-    points = _points(columns, chosen)
-    if not _results(points):
-        chosen = msgspec.structs.replace(chosen, first="", second="")
-        points = _points(columns, chosen)
-    if not _results(points):
+    sweep, points = _sweep(columns, chosen)
+    if not sweep.means:
+        sweep, points = _sweep(columns, msgspec.structs.replace(chosen, first="", second=""))
+    if not sweep.means:
         return None
-    plot = _plot(points, chosen)
+    summary = extremes_text(sweep.names, sweep.means)
+    if not sweep.chosen.first:
+        summary = f"{distribution_text(sweep.results)} {summary}".strip()
+    further = _further(columns, sweep)
+    selectors, selected = _select(points, sweep, further, {} if query is None else query.fixed)
+    chart = _chart(columns, sweep, selected, further)
+    if query is None and further:
+        parts = _grouped(points, lambda point: tuple(point.setting[at] for at in further)).values()
+        ranked = sorted(filter(_results, parts), key=sweep.value, reverse=not sweep.wants_lowest)
+        # In the order of the items.
+        first, *panels = (_chart(columns, sweep, part, further) for part in sorted(ranked[:_MOST_PANELS]))
+        note = chart.note
+        if len(ranked) > _MOST_PANELS:
+            note = f"The {_MOST_PANELS} of {len(ranked):,} charts with the {_end(sweep)} results are shown. {note}"
+        chart = msgspec.structs.replace(first, panels=panels, note=note.strip())
+    return msgspec.structs.replace(chart, summary=summary, selectors=selectors)
+
+
+def _sweep(columns: Columns, chosen: ChartColumns) -> tuple[_Sweep, list[_Point]]:
+    varying = varying_in(columns)
+    axes = [name for name in (chosen.first, chosen.second) if name]
+    if axes and set(axes) <= set(varying):
+        kept = {*parameters_in(columns), *axes}
+        names = [name for name in varying if name in kept]
+    else:  # Each item has a place of its own, so nothing is averaged.
+        names = varying if count_distinct(columns, varying) == len(columns.items) else ["#", *varying]
+    points = _points(columns, chosen, names)
+    groups = _grouped(points, lambda point: point.setting)
+    means = {setting: mean_of(results) for setting, group in groups.items() if (results := _results(group))}
+    replicates = [name for name in varying if name not in names]
+    return _Sweep(chosen, names, replicates, means, _results(points), bool(_COST.match(chosen.result))), points
+
+
+def _further(columns: Columns, sweep: _Sweep) -> list[int]:
+    """Return the positions in a setting of the parameters that need a selector, because items would share a mark."""
+    shown = [name for name in (sweep.chosen.first, sweep.chosen.second) if name]
+    if not shown or not set(shown) <= set(sweep.names):
+        return []
+    further: list[str] = []
+    most_parts = count_distinct(columns, sweep.names) // 2  # In a random search, each value would select one item.
+    for name in sweep.names:
+        separates = count_distinct(columns, [*shown, name]) > count_distinct(columns, shown)
+        if separates and count_distinct(columns, [*further, name]) <= min(most_parts, _MOST_POINTS):
+            shown.append(name)
+            further.append(name)
+    return list(map(sweep.names.index, further))
+
+
+def _select(
+    points: list[_Point], sweep: _Sweep, further: Sequence[int], fixed: Mapping[str, str]
+) -> tuple[list[Selector], list[_Point]]:
+    """Return the selectors and their items. One that the user has not set has the value of the best item."""
+    selectors = []
+    for at in further:
+        values = dict.fromkeys(point.setting[at] for point in points if point.result is not None)
+        as_text = value_text if len(set(map(value_text, values))) == len(values) else repr
+        by_text: dict[str | None, Any] = {as_text(value): value for value in values}
+        value = by_text.get(fixed.get(sweep.names[at]), sweep.best(points)[at])
+        selectors.append(Selector(sweep.names[at], [as_text(each) for each in values], as_text(value)))
+        points = [point for point in points if point.setting[at] is value or point.setting[at] == value]
+    return selectors, points
+
+
+def _chart(columns: Columns, sweep: _Sweep, points: Sequence[_Point], further: Sequence[int]) -> SweepChart:
+    chosen = sweep.chosen
+    plot = _plot(points, sweep)
     widths_px = [text_width(label.text, _LABEL_PX) for label in plot.y.labels]
     parameters = " and ".join(filter(None, (chosen.first, chosen.second)))
     return SweepChart(
@@ -136,24 +260,25 @@ def sweep_chart(columns: Columns, query: ChartQuery) -> SweepChart | None:
         plot.x,
         plot.y,
         plot.marks,
-        _summary(points, chosen),
-        " ".join(filter(None, (plot.note, _note(plot, columns.cells[chosen.result])))),
+        "",
+        " ".join(filter(None, (plot.note, _note(plot, points, sweep, columns.cells[chosen.result])))),
         plot.height_px,
         math.ceil(min(_WIDEST_LABEL_PX, max(widths_px, default=0))) + 10,
         is_joined=plot.kind == "line" and chosen.first not in columns.results,
         legend=plot.legend,
+        heading=setting_text([sweep.names[at] for at in further], tuple(points[0].setting[at] for at in further)),
     )
 
 
-def _points(columns: Columns, chosen: ChartColumns) -> list[_Point]:
+def _points(columns: Columns, chosen: ChartColumns, names: Sequence[str]) -> list[_Point]:
     cells = columns.cells
     numbers: list[Any] = cells["#"]
     nothing = [None] * len(numbers)
     results: list[Any] = [cell if is_drawable(cell) else None for cell in cells[chosen.result]]
     failed = [status == "failed" for status in cells.get("Status", nothing)]
-    points = list(
-        map(_Point, numbers, cells.get(chosen.first, nothing), cells.get(chosen.second, nothing), results, failed)
-    )
+    firsts, seconds = cells.get(chosen.first, nothing), cells.get(chosen.second, nothing)
+    settings = zip(*(cells[name] for name in names), strict=True)
+    points = list(map(_Point, numbers, firsts, seconds, results, failed, settings))
     # An item without a result has no place on the axis of a result.
     for field, name in ((1, chosen.first), (2, chosen.second)):
         if name in columns.results:
@@ -162,13 +287,14 @@ def _points(columns: Columns, chosen: ChartColumns) -> list[_Point]:
     return points
 
 
-def _plot(points: Sequence[_Point], chosen: ChartColumns) -> _Plot:
+def _plot(points: Sequence[_Point], sweep: _Sweep) -> _Plot:
+    chosen = sweep.chosen
     if not chosen.first:
         return _histogram(points, chosen)
     if chosen.second:
-        return _heat_map(points, chosen)
+        return _heat_map(points, sweep)
     firsts = [point.first for point in points]
-    return _line(points, chosen) if is_axis(firsts) or dates_of(firsts) else _bars(points, chosen)
+    return _line(points, sweep) if is_axis(firsts) or dates_of(firsts) else _bars(points, sweep)
 
 
 # --- what all charts share ---
@@ -178,8 +304,8 @@ def _results(points: Iterable[_Point]) -> list[float]:
     return [point.result for point in points if point.result is not None]
 
 
-def _mean(values: Sequence[float]) -> float:
-    return values[0] if len(values) == 1 else math.fsum(values) / len(values)
+def _end(sweep: _Sweep) -> str:
+    return "lowest" if sweep.wants_lowest else "highest"
 
 
 def _grouped(points: Iterable[_Point], key: Callable[[_Point], Hashable]) -> dict[Any, list[_Point]]:
@@ -193,35 +319,25 @@ def _result_title(chosen: ChartColumns) -> str:
     return f"{TIME} (s)" if chosen.result == TIME else chosen.result
 
 
-def _place_text(points: Sequence[_Point], chosen: ChartColumns) -> str:
-    """Return a text such as `C=10, kernel=rbf`. Merged neighbours have a range."""
-    texts = []
-    for field, name in ((1, chosen.first), (2, chosen.second)):
-        values: set[Any] = {point[field] for point in points}
-        if name and len(values) > 1 and (dates := dates_of(values)):
-            first, *_, last = sorted(dates, key=dates.__getitem__)
-            texts.append(f"{name}={value_text(first)} to {value_text(last)}")
-        elif name and len(values) > 1 and not is_axis(list(values)):
-            texts.append(f"{len(values):,} values of {name}")
-        elif name and len(values) > 1:
-            texts.append(f"{name}={value_text(min(values))} to {value_text(max(values))}")
-        elif name:
-            texts.append(f"{name}={value_text(values.pop())}")
-    return ", ".join(texts)
-
-
-def _mark(points: Sequence[_Point], chosen: ChartColumns, x: float, y: float, **looks: Any) -> Mark:
-    results = _results(points)
+def _mark(points: Sequence[_Point], sweep: _Sweep, x: float, y: float, **looks: Any) -> Mark:
+    chosen = sweep.chosen
+    setting = sweep.best(points) if _results(points) else points[0].setting
+    own = [point for point in points if point.setting == setting]
+    results = _results(own)
     failures = sum(point.is_failed for point in points)
     if not results:
         outcome = "failed" if failures else "no result"
     else:
-        outcome = f"{_result_title(chosen)} {number_text(_mean(results), 6)}"
+        outcome = f"{_result_title(chosen)} {result_text(sweep.means[setting])}"
     if len(results) > 1:
-        outcome += f", the mean of {len(results):,} from {number_text(min(results))} to {number_text(max(results))}"
+        outcome += f", the mean of {len(results):,} from {label_text(min(results))} to {label_text(max(results))}"
+    if results and len(own) < len(points):
+        outcome += f", the {_end(sweep)} of {len({point.setting for point in points}):,}"
     if results and failures:
         outcome += f", {failures:,} failed"
-    text = f"{_place_text(points, chosen)}: {outcome}"
+    place = {chosen.first: own[0].first, chosen.second: own[0].second} | dict(zip(sweep.names, setting, strict=True))
+    place.pop("", None)
+    text = f"{setting_text(list(place), tuple(place.values()))}: {outcome}"
     return Mark(x, y, [point.number for point in points], text, is_failed=bool(failures) and not results, **looks)
 
 
@@ -229,33 +345,17 @@ def _reach(results: Sequence[float], scale: NumberScale) -> tuple[float, float] 
     return (scale.at(min(results)), scale.at(max(results))) if len(results) > 1 else None
 
 
-def _summary(points: Sequence[_Point], chosen: ChartColumns) -> str:
-    known = [point for point in points if point.result is not None]
-    if not chosen.first:
-        results = sorted(_results(known))
-        mean = _mean(results)
-        median = _mean(results[(len(results) - 1) // 2 : len(results) // 2 + 1])
-        text = f"{counted(len(results), 'result')}: mean {number_text(mean)}, median {number_text(median)}"
-        if len(results) == 1:
-            return text
-        deviation = math.hypot(*[result - mean for result in results]) / math.sqrt(len(results) - 1)
-        return f"{text}, standard deviation {number_text(deviation, 3)}"
-    groups = _grouped(known, lambda point: (point.first, point.second)).values()
-    means = [(_mean(_results(group)), group) for group in groups]
-    ends = {"Highest": max(means, key=lambda pair: pair[0]), "Lowest": min(means, key=lambda pair: pair[0])}
-    if ends["Highest"][0] == ends["Lowest"][0]:
-        return ""
-    digits = 4 if number_text(ends["Highest"][0]) != number_text(ends["Lowest"][0]) else 8
-    return " ".join(
-        f"{word} {number_text(mean, digits)} at {_place_text(group, chosen)}." for word, (mean, group) in ends.items()
-    )
-
-
-def _note(plot: _Plot, results: Sequence[object]) -> str:
+def _note(plot: _Plot, points: Sequence[_Point], sweep: _Sweep, results: Sequence[object]) -> str:
     texts = []
-    if plot.kind != "histogram" and (most := max(len(mark.items) for mark in plot.marks)) > 1:
-        is_equal = all(len(mark.items) == most for mark in plot.marks)
-        texts.append(f"Each mark is the mean of {'' if is_equal else 'up to '}{most:,} items.")
+    counts = {len(_results(group)) for group in _grouped(points, lambda point: point.setting).values()} - {0}
+    over = f"over {' and '.join(sweep.replicates)}" if sweep.replicates else "with equal parameters"
+    if max(counts) > 1:
+        texts.append(f"Each value is the mean of {'up to ' * (len(counts) > 1)}{max(counts):,} items {over}.")
+    elif len(sweep.means) < len(sweep.results):
+        texts.append(f"The caption has the means of items {over}.")
+    settings = {point.number: point.setting for point in points}
+    if plot.kind != "histogram" and any(len({settings[item] for item in mark.items}) > 1 for mark in plot.marks):
+        texts.append(f"Where different parameters share a mark, it shows the {_end(sweep)} result.")
     if lacking := sum(cell is not None and not is_drawable(cell) for cell in results):
         texts.append(f"Left out: {counted(lacking, 'result')} of NaN or infinity.")
     return " ".join(texts)
@@ -264,7 +364,8 @@ def _note(plot: _Plot, results: Sequence[object]) -> str:
 # --- the kinds of charts ---
 
 
-def _line(points: Sequence[_Point], chosen: ChartColumns) -> _Plot:
+def _line(points: Sequence[_Point], sweep: _Sweep) -> _Plot:
+    chosen = sweep.chosen
     values = {point.first for point in points}
     across: NumberScale | DateScale
     if dates := dates_of(point.first for point in points):
@@ -273,7 +374,7 @@ def _line(points: Sequence[_Point], chosen: ChartColumns) -> _Plot:
     else:
         across = NumberScale(values, is_log=is_geometric(values, 30))
         numbers = {value: value for value in values}
-    every = _results(points)
+    every = sweep.results
     up = NumberScale(every, is_log=is_geometric(every, 1000), margin=0.08)
     if len(values) > _MOST_POINTS:
         groups = _grouped(points, lambda point: int(across.at(numbers[point.first]) * _MERGED_POINTS))
@@ -281,37 +382,38 @@ def _line(points: Sequence[_Point], chosen: ChartColumns) -> _Plot:
         groups = _grouped(points, lambda point: point.first)
     marks = []
     for group in groups.values():
-        x = across.at(_mean([numbers[point.first] for point in group]))
+        x = across.at(mean_of([numbers[point.first] for point in group]))
         if results := _results(group):
-            marks.append(_mark(group, chosen, x, up.at(_mean(results)), reach=_reach(results, up)))
+            marks.append(_mark(group, sweep, x, up.at(sweep.value(group)), reach=_reach(results, up)))
         elif any(point.is_failed for point in group):
-            marks.append(_mark(group, chosen, x, 0.0))
+            marks.append(_mark(group, sweep, x, 0.0))
     marks.sort(key=lambda mark: mark.x)
     return _Plot("line", across.axis(chosen.first), up.axis(_result_title(chosen)), marks)
 
 
-def _bars(points: Sequence[_Point], chosen: ChartColumns) -> _Plot:
+def _bars(points: Sequence[_Point], sweep: _Sweep) -> _Plot:
+    chosen = sweep.chosen
     groups = _grouped(points, lambda point: point.first)
     note = ""
     if len(groups) > MOST_NAMES:
-        means = {name: _mean(results) for name, group in groups.items() if (results := _results(group))}
-        highest = sorted(means, key=means.__getitem__, reverse=True)[:MOST_NAMES]
-        note = f"The highest {len(highest)} of {len(groups):,} are shown."
-        groups = {name: groups[name] for name in highest}
+        means = {name: sweep.value(group) for name, group in groups.items() if _results(group)}
+        best = sorted(means, key=means.__getitem__, reverse=not sweep.wants_lowest)[:MOST_NAMES]
+        note = f"The {_end(sweep)} {len(best)} of {len(groups):,} are shown."
+        groups = {name: groups[name] for name in best}
     rows = NameScale(groups, from_top=True)
-    every = [0, *(result for group in groups.values() for result in _results(group))]
+    every = [0, *sweep.results]
     # The labels stand to the right of the bars.
     across = NumberScale([*every, max(every) + (max(every) - min(every)) / 5], margin=0.0)
     zero = across.at(0)
     marks = []
     for name, group in groups.items():
         if results := _results(group):
-            end = across.at(_mean(results))
-            looks: dict[str, Any] = {"label": number_text(_mean(results)), "reach": _reach(results, across)}
+            end = across.at(sweep.value(group))
+            looks: dict[str, Any] = {"label": label_text(sweep.value(group)), "reach": _reach(results, across)}
             looks |= {"width": max(0.005, round(abs(end - zero), 4)), "height": round(0.68 * rows.room, 4)}
-            marks.append(_mark(group, chosen, round((zero + end) / 2, 4), rows.at(name), **looks))
+            marks.append(_mark(group, sweep, round((zero + end) / 2, 4), rows.at(name), **looks))
         elif any(point.is_failed for point in group):
-            marks.append(_mark(group, chosen, zero + 0.02, rows.at(name)))
+            marks.append(_mark(group, sweep, zero + 0.02, rows.at(name)))
     marks.sort(key=lambda mark: -mark.y)
     height_px = max(min(_HEIGHT_PX + 80, (_ROW_PX + 8) * len(rows)), 15 * len(rows))
     return _Plot(
@@ -325,8 +427,9 @@ def _rows_axis(rows: NameScale, title: str) -> Axis:
     return msgspec.structs.replace(axis, labels=labels)
 
 
-def _heat_map(points: Sequence[_Point], chosen: ChartColumns) -> _Plot:
+def _heat_map(points: Sequence[_Point], sweep: _Sweep) -> _Plot:
     """Draw a grid as cells. Parameters with many values, as in a random search, give coloured points instead."""
+    chosen = sweep.chosen
     firsts, seconds = [point.first for point in points], [point.second for point in points]
     pairs = len(set(zip(firsts, seconds, strict=True)))
     is_scattered = pairs > 4 and 3 * pairs < len(set(firsts)) * len(set(seconds))
@@ -345,8 +448,9 @@ def _heat_map(points: Sequence[_Point], chosen: ChartColumns) -> _Plot:
         return round(scale.room, 4) if isinstance(scale, NameScale) and (is_grid or is_merged) else 0.0
 
     groups = _grouped(points, lambda point: (place(up, point.second), place(across, point.first)))
-    means = {key: _mean(results) for key, group in groups.items() if (results := _results(group))}
-    shades = NumberScale(means.values(), is_log=is_geometric(means.values(), 1000), margin=0.0)
+    means = {key: sweep.value(group) for key, group in groups.items() if _results(group)}
+    every = sweep.means.values()
+    shades = NumberScale(every, is_log=is_geometric(every, 1000), margin=0.0)
     is_labelled = is_grid and length(across) * _MOST_LABELLED > 0.99 and length(up) > 1 / 16
     marks = []
     for (y, x), group in sorted(groups.items(), key=lambda pair: (-pair[0][0], pair[0][1])):
@@ -354,10 +458,10 @@ def _heat_map(points: Sequence[_Point], chosen: ChartColumns) -> _Plot:
         if (mean := means.get((y, x))) is not None:
             share = shades.at(mean)
             looks |= {"colour": colour_at(share), "is_dark": share < 0.5}
-            looks |= {"label": number_text(mean, 3)} if is_labelled else {}
-        marks.append(_mark(group, chosen, x, y, **looks))
+            looks |= {"label": label_text(mean, 3)} if is_labelled else {}
+        marks.append(_mark(group, sweep, x, y, **looks))
     title = _result_title(chosen) + " (log scale)" * shades.is_log
-    legend = ColourScale(title, number_text(min(means.values())), number_text(max(means.values())), scale_colours())
+    legend = ColourScale(title, label_text(min(every)), label_text(max(every)), scale_colours())
     most_labels = _MOST_LABELLED // 2 if dates_of(firsts) else _MOST_LABELLED  # Dates are wide.
     x_axis = across.axis(chosen.first, most_labels) if isinstance(across, NameScale) else across.axis(chosen.first)
     if isinstance(up, NumberScale):

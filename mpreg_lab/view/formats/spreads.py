@@ -8,6 +8,8 @@ from typing import Any
 
 import msgspec
 
+SHORT_NUMBER = 10
+"""A number with at most so many characters is never rounded in a table or a caption."""
 _BINS, _LEAST_BINS = 14, 5
 _LARGEST = 1e300
 """The difference of larger numbers can overflow."""
@@ -31,6 +33,19 @@ def number_text(value: float, digits: int = 4) -> str:
     if 10**digits <= abs(value) < 1e7:
         return f"{value:,.0f}"
     return f"{value:.{digits}g}".replace("e+0", "e").replace("e+", "e").replace("e-0", "e-")
+
+
+def float_text(value: float) -> str:
+    """Return a number for a table. A whole or short one is exact, and others keep six digits and two decimals."""
+    if value.is_integer() and abs(value) < 1e16:
+        return f"{value:.0f}"
+    exact = f"{value:.15g}"  # Further digits are the noise of arithmetic, as in 0.1 + 0.2.
+    if len(exact) <= SHORT_NUMBER and abs(value) < 1e13:
+        return exact
+    if 1e4 <= abs(value) < 1e16:
+        return f"{value:.2f}"
+    rounded = f"{value:.6g}"
+    return exact if abs(value) < 1e4 and float(rounded).is_integer() else rounded
 
 
 def spread_of(cells: Iterable[Any]) -> Spread | None:

@@ -289,7 +289,7 @@ def _sweep(name: str, chart: SweepChart | None, *, has_title: bool = False) -> s
     if chart is None:
         return ""
     title = f'<div style="margin-top:8px"><b>{escape(line(name))}</b></div>' if has_title else ""
-    told = escape(f"{line(name)}: {chart.title}. {chart.summary}")
+    told = escape(f"{line(name)}: {chart.title}. {chart.summary} {chart.note}".strip())
     return _added(f'{title}<img alt="{told}" src="{data_uri(sweep_svg(chart))}">')
 
 

@@ -15,7 +15,6 @@ from mpreg_lab.view.formats.cells import result_cells
 from mpreg_lab.view.formats.excerpts import Excerpt
 from mpreg_lab.view.formats.style import counted
 from mpreg_lab.view.summaries.item_tables import (
-    ChartQuery,
     Item,
     ItemPage,
     ItemQuery,
@@ -111,18 +110,28 @@ def page_of_items(table: ItemTable, query: ItemQuery, variables: Sequence[Variab
     """Return the table of a fan-out, with a chart of the items that its filter accepts."""
     columns = matching(columns_of(table.items), query.words)
     items = item_page(table, query, columns)
-    chart = sweep_chart(columns, query.chart)
-    if chart is not None and len(table.items) < table.total:  # Its highest result may not be that of the loop.
-        lacking = f"It covers only {len(table.items):,} of {counted(table.total, table.noun)}."
-        chart = msgspec.structs.replace(chart, note=f"{lacking} {chart.note}".strip())
+    chart = _with_coverage(sweep_chart(columns, query.chart), table)
     return ResultsPage(list(variables), table.name, items, chart, is_loading=table.is_loading)
+
+
+def saved_chart(table: ItemTable) -> SweepChart | None:
+    """Return the chart of a fan-out for a page without a kernel."""
+    return _with_coverage(sweep_chart(columns_of(table.items)), table)
+
+
+def _with_coverage(chart: SweepChart | None, table: ItemTable) -> SweepChart | None:
+    """Say if a chart lacks items. Its highest result may then not be that of the loop."""
+    if chart is None or len(table.items) >= table.total:
+        return chart
+    lacking = f"It covers only {len(table.items):,} of {counted(table.total, table.noun)}."
+    return msgspec.structs.replace(chart, note=f"{lacking} {chart.note}".strip())
 
 
 def chart_of_result(record: RunRecord, name: str, results: Mapping[str, object]) -> SweepChart | None:
     """Return the chart of a fan-out whose results a view has without a click. None for other results."""
     values = results.get(name)
     if values is not None and isinstance(record, IterationsRecord):
-        return page_of_items(record.item_table(), ItemQuery()).chart
+        return saved_chart(record.item_table())
     if type(values) is not list or len(values) > _MOST_SAVED or (whole := record.group(name)) is None:
         return None
     group = record.present(whole)
@@ -133,4 +142,4 @@ def chart_of_result(record: RunRecord, name: str, results: Mapping[str, object])
         Item(at, None, {key: column[at] for key, column in columns.items()}, result_cells(value))
         for at, value in enumerate(values)
     ]
-    return sweep_chart(columns_of(items), ChartQuery())
+    return sweep_chart(columns_of(items))

@@ -31,11 +31,16 @@ class Item(NamedTuple):
 
 
 class ChartQuery(msgspec.Struct, frozen=True):
-    """The columns that the user has chosen for the chart. None: no choice. See `ChartColumns`."""
+    """The columns that the user has chosen for the chart. None: no choice. See `ChartColumns`.
+
+    Attributes:
+        fixed: For further parameters, the chosen one of `Selector.values`.
+    """
 
     result: str | None = None
     first: str | None = None
     second: str | None = None
+    fixed: dict[str, str] = {}
 
 
 class ItemQuery(msgspec.Struct, frozen=True):
@@ -196,7 +201,7 @@ def _add_columns(columns: dict[str, list[Cell]], rows: Sequence[Mapping[str, Cel
     for name in islice(dict.fromkeys(chain.from_iterable(rows)), MOST_COLUMNS):
         cells = [row.get(name) for row in rows]
         heading = line(name, 40) or "_"
-        if cells.count(None) == len(cells) or _repeats(cells, columns.get(heading)):
+        if cells.count(None) == len(cells) or repeats(cells, columns.get(heading)):
             continue
         while heading in columns or heading in _OWN_HEADINGS:
             heading += "_"
@@ -215,7 +220,7 @@ def _texts(cells: Mapping[str, Sequence[Cell]], at: int) -> list[str]:
     return [_text(heading, column[at]) for heading, column in cells.items()]
 
 
-def _repeats(cells: list[Cell], earlier: list[Cell] | None) -> bool:
+def repeats(cells: list[Cell], earlier: list[Cell] | None) -> bool:
     """Whether a result only repeats a variable, as in `{"depth": depth, "score": score}`."""
     return earlier is not None and all(cell in (None, other) for cell, other in zip(cells, earlier, strict=True))
 

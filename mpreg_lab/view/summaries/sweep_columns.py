@@ -14,13 +14,15 @@ import msgspec
 from mpreg_lab.view.formats.cells import Cell
 from mpreg_lab.view.formats.spreads import is_drawable
 
-from .item_tables import TIME, ChartQuery, Columns, is_numeric
+from .item_tables import TIME, ChartQuery, Columns, is_numeric, repeats
 
 MOST_NAMES = 30
 """A chart has at most this many bars, and a heat map this many rows and columns."""
 
-_REPLICATE = re.compile(r"(\w+_)?(seed|fold|rep|replicate|replica|repeat|repetition|trial|run)|split|random_state|rng")
+_SEED = re.compile(r"(\w+_)?seed|random_state|rng")
+_REPETITION = re.compile(r"(?!(n|k|num|min|max)_)(\w+_)?(fold|rep|replicate|replica|repeat|repetition|trial|run)|split")
 """`split` has no prefix, because `min_samples_split` is a parameter of a model."""
+_ID = re.compile(r"(?i:(.*[_ .-])?(id|uid|uuid|pid|pk)|idx|index)|.*[a-z](Id|ID)")
 _INDEX = re.compile(r"_*|i|j|idx|index|item")
 _DATE = re.compile(r"(?:Period\(')?(\d{4}-\d\d(-\d\d([ T][^']+)?)?)(?:', '\w+'\))?")
 _MANY_REPLICATES = 30
@@ -49,11 +51,14 @@ def chart_columns(columns: Columns, query: ChartQuery) -> ChartColumns | None:
     """Return the columns of the chart. None if there is no result to plot."""
     cells = columns.cells
     results = [name for name in columns.results if any(map(is_drawable, cells[name])) and is_numeric(cells[name])]
-    if not results or len(cells["#"]) < 2:
+    measured = [name for name in results if not _ID.fullmatch(name) and not _is_echo(columns, name)]
+    if not measured or len(cells["#"]) < 2:
         return None
-    varying = [name for name in columns.variables if len(set(cells[name])) > 1]
-    first, second = _parameters(columns, varying)
-    result = min(results, key=lambda name: (bool(_ASIDE.search(name)), not _SCORE.search(name)))
+    varying = varying_in(columns)
+    first, second = _axes(columns)
+    result = min(
+        measured, key=lambda name: (bool(_ASIDE.search(name)), not _SCORE.search(name), cells[name] == cells["#"])
+    )
     # A result can be plotted against another one, as a score against the size of its model.
     parameters = [*varying, *(name for name in columns.results if len(columns.results) > 1), "#"]
     results += [TIME] if TIME in cells else []
@@ -66,13 +71,44 @@ def chart_columns(columns: Columns, query: ChartQuery) -> ChartColumns | None:
     return ChartColumns(result, first, second if first and second != first else "", results, parameters)
 
 
-def _parameters(columns: Columns, varying: Sequence[str]) -> tuple[str, str]:
-    """Return the first two parameters that do more than number the items. A missing one is empty."""
+def varying_in(columns: Columns) -> list[str]:
+    """Return the variables in which the items differ."""
+    return [name for name in columns.variables if len(set(columns.cells[name])) > 1]
+
+
+def parameters_in(columns: Columns) -> list[str]:
+    """Return the variables that do more than number the items. Items that agree in all of them are replicates."""
     cells = columns.cells
-    names = [name for name in varying if not _REPLICATE.fullmatch(name.lower())]
+    names = [name for name in varying_in(columns) if not _numbers_replicates(name, cells[name])]
     others = [name for name in names if not _is_index(name, cells[name])]
-    if others or len(cells["#"]) >= _MANY_REPLICATES:
-        names = others
+    if count_distinct(columns, others) == count_distinct(columns, names):
+        return others
+    return [*others, *(name for name in names if name not in others)]
+
+
+def count_distinct(columns: Columns, names: Iterable[str]) -> int:
+    """Return the number of combinations that these columns have."""
+    return len(set(zip(*(columns.cells[name] for name in names), strict=True)))
+
+
+def _numbers_replicates(name: str, cells: Sequence[Cell]) -> bool:
+    """Whether a variable only tells repetitions apart. `split="test"` and `dry_run=True` do more."""
+    if _REPETITION.fullmatch(name.lower()):
+        return all(type(cell) is int for cell in cells)
+    return bool(_SEED.fullmatch(name.lower())) or (_is_index(name, cells) and len(set(cells)) >= _MANY_REPLICATES)
+
+
+def _is_echo(columns: Columns, name: str) -> bool:
+    """Whether a part of the results repeats a variable, as in `return k, score`."""
+    if len(columns.results) == 1:
+        return False
+    return any(repeats(columns.cells[name], columns.cells[variable]) for variable in columns.variables)
+
+
+def _axes(columns: Columns) -> tuple[str, str]:
+    """Return the first two parameters that fit on an axis. A missing one is empty."""
+    cells = columns.cells
+    names = parameters_in(columns)
     names = [name for name in names if _is_ordered(cells[name]) or len(set(cells[name])) <= MOST_NAMES]
     if not names:
         return "", ""

@@ -191,3 +191,59 @@ def test_the_chart_says_if_it_lacks_some_items_of_a_loop():
 
     assert page_of_items(ItemTable("scores", items, 3), ItemQuery()).chart.note == ""
     assert page_of_items(ItemTable("scores", items, 4), ItemQuery()).chart.note == "It covers only 3 of 4 items."
+
+
+GRID = {"C": [1, 1, 1, 1, 10, 10, 10, 10], "gamma": [1, 1, 2, 2] * 2, "kernel": ["poly", "rbf"] * 4}
+SCORES = [0.8, 0.8, 0.7, 0.6, 0.1, 0.9, 0.5, 0.4]
+
+
+def test_a_third_parameter_has_a_selector_that_begins_at_the_best_item():
+    best = chart_of(SCORES, **GRID)
+    other = chart_of(SCORES, ChartQuery(fixed={"kernel": "poly"}), **GRID)
+
+    assert [(each.name, each.values, each.chosen) for each in best.selectors] == [("kernel", ["poly", "rbf"], "rbf")]
+    assert [mark.label for mark in best.marks] == ["0.6", "0.4", "0.8", "0.9"]
+    assert [mark.label for mark in other.marks] == ["0.7", "0.5", "0.8", "0.1"]
+    assert best.summary.startswith("Highest 0.9 at C=10, gamma=1, kernel=rbf.")
+    assert (other.summary, other.legend, other.note) == (best.summary, best.legend, "")
+    assert chart_of([{"loss": score} for score in SCORES], **GRID).heading == "kernel=poly"
+
+
+@pytest.mark.parametrize(("count", "first"), [(6, 0), (7, 1)])
+def test_a_saved_chart_has_panels_for_the_best_values_of_a_third_parameter(count, first):
+    columns = {"a": [1, 1, 2, 2] * count, "b": [1, 2] * 2 * count, "c": [n // 4 for n in range(4 * count)]}
+
+    chart = sweep_chart(columns_of(items_of(range(4 * count), **columns)))
+
+    texts = list(ElementTree.fromstring(sweep_svg(chart)).itertext())
+    assert [text for text in texts if text.startswith("c=")] == [f"c={n}" for n in range(first, count)]
+    assert ("6 of 7" in chart.note) == bool(first)
+
+
+def test_only_replicates_are_averaged_and_the_note_names_them():
+    for name, values in {"split": ["train", "test"], "n_fold": [3, 5], "dry_run": [True, False], "i": [0, 1]}.items():
+        chart = chart_of([1, 2, 3, 5], depth=[1, 1, 2, 2], **{name: values * 2})
+        assert chart.summary.startswith(f"Highest 5 at depth=2, {name}={values[1]}."), name
+    assert "mean of 2 items over seed" in chart_of([1, 2, 3, 5], depth=[1, 1, 2, 2], seed=[7, 8] * 2).note
+    drawn = chart_of(SCORES, **GRID | {"kernel": [n / 7 for n in range(8)]})
+    assert ([mark.label for mark in drawn.marks], drawn.selectors) == (["0.7", "0.5", "0.8", "0.9"], [])
+    assert "shows the highest" in drawn.note
+
+
+def test_a_caption_has_the_ties_and_no_number_that_was_not_reached():
+    for results, caption in [
+        ([0.99996, 0.5, 0.5], "Highest 0.99996 at k=0. Lowest 0.5 at k=1, tied with k=2."),
+        ([0.9999999996, 2 / 3], "Highest 0.999999 at k=0. Lowest 0.666667 at k=1."),
+        ([0.1 + 0.2, 0.3, 92275307.09], "Highest 92275307.09 at k=2. Lowest 0.3 at k=0, tied with k=1."),
+        ([1] * 6 + [0], "Highest 1 at k=0, tied with k=1; k=2; k=3; k=4 and 1 more. Lowest 0 at k=6."),
+        ([2, 2], "All 2 are tied at 2."),
+    ]:
+        assert chart_of(results, k=range(len(results))).summary == caption
+
+
+def test_neither_an_echo_nor_an_id_is_plotted_unasked():
+    ks = [2, 4, 5]
+
+    assert chart_of([(k, 1 / k) for k in ks], k=ks).title == "result[1] by k"
+    assert chart_of([{"userId": 7 * k, "id": -k, "paid": k / 3} for k in ks], k=ks).title == "paid by k"
+    assert chart_of([{"id": 7 * k, "name": "a"} for k in ks], k=ks) is None
