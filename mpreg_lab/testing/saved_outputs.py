@@ -18,6 +18,7 @@ PATTERNS = {
     r'<section class="mpreg-added">.*?</section>|<img class="mpreg-spread"[^>]*>': "",
     # `%mpreg status` has this line only on some machines.
     r"a template process prepares the next nodes.*\n?": "",
+    r'<span data-rounded="([^"]*)">[^<]*</span>': r"\1",
     # Messages whose words have changed.
     r"(belongs to a workflow cell, and is not a variable\.) To use it, .*": r"\1",
     "(cached with no output), (?:as by earlier releases|so any prints and figures are missing here)": r"\1",

@@ -21,6 +21,7 @@ from mpreg_lab.values.packing.error_pickling import notes_of
 from mpreg_lab.view.formats.values import item_text
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import SENT_FUNCTION
+from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.wrappers import contents_of
 
 if TYPE_CHECKING:
@@ -98,7 +99,7 @@ def item_note(step: Step) -> ItemNote | None:
         if not args and not isinstance(function, partial) and hasattr(type(function), "wrapped"):
             args = contents_of(function)[1:]
     texts = [item_text(value) for value in args[:_FEW]]
-    texts += [f"{name}={item_text(value)}" for name, value in islice(step.kwargs.items(), _FEW)]
+    texts += [f"{name}={item_text(Mask()(value, name))}" for name, value in islice(step.kwargs.items(), _FEW)]
     if not texts:
         return None
     if len(args) > _FEW or len(step.kwargs) > _FEW:

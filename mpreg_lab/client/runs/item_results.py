@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from mpreg_lab import runtime
 from mpreg_lab.types import StepName
@@ -10,7 +10,6 @@ from mpreg_lab.view.formats.cells import Cell, cells_of, is_date, result_cells
 from mpreg_lab.view.formats.values import call_text
 from mpreg_lab.view.summaries.item_tables import Item, ItemTable
 from mpreg_lab.workflow.record import RunRecord, StepRecord
-from mpreg_lab.workflow.steps.text import key_mask, without_keys
 
 from .previews import ViewedRun, small_result
 from .saved_run import Unavailable
@@ -56,11 +55,10 @@ class ItemResults:
         table = record.table
         if record.items is not None:
             rows = range(min(len(table), _MOST_ITEMS))
-            hidden = key_mask()
-            return len(table), [(StepRecord(table, row), self._arguments_at(row, hidden)) for row in rows]
+            return len(table), [(StepRecord(table, row), self._arguments_at(row)) for row in rows]
         group = record.group(name)
         assert group is not None
-        columns = without_keys({name: column[:_MOST_ITEMS] for name, column in group.parameters.items()})
+        columns = {name: column[:_MOST_ITEMS] for name, column in group.parameters.items()}
         if not columns and (dates := self._dates(group.steps[:_MOST_ITEMS])):
             columns = {"date": dates}
         members = [
@@ -81,14 +79,14 @@ class ItemResults:
             dates.append(str(found))
         return tuple(dates) if len(set(dates)) > 1 else ()
 
-    def _arguments_at(self, row: int, hidden: Callable[[Cell], Cell]) -> dict[str, Cell]:
+    def _arguments_at(self, row: int) -> dict[str, Cell]:
         if row not in self._arguments:
             step = step_at(self._run, row)
             if step is not None and len(step.args) == 1:
                 cells = cells_of("item", step.args[0])
             else:
                 cells = {"item": call_text(step)}
-            self._arguments[row] = {name: hidden(cell) for name, cell in cells.items()}
+            self._arguments[row] = cells
         return self._arguments[row]
 
     def _load(self, step: StepRecord) -> None:

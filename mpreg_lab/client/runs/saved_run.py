@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import warnings
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from contextvars import copy_context
@@ -19,7 +20,7 @@ from mpreg_lab.support.public import public_dir
 from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.view.formats.style import line
+from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.view.summaries.cell_lines import by_lines, visible_results
 from mpreg_lab.view.summaries.iterations import IterationsRecord
 from mpreg_lab.view.summaries.stretches import slowest
@@ -360,8 +361,11 @@ class SavedRun:
 
         record = self._drawn
         variables = self._saved_variables(record, is_report=True)
+        results: Mapping[str, object] = self.shown_results()
+        if self.record.loop is None:
+            results = visible_results(record, results, has_output=False)
         with DRAWING:
-            return _written(run_page(record, self.shown_results(), self._source_text, variables), path)
+            return _written(run_page(record, results, self._source_text, variables), path)
 
     def to_mermaid(self, path: AnyPath = None) -> str:
         """Return the dependency graph with the status of the steps, as a Mermaid flowchart for Markdown pages."""
@@ -385,11 +389,19 @@ class SavedRun:
         """Return the run as JSON, which `Run.from_json` loads.
 
         Results that JSON supports are saved completely. Others, such as DataFrames, are saved as previews.
+        Secrets are not masked, but a warning names them.
         """
-        from mpreg_lab.view.reports.files import to_json
+        from mpreg_lab.view.reports.files import secrets_in, to_json
 
         record = self._still if self.record.loop is None else self._drawn
-        return _written(to_json(record, self.shown_results()), path)
+        results = self.shown_results()
+        if names := secrets_in(record, results):
+            warnings.warn(
+                f"the JSON of this run contains what may be a secret: {listed(map(repr, names), 8)}. "
+                "To share the run without it, use to_html()",
+                stacklevel=2,
+            )
+        return _written(to_json(record, results), path)
 
     def __repr__(self) -> str:
         return self._text("SavedRun")

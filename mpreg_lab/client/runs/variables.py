@@ -41,7 +41,6 @@ from mpreg_lab.view.summaries.item_tables import Item, ItemTable
 from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
 from mpreg_lab.workflow.steps.blocks import Missing
-from mpreg_lab.workflow.steps.text import without_keys
 
 from .item_results import ItemResults
 from .previews import ViewedRun
@@ -266,11 +265,10 @@ class RunVariables:
         taken = self._run._arrived.taken.get(chosen.key)
         if taken is not None and is_modified(results, taken):  # The caller may have sorted it.
             return None
-        columns = without_keys(parameters)
-        if type(results) is not list or any(len(column) != len(results) for column in columns.values()):
+        if type(results) is not list or any(len(column) != len(results) for column in parameters.values()):
             return None
         items = [
-            Item(at, None, {name: column[at] for name, column in columns.items()}, result_cells(result))
+            Item(at, None, {name: column[at] for name, column in parameters.items()}, result_cells(result))
             for at, result in enumerate(results)
         ]
         return ItemTable(chosen.key, items, len(items))

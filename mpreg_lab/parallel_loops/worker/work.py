@@ -29,6 +29,7 @@ from mpreg_lab.values.packing.error_pickling import message_of, notes_of
 from mpreg_lab.values.stand_in import StandIn
 from mpreg_lab.view.formats.values import item_text
 from mpreg_lab.workflow.steps.blocks import with_globals
+from mpreg_lab.workflow.steps.masking import Mask
 
 from .handlers import MOST_EVENTS, handled_errors, has_handler
 from .late_state import LateState
@@ -139,7 +140,7 @@ class Batch(LoopBatch):
     def __repr__(self) -> str:
         shown = {name: value for name, value in self.inputs[0].items() if name.isidentifier()}
         shown |= {name: value.series() for name, value in shown.items() if type(value) is Row}
-        text = ", ".join(f"{name}={item_text(value)}" for name, value in shown.items())
+        text = ", ".join(f"{name}={item_text(Mask()(value, name))}" for name, value in shown.items())
         return text if len(self.inputs) == 1 else f"{text}, and the next {len(self.inputs) - 1}"
 
 

@@ -16,8 +16,10 @@ import msgspec
 
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step
+from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.text import plain, whole
 
+from .spreads import float_text
 from .style import clip, counted, line
 
 _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
@@ -39,6 +41,8 @@ _ITEM_WIDTH = 200
 SWEEP_ROWS = 200
 PICTURES = 12
 """The most figures that are shown of one fan-out."""
+
+_FloatText = Callable[[float], str]
 
 
 class Preview(msgspec.Struct, frozen=True):
@@ -85,12 +89,40 @@ class ShownResult:
         return f"ShownResult({self.preview.type_name}{note})"
 
 
-def result_preview(value: object, limit: int = 2000) -> Preview:
-    """Return a preview of about `limit` characters, without memory addresses. Never raises."""
+def result_preview(value: object, limit: int = 2000, name: str = "") -> Preview:
+    """Return a preview of about `limit` characters, without secrets and memory addresses. Never raises.
+
+    Args:
+        name: That of its variable.
+    """
+    return masked(_any_preview(value, limit, float_text), name)
+
+
+def rounded_preview(value: object, limit: int = 2000) -> Preview:
+    """Return a preview with six digits and without a mask. Files and the outputs that nbval compares have this form."""
+    return _any_preview(value, limit, "{:.6g}".format)
+
+
+def masked(preview: Preview, name: str = "") -> Preview:
+    """Return a preview without secrets, given the name of its variable."""
+    mask = Mask()
+    rows = tuple(tuple(masked_row(mask, preview.columns, row, name)) for row in preview.rows)
+    return msgspec.structs.replace(preview, text=mask(preview.text, name), rows=rows)
+
+
+def masked_row(mask: Mask, headings: Sequence[str], row: Sequence[Any], name: str) -> list[Any]:
+    """Return a row without secrets. The name of a cell is its heading, the key of its row, or that of the variable."""
+    cells = [mask(cell, name if heading == "result" else heading) for heading, cell in zip(headings, row, strict=False)]
+    if len(cells) == 2 and not headings[0] and isinstance(row[0], str):  # A dict or a Series.
+        cells[1] = mask(mask(cells[1], row[0]), name)
+    return cells
+
+
+def _any_preview(value: object, limit: int, as_text: _FloatText) -> Preview:
     if type(value) is ShownResult:
         return value.preview
     try:
-        shown = _preview(value, limit)
+        shown = _preview(value, limit, as_text)
         return msgspec.structs.replace(shown, rich=True) if is_rich(value) else shown
     except Exception as exc:  # noqa: BLE001 - __repr__, __len__ and the like are a user's functions
         return Preview("text", line(type(value).__name__), text=_unreadable(value, exc))
@@ -99,7 +131,7 @@ def result_preview(value: object, limit: int = 2000) -> Preview:
 def first_results(results: Mapping[str, object], done: int, total: int) -> ShownResult:
     """Return a table that stands for the results of a fan-out, given the first ones by the titles of their steps."""
     note = f"{done:,} of {counted(total, 'result')}"
-    return ShownResult(_table([], ("step", "result"), results.items(), note, len(results) < done, _PREVIEW))
+    return ShownResult(_table([], ("step", "result"), results.items(), note, len(results) < done, _PREVIEW, float_text))
 
 
 def is_rich(value: object) -> bool:
@@ -141,7 +173,7 @@ def short_text(value: object, limit: int, special: Mapping[type, Callable[[Any],
         if type(value).__module__.partition(".")[0] in ("pandas", "numpy") and hasattr(value, "shape"):
             size = " \N{MULTIPLICATION SIGN} ".join(f"{n:,}" for n in value.shape)
             return f"{type(value).__name__} of {size}" if size else _short_repr(value, limit)
-        return _short_repr(value, limit, special or {})
+        return str(Mask()(_short_repr(value, limit, special or {})))
     except Exception as exc:  # noqa: BLE001 - __repr__ and the like are a user's functions
         return _unreadable(value, exc)
 
@@ -170,7 +202,7 @@ def call_text(step: Step | None, *, with_results: bool = True) -> str:
     if step is None:
         return ""
     named = [("", value) for value in _written_args(step)[:_FEW_ITEMS]]
-    named += [(f"{name}=", value) for name, value in islice(step.kwargs.items(), _FEW_ITEMS)]
+    named += [(f"{name}=", Mask()(value, name)) for name, value in islice(step.kwargs.items(), _FEW_ITEMS)]
     texts = [name + item_text(value) for name, value in named if with_results or not _shows_result(value)]
     return line(", ".join(texts), _ITEM_WIDTH)
 
@@ -193,21 +225,22 @@ def _written_args(step: Step) -> tuple[Any, ...]:
 
 def _first_entries(series: Mapping[Any, Any]) -> str:
     entries = [
-        f"{short_text(label, 40)}: {short_text(value, 40)}" for label, value in islice(series.items(), _FEW_ITEMS)
+        f"{short_text(label, 40)}: {short_text(Mask()(value, label), 40)}"
+        for label, value in islice(series.items(), _FEW_ITEMS)
     ]
     if len(series) > _FEW_ITEMS:
         entries.append("...")
     return f"{{{', '.join(entries)}}}"
 
 
-def _preview(value: object, limit: int) -> Preview:
+def _preview(value: object, limit: int, as_text: _FloatText) -> Preview:
     name, library = type(value).__name__, type(value).__module__.partition(".")[0]
     if library == "pandas" and name in ("DataFrame", "Series"):
-        return _frame(value, limit)
+        return _frame(value, limit, as_text)
     if isinstance(value, Mapping) and value:
-        return _mapping(value, limit)
+        return _mapping(value, limit, as_text)
     if isinstance(value, (list, tuple)) and value and all(isinstance(v, Mapping) and v for v in value[:_ROWS]):
-        return _records(value, limit)
+        return _records(value, limit, as_text)
     if isinstance(value, str):
         text, note = plain(value[:limit]), counted(len(value), "character")
         return Preview("text", line(name), note, text=text, cut=len(value) > limit)
@@ -228,7 +261,7 @@ def _preview(value: object, limit: int) -> Preview:
     return Preview("text", line(name), note, text=clip(plain(text), limit), cut=len(text) > limit)
 
 
-def _frame(value: Any, limit: int) -> Preview:
+def _frame(value: Any, limit: int, as_text: _FloatText) -> Preview:
     frame = value if hasattr(value, "columns") else value.to_frame()
     head = frame.iloc[:_ROWS]
     half = _FRAME_COLUMNS // 2
@@ -248,25 +281,27 @@ def _frame(value: Any, limit: int) -> Preview:
     if is_wide:
         columns.insert(half, "…")
     note = f"{counted(len(frame), 'row')}, {counted(frame.shape[1], 'column')}"
-    return _table(value, [*index, *columns], rows, note, frame.shape != head.shape, limit)
+    return _table(value, [*index, *columns], rows, note, frame.shape != head.shape, limit, as_text)
 
 
-def _mapping(value: Mapping[Any, Any], limit: int) -> Preview:
+def _mapping(value: Mapping[Any, Any], limit: int, as_text: _FloatText) -> Preview:
     note, items = counted(len(value), "item"), list(islice(value.items(), _ROWS))
     cut = len(value) > len(items)
     if all(isinstance(v, Mapping) and v for _, v in items):
         columns = _keys(v for _, v in items)
         rows = ((k, *(v.get(c, "") for c in columns)) for k, v in items)
-        return _table(value, ["", *columns], rows, note, cut, limit)
-    return _table(value, ["", "value"], items, note, cut, limit)
+        return _table(value, ["", *columns], rows, note, cut, limit, as_text)
+    return _table(value, ["", "value"], items, note, cut, limit, as_text)
 
 
-def _records(value: Sequence[Mapping[Any, Any]], limit: int) -> Preview:
+def _records(value: Sequence[Mapping[Any, Any]], limit: int, as_text: _FloatText) -> Preview:
     head = value[: SWEEP_ROWS if isinstance(value, Sweep) else _ROWS]
     columns = _keys(head)
     note = f"{counted(len(value), 'row')}, {counted(len(_keys(head, None)), 'column')}"
     cut = len(value) > len(head) or any(len(row) > len(columns) for row in head)
-    return _table(value[:0], columns, (tuple(row.get(c, "") for c in columns) for row in head), note, cut, limit)
+    return _table(
+        value[:0], columns, (tuple(row.get(c, "") for c in columns) for row in head), note, cut, limit, as_text
+    )
 
 
 def _keys(rows: Iterable[Mapping[Any, Any]], limit: int | None = _COLUMNS) -> list[Any]:
@@ -274,7 +309,13 @@ def _keys(rows: Iterable[Mapping[Any, Any]], limit: int | None = _COLUMNS) -> li
 
 
 def _table(
-    value: object, header: Sequence[Any], rows: Iterable[Sequence[Any]], note: str, cut: bool, limit: int
+    value: object,
+    header: Sequence[Any],
+    rows: Iterable[Sequence[Any]],
+    note: str,
+    cut: bool,
+    limit: int,
+    as_text: _FloatText,
 ) -> Preview:
     cells = [tuple(row) for row in rows]
     numeric = (
@@ -287,14 +328,16 @@ def _table(
         note,
         columns=tuple(line(str(column), _CELL) for column in header),
         numeric=tuple(numeric),
-        rows=tuple(tuple(_cell(item, width) for item in row) for row in cells),
+        rows=tuple(tuple(_cell(item, width, as_text) for item in row) for row in cells),
         cut=cut,
     )
 
 
-def _cell(value: object, width: int) -> str:
+def _cell(value: object, width: int, as_text: _FloatText) -> str:
     if isinstance(value, float):
-        return f"{value:.6g}"
+        return as_text(value)
+    if as_text is float_text and isinstance(value, Number):
+        width = _CELL  # Many columns must not cost a number its digits.
     return line(value if isinstance(value, str) else _short_repr(value, width), width)
 
 
@@ -318,6 +361,11 @@ class _Repr(reprlib.Repr):
         if special is None and level < self.maxlevel and (layout := _layout(x)):
             return f"<{line(type(x).__name__)}: {layout}>"
         return super().repr1(x, level) if special is None else special(x)
+
+    def repr_str(self, x: str, level: int) -> str:
+        if len(x) + 2 > self.maxstring:  # Without its middle, a secret would not be recognized.
+            x = Mask()(x if len(x) <= 2 * _PREVIEW else x[:_PREVIEW] + x[-_PREVIEW:])
+        return super().repr_str(x, level)
 
     def repr_instance(self, x: Any, level: int) -> str:
         try:
@@ -460,7 +508,7 @@ def arguments(step: Step, index: Mapping[StepName, int], limit: int = 120) -> tu
     Long argument lists are truncated.
     """
     named = [(str(i), value) for i, value in enumerate(_written_args(step), 1)] + list(step.kwargs.items())
-    shown = tuple(Argument(line(name, 40), _pieces(value, index, limit)) for name, value in named[:_MOST])
+    shown = tuple(Argument(line(name, 40), _pieces(Mask()(value, name), index, limit)) for name, value in named[:_MOST])
     more = len(named) - _MOST
     return (*shown, Argument("…", (Piece(f"and {more} more"),))) if more > 0 else shown
 

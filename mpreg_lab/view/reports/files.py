@@ -14,7 +14,7 @@ from mpreg_lab.view.drawing.bars import Bar
 from mpreg_lab.view.drawing.charts import Lane, timeline
 from mpreg_lab.view.drawing.graph import EDGE
 from mpreg_lab.view.formats.style import MARK, PALETTE, line
-from mpreg_lab.view.formats.values import Preview, ShownResult, encodable, result_preview
+from mpreg_lab.view.formats.values import Preview, ShownResult, encodable, masked_row, rounded_preview
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import (
     FaultNote,
@@ -26,6 +26,7 @@ from mpreg_lab.workflow.record import (
     StepStatus,
     StepTable,
 )
+from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.text import plain
 
 _DEEPEST = 50
@@ -76,13 +77,41 @@ def to_json(record: RunRecord, results: Mapping[str, object]) -> str:
         version=1,
         steps=[_Step(plan=table.plan(key), **msgspec.structs.asdict(table.state(key))) for key in range(len(table))],
         results=[
-            _Result(name, value) if _is_json(value) else _Result(name, shown=result_preview(value, _SHOWN))
+            _Result(name, value) if _is_json(value) else _Result(name, shown=rounded_preview(value, _SHOWN))
             for name, value in results.items()
         ],
         **{name: getattr(record, name) for name in fields},
     )
     # Names and printed output can contain surrogates.
     return msgspec.json.format(msgspec.json.encode(encodable(msgspec.to_builtins(file))), indent=1).decode() + "\n"
+
+
+def secrets_in(record: RunRecord, results: Mapping[str, object]) -> list[str]:
+    """Return the names of the secrets that `to_json` writes."""
+    mask = Mask()
+    for group in record.groups:
+        mask.columns(group.parameters)
+    for name, value in results.items():
+        if _is_json(value):
+            _visit(mask, name, value)
+            continue
+        preview = rounded_preview(value, _SHOWN)
+        mask(preview.text, name)
+        for row in preview.rows:
+            masked_row(mask, preview.columns, row, name)
+    return sorted(mask.names)
+
+
+def _visit(mask: Mask, name: str, value: object) -> None:
+    if type(value) is dict:
+        for key, item in value.items():
+            mask(item, name)
+            _visit(mask, key, item)
+    elif type(value) is list:
+        for item in value:
+            _visit(mask, name, item)
+    else:
+        mask(value, name)
 
 
 def from_json(text: str | bytes) -> tuple[RunRecord, dict[str, object]]:

@@ -26,7 +26,17 @@ from mpreg_lab.view.formats.full_tables import MOST_COLUMNS, MOST_ROWS, full_tab
 from mpreg_lab.view.formats.spreads import Spread
 from mpreg_lab.view.formats.style import MARK, clip, counted, duration, line, listed
 from mpreg_lab.view.formats.tracebacks import folded_trace, own_frame, trace_parts
-from mpreg_lab.view.formats.values import PICTURES, POLICY, Preview, data_uri, is_picture, rendered, result_preview
+from mpreg_lab.view.formats.values import (
+    PICTURES,
+    POLICY,
+    Preview,
+    data_uri,
+    is_picture,
+    masked,
+    rendered,
+    result_preview,
+    rounded_preview,
+)
 from mpreg_lab.view.summaries.cell_lines import code_of
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
 from mpreg_lab.view.summaries.incidents import incidents
@@ -35,6 +45,7 @@ from mpreg_lab.view.summaries.outlook import FRESHNESS_MARK, Outlook, reason_row
 from mpreg_lab.view.summaries.reasons import reason_of, reasons_without_time, time_saved
 from mpreg_lab.view.summaries.tables import data_frame, event_rows, labelled_results
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord, StepStatus, consequential
+from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.text import plain, whole
 
 from .results_tab import SavedVariables, chart_of_result
@@ -95,7 +106,7 @@ def run_page(
     if record.began_at is not None:
         began = datetime.fromtimestamp(int(record.began_at), UTC).astimezone()
         head.append(f'<p>Run on <time datetime="{began.isoformat()}">{began:%Y-%m-%d at %H:%M %Z}</time></p>')
-    if text := plain(source).strip("\n") or _outline(record):
+    if text := Mask()(plain(source).strip("\n") or _outline(record)):
         is_open = " open" * (text.count("\n") < _OPEN_LINES)
         summary = "Source" if source else "Outline"
         head.append(f"<details{is_open}><summary>{summary}</summary><pre>{escape(text)}</pre></details>")
@@ -174,7 +185,7 @@ def run_html(
         _variables(variables),
         *(_sweep(name, chart, has_title=True) for name, chart in further_charts.items()),
         *(
-            _shown(name, value, rich=rich, has_spreads=has_additions)
+            _shown(name, value, rich=rich, has_additions=has_additions)
             + _sweep(name, variables.charts.get(name) or chart_of_result(record, name, plotted))
             for name, value in first_results.items()
         ),
@@ -241,9 +252,9 @@ def _with_code(text: str) -> str:
 def _error(record: RunRecord, group: FailureGroup) -> str:
     name, failure = record.table.names[group.steps[0]], record.table.failure[group.steps[0]]
     head = f"{MARK[StepStatus.FAILED]} {escape(line(record.title(name)))}</b> {escape(line(failure.type_name))}: "
-    text = f'<div style="margin-top:8px"><b>{head}{escape(clip(plain(failure.message), _TEXT))}</div>'
+    text = f'<div style="margin-top:8px"><b>{head}{escape(clip(Mask()(plain(failure.message)), _TEXT))}</div>'
     text += f'<div style="white-space:pre-wrap">{escape(chr(10).join(group.others))}</div>' if group.others else ""
-    if len(parts := trace_parts(trace := plain(failure.traceback))) > 1:
+    if len(parts := trace_parts(trace := Mask()(plain(failure.traceback)))) > 1:
         text += _pre(str(own_frame(trace) or ""))
     return text + (_folded("Traceback", _pre(folded_trace(parts)[-_TEXT:])) if trace else "")
 
@@ -253,14 +264,16 @@ def _titled(name: str, preview: Preview, body: str) -> str:
     return f'<div style="margin-top:8px"><b>{escape(line(name))}</b> <small>{escape(about)}</small></div>{body}'
 
 
-def _shown(name: str, value: object, *, rich: bool, has_spreads: bool) -> str:
-    spreads = spreads_by_heading(value) if has_spreads else {}
+def _shown(name: str, value: object, *, rich: bool, has_additions: bool) -> str:
+    spreads = spreads_by_heading(value) if has_additions else {}
     if rich and (table := full_table(value)) is not None:
         limit = f"A report shows the first {MOST_ROWS:,} rows and {MOST_COLUMNS} columns of a table."
-        return _result(name, table, limit, spreads) + _pictures(name, value)
+        return _result(name, masked(table, name), limit, spreads) + _pictures(name, value)
     if rich or is_picture(value):
         return _rich_result(name, value)
-    return _result(name, result_preview(value, _TEXT), spreads=spreads) + _pictures(name, value)
+    rounded = masked(rounded_preview(value, _TEXT), name)
+    preview = result_preview(value, _TEXT, name) if has_additions and rounded.rows else rounded
+    return _result(name, preview, spreads=spreads, rounded=rounded) + _pictures(name, value)
 
 
 def _added(html: str) -> str:
@@ -302,17 +315,27 @@ def _spread(spread: Spread | None) -> str:
 
 
 def _result(
-    name: str, preview: Preview, cut: str = "Only the beginning is shown.", spreads: Mapping[str, Spread] = {}
+    name: str,
+    preview: Preview,
+    cut: str = "Only the beginning is shown.",
+    spreads: Mapping[str, Spread] = {},
+    rounded: Preview | None = None,
 ) -> str:
     if preview.kind == "text":
         body = _pre(preview.text)
     else:
         align = ["right" if number else "left" for number in preview.numeric]
         below = [_spread(spreads.get(column)) for column in preview.columns]
-        body = html_table(preview.columns, (map(escape, row) for row in preview.rows), align, below=below)
+        rows = (map(_cell, *pair) for pair in zip(preview.rows, (rounded or preview).rows, strict=False))
+        body = html_table(preview.columns, rows, align, below=below)
         if len(preview.rows) > _UNSCROLLED or len(preview.columns) > _UNSCROLLED:
             body = f'<div style="max-height:380px;overflow:auto">{body}</div>'
     return _titled(name, preview, body + f"<small>{cut}</small>" * preview.cut)
+
+
+def _cell(text: str, rounded: str) -> str:
+    """Keep the six digits of earlier releases beside an exact number. nbval compares those."""
+    return escape(text) if text == rounded else f'<span data-rounded="{escape(rounded)}">{escape(text)}</span>'
 
 
 def _rich_result(name: str, value: object) -> str:
@@ -323,7 +346,7 @@ def _rich_result(name: str, value: object) -> str:
     if shown.html:
         frame = f'<iframe sandbox height="{shown.height_px}" srcdoc="{escape(shown.html)}"></iframe>'
         return _titled(name, shown.preview, frame)
-    return _result(name, shown.preview) + _pictures(name, value)
+    return _result(name, masked(shown.preview, name)) + _pictures(name, value)
 
 
 def _pictures(name: str, value: object) -> str:
@@ -421,8 +444,9 @@ def _events(record: RunRecord) -> str:
     if len(record.table) > _CHARTED:
         return _section("Events", f"There are too many to show here: {_code_for(record, 'events')} has all.")
     rows = event_rows(record)
+    mask = Mask()
     shown = [
-        (duration(row.at_s), row.what, line(row.step or "", 40), line(row.node or "", 40), line(row.text, 120))
+        (duration(row.at_s), row.what, line(row.step or "", 40), line(row.node or "", 40), line(mask(row.text), 120))
         for row in rows[-_EVENTS:]
     ]
     widths = [max(map(len, column)) for column in zip(*shown, strict=True)]

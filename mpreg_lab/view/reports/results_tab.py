@@ -25,7 +25,6 @@ from mpreg_lab.view.summaries.item_tables import (
 )
 from mpreg_lab.view.summaries.iterations import IterationsRecord
 from mpreg_lab.workflow.record import RunRecord, StepStatus
-from mpreg_lab.workflow.steps.text import without_keys
 
 _MOST_SAVED = 2000
 """A larger fan-out has a chart only in the tab Results, because a cell must not wait for it."""
@@ -108,7 +107,7 @@ class ResultsPage(msgspec.Struct, frozen=True):
 
 def page_of_items(table: ItemTable, query: ItemQuery, variables: Sequence[Variable] = ()) -> ResultsPage:
     """Return the table of a fan-out, with a chart of the items that its filter accepts."""
-    columns = matching(columns_of(table.items), query.words)
+    columns = matching(columns_of(table.items, table.name), query.words)
     items = item_page(table, query, columns)
     chart = _with_coverage(sweep_chart(columns, query.chart), table)
     return ResultsPage(list(variables), table.name, items, chart, is_loading=table.is_loading)
@@ -116,7 +115,7 @@ def page_of_items(table: ItemTable, query: ItemQuery, variables: Sequence[Variab
 
 def saved_chart(table: ItemTable) -> SweepChart | None:
     """Return the chart of a fan-out for a page without a kernel."""
-    return _with_coverage(sweep_chart(columns_of(table.items)), table)
+    return _with_coverage(sweep_chart(columns_of(table.items, table.name)), table)
 
 
 def _with_coverage(chart: SweepChart | None, table: ItemTable) -> SweepChart | None:
@@ -137,7 +136,7 @@ def chart_of_result(record: RunRecord, name: str, results: Mapping[str, object])
     group = record.present(whole)
     if len(values) != len(group.steps):
         return None
-    columns = without_keys(group.parameters)
+    columns = group.parameters
     items = [
         Item(at, None, {key: column[at] for key, column in columns.items()}, result_cells(value))
         for at, value in enumerate(values)

@@ -68,6 +68,7 @@ from mpreg_lab.workflow.record import (
     StepStatus,
     lasting,
 )
+from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.text import plain
 
 from .results_tab import chart_of_result
@@ -479,7 +480,9 @@ def _results(
         is_below_graph = name in visible and (bool(pictures) or name == visible[-1])
         chart = chart_of_result(record, name, values) if is_below_graph else None
         found.append(
-            Result(line(code_of(record, name)), name, result_preview(value, 4000), pictures, is_below_graph, chart)
+            Result(
+                line(code_of(record, name)), name, result_preview(value, 4000, name), pictures, is_below_graph, chart
+            )
         )
     return found
 
@@ -536,9 +539,9 @@ def _step_detail(record: RunRecord, step: StepRecord, results: Mapping[str, obje
     text, failure = plain(step.printed), None
     if step.failure is not None:
         # The exception is at the end of a traceback.
-        trace = plain(step.failure.traceback)
+        trace = Mask()(plain(step.failure.traceback))
         kept = trace if len(trace) <= limit else "…" + trace[-limit:]
-        message = clip(plain(step.failure.message), limit)
+        message = clip(Mask()(plain(step.failure.message)), limit)
         failure = FailureDetail(line(step.failure.type_name), message, trace_parts(kept), str(own_frame(trace) or ""))
     return StepDetail(
         failure=failure,
@@ -554,7 +557,7 @@ def _step_detail(record: RunRecord, step: StepRecord, results: Mapping[str, obje
         why=reason_of(step),
         cache=tuple([(title, clip(text, limit)) for title, text in cache_texts(step)]),
         changes=clip(changed_lines(step), limit),
-        result=result_preview(results[step.name], limit) if has_result else None,
+        result=result_preview(results[step.name], limit, step.name) if has_result else None,
     )
 
 

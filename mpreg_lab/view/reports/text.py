@@ -16,7 +16,7 @@ from mpreg_lab.view.drawing.graph import Fold, boxes, edges_between, folds, grou
 from mpreg_lab.view.drawing.latency import FunctionLatency, latency
 from mpreg_lab.view.drawing.layout import Edge, layers, neighbours
 from mpreg_lab.view.formats.style import ANSI, MARK, clip, counted, duration, line, listed
-from mpreg_lab.view.formats.values import Preview, result_preview
+from mpreg_lab.view.formats.values import Preview, masked, rounded_preview
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
 from mpreg_lab.view.summaries.incidents import incidents
 from mpreg_lab.view.summaries.reasons import reasons_line, untracked_line
@@ -50,7 +50,7 @@ def run_text(record: RunRecord, results: Mapping[str, object], width: int = 80, 
         _graph(record, width),
         *(_error(record, group, width) for group in failure_groups(record)),
         *(
-            _result(name, result_preview(value), width)
+            _result(name, masked(rounded_preview(value), name), width)
             for name, value in islice(labelled_results(record, results).items(), 20)
         ),
         *(_printed(record, step, width) for step in islice((s for s in record.steps.values() if s.printed), 20)),
@@ -68,7 +68,7 @@ def closing_text(record: RunRecord, results: Mapping[str, object]) -> str:
     sections = [
         *(_error(record, group, _LOG_WIDTH, _LOG_TRACE) for group in failure_groups(record)),
         *(
-            _result(name, result_preview(value), _LOG_WIDTH)
+            _result(name, masked(rounded_preview(value), name), _LOG_WIDTH)
             for name, value in islice(labelled_results(record, results).items(), 20)
         ),
         [*filter(None, (partial_line(record), untracked_line(record.table.cache.values())))],

@@ -17,6 +17,7 @@ from mpreg_lab.view.formats.cells import MOST_COLUMNS, Cell
 from mpreg_lab.view.formats.spreads import Spread, spread_of
 from mpreg_lab.view.formats.style import counted, duration, line
 from mpreg_lab.workflow.record import StepRecord, StepStatus
+from mpreg_lab.workflow.steps.masking import Mask
 
 from .reasons import reason_of, saved_s
 
@@ -125,7 +126,7 @@ def item_page(table: ItemTable, query: ItemQuery, columns: Columns | None = None
     Args:
         columns: Those of the items that match its words, if the caller has them.
     """
-    columns = columns or matching(columns_of(table.items), query.words)
+    columns = columns or matching(columns_of(table.items, table.name), query.words)
     items, cells, _, _ = with_numbers(columns)
     found: Sequence[int] = range(len(items))
     selected = [at for at in found if items[at].position in query.selected] if query.selected else []
@@ -147,8 +148,13 @@ def item_page(table: ItemTable, query: ItemQuery, columns: Columns | None = None
     return ItemPage(table.name, list(cells), numeric, spreads, rows, note, len(rows) < len(found), table.is_loading)
 
 
-def columns_of(items: Sequence[Item]) -> Columns:
-    """Return the columns of items. Empty ones are left out."""
+def columns_of(items: Sequence[Item], variable: str = "", mask: Mask | None = None) -> Columns:
+    """Return the columns of items, without secrets. Empty ones are left out.
+
+    Args:
+        variable: The name of the list of their results.
+    """
+    mask = mask or Mask()
     columns: dict[str, list[Cell]] = {"#": [item.position for item in items]}
     variables = _add_columns(columns, [item.variables for item in items])
     results = _add_columns(columns, [item.results for item in items])
@@ -158,6 +164,9 @@ def columns_of(items: Sequence[Item]) -> Columns:
         own["Status"] = [step.status.value for step in steps]
     own["Why"] = [_why(step) or None for step in steps]
     columns |= {name: cells for name, cells in own.items() if cells.count(None) < len(cells)}
+    for name, cells in columns.items():
+        if name not in ("#", TIME):
+            columns[name] = [mask(cell, variable if name == "result" else name) for cell in cells]
     return Columns(items, columns, variables, results)
 
 

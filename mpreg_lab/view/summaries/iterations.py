@@ -17,7 +17,6 @@ from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.loop_log import LoggedBatch, LoggedIteration, LoopLog
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord, StepStatus, StepTable, Usage
-from mpreg_lab.workflow.steps.text import key_mask
 
 from .item_tables import Item, ItemTable
 from .tables import items_frame
@@ -176,11 +175,9 @@ class IterationsRecord(RunRecord):
 
     def item_table(self) -> ItemTable:
         """Return the table of the tab Results."""
-        hidden = key_mask()
         items = []
         for row, (number, iteration) in enumerate(self.logged):
-            variables = {name: hidden(cell) for name, cell in iteration.variables.items()}
-            items.append(Item(number, StepRecord(self.table, row), variables, iteration.results or {}))
+            items.append(Item(number, StepRecord(self.table, row), iteration.variables, iteration.results or {}))
         return ItemTable(self._header, items, self.total, self.noun)
 
 

@@ -16,7 +16,8 @@ from mpreg_lab.view.formats.style import counted, duration, line, size
 from mpreg_lab.view.formats.values import SWEEP_ROWS, Sweep
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import MEASURED_S, Attempt, Failure, RunRecord, StepRecord, StepStatus, consequential
-from mpreg_lab.workflow.steps.text import has_surrogates, whole, without_keys
+from mpreg_lab.workflow.steps.masking import Mask
+from mpreg_lab.workflow.steps.text import has_surrogates, whole
 
 from .reasons import reason_of, saved_s
 from .stretches import stretches
@@ -170,7 +171,7 @@ def labelled_results(record: RunRecord, results: Mapping[str, object], *, in_ful
         values = results.get(group.name)
         if group.parameters and isinstance(values, list) and len(values) == len(group.steps):
             count = None if in_full else SWEEP_ROWS
-            columns = without_keys({name: column[:count] for name, column in group.parameters.items()})
+            columns = Mask().columns({name: column[:count] for name, column in group.parameters.items()})
             rows = Sweep(dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True))
             for row, value in zip(rows, values, strict=False):
                 row.update(value if isinstance(value, dict) else {"result": value})

@@ -6,8 +6,6 @@ import json
 import os
 import re
 from base64 import b64encode
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any
 
 from .notices import DATA, NOTICE_MARK
 
@@ -16,8 +14,6 @@ _CONTROL = re.compile(
     "[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028\u2029\u202a-\u202e\u2066-\u2069\ufeff\ufffe\uffff\ud800-\udfff]"
 )
 _SURROGATE = re.compile("[\ud800-\udfff]")
-_KEY = re.compile(r"(?<![^,;\s])(?=[\w-]*\d)(?=[\w-]*[A-Za-z])[\w-]{8,}(?![^,;\s])")
-"""A word with letters and digits, alone or in a list."""
 
 
 ERROR_MARK = "\x1b_2\x1b\\"
@@ -99,27 +95,3 @@ def has_surrogates(text: str) -> bool:
 def _visible(match: re.Match[str]) -> str:
     code = ord(match[0])
     return f"\\x{code:02x}" if code < 0x100 else f"\\u{code:04x}"
-
-
-def without_keys(columns: Mapping[str, Sequence[Any]]) -> dict[str, tuple[Any, ...]]:
-    """Put `$NAME` in the place of what looks like a key from the environment. Labels are saved with the notebook."""
-    hidden = key_mask()
-    return {name: tuple(map(hidden, column)) for name, column in columns.items()}
-
-
-def key_mask() -> Callable[[Any], Any]:
-    """Return a function that does the same for one value. It also finds a key at which a text was shortened."""
-    names = {key: name for name, text in os.environ.copy().items() for key in _KEY.findall(text)}
-
-    def hidden(value: Any) -> Any:
-        if isinstance(value, str):
-            for key, name in names.items():
-                value = value.replace(key, f"${name}")
-        if isinstance(value, str) and value.endswith("…"):
-            for key, name in names.items():
-                before, start, rest = value[:-1].partition(key[:8])  # No key is shorter.
-                if start and key.startswith(start + rest):
-                    return f"{before}${name}…"
-        return value
-
-    return hidden

@@ -1,0 +1,147 @@
+"""Keeps secrets out of labels, tables, the state of widgets and reports, which users save and share.
+
+A secret is known by its name: that of its parameter, key or column, of its part of a URL, or of the variable of the
+notebook or the environment that holds it. `key` and `token` also name ordinary things, so their values decide.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Mapping, Sequence
+from functools import cached_property, lru_cache
+from typing import Any, Literal
+
+_HIDDEN = "•••"
+_SHORTEST = 8
+"""A shorter secret is only hidden under its name. In other texts, it could occur by chance."""
+
+_WORDS = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
+_NAMES: dict[Literal["password", "secret", "token", "key"], re.Pattern[str]] = {
+    "password": re.compile(r"(pass(word|wd|phrase)s?|_pwd|(db|smtp|user)_pass)$"),
+    "secret": re.compile(
+        r"(secret|credential|authorization|(api|access|secret|private|license|subscription|account|signing)_?key"
+        r"|(api|access|auth|bearer|refresh|session|secret|bot|hf|github)_?token)s?$"
+    ),
+    "token": re.compile(r"(^|_)(tokens?|auth|cookie|pwd)$"),
+    "key": re.compile(r"(^|_)(keys?|sig|signature)$"),
+}
+_ORDINARY = re.compile(r"\W*[^\W\d]?[^\W\dA-Z_]{0,14}\W*|.{0,5}|[-+.,\d]+|[<\[].*[>\]]|/.*", re.DOTALL)
+"""A word, a number, a list, a path, or a token of a language model."""
+_RUN = re.compile(r"[A-Za-z0-9]{12,}")
+_MIXED = re.compile(r"\d[A-Za-z]+\d")
+_NAMED_PARTS = [
+    re.compile(r"(?<=://)[^/\s:@]*:(?P<value>[^/\s{}]+(?=@)|(?!\d)[^/\s@]+(?=…))"),
+    re.compile(r"\bBearer (?P<value>[\w.~+/=-]{8,})"),
+    re.compile(r"(?:[?&;#]|(?<!\S)--|\b (?=password=))(?P<name>[\w-]{3,40})=(?P<value>[^&;\s'\"{}]+)"),
+    re.compile(r"""\b(?P<name>[\w-]{3,40})(?:['"]\]?)? ?[:=] ?b?(?P<quote>['"])(?P<value>(?:(?!(?P=quote)).)+)"""),
+]
+"""The password of a URL, a header, a part of a query or a command, and a text in code or in a repr."""
+_MAY_HAVE_PARTS = re.compile("[:=]|Bearer ")
+
+
+class Mask:
+    """Replaces the secrets in values. Different secrets get different texts, so that their items stay apart.
+
+    Attributes:
+        names: Those of the secrets that it has hidden.
+    """
+
+    def __init__(self) -> None:
+        self.names: set[str] = set()
+        self._numbers: dict[object, int] = {}
+
+    def __call__(self, value: Any, name: object = "") -> Any:
+        """Return a text or a number as it may be shown under this name. Other values are unchanged."""
+        if not isinstance(value, str):
+            is_pin = type(value) is int and isinstance(name, str) and _kind(name) == "password"
+            return self._hide(value, str(name)) if is_pin else value
+        if isinstance(name, str) and _is_secret(name, value):
+            return self._hide(value, name)
+        if len(value) < _SHORTEST:
+            return value
+        for secret, holder in self._known.items():
+            if secret[:_SHORTEST] in value:
+                value = self._without(value, secret, holder)
+        if _MAY_HAVE_PARTS.search(value):
+            for pattern in _NAMED_PARTS:
+                value = pattern.sub(self._hide_part, value)
+        return value
+
+    def columns(self, columns: Mapping[str, Sequence[Any]]) -> dict[str, tuple[Any, ...]]:
+        """Do the same for columns by their names."""
+        return {name: tuple([self(cell, name) for cell in column]) for name, column in columns.items()}
+
+    @cached_property
+    def _known(self) -> dict[str, str]:
+        """The secrets in the variables of the notebook and the environment, with their names. The longest is first."""
+        found = {}
+        for name, value in getattr(sys.modules.get("__main__"), "__dict__", {}).copy().items():
+            if type(value) is str and _is_secret(str(name), value) and _is_distinctive(value):
+                found[value] = name
+        for name, text in os.environ.copy().items():
+            found.update(dict.fromkeys(_in_environment(name, text), name))
+        return dict(sorted(found.items(), key=lambda pair: -len(pair[0])))
+
+    def _hide(self, secret: Any, name: str) -> str:
+        if str(secret).startswith(_HIDDEN) or secret in {f"${holder}" for holder in self._known.values()}:
+            return str(secret)  # Another mask has hidden it.
+        self.names.add(name)
+        if secret in self._known:
+            return f"${self._known[secret]}"
+        number = self._numbers.setdefault(secret, len(self._numbers) + 1)
+        return _HIDDEN if number == 1 else f"{_HIDDEN}{number}"
+
+    def _without(self, text: str, secret: str, holder: str) -> str:
+        """Replace a secret, also where the text was shortened in the middle of it."""
+        masked = text.replace(secret, f"${holder}")
+        before, start, rest = masked.rpartition(secret[:_SHORTEST])
+        if start and rest.endswith("…") and secret.startswith(start + rest[:-1]):
+            masked = f"{before}${holder}…"
+        if masked != text:
+            self.names.add(holder)
+        return masked
+
+    def _hide_part(self, found: re.Match[str]) -> str:
+        name, value = found.groupdict().get("name", "password"), found["value"]
+        is_key_of_url = found[0][0] in "?&" and _kind(name) is not None and _is_distinctive(value)
+        if not (is_key_of_url or _is_secret(name, value)):
+            return found[0]
+        return found[0].removesuffix(value) + self._hide(value, name)
+
+
+@lru_cache(maxsize=2048)
+def _kind(name: str) -> str | None:
+    """Classify a name by its last words. `password_file` and `tokenizer` name no secrets."""
+    words = "_".join(_WORDS.findall(name[-80:])).lower()
+    if words.startswith(("n_", "num_", "has_", "is_", "use_")):
+        return None
+    return next((kind for kind, pattern in _NAMES.items() if pattern.search(words)), None)
+
+
+def _is_secret(name: str, text: str) -> bool:
+    kind = _kind(name)
+    if kind is None or text in ("", "None", "True", "False"):
+        return False
+    if kind == "key":
+        return _looks_random(text)
+    return kind != "token" or not _ORDINARY.fullmatch(text) or _looks_random(text)
+
+
+def _looks_random(text: str) -> bool:
+    return any(_MIXED.search(run) for run in _RUN.findall(text))
+
+
+def _is_distinctive(text: str) -> bool:
+    """Whether a secret can be recognized in other texts. The password `postgres` is also the name of a database."""
+    return len(text) >= _SHORTEST and not _ORDINARY.fullmatch(text)
+
+
+@lru_cache(maxsize=1024)
+def _in_environment(name: str, text: str) -> tuple[str, ...]:
+    """Return the secrets in an environment variable, which can be a list. A random word counts under any name."""
+    parts = [part for part in re.split(r"[,;\s]+", text) if _is_distinctive(part)]
+    if _kind(name) is None or name == "PWD":
+        return tuple(part for part in parts if re.fullmatch(r"[\w-]{20,}", part) and _looks_random(part))
+    return tuple(part for part in parts if _kind(name) != "key" or not re.fullmatch("[a-z_]+", part))
