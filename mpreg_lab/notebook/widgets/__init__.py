@@ -3,18 +3,41 @@
 from __future__ import annotations
 
 import re
+import sys
 import uuid
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import anywidget
+import ipywidgets
 import traitlets
+from IPython.core.getipython import get_ipython
 
 from mpreg_lab.system import IN_BROWSER
 
 _IMPORT = re.compile(r'^import \{[^}]*\} from "\./(\w+\.js)";\n', re.MULTILINE)
 _EXPORT = re.compile(r"^export (?!default)", re.MULTILINE)
+
+
+class _Code(ipywidgets.Widget):  # type: ignore[misc]  # ipywidgets has no hints
+    """The code of a class of views. A notebook is saved with the state of each widget, so they share this one."""
+
+    script = traitlets.Unicode().tag(sync=True)
+    style = traitlets.Unicode().tag(sync=True)
+
+
+_codes: dict[tuple[str, str], _Code] = {}
+
+
+def _shared_code(script: str, style: str) -> _Code | None:
+    """Return the widget with this code. None: each view needs its own, as in marimo, JupyterLite and Colab."""
+    if IN_BROWSER or "google.colab" in sys.modules or getattr(get_ipython(), "kernel", None) is None:
+        return None
+    code = _codes.get((script, style))
+    if code is None or code.comm is None:  # Users can close all widgets.
+        code = _codes[script, style] = _Code(script=script, style=style)
+    return code
 
 
 class View(anywidget.AnyWidget):
@@ -24,10 +47,18 @@ class View(anywidget.AnyWidget):
     """Changes when there is a new output for saved notebooks. See `offer_saved`."""
     _comm_id = traitlets.Unicode().tag(sync=True)
     """The `model_id`, which anywidget hides from scripts. See slow_page.js."""
+    _code = traitlets.Instance(_Code, allow_none=True).tag(sync=True, **ipywidgets.widget_serialization)
+    """Where loader.js finds the script and the style."""
+    _esm: str
+    _css: str
 
     def __init__(self, **traits: object) -> None:
         comm_id = uuid.uuid4().hex
-        super().__init__(model_id=comm_id, _comm_id=comm_id, **traits)
+        self._own_code = str(self._esm), str(self._css)
+        code = _shared_code(*self._own_code)
+        if code is not None:
+            self._esm, self._css = source("loader.js"), ""
+        super().__init__(model_id=comm_id, _comm_id=comm_id, _code=code, **traits)
         self._saved_output: Callable[[], dict[str, str]] | None = None
         self.on_msg(self._receive)
         if IN_BROWSER:
@@ -55,6 +86,9 @@ class View(anywidget.AnyWidget):
     def _receive(self, widget: object, content: Any, buffers: object) -> None:
         if content == {"kind": "saved"} and self._saved_output is not None:
             self.send({"kind": "saved", "data": self._saved_output()})
+        elif content == {"kind": "code"}:
+            with self.hold_sync():
+                self._esm, self._css = self._own_code
         else:
             self._handle(widget, content, buffers)
 
