@@ -64,7 +64,7 @@ class Frontend(Protocol):
         """Show a run of another program until it ends. Returns False outside of a notebook."""
 
     def show_run(self, run: Any) -> bool:
-        """Show a run and update that output when it ends. Returns False where an output cannot be updated."""
+        """Show a run and update that output when it ends. Returns False if it needs an ordinary output."""
 
     def run_view(self, run: Any) -> object:
         """The widget of the live view of a run."""

@@ -75,8 +75,10 @@ class NotebookFrontend:
     def show_run(self, run: Run) -> bool:
         if notebook_shell() is None:
             return False
-        from .run_display import show_running
+        from .run_display import show_in_place_of_note, show_running
 
+        if run.done:
+            return show_in_place_of_note(run)
         show_running(run)
         return True
 

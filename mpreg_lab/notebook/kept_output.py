@@ -1,10 +1,10 @@
 """Keeps the messages and the progress line of a cell visible, and out of the way of what the cell prints.
 
 `clear_output` erases them, so they are shown again just before the next output. Any earlier output would carry out a
-`clear_output(wait=True)`, and erase what the user wants to see last. An output cannot be inserted later, so a parallel
-cell reserves two empty ones for its progress line before it first prints.
+`clear_output(wait=True)`, and erase what the user wants to see last. An output cannot be inserted or removed later. So
+the first outputs of a cell are recorded: it is cleared and written again, below a progress line or without a traceback.
 
-The kernel is only patched during a parallel cell, and from the first message of another cell to its end.
+The kernel is only patched during a cell with a magic, and from the first message of another cell to its end.
 """
 
 from __future__ import annotations
@@ -16,31 +16,36 @@ from contextlib import ExitStack
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any
 
-from IPython.display import display
+from IPython.display import clear_output
 
 from mpreg_lab.support.patches import Patch, Patches
 
 if TYPE_CHECKING:
-    from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
+    from IPython.core.interactiveshell import ExecutionInfo, ExecutionResult, InteractiveShell
 
 _MOST_MESSAGES = 20
+_MOST_RECORDED = 2000
 
 
 class KeptOutput:
     """What one execution of a cell keeps.
 
+    Args:
+        can_repeat: Whether all its outputs pass through the kernel after `record`.
+
     Attributes:
-        wants_places: Whether a progress line may follow its prints.
+        has_printed: Whether it has printed since `watch`.
         show_line: Displays its progress line again. None: it has none.
     """
 
-    def __init__(self) -> None:
-        self.wants_places = False
+    def __init__(self, *, can_repeat: bool = False) -> None:
+        self.has_printed = False
+        self._can_repeat = can_repeat
         self.show_line: Callable[[], object] | None = None
         self._thread = threading.current_thread()
         self._streams = [stream for stream in (sys.stdout, sys.stderr) if hasattr(stream, "__dict__")]
         self._stream_patches: list[Patch] = []
-        self._places: list[Any] = []
+        self._recorded: list[Callable[[], object]] | None = None
         self._messages: dict[str, Callable[[], object]] = {}
         self._in_widget: dict[str, Callable[[], object]] = {}
         self._is_cleared = False
@@ -62,11 +67,39 @@ class KeptOutput:
         """Whether a further output would erase what the cell shows."""
         return self._is_cleared and self._is_clear_waiting
 
-    def take_places(self) -> list[Any]:
-        """Return the handles of the two reserved outputs. Empty: there are none."""
-        places, self._places = self._places, []
-        self.wants_places = False
-        return places
+    def record(self) -> None:
+        """Keep the outputs from now on, for `take_outputs`. The cell must have none yet."""
+        if self._can_repeat:
+            self._recorded = []
+        self._can_repeat = False
+        self.watch()
+
+    def take_outputs(self) -> list[Callable[[], object]] | None:
+        """Stop recording, and return functions that repeat the outputs of the cell. None: they are not all known."""
+        recorded, self._recorded = self._recorded, None
+        return recorded
+
+    def show_first(self, show: Callable[[], object]) -> None:
+        """Show something above the prints of the cell if they can be repeated, or else below them."""
+        outputs = self.take_outputs()
+        # Another thread would race with the prints of the cell.
+        can_move = threading.current_thread() is self._thread and not self._is_cleared and not _is_captured()
+        if not (outputs and self.has_printed and can_move):
+            show()
+            return
+        clear_output(wait=True)  # type: ignore[no-untyped-call]  # IPython has no hints here
+        self._is_cleared = False
+        show()
+        for repeat in outputs:
+            repeat()
+
+    def note_output(self, repeat: Callable[[], object], *, is_print: bool) -> None:
+        """Note an output of the cell."""
+        self.has_printed |= is_print
+        if (recorded := self._recorded) is not None:
+            recorded.append(repeat)
+            if len(recorded) > _MOST_RECORDED or _is_captured():
+                self._recorded = None
 
     def add_message(self, text: str, show: Callable[[], object]) -> None:
         """Keep a message that is about to be shown."""
@@ -80,16 +113,13 @@ class KeptOutput:
         if len(messages) < _MOST_MESSAGES:
             messages[text] = show
 
-    def before_output(self, *, is_print: bool) -> None:
+    def before_output(self) -> None:
         """Show what belongs above the output that follows."""
-        needs_places = is_print and self.wants_places and (self._is_cleared or not self._places)
-        if not (self._is_cleared or needs_places) or self._is_showing:
+        if not self._is_cleared or self._is_showing:
             return
         if threading.current_thread() is not self._thread or _is_captured():
             return
         self._restore()
-        if needs_places:
-            self._places = [display({}, raw=True, display_id=True) for _ in range(2)]  # type: ignore[no-untyped-call]
 
     def note_clear(self, *, waits: bool) -> None:
         """Note a call of `clear_output`."""
@@ -98,8 +128,8 @@ class KeptOutput:
             return
         self._is_cleared = True
         self._is_clear_waiting = waits
-        if not waits:
-            self._places = []
+        self._recorded = None
+        self.has_printed = False
 
     def end(self, *, has_last_output: bool) -> None:
         """Show what is still missing. A traceback or a last value has carried out a clear that was waiting."""
@@ -115,7 +145,6 @@ class KeptOutput:
         if not self._is_cleared:
             return
         self._is_cleared = False
-        self._places = []
         self._is_showing = True
         try:
             for show in list(self._messages.values()):
@@ -145,9 +174,11 @@ def install(shell: InteractiveShell, undo: ExitStack) -> None:
     undo.callback(_end, None)
 
 
-def _begin(_info: object) -> None:
+def _begin(info: ExecutionInfo) -> None:
     global current  # A kernel runs one cell at a time.
-    current = current or KeptOutput()  # A cell can run another one.
+    text = (info.raw_cell or "").lstrip()
+    can_repeat = text.startswith("%%mpreg") and "input(" not in text  # The page itself shows what the user types.
+    current = current or KeptOutput(can_repeat=can_repeat)  # A cell can run another one.
 
 
 def _end(result: ExecutionResult | None) -> None:
@@ -171,8 +202,10 @@ def _is_captured() -> bool:
 def _announcing(original: Callable[..., Any], *, is_print: bool = False) -> Callable[..., Any]:
     @wraps(original)
     def output(*args: Any, **options: Any) -> Any:
-        if (kept := current) is not None and not options.get("update"):
-            kept.before_output(is_print=is_print)
+        if (kept := current) is not None:
+            if not options.get("update"):
+                kept.before_output()
+            kept.note_output(partial(original, *args, **options), is_print=is_print)
         return original(*args, **options)
 
     return output

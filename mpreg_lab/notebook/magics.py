@@ -48,7 +48,7 @@ from mpreg_lab.workflow.steps.containers import find
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, signature
 from mpreg_lab.workflow.steps.text import plain as plain_text
 
-from . import notebook_shell, settings
+from . import kept_output, notebook_shell, settings
 from .argument_draws import ArgumentDraws
 from .cell_findings import cannot_be_sent
 from .cell_identity import identities_of
@@ -563,6 +563,8 @@ CELL_MAGICS = {magic.magic: magic for magic in (WORKFLOW, PARALLEL, FUNCTIONS)} 
 
 def run_workflow(shell: InteractiveShell, line: str, cell: str) -> Any:
     """Run `%%mpreg_workflow`."""
+    if kept_output.current is not None:
+        kept_output.current.record()  # A re-run from the view writes the cell again.
     with _without_traceback():
         return _run(WORKFLOW, line, WorkflowCell(_notebook(shell, cell), cell))
 

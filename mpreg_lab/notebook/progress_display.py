@@ -5,8 +5,8 @@ from __future__ import annotations
 import contextvars
 import threading
 import time
-from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 import msgspec
 from IPython.display import display
@@ -72,12 +72,17 @@ def conclude(verdict: Verdict, loops: Mapping[str, Progress]) -> None:
 
 
 def _display_in_cell(shown: ProgressDisplay) -> None:
-    """Display the line above the prints of the cell if it has a place there, and again after `clear_output`."""
+    """Display the line above the prints of the cell if more can follow, and again after `clear_output`."""
     kept = kept_output.current
-    shown.display([] if kept is None else kept.take_places())
-    if kept is not None:
-        kept.show_line = shown.display
-        kept.watch()
+    if kept is None:
+        shown.display()
+        return
+    if shown.verdict is None:
+        kept.show_first(shown.display)
+    else:
+        shown.display()
+    kept.show_line = shown.display
+    kept.watch()
 
 
 def show_own_line(progress: Progress) -> None:
@@ -112,15 +117,13 @@ class ProgressDisplay:
         self.box.add_class("mpreg-details")
         self._hint = ""
 
-    def display(self, places: Sequence[Any] = ()) -> None:
-        """Add the line to the current cell, or put it into two of its outputs, which are given by their handles."""
+    def display(self) -> None:
+        """Add the line to the current cell."""
         # The containers of ipywidgets 7 cannot return this. It has no text, because the output below has it.
         view = {"version_major": 2, "version_minor": 0, "model_id": self.box.model_id}
-        show = places[0].update if places else display
-        show({"application/vnd.jupyter.widget-view+json": view, "text/plain": ""}, raw=True)
+        display({"application/vnd.jupyter.widget-view+json": view, "text/plain": ""}, raw=True)  # type: ignore[no-untyped-call]
         with self._lock:
             self._saved, self._saved_status = CellOutput(), ""
-            self._saved._handle = places[1] if places else None
             self.update()
 
     def follow(self, progress: Progress) -> None:

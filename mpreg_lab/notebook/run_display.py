@@ -21,13 +21,12 @@ from types import EllipsisType
 from typing import TYPE_CHECKING, Any, cast
 
 from IPython.core.getipython import get_ipython
-from IPython.display import display
+from IPython.display import clear_output, display
 
 from mpreg_lab import runtime
 from mpreg_lab.client.calls.open_run import OpenRun
 from mpreg_lab.client.calls.progress import MOMENT_S, is_wanted
 from mpreg_lab.client.runs.previews import early_results
-from mpreg_lab.client.runs.reuse import Reuse
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.client.runs.saved_run import DRAWING, OtherRun
 from mpreg_lab.client.runs.stuck import RunningStep, step_at
@@ -50,7 +49,7 @@ from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.plan import levels, validate
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
 
-from . import settings
+from . import kept_output, settings
 from .current_cell import release_with_cell, with_output
 
 if TYPE_CHECKING:
@@ -96,6 +95,7 @@ class RunDisplay:
     Attributes:
         view: The widget.
         has_static_output: Whether `show_running` has added the output for saved notebooks below the view.
+        earlier_outputs: Repeat the outputs above the view. None: the cell has others too, so it must not be cleared.
     """
 
     def __init__(self, run: Run | WorkflowPreview, out: str = "", names: dict[str, Any] | None = None) -> None:
@@ -128,6 +128,7 @@ class RunDisplay:
         self._note = CellOutput()
         self._stop_note: Callable[[], None] = lambda: None
         self.has_static_output = False
+        self.earlier_outputs: Sequence[Callable[[], object]] | None = None
         if isinstance(run, Run):
             self.follow(run)
         else:
@@ -136,12 +137,12 @@ class RunDisplay:
             self.view.state = {**self.view.state, "headline": text}
 
     @uninterrupted
-    def follow(self, run: Run) -> None:
+    def follow(self, run: Run, *, has_output: bool = False) -> None:
         """Show the progress of a run from now on. Has no effect if the view already does this."""
         if self._feed is None or run is not self._run:
             self._run = run
             self._variables = RunVariables(run)
-            self.view.has_output = run._has_output
+            self.view.has_output = has_output or run._has_output
             self._feed = RunFeed(run, partial(self._show, self.view.update), partial(self.view.shows, "Results"))
 
     def _show(self, update: Callable[..., bool], record: RunRecord, results: dict[str, object] | None) -> bool:
@@ -173,6 +174,19 @@ class RunDisplay:
             self._note.show({"text/plain": "", "text/html": note_html("")})
             self.view.offer_saved(lambda: self._run._repr_mimebundle_())
 
+    def replace_note(self) -> bool:
+        """Put the final output where the note was, which would stay empty. Return False if there is no such place."""
+        if not self._note.is_shown:
+            return False
+        self.take_note().show(self._run._repr_mimebundle_())
+        return True
+
+    def take_note(self) -> CellOutput:
+        """Return the output of the note, or a new one."""
+        self.remove_note()
+        note, self._note = self._note, CellOutput()
+        return note
+
     def give_up(self) -> None:
         """Show that the workflow could not be submitted."""
         record = self._run.record
@@ -200,6 +214,12 @@ class RunDisplay:
         _displayed.add(self)
         self.add_output()
 
+    def display_for_magic(self) -> None:
+        """The same in a cell whose further outputs are those of the run."""
+        if kept_output.current is not None:
+            self.earlier_outputs = kept_output.current.take_outputs()
+        self.display()
+
     def is_in_cell(self, run: Run) -> bool:
         """Return whether this view shows the run, and was displayed by the cell that is executing."""
         return self._run is run and self._cell == _execution()
@@ -218,29 +238,66 @@ class RunDisplay:
         return run
 
     def _rerun(self, step: str) -> None:
-        self._replace(*start_rerun(self._run, False, step, False, None), f"Re-run from {line(step)}")
+        self._replace(f"Re-run from {line(step)}", step=step)
 
     def _rerun_failed(self) -> None:
         is_cancelled = self._run.record.status is RunStatus.CANCELLED
         said = "Continued after the cancellation" if is_cancelled else "Re-run of the failed steps"
-        self._replace(*start_rerun(self._run, True, None, False, None), said)
+        self._replace(said, failed=True)
 
     def _rerun_outdated(self) -> None:
-        self._replace(*start_rerun(self._run, False, None, True, None), "Re-run of the outdated steps")
+        self._replace("Re-run of the outdated steps", outdated=True)
 
-    def _replace(self, run: Run, reuse: Reuse, said: str) -> None:
+    def _replace(self, said: str, *, step: str | None = None, failed: bool = False, outdated: bool = False) -> None:
+        from mpreg_lab.engine.displays import displays_in_output
+
         from .cell_names import cell_names
 
+        has_output = self.view.has_output and self._again.reaches_cell()
+        with contextlib.ExitStack() as cleanup:
+            if has_output:
+                cleanup.enter_context(displays_in_output())
+            run, reuse = start_rerun(self._run, failed, step, outdated, None)
+            run.at_end(cleanup.pop_all().close)
         cell_names(self._names).add_rerun(self._run, run)
         run.on_end(run._deliver_records)
         if self._out:
             self._names[self._out] = run
         named = f" The variable {self._out!r} holds the new run." if self._out else ""
         self.view.begin_again(f"{said}.{named}", has_outdated=bool(reuse.outdated))
-        self.follow(run)
-        # Keep the output of the first run in the saved notebook, and show the re-run below it.
-        outdated = reuse.message(shlex.join(filter(None, ["%mpreg", "rerun", self._out, "--from-outdated"])))
-        self._again.show_run(run, f"{said}: {outdated}" if outdated else said)
+        self.follow(run, has_output=has_output)
+        # Until the re-run has succeeded, the saved notebook has it below the output of the first run.
+        warning = reuse.message(shlex.join(filter(None, ["%mpreg", "rerun", self._out, "--from-outdated"])))
+        said = f"{said}: {warning}" if warning else said
+        write = partial(self._write_output, run, said if warning else "") if has_output else None
+        self._again.show_run(run, said, on_success=write)
+
+    def _write_output(self, run: Run, warning: str) -> None:
+        """Give the cell the outputs that it would have if this re-run had been its first run."""
+        from .cell_names import cell_names
+        from .step_output import StepOutput
+
+        if vars(self).get("_run") is not run:  # The cell has run again meanwhile.
+            return
+        output = StepOutput(run, cell_names(self._names).outcome_of(run), self._names)
+        run._has_output = True
+        run._is_folded = settings.current.finished == "folded"
+        try:
+            static = _bundle(run, warning if self.earlier_outputs is not None else warning or "Re-run")
+        finally:
+            run._has_output = False  # Other cells can display it too.
+        if self.earlier_outputs is None:
+            self._again.show(static)
+            output.write_rest(run.record.table.printed.copy())
+        else:
+            self._again = CellOutput()
+            clear_output(wait=True)  # type: ignore[no-untyped-call]  # IPython has no hints here
+            for repeat in self.earlier_outputs:
+                repeat()
+            self.add_output()
+            display(static, raw=True)  # type: ignore[no-untyped-call]
+            output.write_rest(run._whole_output())
+        sys.stdout.flush()
 
     def _debug_command(self, step: str) -> str:
         """Return the line that debugs a step. The debugger needs a cell: it cannot run in answer to a click."""
@@ -273,10 +330,14 @@ def show_running(run: Run) -> None:
         elif live.has_static_output:
             live.add_output()  # The cell displays the run again, perhaps after `clear_output`.
         live.has_static_output = True
-        live.remove_note()
-        CellOutput().show_run(run, view=live.view)
+        live.take_note().show_run(run, view=live.view)
     else:
         CellOutput().show_run(run)
+
+
+def show_in_place_of_note(run: Run) -> bool:
+    """Display a run that has ended in the output that its view has used meanwhile. Return False if there is none."""
+    return any(live.is_in_cell(run) and live.replace_note() for live in tuple(_displayed))
 
 
 def _variable_of(run: Run) -> tuple[str, dict[str, Any]]:
@@ -402,6 +463,7 @@ class CellOutput:
     def __init__(self) -> None:
         # The context identifies the cell for the kernel.
         self._cell = contextvars.copy_context()
+        self._request = _request()
         self._handle: Any = None
         self._shown: dict[str, str] = {}
 
@@ -409,6 +471,10 @@ class CellOutput:
     def is_shown(self) -> bool:
         """Whether the cell has this output."""
         return self._handle is not None
+
+    def reaches_cell(self) -> bool:
+        """Return whether the cell can still get outputs. ipykernel 6 sends them to the latest request instead."""
+        return self._request is not None and self._cell.copy().run(_request) == self._request
 
     def show(self, bundle: dict[str, str], awaits: View | None = None) -> None:
         """Display the data by MIME type instead of the previous one.
@@ -431,14 +497,23 @@ class CellOutput:
             # ipykernel 7.0 identifies the cell by the context only.
             self._cell.copy().run(self._handle.update, bundle, raw=True, metadata=metadata)
 
-    def show_run(self, run: Run, said: str = "", view: View | None = None) -> None:
-        """Display a run now, and again when it has ended, unless something else is displayed by then."""
+    def show_run(
+        self, run: Run, said: str = "", view: View | None = None, on_success: Callable[[], None] | None = None
+    ) -> None:
+        """Display a run now, and again when it has ended, unless something else is displayed by then.
+
+        Args:
+            on_success: Displays its end instead if it succeeds. It is called in the context of the cell.
+        """
         begun = _bundle(run, said)
         if "text/html" in begun and not run.done:
             begun["text/html"] += f"<div><small>{timing(_as_of())}</small></div>"
         self.show(begun, view)
 
         def finish() -> None:
+            if on_success is not None and run.status is RunStatus.DONE:
+                self._cell.copy().run(on_success)
+                return
             ended = _bundle(run, said)
             if self._shown is begun:
                 self.show(ended)
@@ -450,6 +525,12 @@ class CellOutput:
             threading.Thread(target=contextvars.Context().run, args=(finish,), name="mpreg-shown", daemon=True).start()
 
         run.on_end(finish_soon)
+
+
+def _request() -> str | None:
+    """Return the id of the message to which the kernel attributes outputs here."""
+    header = getattr(getattr(get_ipython(), "display_pub", None), "parent_header", None)
+    return header.get("msg_id") if isinstance(header, dict) else None
 
 
 def in_progress(text: str) -> dict[str, str]:
@@ -532,7 +613,7 @@ def shown_if_slow(notebook: Notebook, preview: WorkflowPreview, out: str | None)
 
     def show() -> None:
         shown.append(RunDisplay(preview, out or "", notebook.names))
-        shown[0].display()
+        shown[0].display_for_magic()
 
     stop = _after_a_moment(show)
     try:
@@ -596,7 +677,7 @@ def watch(
         is_rejected = run.join(_AT_ONCE_S) and is_refused(run)
         if not (live or is_rejected or notebook.silent or notebook.plain):
             live = RunDisplay(run, out or "", notebook.names)
-            live.display()
+            live.display_for_magic()
         if not detach:
             uses = Uses() if outcome is None else outcome.uses
             output = StepOutput(run, outcome, notebook.names)

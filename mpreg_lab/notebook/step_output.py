@@ -87,11 +87,15 @@ class StepOutput:
             over.set()
             if thread.is_alive():
                 thread.join()
-            for key in sorted(self._run.record.table.printed.copy(), key=self._place):
-                self._write(key)
-            self._say_what_is_missing()
-            self._show_last_value(assign)
-            self._show(self._open)
+            self.write_rest(self._run.record.table.printed.copy(), assign)
+
+    def write_rest(self, output: Mapping[int, str], assign: Callable[[], object] = lambda: None) -> None:
+        """Write what has not been written of this output of the steps, and the last value."""
+        for key in sorted(output, key=self._place):
+            self._write(key, output[key])
+        self._say_what_is_missing()
+        self._show_last_value(assign)
+        self._show(self._open)
 
     def _show_last_value(self, assign: Callable[[], object]) -> None:
         outcome = self._outcome
@@ -139,11 +143,10 @@ class StepOutput:
             line, key = self._places[-1]
             if not table.status[key].ended or line > min(growing, default=line):
                 return
-            self._write(key)
+            self._write(key, table.printed.get(key, ""))
             self._places.pop()
 
-    def _write(self, key: int) -> None:
-        printed = self._run.record.table.printed.get(key)
+    def _write(self, key: int, printed: str) -> None:
         if not printed or key in self._written:
             return
         self._written.add(key)

@@ -1,12 +1,32 @@
-"""Finds the results that only exist because the statements of a cell have become steps."""
+"""Finds the figures of a cell, and the results that only exist because its statements have become steps."""
 
 from __future__ import annotations
 
+import json
+import re
+from base64 import b64decode
+from collections.abc import Iterable
+
+from mpreg_lab.inline_figures import Formats, displayed_forms
 from mpreg_lab.types import StepName
-from mpreg_lab.view.formats.values import is_picture
+from mpreg_lab.view.formats.values import data_uri, is_picture
 from mpreg_lab.workflow.record import RunRecord
 from mpreg_lab.workflow.steps.blocks import Missing, variable
-from mpreg_lab.workflow.steps.text import DISPLAY_MARK, FIGURE_MARK
+from mpreg_lab.workflow.steps.text import DISPLAY_MARK, DISPLAYED, FIGURE, FIGURE_MARK, MOST_FIGURES
+
+_SHOWN = re.compile(f"{FIGURE.pattern}|{DISPLAYED.pattern}", re.DOTALL)
+
+
+def figures_in(outputs: Iterable[str]) -> list[str]:
+    """Return the first figures and displayed images in the output of steps, as data URIs."""
+    found: list[str] = []
+    for shown in (shown for printed in outputs for shown in _SHOWN.finditer(printed)):
+        forms = json.loads(b64decode(shown[2])) if shown[2] else displayed_forms(shown[1], Formats())[0]
+        if kind := next(filter(forms.get, ("image/png", "image/jpeg", "image/svg+xml")), None):
+            found.append(data_uri(forms[kind], kind))
+        if len(found) == MOST_FIGURES:
+            break
+    return found
 
 
 def is_worth_showing(record: RunRecord, name: str, value: object) -> bool:

@@ -2,21 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from itertools import islice
 
 from mpreg_lab import runtime
+from mpreg_lab.errors import MpregError
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.cells import Cell, cells_of, is_date, result_cells
 from mpreg_lab.view.formats.values import call_text
-from mpreg_lab.view.summaries.item_tables import Item, ItemTable
+from mpreg_lab.view.summaries.item_tables import Item, ItemTable, columns_of, is_numeric, with_numbers
 from mpreg_lab.workflow.record import RunRecord, StepRecord
 
-from .previews import ViewedRun, small_result
+from .previews import ViewedRun, is_small, small_result
 from .saved_run import Unavailable
 from .stuck import step_at
 
 _MOST_ITEMS = 10_000
 _MOST_TABLES = 12
+_FIRST_ITEMS = 5
+_AT_ONCE = 200
+_NOT_KEPT = "(not kept)"
 _LOADING_S = 0.3
 """After this time, the page gets the results so far, and asks for the others."""
 
@@ -24,7 +30,8 @@ _LOADING_S = 0.3
 class ItemResults:
     """Loads each result of a run once, and keeps only its cells."""
 
-    def __init__(self, run: ViewedRun) -> None:
+    def __init__(self, run: ViewedRun, to_cells: Callable[[object], dict[str, Cell]] = result_cells) -> None:
+        self._to_cells = to_cells
         self._run = run
         self._results: dict[StepName, dict[str, Cell]] = {}
         self._arguments: dict[int, dict[str, Cell]] = {}
@@ -49,6 +56,50 @@ class ItemResults:
                 is_loading = runtime.monotonic() > until_s
             items.append(Item(position, step, variables, self._results.get(step_name, {})))
         return ItemTable(name, items, total, is_loading=is_loading)
+
+    def may_have_numbers(self, record: RunRecord, name: str, until_s: float) -> bool:
+        """Return False if the first results of a fan-out are large, or all are texts or objects."""
+        steps = list(islice(_with_results(record, name), _FIRST_ITEMS))
+        if not any(map(is_small, steps)):
+            return False
+        if not self._fetch(self._remote(steps), until_s):
+            return True
+        for step in steps:
+            if step.name not in self._results:
+                self._load(step)
+        items = [Item(at, None, {}, self._results[step.name]) for at, step in enumerate(steps)]
+        columns = with_numbers(columns_of(items))
+        if not columns.results:  # All are None. A few may have no result, but many are called for their effect.
+            return len(record.table) <= _AT_ONCE
+        return any(is_numeric(columns.cells[heading]) for heading in columns.results)
+
+    def load(self, record: RunRecord, name: str, until_s: float, most_items: float, most_bytes: float) -> bool:
+        """Fetch the small results of a fan-out from their nodes, within these limits. Return whether all are here."""
+        steps = self._remote(_with_results(record, name))
+        if len(steps) > most_items or sum(step.usage.out_bytes or 0 for step in steps) > most_bytes:
+            return False
+        return self._fetch(steps, until_s)
+
+    def _remote(self, steps: Iterable[StepRecord]) -> list[StepRecord]:
+        here = self._run._arrived.payloads
+        return [step for step in steps if step.name not in here and step.name not in self._results and is_small(step)]
+
+    def _fetch(self, steps: Sequence[StepRecord], until_s: float) -> bool:
+        """Request many results at once, because each would wait for a round trip."""
+        run = self._run
+        for start in range(0, len(steps), _AT_ONCE) if run.saved is None else ():
+            replies = {}
+            with suppress(MpregError):  # The cluster has stopped, which `_load` shows.
+                replies = {step.name: run._owner.fetch(run.id, step.name) for step in steps[start : start + _AT_ONCE]}
+            for name, reply in replies.items():
+                try:
+                    payload = reply.result(max(0.0, until_s - runtime.monotonic()))
+                    self._results[name] = self._to_cells(payload.value() if payload.is_loaded else payload.copy())
+                except TimeoutError:
+                    return False
+                except Exception:  # noqa: BLE001  # unpickling; or it was released
+                    self._results[name] = self._to_cells(_NOT_KEPT)
+        return True
 
     def _members(self, record: RunRecord, name: str) -> tuple[int, Sequence[tuple[StepRecord, Mapping[str, Cell]]]]:
         """Return the length of a fan-out, and its first steps with their variables."""
@@ -91,4 +142,13 @@ class ItemResults:
 
     def _load(self, step: StepRecord) -> None:
         value = small_result(self._run, step)
-        self._results[step.name] = result_cells("(not kept)" if type(value) is Unavailable else value)
+        self._results[step.name] = self._to_cells(_NOT_KEPT if type(value) is Unavailable else value)
+
+
+def _with_results(record: RunRecord, name: str) -> Iterator[StepRecord]:
+    """Yield the steps in the table of a fan-out that have succeeded."""
+    group = None if record.items is not None else record.group(name)
+    for at in range(min(_MOST_ITEMS, len(record.table) if group is None else len(group.steps))):
+        step = StepRecord(record.table, at) if group is None else record.steps[group.steps[at]]
+        if step.status.succeeded:
+            yield step

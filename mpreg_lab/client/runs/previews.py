@@ -79,9 +79,14 @@ def _table(run: ViewedRun, record: RunRecord, members: Sequence[range]) -> Shown
     return first_results(results, sum(map(len, done)), sum(map(len, members)))
 
 
+def is_small(step: StepRecord) -> bool:
+    """Return whether the result of a step is loaded for a table."""
+    return (step.usage.out_bytes or 0) <= _SMALL_BYTES
+
+
 def small_result(run: ViewedRun, step: StepRecord) -> object:
     """Return a result without letting the run keep it. A view must not change what the caller receives later."""
-    if (step.usage.out_bytes or 0) > _SMALL_BYTES:
+    if not is_small(step):
         return _LARGE
     try:
         payload = run._arrived.payloads.get(step.name) or run._fetch(step.name)

@@ -634,6 +634,7 @@ class Run(SavedRun):
         """Take the text of the workflow from the run that this one repeats, and the origins of reused results."""
         self.cell = old.cell
         self.constants = old.constants
+        self._earlier_output = {old.record.table.names[key]: text for key, text in old._whole_output().items()}
         note_functions(self, self.workflow.steps)
         rerun.hand_over(self._origins, self.record)
 
@@ -704,7 +705,7 @@ class Run(SavedRun):
         return self._text(type(self).__name__)
 
     def _ipython_display_(self) -> None:
-        if self.done or not frontend().show_run(self):
+        if not frontend().show_run(self):
             # IPython then uses _repr_mimebundle_.
             raise NotImplementedError
 

@@ -21,7 +21,7 @@ from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.view.formats.style import line, listed
-from mpreg_lab.view.summaries.cell_lines import by_lines, visible_results
+from mpreg_lab.view.summaries.cell_lines import by_lines, is_drawn, visible_results
 from mpreg_lab.view.summaries.iterations import IterationsRecord
 from mpreg_lab.view.summaries.stretches import slowest
 from mpreg_lab.view.summaries.tables import (
@@ -38,7 +38,7 @@ from mpreg_lab.workflow.plan import did_you_mean
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
 from mpreg_lab.workflow.steps.names import by_name
 
-from .cell_results import is_worth_showing
+from .cell_results import figures_in, is_worth_showing
 
 if TYPE_CHECKING:
     from pandas import DataFrame
@@ -79,6 +79,8 @@ class SavedRun:
     # These are defaults of the class, because runs that earlier releases have pickled lack them.
     _has_output = False
     """Whether the current cell has the output of the steps and the last value, which its view then leaves out."""
+    _earlier_output: Mapping[StepName, str] = {}
+    """That of the run which this one repeats."""
     _is_folded = False
     """Whether a notebook shows only the first line of its view, if it has succeeded."""
 
@@ -364,8 +366,19 @@ class SavedRun:
         results: Mapping[str, object] = self.shown_results()
         if self.record.loop is None:
             results = visible_results(record, results, has_output=False)
+        figures = figures_in(printed for _, printed in sorted(self._whole_output().items()))
+        results = {name: value for name, value in results.items() if not (figures and is_drawn(record, name, value))}
         with DRAWING:
-            return _written(run_page(record, results, self._source_text, variables), path)
+            return _written(run_page(record, results, self._source_text, variables, figures), path)
+
+    def _whole_output(self) -> dict[int, str]:
+        """Return what the steps have printed and drawn, by their rows. Reused ones did that in an earlier run."""
+        record = self.record
+        output = record.table.printed.copy()
+        for name, printed in self._earlier_output.items():
+            if (step := record.steps.get(name)) is not None and step.status is StepStatus.REUSED:
+                output.setdefault(step._key, printed)
+        return output
 
     def to_mermaid(self, path: AnyPath = None) -> str:
         """Return the dependency graph with the status of the steps, as a Mermaid flowchart for Markdown pages."""

@@ -22,7 +22,6 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.types import StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.view.drawing.graph import group_status
-from mpreg_lab.view.drawing.sweeps import SweepChart
 from mpreg_lab.view.formats.cells import result_cells
 from mpreg_lab.view.formats.excerpts import Excerpt, excerpt_of, from_reply
 from mpreg_lab.view.formats.style import counted, line, size
@@ -36,7 +35,7 @@ from mpreg_lab.view.reports.results_tab import (
     page_of_items,
     saved_chart,
 )
-from mpreg_lab.view.summaries.cell_lines import code_of
+from mpreg_lab.view.summaries.cell_lines import code_of, variable_of
 from mpreg_lab.view.summaries.item_tables import Item, ItemTable
 from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
@@ -56,13 +55,16 @@ _MOST_RENDERED_BYTES = 20_000_000
 _MOST_UNMAPPED_BYTES = 1_000_000
 """A larger result in a store is not unpickled only for its type."""
 _SAVING_S, _REPORTING_S = 0.2, 5.0
-"""How long the end of a cell, and a report, wait for types and charts. What is not there by then is left out."""
+"""How long the end of a cell, and a report, wait for types. What is not there by then is left out."""
+_PLOTTING_S = 3.0
+"""The same for the results of a chart. Only a node that does not answer takes so long."""
 _MOST_SAVING_BYTES = 16_000_000
 """At the end of a cell, types are only requested for results of this total size. Their nodes may unpickle them."""
-_MOST_PLOTTED, _MOST_REPORTED = 100, 2000
-"""The most items of a fan-out that are fetched only for a chart in a notebook, and in a report. Each takes 0.5 ms."""
-_MOST_PLOTTED_BYTES = 1000
-"""A fan-out with a larger result is not fetched for this."""
+_MOST_PLOTTED, _MOST_FETCHED = 2000, 500
+"""The end of any cell plots a fan-out with so many items, of which so many may still be on their nodes."""
+_BRIEF_S = 2.0
+"""For a longer run, both numbers grow with its duration, so that the chart adds about a tenth at most."""
+_MOST_PLOTTED_BYTES = 8_000_000
 _FAN_OUT = "fan-out"
 _CODE = (ModuleType, FunctionType, BuiltinFunctionType, type)
 
@@ -97,7 +99,7 @@ class RunVariables:
             return ResultsPage([], "")
         if chosen.type_name == _FAN_OUT:
             page = self._fan_out(record, chosen.key, query, variables)
-        elif (table := self._joined_items(chosen)) is not None:
+        elif (table := self._joined_items(chosen.key)) is not None:
             page = page_of_items(table, query.items, variables)
         else:
             page = self._value(chosen, query, variables)
@@ -106,9 +108,8 @@ class RunVariables:
     def saved(self, record: RunRecord, *, is_report: bool) -> SavedVariables:
         """Return the list and the charts for the static view of a run that has ended. See `page` for the record."""
         until_s = runtime.monotonic() + (_REPORTING_S if is_report else _SAVING_S)
-        most_items = _MOST_REPORTED if is_report else _MOST_PLOTTED
         if record.cell is None or record.loop is not None:
-            return SavedVariables(charts=self._charts(record, until_s, most_items) if is_report else {})
+            return self._charts(record, is_report=True) if is_report and record.loop is None else SavedVariables()
         names = self._names(record)
         listed = _limited(names, self._run._returned)
         if len(listed) > 1:
@@ -120,8 +121,7 @@ class RunVariables:
                 variables.append(
                     self._variable(record, name, replace(heading, size="") if heading.is_scalar else heading)
                 )
-        charts = self._charts(record, until_s, most_items) if is_report or record.cell.shows_results else {}
-        return SavedVariables(variables, len(names) - len(listed), charts)
+        return replace(self._charts(record, is_report=is_report), variables=variables, omitted=len(names) - len(listed))
 
     def _ask_for_headings(self, names: Sequence[str], until_s: float, most_bytes: float) -> None:
         """Request the types of all results at once, the smallest first, and keep those that arrive in time."""
@@ -143,24 +143,26 @@ class RunVariables:
                 found = from_reply(_read(reply.result(max(0.0, until_s - runtime.monotonic()))), 0, 0)
                 self._headings[name] = self._with_size(name, found)
 
-    def _charts(self, record: RunRecord, until_s: float, most_items: int) -> dict[str, SweepChart]:
-        """Plot the small fan-outs whose results, or whose parameters, the static view does not have."""
-        charts = {}
-        shown = set(self._run._names_here())
+    def _charts(self, record: RunRecord, *, is_report: bool) -> SavedVariables:
+        """Plot each sweep, and name those that would make the cell wait."""
+        until_s = runtime.monotonic() + (_REPORTING_S if is_report else _PLOTTING_S)
+        factor = math.inf if is_report else max(1.0, (record.duration_s or 0.0) / _BRIEF_S)
+        lines = () if record.cell is None else record.cell.lines
+        tables = [table for name in lines if (table := self._joined_items(name)) is not None]
+        unplotted = []
         for name in [record.items.line] if record.items is not None else [group.name for group in record.groups]:
             group = None if record.items is not None else record.group(name)
             count = len(record.table) if group is None else len(group.steps)
-            if count > most_items or (group is not None and name in shown and group.parameters):
+            if count < 2 or not self.items.may_have_numbers(record, name, until_s):
                 continue
-            steps = record.steps.values() if group is None else [record.steps[step] for step in group.steps]
-            if runtime.monotonic() > until_s or any(
-                (step.usage.out_bytes or 0) > _MOST_PLOTTED_BYTES for step in steps
+            if count <= factor * _MOST_PLOTTED and self.items.load(
+                record, name, until_s, factor * _MOST_FETCHED, factor * _MOST_PLOTTED_BYTES
             ):
-                continue
-            table = self.items.table(record, name, until_s)
-            if not table.is_loading and (chart := saved_chart(table)) is not None:
-                charts[name] = chart
-        return charts
+                tables.append(self.items.table(record, name, math.inf))
+            else:
+                unplotted.append(name)
+        charts = {table.name: chart for table in tables if (chart := saved_chart(table)) is not None}
+        return SavedVariables(charts=charts, unplotted=unplotted)
 
     # --- the list ---
 
@@ -177,6 +179,11 @@ class RunVariables:
             if (name.isidentifier() and not found.owner)
             or (not found.is_helper and (name in returned or record.group(name) is not None))
         }
+        for group in record.groups:
+            # A dict comprehension is a fan-out, and a helper step that pairs its results with their keys.
+            variable = variable_of(record, group.name)
+            if variable != group.name and variable in lines and lines[variable] == lines.get(group.name):
+                del lines[variable]
         text = self._run.cell[0]
         for name, value in self._run.constants.items():
             if not isinstance(value, _CODE):
@@ -200,7 +207,7 @@ class RunVariables:
         return variables, is_loading
 
     def _variable(self, record: RunRecord, name: str, heading: Excerpt) -> Variable:
-        title = line(name if name.isidentifier() else code_of(record, name))
+        title = line(variable_of(record, name))
         if name in self._run.constants:
             return Variable(name, title, StepStatus.DONE, heading.type_name, heading.size)
         if (group := record.group(name)) is not None:
@@ -252,17 +259,17 @@ class RunVariables:
             if image:
                 yield ItemFigure(step._key, image)
 
-    def _joined_items(self, chosen: Variable) -> ItemTable | None:
+    def _joined_items(self, key: str) -> ItemTable | None:
         """Return the table of a list whose items are one step, as below a seed. None for other variables."""
-        parameters = self._run._joined_items(chosen.key)
-        step = self._step(chosen.key)
+        parameters = self._run._joined_items(key)
+        step = self._step(key)
         if not parameters or step is None or not step.status.succeeded or self._is_remote(step.name):
             return None
         try:
             results = _read(self._payload(step.name))
         except Exception:  # noqa: BLE001  # unpickling, or the cluster has ended; `_value` shows the cause
             return None
-        taken = self._run._arrived.taken.get(chosen.key)
+        taken = self._run._arrived.taken.get(key)
         if taken is not None and is_modified(results, taken):  # The caller may have sorted it.
             return None
         if type(results) is not list or any(len(column) != len(results) for column in parameters.values()):
@@ -271,7 +278,7 @@ class RunVariables:
             Item(at, None, {name: column[at] for name, column in parameters.items()}, result_cells(result))
             for at, result in enumerate(results)
         ]
-        return ItemTable(chosen.key, items, len(items))
+        return ItemTable(key, items, len(items))
 
     def _value(self, chosen: Variable, query: ResultsQuery, variables: list[Variable]) -> ResultsPage:
         page = ResultsPage(variables, chosen.key)

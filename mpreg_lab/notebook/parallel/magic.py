@@ -302,8 +302,7 @@ class Transformers(ast.NodeTransformer):
 
 def _make_room_for_progress() -> None:
     if (kept := kept_output.current) is not None and is_wanted() and frontend().has_widgets():
-        kept.wants_places = kept.show_line is None
-        kept.watch()
+        kept.record()
 
 
 def _hide_mark(flags: str) -> None:

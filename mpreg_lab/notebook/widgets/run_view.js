@@ -82,6 +82,13 @@ const DISCONNECTED = "The kernel that ran this is gone, so only what is on this 
 const ARRIVED_MS = new WeakMap();
 /** @type {WeakMap<Encoded, any>} */
 const DECODED = new WeakMap();
+/**
+ * The last view of a widget, by its trait `actions`, which stays the same object.
+ * After a re-run the cell is written again, and the new view goes on with the same tab and step.
+ *
+ * @type {WeakMap<object, RunView>}
+ */
+const LAST_VIEWS = new WeakMap();
 
 /**
  * The value of a trait. It is the same object until the trait changes.
@@ -248,10 +255,19 @@ export class RunView {
     this.resizeObserver = new ResizeObserver(([entry]) => this.resize(entry.contentRect.width));
     this.resizeObserver.observe(this.main);
     this.selectTab("Graph");
-    const firstTab = model.get("first_tab") ?? "Graph";
+    const previous = model.get("reruns").count ? LAST_VIEWS.get(this.actions) : undefined;
+    LAST_VIEWS.set(this.actions, this);
+    const previousTab = previous && TAB_NAMES.find((name) => previous.tabs.get(name) === previous.tab);
+    const firstTab = previousTab ?? model.get("first_tab") ?? "Graph";
     if (firstTab !== "Graph") this.selectTab(firstTab);
     this.resize(this.main.clientWidth);
     this.update();
+    if (previous?.openedSteps && previous.scene === this.scene) {
+      const focused = document.activeElement;
+      this.open(previous.openedSteps, previous.openedBox, previous.openedFold);
+      // The user may be typing in another cell by now.
+      if (focused instanceof HTMLElement && focused !== document.body) focused.focus({ preventScroll: true });
+    }
   }
 
   dispose() {

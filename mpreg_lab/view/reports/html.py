@@ -37,7 +37,7 @@ from mpreg_lab.view.formats.values import (
     result_preview,
     rounded_preview,
 )
-from mpreg_lab.view.summaries.cell_lines import code_of
+from mpreg_lab.view.summaries.cell_lines import code_of, variable_of
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
 from mpreg_lab.view.summaries.incidents import incidents
 from mpreg_lab.view.summaries.iterations import IterationsRecord
@@ -94,12 +94,17 @@ _OPEN_LINES = 15
 
 
 def run_page(
-    record: RunRecord, results: Mapping[str, object], source: str = "", variables: SavedVariables | None = None
+    record: RunRecord,
+    results: Mapping[str, object],
+    source: str = "",
+    variables: SavedVariables | None = None,
+    figures: Sequence[str] = (),
 ) -> str:
     """Return an HTML document that shows a run and its results, with tables and figures. It needs no other files.
 
     Args:
         source: The text of the workflow. If it is empty, the report has an outline of the steps.
+        figures: Those that the steps have shown, as data URIs.
     """
     title = escape(line(record.name) or "Workflow")
     head = [f"<h1>{title}</h1>"]
@@ -110,7 +115,7 @@ def run_page(
         is_open = " open" * (text.count("\n") < _OPEN_LINES)
         summary = "Source" if source else "Outline"
         head.append(f"<details{is_open}><summary>{summary}</summary><pre>{escape(text)}</pre></details>")
-    view = run_html(record, results, rich=True, has_additions=True, variables=variables)
+    view = run_html(record, results, rich=True, has_additions=True, variables=variables, figures=figures)
     body = f"<header>{''.join(head)}</header>{view}"
     return _PAGE.format(policy=escape(POLICY), title=title, style=_STYLE, body=body)
 
@@ -144,6 +149,7 @@ def run_html(
     is_folded: bool = False,
     has_additions: bool = False,
     variables: SavedVariables | None = None,
+    figures: Sequence[str] = (),
 ) -> str:
     """Render the headline, graph, errors, results and collapsed details of a run.
 
@@ -158,6 +164,7 @@ def run_html(
         has_additions: Whether the graph has times, and results have charts. Otherwise, the HTML is that of 0.7.0.
             `testing.saved_outputs` hides the difference from nbval.
         variables: The list of variables, and the charts of further fan-outs.
+        figures: See `run_page`.
 
     Returns:
         One `<div class="mpreg-run-static">`. Data that differs between runs is in an `<img class="mpreg-timing" …>` or
@@ -183,13 +190,15 @@ def run_html(
         *(_error(record, group) for group in failures[:_RESULTS]),
         _more(len(failures) - _RESULTS, "error"),
         _variables(variables),
-        *(_sweep(name, chart, has_title=True) for name, chart in further_charts.items()),
+        *(_sweep(variable_of(record, name), chart, has_title=True) for name, chart in further_charts.items()),
+        _unplotted([line(variable_of(record, name)) for name in variables.unplotted], is_report=rich),
         *(
             _shown(name, value, rich=rich, has_additions=has_additions)
             + _sweep(name, variables.charts.get(name) or chart_of_result(record, name, plotted))
             for name, value in first_results.items()
         ),
         _more(len(results) - _RESULTS, "result"),
+        *(f'<div><img alt="Figure {number}" src="{escape(uri)}"></div>' for number, uri in enumerate(figures, 1)),
     ]
     sections = [
         _steps_table(record, steps, outlook),
@@ -304,6 +313,13 @@ def _sweep(name: str, chart: SweepChart | None, *, has_title: bool = False) -> s
     title = f'<div style="margin-top:8px"><b>{escape(line(name))}</b></div>' if has_title else ""
     told = escape(f"{line(name)}: {chart.title}. {chart.summary} {chart.note}".strip())
     return _added(f'{title}<img alt="{told}" src="{data_uri(sweep_svg(chart))}">')
+
+
+def _unplotted(names: Sequence[str], *, is_report: bool) -> str:
+    if not names:
+        return ""
+    remedy = "" if is_report else " The tab Results and run.to_html() have it."
+    return _added(f"<small>The chart of {escape(listed(names, 8))} would take too long to save.{remedy}</small>")
 
 
 def _spread(spread: Spread | None) -> str:

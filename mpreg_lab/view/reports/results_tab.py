@@ -52,12 +52,14 @@ class SavedVariables(msgspec.Struct, frozen=True):
 
     Attributes:
         omitted: The number of variables that the list has no room for.
-        charts: Those of fan-outs that `chart_of_result` cannot plot, by their names.
+        charts: Those of the fan-outs, by their names.
+        unplotted: The fan-outs whose results would have taken too long to load.
     """
 
     variables: list[Variable] = []
     omitted: int = 0
     charts: dict[str, SweepChart] = {}
+    unplotted: list[str] = []
 
 
 class ResultsQuery(msgspec.Struct, frozen=True):

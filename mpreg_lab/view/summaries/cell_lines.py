@@ -25,6 +25,15 @@ class LinesRecord(RunRecord):
         return super().title(step) if code == step else code
 
 
+def variable_of(record: RunRecord, name: str) -> str:
+    """Return what to call the value of a step or a fan-out: its variable, or else its code."""
+    if name.isidentifier():
+        return name
+    found = record.cell.lines.get(name) if record.cell is not None else None
+    is_dict = found is not None and found.below.startswith("{") and record.group(name) is not None
+    return found.label if found is not None and is_dict else code_of(record, name)
+
+
 def code_of(record: RunRecord, step: str) -> str:
     """Return the name of a step, or the code of its line if the user has not given it that name."""
     found = record.cell.lines.get(step) if record.cell is not None else None
@@ -123,12 +132,12 @@ def visible_results(record: RunRecord, results: Mapping[str, object], *, has_out
     for name, value in results.items():
         # The table of a fan-out has its parameters, and a tuple shows tables and figures only as text.
         adds_something = record.group(name) is not None or (len(cell.last) > 1 and is_rich(value))
-        if (name not in cell.last or adds_something) and not _is_drawn(record, name, value):
+        if (name not in cell.last or adds_something) and not is_drawn(record, name, value):
             shown[name] = value
     return shown
 
 
-def _is_drawn(record: RunRecord, name: str, value: object) -> bool:
+def is_drawn(record: RunRecord, name: str, value: object) -> bool:
     """Whether a result is a figure, or a list of them, that its steps have put into their output."""
     first = value[0] if type(value) is list and value else value
     step = next(iter(record.members(StepName(name))), None)
