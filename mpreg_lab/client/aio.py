@@ -717,7 +717,7 @@ class RunOwner:
     def send_changes(self, run: RowRun, delay_s: float = 0.0) -> None:
         self._session.send_changes_soon(run.id, delay_s)
 
-    def fetch(self, run: RunId, step: StepName, rows: tuple[int, int] | None = None) -> Future[Payload]:
+    def fetch(self, run: RunId, step: StepName, rows: tuple[int, int, str] | None = None) -> Future[Payload]:
         if self._loop.is_closed():
             raise ConnectionLostError(f"the result of {step!r} was not fetched before the cluster was stopped")
         return asyncio.run_coroutine_threadsafe(_fetch(self._session, run, step, rows), self._loop)
@@ -778,11 +778,11 @@ def with_saved_results(plan: Plan) -> tuple[Plan, Results]:
     return msgspec.structs.replace(plan, earlier=left, cache_keys=_reused_cache_keys(plan)), found
 
 
-async def _fetch(session: Session, run: RunId, step: StepName, rows: tuple[int, int] | None) -> Payload:
+async def _fetch(session: Session, run: RunId, step: StepName, rows: tuple[int, int, str] | None) -> Payload:
     if session.peer is None:
         raise ConnectError("the connection to the cluster is closed, so results can no longer be fetched")
     peer = await session.connect()
-    reply = await peer.request(Fetch(peer.next_u(), run, step, rows=rows))
+    reply = await peer.request(Fetch.of(peer.next_u(), run, step, (), rows))
     if not isinstance(reply, Fetched):
         raise ProtocolError(f"expected the result of {step!r}, not {type(reply).__name__}")
     return reply.value

@@ -45,6 +45,7 @@ from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.model import Keep, Ref, Workflow
 from mpreg_lab.workflow.plan import with_earlier_results
 from mpreg_lab.workflow.steps.containers import find
+from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, signature
 from mpreg_lab.workflow.steps.text import plain as plain_text
 
@@ -341,6 +342,10 @@ class WorkflowCell:
                 lines[step] = msgspec.structs.replace(lines[step], watched=watched)
         for step, parameters in script.outcome.joined_items.items():
             lines[step] = msgspec.structs.replace(lines[step], items=parameters)
+        mask = Mask()
+        for step, each in lines.items():
+            texts = {"label": mask(each.label), "below": mask(each.below), "title": mask(each.title)}
+            lines[step] = msgspec.structs.replace(each, **texts)
         last = find(((script.outcome.last,),), Ref) if script.outcome.has_value else ()
         cell = CellLines(
             lines,

@@ -119,7 +119,7 @@ class RunDisplay:
             rerun_outdated=self._rerun_outdated,
             step_at=lambda row: step_at(self._run, row),
             stack=lambda row: RunningStep(self._run, row).stack(),
-            items=lambda record, query: self._variables.page(record, query),
+            items=lambda record, query: self._variables.page(record, query, self._run_code),
             refresh=self._refresh,
             folds_when_done=settings.current.finished == "folded",
         )
@@ -196,6 +196,11 @@ class RunDisplay:
     def _refresh(self) -> None:
         if self._feed is not None:
             self._feed.refresh()
+
+    def _run_code(self) -> str:
+        from .earlier_runs import expression_for
+
+        return expression_for(self._run, self._names)
 
     def _fetch(self, step: str) -> Rendered:
         result = self._run[step]

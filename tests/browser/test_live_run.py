@@ -177,17 +177,14 @@ def test_a_failed_run_is_inspected_fixed_and_run_again(lab: Lab):
     assert lab.run_cell(3)
     expect(lab.output(3)).to_contain_text("Run(3 steps: 2 done, 1 reused) 6")
 
-    # The notebook stores the first and the last run. Both are hidden while the live view is displayed.
-    again = lab.output(1).locator(".mpreg-run-again")
-    expect(again).to_contain_text("Re-run from bad")
-    expect(again).to_contain_text("3 steps: 2 done, 1 reused")
+    # The notebook stores the last run, which is hidden while the live view is displayed.
+    static = lab.output(1).locator(".mpreg-run-static")
+    expect(static).to_have_text([re.compile("3 steps: 2 done, 1 reused")])
     box(view, "last").click()
     panel.get_by_role("button", name="Re-run from here").click()
-    expect(again).to_contain_text("Re-run from last")
-    expect(again).to_contain_text("3 steps: 1 done, 2 reused")
-    expect(lab.output(1).locator(".mpreg-run-static")).to_have_count(2)
-    for twin in lab.output(1).locator(".mpreg-run-static").all():
-        expect(twin).to_be_hidden()
+    expect(static).to_have_text([re.compile("3 steps: 1 done, 2 reused")])
+    expect(static).to_be_hidden()
+    expect(panel).to_be_visible()
     lab.page.keyboard.press("Escape")
     assert lab.run_cell(4)
     expect(view_of(lab, 4).locator(".mpreg-headline")).to_contain_text("3 steps: 3 done")

@@ -128,21 +128,61 @@ def test_the_saved_list_has_failed_variables_and_outlives_the_cluster(cell, shel
 
 
 @pytest.mark.usefixtures("patient")
-def test_a_sweep_in_the_middle_of_a_cell_is_saved_as_a_chart_only_if_the_cell_shows_its_results(cell):  # noqa: F811
-    chart = 'alt="ys: result by x. Highest 6 at x=2. Lowest 3 at x=1."'
-    text = "ys = [scale(x, 3) for x in xs]\nz = scale(ys)"
-    steps_only, other = cell(text, ""), cell(f"import math\n{text}", "")
+@pytest.mark.parametrize("flags", ["", "--assign"])
+def test_a_sweep_is_saved_as_a_chart_whatever_the_form_of_its_cell(cell, flags):  # noqa: F811
+    chart = ': result by x. Highest 6 at x=2. Lowest 3 at x=1."'
+    for text in (
+        "ys = [scale(x, 3) for x in xs]",
+        "ys = [scale(x, 3) for x in xs]\nz = scale(ys)",
+        "import math\nys = [scale(x, 3) for x in xs]\nprint(max(ys))",
+        "ys = {x: scale(x, 3) for x in xs}",
+        "ys = []\nfor x in xs:\n    ys.append(scale(x, 3))",
+        "both = pair()\nys = [scale(x, 3) for x in both]",
+        "random.seed(1)\nys = [scale(x, random.choice([3, 3])) for x in xs]",
+    ):
+        ran = cell(text, flags)
 
-    assert [html.count(chart) for html in (saved_html(steps_only), steps_only.to_html(), other.to_html())] == [1] * 3
-    assert chart not in saved_html(other)
+        assert [html.count(chart) for html in (saved_html(ran), ran.to_html())] == [1, 1], text
 
 
-@pytest.mark.usefixtures("patient")
-@pytest.mark.parametrize(("count", "is_saved"), [(100, True), (101, False)])
-def test_the_end_of_a_cell_fetches_only_few_items_for_a_chart(cell, count, is_saved):  # noqa: F811
+@pytest.mark.parametrize(("count", "is_saved"), [(20, True), (21, False)])
+def test_a_brief_cell_says_if_a_chart_has_too_many_items(cell, count, is_saved, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(variables, "_MOST_PLOTTED", 20)
     ran = cell(f"ys = [scale(x) for x in range({count})]\nz = sum(ys)", "")
+    ran.record.duration_s = 1.0
+    brief = saved_html(ran)
+    ran.record.duration_s = 10.0
 
-    assert ("ys: result by x" in saved_html(ran), "ys: result by x" in ran.to_html()) == (is_saved, True)
+    assert ("ys: result by x" in brief, "chart of ys would take too long" in brief) == (is_saved, not is_saved)
+    assert "ys: result by x" in saved_html(ran)
+    assert "ys: result by x" in ran.to_html()
+
+
+def test_a_dict_comprehension_is_listed_once_and_a_parameter_can_be_none(cell):  # noqa: F811
+    ran = cell("d = {depth: scale(1, 2 if depth else 1) for depth in (None, 2)}\nn = len(d)")
+
+    assert listed(ran) == [("d", "fan-out", "2 items"), ("n", "int", "2")]
+    assert [row.texts[1] for row in page_of(ran).items.rows] == ["None", "2"]
+
+
+def test_a_fan_out_is_copied_with_its_whole_texts(cell):  # noqa: F811
+    ran = cell("ys = [scale('ab', 100 * x) for x in xs]")
+
+    copied = page_of(ran, key="ys", target="clipboard").export
+
+    assert [row.split("\t")[2] for row in copied.text.splitlines()] == ["result", "ab" * 100, "ab" * 200]
+
+
+def test_a_saved_table_keeps_its_cents_and_nbval_compares_six_digits(cell, monkeypatch):  # noqa: F811
+    ran = cell("ys = [scale(x, 2275307.09) for x in xs]", "")
+    saved = saved_html(ran)
+    monkeypatch.setenv("PYTEST_CURRENT_TEST", "old.ipynb::Cell 1 (call)")
+
+    assert ">2275307.09<" in saved
+    for pattern, replacement in PATTERNS.items():
+        saved = re.sub(pattern, replacement, saved)
+    assert ">2.27531e+06</td>" in saved
+    assert ">2.27531e+06</td>" in saved_html(ran)
 
 
 @pytest.mark.usefixtures("patient")
@@ -185,7 +225,7 @@ def test_a_large_value_stays_on_its_node(monkeypatch):
         cluster.register(grid)
         cluster.register(len)
         ran = cluster.run(Workflow([Step("big", "grid"), Step("rows", "len", (Ref("big"),))]))
-        reply = ran._owner.fetch(ran.id, "big", (0, 10)).result()
+        reply = ran._owner.fetch(ran.id, "big", (0, 10, "")).result()
 
         assert listed(ran) == [("big", "ndarray", "1,000,000 \N{MULTIPLICATION SIGN} 3"), ("rows", "int", "1000000")]
         assert page_of(ran, key="big", first_row=999_999).value.preview.rows == (

@@ -27,6 +27,8 @@ CELLS = {
     "prints": PARALLEL + "    print(x)",
     "line": PARALLEL + "    print(x)\n    clear_output(wait=True)",
     "brief": "%%mpreg_parallel\nx = 1",
+    "brief print": "%%mpreg_parallel\nprint(1)",
+    "workflow": "%%mpreg_workflow\ny = step(103)\nz = step(y - 1)",
 }
 
 
@@ -68,3 +70,10 @@ def test_the_progress_line_survives_a_clear_and_erases_nothing(shown):
 
 def test_a_cell_that_prints_nothing_has_no_output(shown):
     assert shown["brief"] == []
+
+
+def test_no_output_is_left_empty(shown):
+    _widget, *others = shown["workflow"]
+
+    assert others == ["Run(2 steps: 2 done)"]
+    assert shown["brief print"] == ["1\n"]

@@ -445,7 +445,7 @@ class _OwnerOfRows:
     def cancel(self, run: RunId) -> None:
         self._whole.queue.drop(self._keys)
 
-    def fetch(self, run: RunId, step: StepName, rows: tuple[int, int] | None = None) -> Future[Payload]:
+    def fetch(self, run: RunId, step: StepName, rows: tuple[int, int, str] | None = None) -> Future[Payload]:
         return self._whole.owner.fetch(run, self._names[step], rows)
 
     def function(self, name: FunctionName) -> Callable[..., Any] | None:

@@ -142,7 +142,7 @@ class StoredRunOwner(RunOwner):
         super().__init__(client.aio)
         self._blocking, self._store, self._keys = client, store, plan.keys
 
-    def fetch(self, run: RunId, step: StepName, rows: tuple[int, int] | None = None) -> Future[Payload]:
+    def fetch(self, run: RunId, step: StepName, rows: tuple[int, int, str] | None = None) -> Future[Payload]:
         found: Future[Payload] = Future()
         try:
             payload = self._store.value(run, self._keys[step])

@@ -27,7 +27,7 @@ _LARGE = "(a large result, which is not loaded for this preview)"
 
 
 class _Fetcher(Protocol):
-    def fetch(self, run: RunId, step: StepName, rows: tuple[int, int] | None = None) -> Future[Payload]: ...
+    def fetch(self, run: RunId, step: StepName, rows: tuple[int, int, str] | None = None) -> Future[Payload]: ...
 
 
 class ViewedRun(Steps, Protocol):

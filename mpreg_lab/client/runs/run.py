@@ -92,7 +92,7 @@ class Owner(Protocol):
     def cancel(self, run: RunId) -> None:
         """Request the cancellation of a run."""
 
-    def fetch(self, run: RunId, step: StepName, rows: tuple[int, int] | None = None) -> Future[Payload]:
+    def fetch(self, run: RunId, step: StepName, rows: tuple[int, int, str] | None = None) -> Future[Payload]:
         """Fetch the result of a step from its node. See `Fetch` for `rows`."""
 
     def function(self, name: FunctionName) -> Callable[..., Any] | None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from types import BuiltinFunctionType, FunctionType, ModuleType
@@ -22,10 +22,11 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.types import StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.view.drawing.graph import group_status
-from mpreg_lab.view.formats.cells import result_cells
+from mpreg_lab.view.formats.cells import Cell, cells_of, result_cells
 from mpreg_lab.view.formats.excerpts import Excerpt, excerpt_of, from_reply
+from mpreg_lab.view.formats.exports import Export, Target, whole_cell
 from mpreg_lab.view.formats.style import counted, line, size
-from mpreg_lab.view.formats.values import PICTURES, rendered
+from mpreg_lab.view.formats.values import PICTURES, masked, rendered
 from mpreg_lab.view.reports.results_tab import (
     ItemFigure,
     ResultsPage,
@@ -36,7 +37,7 @@ from mpreg_lab.view.reports.results_tab import (
     saved_chart,
 )
 from mpreg_lab.view.summaries.cell_lines import code_of, variable_of
-from mpreg_lab.view.summaries.item_tables import Item, ItemTable
+from mpreg_lab.view.summaries.item_tables import Item, ItemTable, export_items
 from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
 from mpreg_lab.workflow.steps.blocks import Missing
@@ -84,12 +85,15 @@ class RunVariables:
         self._rows: dict[str, int] = {}
         """Those of the first items of a loop. Looking one up by its name would make a step of each item."""
 
-    def page(self, record: RunRecord, query: ResultsQuery) -> ResultsPage:
+    def page(self, record: RunRecord, query: ResultsQuery, run_code: Callable[[], str] = lambda: "run") -> ResultsPage:
         """Return the list and the chosen variable.
 
         Args:
             record: The record that the view shows, which lacks the helper steps of a cell.
+            run_code: Returns an expression for the run, for advice.
         """
+        if query.target is not None:
+            return ResultsPage([], query.key, export=self._export(record, query, query.target, run_code()))
         if record.items is not None:
             return self._fan_out(record, record.items.line, query, [])
         names = self._names(record)
@@ -137,7 +141,7 @@ class RunVariables:
                 self._headings[name] = self._heading(name)
             else:
                 with suppress(MpregError):  # The cluster has stopped.
-                    replies[name] = run._owner.fetch(run.id, StepName(name), (0, 0))
+                    replies[name] = run._owner.fetch(run.id, StepName(name), (0, 0, ""))
         for name, reply in replies.items():
             with suppress(Exception):  # It is late, its node has ended, or it cannot be unpickled.
                 found = from_reply(_read(reply.result(max(0.0, until_s - runtime.monotonic()))), 0, 0)
@@ -259,7 +263,7 @@ class RunVariables:
             if image:
                 yield ItemFigure(step._key, image)
 
-    def _joined_items(self, key: str) -> ItemTable | None:
+    def _joined_items(self, key: str, to_cells: Callable[[object], dict[str, Cell]] = result_cells) -> ItemTable | None:
         """Return the table of a list whose items are one step, as below a seed. None for other variables."""
         parameters = self._run._joined_items(key)
         step = self._step(key)
@@ -275,7 +279,7 @@ class RunVariables:
         if type(results) is not list or any(len(column) != len(results) for column in parameters.values()):
             return None
         items = [
-            Item(at, None, {name: column[at] for name, column in parameters.items()}, result_cells(result))
+            Item(at, None, {name: column[at] for name, column in parameters.items()}, to_cells(result))
             for at, result in enumerate(results)
         ]
         return ItemTable(key, items, len(items))
@@ -285,12 +289,30 @@ class RunVariables:
         if not self._has_value(chosen.key):
             return replace(page, note=self._why_no_value(chosen))
         first_row = query.first_row if chosen.key == query.key else 0
-        version = f"{self._run.id} {chosen.key} {first_row}"
+        table = query.table.text if chosen.key == query.key else ""
+        version = f"{self._run.id} {chosen.key} {first_row} {table}"
         try:
-            value = None if version == query.version else self._excerpt(chosen.key, first_row)
+            value = None if version == query.version else self._excerpt(chosen.key, first_row, table)
         except Exception as error:  # noqa: BLE001  # unpickling, or the node or the cluster has ended
             return replace(page, note=f"It cannot be shown: {line(str(error), 500)}")
         return replace(page, value=value, version=version)
+
+    def _export(self, record: RunRecord, query: ResultsQuery, target: Target, run_code: str) -> Export:
+        name = query.key
+        code = f'{run_code}.frame({name!r}).to_csv("table.csv")'
+        if name == record.items.line if record.items is not None else record.group(name) is not None:
+            tables = []
+            for results in (self.items, ItemResults(self._run, _whole_cells)):
+                results.load(record, name, runtime.monotonic() + _REPORTING_S, math.inf, math.inf)
+                tables.append(results.table(record, name, math.inf))
+            if record.items is not None:  # A loop does not keep the results that it has handed over.
+                code = 'pandas.DataFrame(results).to_csv("table.csv"), with the results of your loop'
+            return export_items(tables[0], tables[1], query.items, target, code)
+        if (table := self._joined_items(name)) is not None:
+            return export_items(table, self._joined_items(name, _whole_cells) or table, query.items, target, code)
+        value_code = f"{run_code}[{name!r}]"
+        wanted = replace(query.table, target=target, name=name, code=value_code)
+        return self._part(name, 0, 1, wanted.text).export or Export("", f"Its rows are only in Python: {value_code}")
 
     def _why_no_value(self, chosen: Variable) -> str:
         step = self._step(chosen.key)
@@ -327,11 +349,11 @@ class RunVariables:
             return Payload(run.constants[name])
         return run._arrived.payloads.get(StepName(name)) or run._fetch(StepName(name))
 
-    def _part(self, name: str, first_row: int, count: int) -> Excerpt:
+    def _part(self, name: str, first_row: int, count: int, query: str = "") -> Excerpt:
         if not self._is_remote(name):
-            return excerpt_of(_read(self._payload(name)), first_row, count)
-        reply = self._run._owner.fetch(self._run.id, StepName(name), (first_row, count)).result()
-        return from_reply(_read(reply), first_row, count)
+            return excerpt_of(_read(self._payload(name)), first_row, count, query)
+        reply = self._run._owner.fetch(self._run.id, StepName(name), (first_row, count, query)).result()
+        return from_reply(_read(reply), first_row, count, query)
 
     def _heading(self, name: str) -> Excerpt:
         try:
@@ -349,8 +371,10 @@ class RunVariables:
         """Give the number of bytes to a value that has no shape or length."""
         return found if found.size or found.type_name == "NoneType" else replace(found, size=self._unknown(name).size)
 
-    def _excerpt(self, name: str, first_row: int) -> Excerpt:
-        found = self._part(name, first_row, _PAGE_ROWS)
+    def _excerpt(self, name: str, first_row: int, query: str = "") -> Excerpt:
+        found = self._part(name, first_row, _PAGE_ROWS, query)
+        if found.preview is not None:
+            found = replace(found, preview=masked(found.preview, name))
         if not self._headings.get(name, found).type_name:
             self._headings[name] = Excerpt(found.type_name, found.size)
         if not found.is_rich:
@@ -362,6 +386,10 @@ class RunVariables:
         with DRAWING:
             shown = rendered(value)
         return replace(found, image=shown.image, html=shown.html, height_px=shown.height_px, note=shown.note)
+
+
+def _whole_cells(result: object) -> dict[str, Cell]:
+    return cells_of("result", result, whole_cell)
 
 
 def _read(payload: Payload) -> object:

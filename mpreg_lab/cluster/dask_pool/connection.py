@@ -231,7 +231,7 @@ class Connection:
                 if not str(error).startswith("Timed out"):
                     raise
 
-    async def excerpt(self, key: Any, rows: tuple[int, int]) -> Any:
+    async def excerpt(self, key: Any, rows: tuple[int, int, str]) -> Any:
         """Return the part of a value that a view shows, as plain data. None: no worker has the value."""
         holders = (await self.client.scheduler.who_has(keys=[key])).get(key)
         return await self._run(holders[0], host.excerpt, self.session, key, rows) if holders else None

@@ -207,7 +207,9 @@ class DaskPool:
         asked = [self._connection.call(worker.address, "await_end", run, key) for worker in workers]
         return not any(await asyncio.gather(*asked, return_exceptions=True))
 
-    async def fetch(self, node: NodeName, run: RunId, step: StepName, rows: tuple[int, int] | None = None) -> Payload:
+    async def fetch(
+        self, node: NodeName, run: RunId, step: StepName, rows: tuple[int, int, str] | None = None
+    ) -> Payload:
         value = self._values.get(run, {}).get(step)
         if value is None or (value.future is None and value.at_hand is None):
             raise StepNotFinishedError(
@@ -220,7 +222,7 @@ class DaskPool:
             raise RemoteError(f"no worker can describe the result of {step!r} at the moment", type_name="LookupError")
         return await self._fetch(value)
 
-    async def _excerpt(self, value: Value, rows: tuple[int, int]) -> Payload | None:
+    async def _excerpt(self, value: Value, rows: tuple[int, int, str]) -> Payload | None:
         """Let a worker that has a result make its excerpt. None: the result is being moved, or the worker has left."""
         if self._connection is None or not value.is_stored:
             return None

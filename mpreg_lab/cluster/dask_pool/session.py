@@ -409,13 +409,13 @@ class Session:
         """Return some items of each list as a dict by position. None: the step gets the list, and reports the error."""
         return await asyncio.to_thread(lambda: [*map(self._items, lists, wanted)])
 
-    async def _order_excerpt(self, lent: Lent, first_row: int, count: int) -> dict[str, object]:
+    async def _order_excerpt(self, lent: Lent, first_row: int, count: int, query: str) -> dict[str, object]:
         """Return the part of a result that a view shows."""
 
         def excerpt() -> dict[str, object]:
             from mpreg_lab.view.formats.excerpts import excerpt_of, to_plain  # Most sessions never need the views.
 
-            return to_plain(excerpt_of(self._payload(lent).value(), first_row, count))
+            return to_plain(excerpt_of(self._payload(lent).value(), first_row, count, query))
 
         return await asyncio.to_thread(excerpt)
 

@@ -406,10 +406,10 @@ class ClientRuns:
         found = (
             self._calls.held(message.run, message.step)
             if served is None
-            else await served.run.values.result(message.step, message.rows)
+            else await served.run.values.result(message.step, message.excerpt)
         )
-        if message.rows is not None:
-            found = await asyncio.to_thread(_excerpt, found, *message.rows)
+        if message.excerpt is not None:
+            found = await asyncio.to_thread(_excerpt, found, *message.excerpt)
         elif message.items:
             whole = found.value()
             found = Payload({item: follow(whole, Ref(message.step, (item,))) for item in message.items})
@@ -664,8 +664,8 @@ def _post(peer: Peer, message: Message) -> None:
             )
 
 
-def _excerpt(result: Payload, first_row: int, count: int) -> Payload:
+def _excerpt(result: Payload, first_row: int, count: int, query: str) -> Payload:
     """Return the part of a result that a view shows. It may be that part already, from the node that holds it."""
     from mpreg_lab.view.formats.excerpts import from_reply, to_plain  # Most nodes never need the views.
 
-    return Payload(to_plain(from_reply(result.value() if result.is_loaded else result.copy(), first_row, count)))
+    return Payload(to_plain(from_reply(result.value() if result.is_loaded else result.copy(), first_row, count, query)))

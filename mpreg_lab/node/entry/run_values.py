@@ -156,7 +156,7 @@ class RunValues:
         value: Payload | RemoteResult = self.results.values[key]
         return self.results.copies.get(key, value) if type(value) is RemoteResult else value
 
-    async def result(self, step: StepName, rows: tuple[int, int] | None = None) -> Payload:
+    async def result(self, step: StepName, rows: tuple[int, int, str] | None = None) -> Payload:
         """Return the result of a step, or a shared argument. See `Fetch` for `rows`.
 
         Raises:

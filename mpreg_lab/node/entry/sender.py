@@ -262,7 +262,7 @@ class Sender:
         run: RunId,
         step: StepName,
         items: tuple[int, ...] = (),
-        rows: tuple[int, int] | None = None,
+        rows: tuple[int, int, str] | None = None,
     ) -> Payload:
         """Fetch a result, or a part of it (see `Fetch`), from the node that stores it."""
         if node == self.name:
@@ -270,7 +270,7 @@ class Sender:
         if (workers := self._workers_of(node)) is not None:
             return await workers.fetch(node, run, step, rows)
         try:
-            reply = await self._ask_for(node, Fetch(_unique(), run, step, items, rows))
+            reply = await self._ask_for(node, Fetch.of(_unique(), run, step, items, rows))
         except MpregError:
             raise
         except Exception as exc:

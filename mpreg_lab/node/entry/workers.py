@@ -33,7 +33,9 @@ class Workers(Protocol):
     async def await_end(self, node: NodeName, run: RunId, key: int) -> bool:
         """Wait until a call that was cancelled or lost is not running. Return False if that cannot be known."""
 
-    async def fetch(self, node: NodeName, run: RunId, step: StepName, rows: tuple[int, int] | None = None) -> Payload:
+    async def fetch(
+        self, node: NodeName, run: RunId, step: StepName, rows: tuple[int, int, str] | None = None
+    ) -> Payload:
         """Return a result whose outcome had no value. See `Fetch` for `rows`.
 
         Raises:

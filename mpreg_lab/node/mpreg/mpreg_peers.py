@@ -279,7 +279,9 @@ class MpregPeers:
         """Return False, because an MPREG node does not say which calls it is executing."""
         return False
 
-    async def fetch(self, node: NodeName, run: RunId, step: StepName, rows: tuple[int, int] | None = None) -> Payload:
+    async def fetch(
+        self, node: NodeName, run: RunId, step: StepName, rows: tuple[int, int, str] | None = None
+    ) -> Payload:
         """Return a result. This node has it, because MPREG nodes keep none."""
         return self._calls.held(run, step)
 

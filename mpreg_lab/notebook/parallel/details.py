@@ -7,6 +7,7 @@ from mpreg_lab.client.calls.progress import Progress
 from mpreg_lab.client.runs.stuck import RunningStep
 from mpreg_lab.notebook.widgets.run_view import RunView
 from mpreg_lab.view.reports.results_tab import ResultsPage, ResultsQuery, page_of_items
+from mpreg_lab.view.summaries.item_tables import export_items
 from mpreg_lab.view.summaries.iterations import IterationsRecord
 from mpreg_lab.workflow.loop_log import LoopLog
 from mpreg_lab.workflow.record import RunRecord, RunStatus
@@ -40,7 +41,11 @@ class LoopDetails:
         self._due_s = runtime.monotonic() + _REST * (runtime.thread_time() - began_s)
 
     def _results_page(self, _shown: RunRecord, query: ResultsQuery) -> ResultsPage:
-        return page_of_items(self._record.item_table(), query.items)
+        table = self._record.item_table()
+        if query.target is None:
+            return page_of_items(table, query.items)
+        code = 'pandas.DataFrame(results).to_csv("table.csv"), with the list that your loop has filled'
+        return ResultsPage([], table.name, export=export_items(table, table, query.items, query.target, code))
 
     def _stack(self, row: int) -> str:
         batch = self._record.logged[row][1].batch

@@ -3,9 +3,9 @@
 // view/summaries/item_tables.py.
 
 import { createButton, createTable, element, setText, statusMark, svgElement } from "./dom.js";
-import { copyButton, createRendered } from "./results.js";
+import { createRendered } from "./results.js";
 import { SweepPlot } from "./sweep_chart.js";
-import { tableText } from "./text.js";
+import { createExportTools, createRowFilter, makeSortable } from "./table_tools.js";
 
 /** @import { ItemFigure, ItemPage, Spread, SweepChart } from "./run_messages.d.ts" */
 /** @import { RunView } from "./run_view.js" */
@@ -36,10 +36,11 @@ export function createSpread({ counts, least, most }) {
 export class ItemTable {
   /**
    * @param {RunView} run
+   * @param {string} key
    * @param {string} name
    * @param {() => void} onChange Called when the user has changed `query`.
    */
-  constructor(run, name, onChange) {
+  constructor(run, key, name, onChange) {
     this.run = run;
     this.onChange = onChange;
     this.query = {
@@ -51,22 +52,15 @@ export class ItemTable {
       chart: /** @type {ChartQuery} */ ({}),
     };
     this.shown = "";
-    this.copied = "";
+    /** @type {{ columns: string[], rows: string[][] }} */
+    this.texts = { columns: [], rows: [] };
     /** @type {SweepChart | null} */
     this.chart = null;
     /** @type {Map<number, HTMLTableRowElement>} The rows by the numbers of their items. */
     this.lines = new Map();
     /** Whether the selected row has yet to be scrolled into sight. */
     this.mustReveal = false;
-    /** @type {HTMLInputElement} */
-    const filter = element("input", {
-      class: "mpreg-input",
-      type: "search",
-      placeholder: "Filter by text or column=value",
-      "aria-label": `Filter ${name}`,
-      spellcheck: "false",
-      oninput: () => this.change({ words: filter.value, selected: [] }),
-    });
+    const filter = createRowFilter(name, (words) => this.change({ words, selected: [] }));
     this.note = element("span", { class: "mpreg-muted", role: "status" });
     this.body = element("div", { class: "mpreg-wide" });
     this.more = createButton("mpreg-button mpreg-small-button", "Show more", () =>
@@ -81,8 +75,13 @@ export class ItemTable {
       },
     );
     this.figures = element("div", { class: "mpreg-figures" });
-    const copy = copyButton(() => this.copied);
-    const head = element("div", { class: "mpreg-head" }, element("b", {}, name), this.note, this.all, filter, copy);
+    const tools = createExportTools(
+      run,
+      name,
+      () => ({ key, items: this.query }),
+      () => this.texts,
+    );
+    const head = element("div", { class: "mpreg-head" }, element("b", {}, name), this.note, this.all, filter, ...tools);
     const table = element("div", { class: "mpreg-beside-chart" }, this.body, this.more);
     const row = element("div", { class: "mpreg-sweep-row" }, table, this.plot.element);
     this.element = element("section", { class: "mpreg-items" }, head, this.figures, row);
@@ -142,7 +141,13 @@ export class ItemTable {
     const { columns, numeric, rows, spreads } = page;
     this.lines = new Map(rows.map((row) => [row.number, this.createRow(row, numeric)]));
     const table = createTable("", ["", ...columns], [false, ...numeric], [...this.lines.values()]);
-    const buttons = columns.map((name, i) => this.createSortButton(table.rows[0].cells[i + 1], name, numeric[i]));
+    const buttons = columns.map((name, i) =>
+      makeSortable(
+        table.rows[0].cells[i + 1],
+        () => (name === this.query.order ? this.query.descending : null),
+        (descending) => this.change({ order: name, descending }),
+      ),
+    );
     spreads.forEach((spread, i) => {
       if (spread) buttons[i].after(createSpread(spread));
     });
@@ -151,7 +156,7 @@ export class ItemTable {
     buttons.find((button) => button.textContent === focused)?.focus({ preventScroll: true });
     setText(this.note, page.note);
     this.more.hidden = !page.has_more || this.query.limit >= MOST_ITEMS;
-    this.copied = tableText([columns, ...rows.map((row) => row.texts)]);
+    this.texts = { columns, rows: rows.map((row) => row.texts) };
   }
 
   /**
@@ -169,24 +174,5 @@ export class ItemTable {
     // A click on a row shows its mark. The table stays as it is if it shows the items of a mark.
     const onclick = () => this.chart && this.query.selected.length < 2 && this.change({ selected: [number] });
     return element("tr", { onclick }, element("td", {}, statusMark(this.run.scene.marks, status)), ...cells);
-  }
-
-  /**
-   * The first click puts the largest numbers first, and a second one reverses the order.
-   *
-   * @param {HTMLElement} heading
-   * @param {string} name
-   * @param {boolean} isNumeric
-   */
-  createSortButton(heading, name, isNumeric) {
-    const sort = () => {
-      const { order, descending } = this.query;
-      this.change({ order: name, descending: name === order ? !descending : isNumeric });
-    };
-    const button = createButton("mpreg-sort", name, sort, { title: `Sort by ${name}` });
-    heading.replaceChildren(button);
-    if (name === this.query.order)
-      heading.setAttribute("aria-sort", this.query.descending ? "descending" : "ascending");
-    return button;
   }
 }

@@ -32,6 +32,11 @@ async function install(id, script, style) {
 }
 
 export default {
-  initialize: async (/** @type {any} */ context) => (await load(context.model))?.initialize(context),
+  /** @param {any} context */
+  initialize(context) {
+    // It does not wait, because anywidget drops the messages of a widget that takes over 2 s here.
+    const started = load(context.model).then((code) => code?.initialize(context));
+    return async () => (await started)?.();
+  },
   render: async (/** @type {any} */ context) => (await load(context.model))?.render(context),
 };

@@ -4,7 +4,8 @@
 import { createTable, element } from "./dom.js";
 import { withTheme } from "./notebook_page.js";
 import { SweepPlot } from "./sweep_chart.js";
-import { previewText, previewTitle } from "./text.js";
+import { copyText, createExportTools } from "./table_tools.js";
+import { previewTitle } from "./text.js";
 
 /** @import { Child } from "./dom.js" */
 /** @import { FailureDetail, Preview, Rendered, Result, RunDetail } from "./run_messages.d.ts" */
@@ -31,7 +32,7 @@ export function createSection(title, copied, ...content) {
 export function copyButton(read) {
   const button = element("button", { class: "mpreg-quiet", type: "button", "aria-label": "Copy" }, "Copy");
   button.addEventListener("click", async () => {
-    await copy(read());
+    await copyText(read());
     button.textContent = "Copied";
     setTimeout(() => {
       button.textContent = "Copy";
@@ -40,19 +41,27 @@ export function copyButton(read) {
   return button;
 }
 
-/** @param {string} text */
-async function copy(text) {
-  try {
-    await navigator.clipboard.writeText(text);
-  } catch {
-    // Browsers offer the clipboard only to pages with https; this older way works everywhere.
-    const area = element("textarea", { style: "position:fixed;opacity:0" });
-    area.value = text;
-    document.body.append(area);
-    area.select();
-    document.execCommand("copy");
-    area.remove();
-  }
+/**
+ * The section of a result. The rows of a table are copied from the kernel, because its preview is cut and rounded.
+ *
+ * @param {RunView} run
+ * @param {string} key The name of its step or fan-out.
+ * @param {string} title
+ * @param {Preview | null | undefined} preview
+ * @param {Child[]} content
+ */
+export function createResultSection(run, key, title, preview, ...content) {
+  if (preview?.kind !== "table") return createSection(title, preview?.text ?? "", ...content);
+  const section = createSection(title, "", ...content);
+  section.firstElementChild?.append(
+    ...createExportTools(
+      run,
+      key,
+      () => ({ key }),
+      () => preview,
+    ),
+  );
+  return section;
 }
 
 /**
@@ -178,9 +187,15 @@ export function createResult(run, { name, key, preview, pictures, chart }) {
     const plot = new SweepPlot((items) => plot.show(chart, items));
     plot.show(chart, []);
     const table = element("div", { class: "mpreg-beside-chart" }, ...createPreview(preview));
-    return createSection(name, previewText(preview), element("div", { class: "mpreg-sweep-row" }, table, plot.element));
+    return createResultSection(
+      run,
+      key,
+      name,
+      preview,
+      element("div", { class: "mpreg-sweep-row" }, table, plot.element),
+    );
   }
-  if (!figures.length) return createSection(name, previewText(preview), ...createPreview(preview));
+  if (!figures.length) return createResultSection(run, key, name, preview, ...createPreview(preview));
   const caption = element("div", { class: "mpreg-muted" }, previewTitle(preview));
   return createSection(name, "", caption, element("div", { class: "mpreg-figures" }, ...figures));
 }

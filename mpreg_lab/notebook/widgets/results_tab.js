@@ -2,17 +2,17 @@
 // The tab Results: the variables of the cell, and the chosen one. The kernel sends both on request: see
 // view/reports/results_tab.py. Without a kernel, the tab lists the results whose previews are in the state of the widget.
 
-import { createButton, createTable, element, statusMark } from "./dom.js";
-import { createSpread, ItemTable } from "./item_tables.js";
+import { createButton, element, statusMark } from "./dom.js";
+import { ItemTable } from "./item_tables.js";
 import { copyButton, createError, createRendered, createResult } from "./results.js";
 import { previewText } from "./text.js";
+import { ValueTable } from "./value_table.js";
 
 /** @import { Child } from "./dom.js" */
-/** @import { Excerpt, Preview, ResultsPage, RunDetail, Variable } from "./run_messages.d.ts" */
+/** @import { Excerpt, ResultsPage, RunDetail, Variable } from "./run_messages.d.ts" */
 /** @import { RunView } from "./run_view.js" */
 
 const REFRESH_MS = 1000;
-const PAGE_OF_VALUE = 10;
 const TALLEST_HTML_PX = 1600;
 
 /** Asks the kernel for pages, one at a time. While the run goes on, it does so at most once in a second. */
@@ -85,6 +85,8 @@ export class ResultsTab {
     this.section = null;
     /** @type {Map<string, ItemTable>} Each keeps its filter, its order and its chart. */
     this.tables = new Map();
+    /** @type {Map<string, ValueTable>} */
+    this.valueTables = new Map();
     /** @type {Map<string, { facts: string, button: HTMLElement }>} */
     this.entries = new Map();
     /** @type {RunDetail | null} */
@@ -93,7 +95,12 @@ export class ResultsTab {
     this.shownErrors = "";
     this.requests = new ResultsRequests(
       run,
-      () => ({ key: this.key, first_row: this.firstRow, items: this.tables.get(this.key)?.query }),
+      () => ({
+        key: this.key,
+        first_row: this.firstRow,
+        items: this.tables.get(this.key)?.query,
+        table: this.valueTables.get(this.key)?.query,
+      }),
       (page) => {
         if (page) this.take(page);
         this.show();
@@ -124,16 +131,20 @@ export class ResultsTab {
     const variable = page.variables.find(({ key }) => key === page.key);
     const name = variable?.name ?? page.key;
     if (page.items) {
-      const table = this.tables.get(page.key) ?? new ItemTable(this.run, name, () => this.choose(page.key));
+      const table = this.tables.get(page.key) ?? new ItemTable(this.run, page.key, name, () => this.choose(page.key));
       this.tables.set(page.key, table);
       table.show(page.items, page.chart);
       if (page.version !== this.requests.version || !page.version) table.showFigures(page.figures);
     } else if (variable && (page.value || page.note)) {
-      const focused = this.section?.querySelector(":focus")?.getAttribute("aria-label");
+      const focused = this.section?.querySelector(":focus");
       this.section = this.createValue(variable, page.value, page.note);
       this.value.replaceChildren(this.section);
-      for (const button of this.section.querySelectorAll("button"))
-        if (focused && button.getAttribute("aria-label") === focused) button.focus({ preventScroll: true });
+      for (const control of this.section.querySelectorAll("button, input")) {
+        const isSame =
+          control === focused ||
+          (control.hasAttribute("title") && control.getAttribute("title") === focused?.getAttribute("title"));
+        if (isSame && control instanceof HTMLElement) control.focus({ preventScroll: true });
+      }
     }
     this.requests.version = page.version;
   }
@@ -260,6 +271,9 @@ export class ResultsTab {
   createValue({ key, name, step }, value, note) {
     const preview = value?.preview;
     const hasTable = Boolean(preview?.rows.length || preview?.columns.length);
+    const table = this.valueTables.get(key) ?? new ValueTable(this.run, key, name, (row) => this.choose(key, row));
+    this.valueTables.set(key, table);
+    const copy = preview && (hasTable || !value.image) ? copyButton(() => previewText(preview)) : null;
     const about = [value?.type_name, preview?.note];
     const head = element(
       "div",
@@ -267,7 +281,7 @@ export class ResultsTab {
       element("b", {}, name),
       element("span", { class: "mpreg-muted" }, about.filter(Boolean).join(", ")),
       step === null ? null : this.run.createStepLink(step, "Open its step"),
-      preview && (hasTable || !value.image) ? copyButton(() => previewText(preview)) : null,
+      ...(value?.can_select ? table.tools : [copy]),
     );
     /** @type {Child[]} */
     const parts = [];
@@ -276,7 +290,7 @@ export class ResultsTab {
       shown.classList.toggle("mpreg-pixels", !value.is_rich);
       parts.push(shown);
     }
-    if (value && preview && hasTable) parts.push(this.createRows(key, value, preview));
+    if (value && preview && hasTable) parts.push(table.createRows(value, preview));
     else if (preview && !parts.length) {
       parts.push(element("pre", { class: "mpreg-text" }, preview.text));
       if (preview.cut) parts.push(element("p", { class: "mpreg-muted" }, "Only the beginning is shown."));
@@ -284,49 +298,6 @@ export class ResultsTab {
     const body = element("div", { class: value?.image && hasTable ? "mpreg-matrix" : null }, ...parts);
     const remark = element("p", { class: "mpreg-muted" }, note || value?.note);
     return element("section", { class: "mpreg-result" }, head, body, remark);
-  }
-
-  /**
-   * A page of a table or an array, with the buttons that turn it.
-   *
-   * @param {string} key
-   * @param {Excerpt} value
-   * @param {Preview} preview
-   */
-  createRows(key, { first_row, row_count, types, spreads }, { columns, numeric, rows }) {
-    const lines = rows.map((row) => {
-      const cells = row.map((text, i) =>
-        element("td", { class: numeric[i] ? "mpreg-number" : null, title: text }, text),
-      );
-      return element("tr", {}, ...cells);
-    });
-    const table = createTable(columns[0] === "" ? "mpreg-indexed" : "", columns, numeric, lines);
-    [...table.rows[0].cells].forEach((heading, i) => {
-      const spread = spreads[i];
-      if (types[i]) heading.append(element("small", {}, types[i]));
-      if (spread) heading.append(createSpread(spread));
-    });
-    const wide = element("div", { class: "mpreg-wide", tabindex: 0, role: "group", "aria-label": "Rows" }, table);
-    if (row_count <= rows.length) return wide;
-    const lastPage = Math.floor((row_count - 1) / PAGE_OF_VALUE) * PAGE_OF_VALUE;
-    /** @type {[string, string, number][]} */
-    const turns = [
-      ["«", "First rows", 0],
-      ["‹", "Previous rows", Math.max(0, first_row - PAGE_OF_VALUE)],
-      ["›", "Next rows", Math.min(lastPage, first_row + PAGE_OF_VALUE)],
-      ["»", "Last rows", lastPage],
-    ];
-    // A button that is disabled would lose the focus.
-    const buttons = turns.map(([sign, label, row]) =>
-      createButton("mpreg-button", sign, () => this.choose(key, row), {
-        title: label,
-        "aria-label": label,
-        "aria-disabled": String(row === first_row),
-      }),
-    );
-    const [from, to, all] = [first_row + 1, first_row + rows.length, row_count].map((n) => n.toLocaleString("en"));
-    const place = element("span", { role: "status" }, `Rows ${from} to ${to} of ${all}`);
-    return element("div", {}, wide, element("div", { class: "mpreg-pager" }, ...buttons, place));
   }
 
   createErrors() {

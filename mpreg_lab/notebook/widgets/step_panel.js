@@ -2,17 +2,9 @@
 // The panel beside the tabs: everything about one step, or the steps of one box.
 
 import { createButton, createFacts, createTable, element, setText, statusMark, withCode, withoutMarks } from "./dom.js";
-import { createError, createPreview, createRendered, createSection } from "./results.js";
+import { createError, createPreview, createRendered, createResultSection, createSection } from "./results.js";
 import { boxStatus, countStatuses, firstOpenStatus, SUCCEEDED } from "./steps.js";
-import {
-  countsText,
-  failureText,
-  formatClock,
-  formatDuration,
-  formatKnownDuration,
-  previewText,
-  previewTitle,
-} from "./text.js";
+import { countsText, failureText, formatClock, formatDuration, formatKnownDuration, previewTitle } from "./text.js";
 
 /** @import { Child } from "./dom.js" */
 /** @import { Argument, AttemptDetail, FailureDetail, Piece, Preview, Progress, StepDetail, StepStatus } from "./run_messages.d.ts" */
@@ -314,7 +306,8 @@ export class StepPanel {
     if (fetched?.note) content.push(element("div", { class: "mpreg-muted" }, fetched.note));
     const hasMore = !fetched && (!shown || shown.cut || shown.rich);
     if (hasMore && actions.includes("fetch")) content.push(this.createAskButton("result", step, "Show"));
-    return createSection(title, shown ? previewText(shown) : "", ...content, createNote(answer));
+    const key = this.run.index.plans[step]?.key ?? "";
+    return createResultSection(this.run, key, title, shown, ...content, createNote(answer));
   }
 
   /**

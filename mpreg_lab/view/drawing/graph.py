@@ -25,7 +25,7 @@ from mpreg_lab.view.formats.style import (
     wrap,
 )
 from mpreg_lab.view.formats.values import Argument, arguments
-from mpreg_lab.view.summaries.cell_lines import code_of
+from mpreg_lab.view.summaries.cell_lines import code_of, masked_step
 from mpreg_lab.view.summaries.outlook import Freshness
 from mpreg_lab.view.summaries.reasons import reason_on_box
 from mpreg_lab.view.summaries.row_texts import warned_rows
@@ -972,7 +972,7 @@ def picture_steps(
     if workflow:
         limit = max(20, min(160, _ARGUMENT_CHARS // max(1, len(table))))
         position = {name: i for i, name in enumerate(table.names)}
-        written = {step.name: arguments(step, position, limit) for step in workflow.steps}
+        written = {step.name: arguments(masked_step(record, step), position, limit) for step in workflow.steps}
     node_of = _nodes_of(scene, set(rows))
     found = []
     for row in rows:

@@ -20,6 +20,7 @@ _MOST_NUMBERS = 10
 """So many items of a list or an array are shown."""
 _MOST_AVERAGED = 1000
 _LARGEST = 1 << 63
+_LONGEST_INT = 10 ** (_LONGEST_TEXT - 1)
 _WITH_SHORT_TEXT = ("datetime", "decimal", "fractions", "pathlib", "uuid")
 _WITH_DATES = ("datetime", "numpy", "pandas")
 _last_labels: tuple[Any, list[Any]] = None, []
@@ -44,9 +45,11 @@ def result_cells(value: Any) -> dict[str, Cell]:
 
 
 def _result_cell(value: Any) -> Cell:
+    if type(value) is int and abs(value) < _LONGEST_INT:
+        return value
     cell = cell_of(value)
     is_exact = type(value).__module__ in ("decimal", "fractions")
-    return cell_of(int(cell)) if is_exact and type(cell) is str and cell.removeprefix("-").isdecimal() else cell
+    return int(cell) if is_exact and type(cell) is str and cell.removeprefix("-").isdecimal() else cell
 
 
 def is_date(value: object) -> bool:
@@ -103,7 +106,7 @@ def cell_of(value: Any, *, is_part: bool = False) -> Cell:
     package = str(kind.__module__).partition(".")[0]
     if package == "numpy" and getattr(value, "shape", None) == ():
         return _numpy_scalar(value)
-    if package in _WITH_SHORT_TEXT or kind in (complex, range):
+    if package in _WITH_SHORT_TEXT or kind in (complex, range) or (kind is int and abs(value) < _LONGEST_INT):
         return _text_of(value)
     if issubclass(kind, Enum):
         return str(value._name_)
@@ -164,7 +167,9 @@ def _is_array(value: object) -> bool:
 
 def _first_items(items: Any) -> str:
     cells = [cell_of(item, is_part=True) for item in islice(items, _MOST_NUMBERS)]
-    texts = [f"{cell:.3g}" if type(cell) is float else str(cell) for cell in cells]
+    texts = [
+        f"{cell:{'.2f' if 10 <= abs(cell) < 1e16 else '.3g'}}" if type(cell) is float else str(cell) for cell in cells
+    ]
     if len(items) > _MOST_NUMBERS:
         texts.append(f"… {len(items):,} in all")
     return f"[{_cut(', '.join(texts))}]"

@@ -6,27 +6,52 @@ The node that holds a large result makes its excerpt, so that the result stays t
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
-from itertools import islice
+from collections.abc import Mapping, Sequence
 from numbers import Number
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
+from mpreg_lab.workflow.steps.masking import Mask
+
 from .cells import cell_of
 from .colour_maps import array_picture, has_picture
-from .full_tables import MOST_COLUMNS, full_table
-from .spreads import Spread, spread_of, spread_of_array
+from .exports import Export, Target, export, whole_cell
+from .full_tables import MOST_COLUMNS, table_of
+from .spreads import Spread, float_text, spread_of, spread_of_array
 from .style import counted, line
-from .values import Preview, Sweep, is_picture, is_rich, result_preview, short_text
+from .table_readers import TableReader, reader_of
+from .values import Preview, Sweep, is_picture, is_rich, masked_columns, result_preview, short_text
 
 _TEXT = 4000
-_DIGITS = 6
 _MOST_COUNTED = 10_000
 """The most rows of a list of dicts that has histograms, and of any table that is saved with them."""
 _TIMES = " \N{MULTIPLICATION SIGN} "
 _TABLE_LIBRARIES = ("pandas", "polars", "pyarrow")
 _MARK = "mpreg_lab excerpt"
+
+
+class TableQuery(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Which rows of a table are wanted.
+
+    Attributes:
+        words: See `matching_rows`.
+        order: The position of the column to sort by.
+        target: Where all these rows go. None: a page of them is shown.
+        name, code: For a target, the name of the value, and an expression for it.
+    """
+
+    words: str = ""
+    order: Annotated[int, msgspec.Meta(ge=0)] | None = None
+    descending: bool = False
+    target: Target | None = None
+    name: str = ""
+    code: str = ""
+
+    @property
+    def text(self) -> str:
+        """The form in which it travels. Empty: all rows in their order."""
+        return "" if self == TableQuery() else msgspec.json.encode(self).decode()
 
 
 class Excerpt(msgspec.Struct, frozen=True):
@@ -36,9 +61,11 @@ class Excerpt(msgspec.Struct, frozen=True):
         size: Its shape or its length, or the value itself if `is_scalar`.
         is_rich: Whether it shows itself as a picture or as HTML, for which the whole value is needed.
         preview: The rows from `first_row` on, or a text. None if only the type and the size were requested.
-        row_count: The number of all rows, if `preview` has a page of them.
+        row_count: The number of all rows that match, if `preview` has a page of them.
         types, spreads: For each column of `preview`, if it has any.
         image, html, height_px, note: See `Rendered`.
+        can_select: Whether it has followed the query. Other values than tables, and nodes of 1.0.0, do not.
+        export: The answer to a query with a target.
     """
 
     type_name: str
@@ -55,15 +82,18 @@ class Excerpt(msgspec.Struct, frozen=True):
     height_px: int = 0
     note: str = ""
     is_scalar: bool = False
+    can_select: bool = False
+    export: Export | None = None
 
 
-def excerpt_of(value: object, first_row: int, count: int) -> Excerpt:
+def excerpt_of(value: object, first_row: int, count: int, query: str = "") -> Excerpt:
     """Return so many rows of a value. With a count of 0, return only its type and size. Never raises."""
     name = line(type(value).__name__)
     try:
         is_scalar = isinstance(value, Number) or _shape(value) == ()
         found = Excerpt(name, _size(value), is_picture(value) or _is_image(value), is_rich(value), is_scalar=is_scalar)
-        return _with_rows(found, value, first_row, count) if count else found
+        wanted = msgspec.json.decode(query or "{}", type=TableQuery)
+        return _with_rows(found, value, first_row, count, wanted) if count else found
     except Exception:  # noqa: BLE001 - __len__, __getitem__ and the like are a user's functions
         return Excerpt(name, "", preview=result_preview(value, _TEXT) if count else None)
 
@@ -86,11 +116,11 @@ def to_plain(excerpt: Excerpt) -> dict[str, object]:
     return {_MARK: msgspec.to_builtins(excerpt)}
 
 
-def from_reply(reply: object, first_row: int, count: int) -> Excerpt:
+def from_reply(reply: object, first_row: int, count: int, query: str = "") -> Excerpt:
     """Return the excerpt that a node has sent. Stores and earlier releases send the whole value instead."""
     if type(reply) is dict and _MARK in reply:
         return msgspec.convert(reply[_MARK], Excerpt)
-    return excerpt_of(reply, first_row, count)
+    return excerpt_of(reply, first_row, count, query)
 
 
 def _shape(value: Any) -> Any:
@@ -107,7 +137,7 @@ def _size(value: Any) -> str:
         if type(value) is str:
             return line(value, 24)
     if isinstance(value, float):
-        return f"{value:.{_DIGITS}g}"
+        return float_text(value)
     if _kind(value)[0] in ("decimal", "fractions") and isinstance(value, Number):
         return line(str(cell_of(value)), 24)
     if isinstance(value, Number) or shape == ():
@@ -136,41 +166,52 @@ def _is_image(value: Any) -> bool:
     return _kind(value) == ("numpy", "ndarray") and value.ndim == 3 and has_picture(value)
 
 
-def _with_rows(found: Excerpt, value: Any, first_row: int, count: int) -> Excerpt:
+def _with_rows(found: Excerpt, value: Any, first_row: int, count: int, query: TableQuery) -> Excerpt:
     library, name = _kind(value)
-    if (library, name) == ("numpy", "ndarray") and value.size and value.ndim and value.dtype.names is None:
-        return _of_array(found, value, first_row, count)
-    if library in ("pandas", "polars") and name == "Series":
-        value, name = value.to_frame(), "DataFrame"
-    is_frame = (library, name) in (("pandas", "DataFrame"), ("polars", "DataFrame"), ("pyarrow", "Table"))
-    table = None
-    if is_frame or (isinstance(value, (list, tuple, Mapping)) and not found.is_rich):
-        first_row = max(0, min(first_row, len(value) - 1))
-        table = full_table(_rows(value, first_row, first_row + count), _DIGITS)
-    if table is None:
+    is_frame = library in _TABLE_LIBRARIES and name in ("DataFrame", "Series", "Table")
+    reader = reader_of(value) if is_frame or not found.is_rich else None
+    if reader is None:
         return msgspec.structs.replace(found, preview=result_preview(value, _TEXT))
-    types, spreads = _frame_headings(value, library) if is_frame else ([], _record_spreads(value, table))
-    labels = len(table.columns) - len(spreads)
+    rows = reader.select(query.words, query.order, descending=query.descending)
+    if query.target is not None:
+        return msgspec.structs.replace(found, export=_export(reader, rows, query, query.target))
+    first_row = max(0, min(first_row, len(rows) - 1))
+    table = table_of(value, reader, rows[first_row : first_row + count], float_text)
+    types: list[str] = []
+    image = ""
+    if is_frame:
+        about = table.note
+        types, spreads = _frame_headings(value.to_frame() if name == "Series" else value, library)
+    elif library == "numpy":
+        about = f"shape {value.shape}, {line(str(value.dtype), 40)}"
+        image = array_picture(value) if has_picture(value) else ""
+        if image and value.ndim == 3:  # An image is only a picture, and a matrix has a picture too.
+            return msgspec.structs.replace(found, preview=Preview("table", found.type_name, about), image=image)
+        columns = value.reshape(reader.count, -1).T[:MOST_COLUMNS] if value.ndim <= 2 and not image else ()
+        spreads = list(map(spread_of_array, columns))
+    else:
+        about = _size(value)
+        spreads = _record_spreads(value, table)
     return msgspec.structs.replace(
         found,
         is_rich=False,
-        preview=msgspec.structs.replace(table, note=_rows_note(value, is_frame=is_frame)),
+        preview=msgspec.structs.replace(table, note=about),
         first_row=first_row,
-        row_count=len(value),
+        row_count=len(rows),
         types=[""] * (len(table.columns) - len(types)) + types,
-        spreads=[*[None] * labels, *spreads],
+        spreads=[*[None] * (len(table.columns) - len(spreads)), *spreads],
+        image=image,
         note=f"The first {MOST_COLUMNS} columns are shown." if table.cut else "",
+        can_select=True,
     )
 
 
-def _rows_note(value: Any, *, is_frame: bool) -> str:
-    return f"{counted(len(value), 'row')}, {counted(value.shape[1], 'column')}" if is_frame else _size(value)
-
-
-def _rows(value: Any, start: int, stop: int) -> object:
-    if isinstance(value, Mapping):
-        return dict(islice(value.items(), start, stop))
-    return getattr(value, "iloc", value)[start:stop]
+def _export(reader: TableReader, positions: Sequence[int], query: TableQuery, target: Target) -> Export:
+    mask = Mask()
+    whole = ([list(map(whole_cell, cells)) for cells in part] for part in reader.parts(positions))
+    parts = (masked_columns(mask, reader.headings, part, query.name) for part in whole)
+    code = reader.to_csv.format(value=query.code, file='"table.csv"')
+    return export(reader.headings, parts, len(positions), target, code, mask)
 
 
 def _frame_headings(frame: Any, library: str) -> tuple[list[str], list[Spread | None]]:
@@ -196,48 +237,3 @@ def _record_spreads(records: Any, table: Preview) -> list[Spread | None]:
         return []
     columns = ([row.get(name) for row in records if isinstance(row, Mapping)] for name in table.columns)
     return [spread_of(map(cell_of, column)) for column in columns]
-
-
-def _of_array(found: Excerpt, array: Any, first_row: int, count: int) -> Excerpt:
-    """Show an array as a grid. An image is only a picture, and a matrix has a picture too."""
-    about = Preview("table", found.type_name, f"shape {array.shape}, {line(str(array.dtype), 40)}")
-    image = array_picture(array) if has_picture(array) else ""
-    if image and array.ndim == 3:
-        return msgspec.structs.replace(found, preview=about, image=image)
-    # Each row of an array with more dimensions has the indices of all but the last one.
-    outer = array.shape[:-1] or array.shape
-    width = array.shape[-1] if array.ndim > 1 else 1
-    row_count = array.size // width
-    first_row = max(0, min(first_row, row_count - 1))
-    has_times = _has_times(array)
-    rows = []
-    for row in range(first_row, min(first_row + count, row_count)):
-        index = _index_of(row, outer)
-        cells = array[index][:MOST_COLUMNS] if array.ndim > 1 else array[row : row + 1]
-        rows.append((", ".join(map(str, index)), *map(_cell_text, map(str, cells) if has_times else cells.tolist())))
-    names = [str(at) for at in range(min(width, MOST_COLUMNS))] if array.ndim > 1 else ["value"]
-    columns = array.reshape(row_count, width).T[:MOST_COLUMNS] if array.ndim <= 2 and not image else ()
-    numeric = (True, *[array.dtype.kind in "iufc"] * len(names))
-    return msgspec.structs.replace(
-        found,
-        preview=msgspec.structs.replace(about, columns=("", *names), numeric=numeric, rows=tuple(rows)),
-        first_row=first_row,
-        row_count=row_count,
-        spreads=[None, *map(spread_of_array, columns)],
-        image=image,
-        note=f"The first {MOST_COLUMNS} columns are shown." if width > MOST_COLUMNS else "",
-    )
-
-
-def _index_of(row: int, shape: tuple[int, ...]) -> tuple[int, ...]:
-    index = []
-    for length in reversed(shape):
-        row, at = divmod(row, length)
-        index.append(at)
-    return tuple(reversed(index))
-
-
-def _cell_text(cell: object) -> str:
-    if type(cell) is float:
-        return f"{cell:.{_DIGITS}g}"
-    return line(cell if type(cell) is str else short_text(cell, 80))

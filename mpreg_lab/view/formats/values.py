@@ -103,19 +103,22 @@ def rounded_preview(value: object, limit: int = 2000) -> Preview:
     return _any_preview(value, limit, "{:.6g}".format)
 
 
-def masked(preview: Preview, name: str = "") -> Preview:
+def masked(preview: Preview, name: str = "", mask: Mask | None = None) -> Preview:
     """Return a preview without secrets, given the name of its variable."""
-    mask = Mask()
-    rows = tuple(tuple(masked_row(mask, preview.columns, row, name)) for row in preview.rows)
-    return msgspec.structs.replace(preview, text=mask(preview.text, name), rows=rows)
+    mask = mask or Mask()
+    columns = masked_columns(mask, preview.columns, list(zip(*preview.rows, strict=False)), name)
+    return msgspec.structs.replace(preview, text=mask(preview.text, name), rows=tuple(zip(*columns, strict=True)))
 
 
-def masked_row(mask: Mask, headings: Sequence[str], row: Sequence[Any], name: str) -> list[Any]:
-    """Return a row without secrets. The name of a cell is its heading, the key of its row, or that of the variable."""
-    cells = [mask(cell, name if heading == "result" else heading) for heading, cell in zip(headings, row, strict=False)]
-    if len(cells) == 2 and not headings[0] and isinstance(row[0], str):  # A dict or a Series.
-        cells[1] = mask(mask(cells[1], row[0]), name)
-    return cells
+def masked_columns(
+    mask: Mask, headings: Sequence[str], columns: Sequence[Sequence[Any]], name: str
+) -> list[Sequence[Any]]:
+    """Return columns without secrets. The name of a cell is its heading, its key, or that of the variable."""
+    pairs = zip(headings, columns, strict=False)
+    found = [mask.column(cells, name if heading == "result" else heading) for heading, cells in pairs]
+    if len(found) == 2 and not headings[0]:  # A dict or a Series.
+        found[1] = mask.column(list(map(mask, found[1], columns[0])), name)
+    return found
 
 
 def _any_preview(value: object, limit: int, as_text: _FloatText) -> Preview:

@@ -14,7 +14,7 @@ from mpreg_lab.view.drawing.bars import Bar
 from mpreg_lab.view.drawing.charts import Lane, timeline
 from mpreg_lab.view.drawing.graph import EDGE
 from mpreg_lab.view.formats.style import MARK, PALETTE, line
-from mpreg_lab.view.formats.values import Preview, ShownResult, encodable, masked_row, rounded_preview
+from mpreg_lab.view.formats.values import Preview, ShownResult, encodable, masked, rounded_preview
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import (
     FaultNote,
@@ -94,11 +94,8 @@ def secrets_in(record: RunRecord, results: Mapping[str, object]) -> list[str]:
     for name, value in results.items():
         if _is_json(value):
             _visit(mask, name, value)
-            continue
-        preview = rounded_preview(value, _SHOWN)
-        mask(preview.text, name)
-        for row in preview.rows:
-            masked_row(mask, preview.columns, row, name)
+        else:
+            masked(rounded_preview(value, _SHOWN), name, mask)
     return sorted(mask.names)
 
 

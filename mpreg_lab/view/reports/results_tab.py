@@ -12,7 +12,8 @@ import msgspec
 
 from mpreg_lab.view.drawing.sweeps import SweepChart, sweep_chart
 from mpreg_lab.view.formats.cells import result_cells
-from mpreg_lab.view.formats.excerpts import Excerpt
+from mpreg_lab.view.formats.excerpts import Excerpt, TableQuery
+from mpreg_lab.view.formats.exports import Export, Target
 from mpreg_lab.view.formats.style import counted
 from mpreg_lab.view.summaries.item_tables import (
     Item,
@@ -67,7 +68,8 @@ class ResultsQuery(msgspec.Struct, frozen=True):
 
     Attributes:
         key: The chosen variable. Empty: the kernel chooses the most informative one.
-        first_row: Of a table or an array.
+        first_row, table: Of a table or an array.
+        target: Where all rows of the variable go. The answer then has only `export`.
         version: That of the last answer.
     """
 
@@ -75,6 +77,8 @@ class ResultsQuery(msgspec.Struct, frozen=True):
     items: ItemQuery = ItemQuery()
     first_row: Annotated[int, msgspec.Meta(ge=0)] = 0
     version: str = ""
+    table: TableQuery = TableQuery()
+    target: Target | None = None
 
 
 class ItemFigure(msgspec.Struct, frozen=True):
@@ -105,6 +109,7 @@ class ResultsPage(msgspec.Struct, frozen=True):
     note: str = ""
     omitted: int = 0
     is_loading: bool = False
+    export: Export | None = None
 
 
 def page_of_items(table: ItemTable, query: ItemQuery, variables: Sequence[Variable] = ()) -> ResultsPage:

@@ -39,7 +39,7 @@ from mpreg_lab.view.formats.style import clip, counted, duration, line, listed
 from mpreg_lab.view.formats.tracebacks import TracePart, own_frame, trace_parts
 from mpreg_lab.view.formats.values import PICTURES, Argument, Preview, arguments, call_text, is_picture, result_preview
 from mpreg_lab.view.summaries.call_times import Call, CallRange, slowest_calls
-from mpreg_lab.view.summaries.cell_lines import code_of, visible_results
+from mpreg_lab.view.summaries.cell_lines import code_of, masked_step, visible_results
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
 from mpreg_lab.view.summaries.gain import NOTABLE_START_S
 from mpreg_lab.view.summaries.incidents import incidents
@@ -405,6 +405,10 @@ def detail(
     def wants(part: str) -> bool:
         return wanted.everything or part in wanted.parts
 
+    def shown_step(row: int) -> Step | None:
+        step = step_at(row)
+        return None if step is None else masked_step(record, step)
+
     table = record.table
     visible = visible_results(record, results, has_output=has_output)
     # Notebooks can be saved with the state of their widgets.
@@ -432,7 +436,7 @@ def detail(
             steps[row] = msgspec.structs.replace(closed, changes="")
     for row in opened:
         steps[row] = _step_detail(record, StepRecord(table, row), of_opened, limit)
-        if (step := step_at(row)) is not None:
+        if (step := shown_step(row)) is not None:
             position = {table.names[need]: need for need in table.needs[row]}
             steps[row] = msgspec.structs.replace(steps[row] or StepDetail(), arguments=arguments(step, position))
     # The graph shows the path of a run that has ended without being asked, unless it is a single step.
@@ -453,9 +457,9 @@ def detail(
         latency=latencies,
         events=tuple(map(_printable, events)) or None,
         earlier_events=earlier_events,
-        slowest=_named(record, slowest_calls(table, _SLOWEST), step_at) if has_several else [],
+        slowest=_named(record, slowest_calls(table, _SLOWEST), shown_step) if has_several else [],
         chosen=chosen,
-        chosen_calls=_named(record, chosen_calls, step_at),
+        chosen_calls=_named(record, chosen_calls, shown_step),
         fan_outs={} if scene is None else {str(row): facts for row, facts in box_facts(record, scene).items()},
         has_memory=wants("Steps") and any(usage.memory_bytes is not None for usage in table.usage.values()),
         page=page,

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from msgspec.structs import replace
+
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.values import is_picture, is_rich
 from mpreg_lab.workflow.cell_lines import CellLines
+from mpreg_lab.workflow.model import SENT_FUNCTION, Step
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus, StepTable
+from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.text import DISPLAY_MARK, FIGURE_MARK
 
@@ -113,6 +117,19 @@ def _without(table: StepTable, helpers: set[int]) -> StepTable:
             sources = list({line_of(table.names[source]): source for source in sources}.values())
         passed_on[helper] = sources
     return table.selected(kept, [tuple([position[source] for source in inputs(row)]) for row in kept])
+
+
+def masked_step(record: RunRecord, step: Step) -> Step:
+    """Hide the secrets among the arguments of a step whose names only its line has, as in `login(password)`."""
+    lines = {} if record.cell is None else record.cell.lines
+    found = lines.get(step.name) or lines.get(step.name.rpartition("[")[0])
+    if found is None or not found.arguments:
+        return step
+    mask = Mask()
+    first = -1 if step.function == SENT_FUNCTION else 0
+    args = tuple(mask(value, found.arguments.get(str(at))) for at, value in enumerate(step.args, first))
+    kwargs = {name: mask(value, found.arguments.get(name)) for name, value in step.kwargs.items()}
+    return replace(step, args=args, kwargs=kwargs) if mask.names else step
 
 
 def visible_results(record: RunRecord, results: Mapping[str, object], *, has_output: bool) -> Mapping[str, object]:

@@ -5,16 +5,17 @@ A page asks for the rows that it shows. They are in no trait, so a notebook is n
 
 from __future__ import annotations
 
-import math
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from itertools import chain, islice
 from typing import Annotated, NamedTuple
 
 import msgspec
 
 from mpreg_lab.view.formats.cells import MOST_COLUMNS, Cell
-from mpreg_lab.view.formats.spreads import Spread, spread_of
+from mpreg_lab.view.formats.exports import Export, Target, export
+from mpreg_lab.view.formats.row_queries import matching_rows, sorted_rows
+from mpreg_lab.view.formats.spreads import Spread, float_text, spread_of
 from mpreg_lab.view.formats.style import counted, duration, line
 from mpreg_lab.workflow.record import StepRecord, StepStatus
 from mpreg_lab.workflow.steps.masking import Mask
@@ -48,7 +49,7 @@ class ItemQuery(msgspec.Struct, frozen=True):
     """What a table shows.
 
     Attributes:
-        words: Each of them must occur in the row, in any case. `C=10` selects a value of a column.
+        words: See `matching_rows`.
         order: The heading of the column to sort by. Rows without a value there come last.
         selected: The numbers of the items that were clicked in the chart. One is shown among the others, also beyond
             the limit. Several are shown alone.
@@ -128,15 +129,11 @@ def item_page(table: ItemTable, query: ItemQuery, columns: Columns | None = None
     """
     columns = columns or matching(columns_of(table.items, table.name), query.words)
     items, cells, _, _ = with_numbers(columns)
-    found: Sequence[int] = range(len(items))
-    selected = [at for at in found if items[at].position in query.selected] if query.selected else []
-    if len(query.selected) > 1:
-        found = selected
-    found = _sorted(found, cells.get(query.order, cells["#"]), descending=query.descending)
+    found = _ordered(items, cells, query)
     shown = found[: query.limit]
-    if len(selected) == 1 and selected[0] not in shown:
-        shown.append(selected[0])
-    rows = [_row(items[at], _texts(columns.cells, at)) for at in shown]
+    if len(query.selected) == 1:
+        shown += [at for at in found[query.limit :] if items[at].position in query.selected]
+    rows = [_row(items[at], _texts(columns, at)) for at in shown]
     numeric = [is_numeric(column) for column in cells.values()]
     spreads = [
         spread_of(cells[name]) if wanted and name != "#" else None for name, wanted in zip(cells, numeric, strict=True)
@@ -146,6 +143,30 @@ def item_page(table: ItemTable, query: ItemQuery, columns: Columns | None = None
         spreads[at] = Spread(times.counts, duration(min(known_s)), duration(max(known_s)))
     note = _note(table, len(found), len(rows))
     return ItemPage(table.name, list(cells), numeric, spreads, rows, note, len(rows) < len(found), table.is_loading)
+
+
+def export_items(table: ItemTable, whole: ItemTable, query: ItemQuery, target: Target, code: str) -> Export:
+    """Write all rows that match a query. See `export` for the last arguments.
+
+    Args:
+        whole: The same items with results that are not shortened.
+    """
+    lacking = f"The table has only {len(table.items):,} of {counted(table.total, table.noun)}. For all of them: {code}"
+    if len(table.items) < table.total and target == "file":
+        return Export("", lacking)
+    items, cells, _, _ = with_numbers(matching(columns_of(table.items, table.name), query.words))
+    mask = Mask()
+    written = columns_of(whole.items, whole.name, mask).cells
+    by_number = {row[0]: row for row in zip(*written.values(), strict=True)}
+    rows = [by_number[items[at].position] for at in _ordered(items, cells, query)]
+    headings = [f"{TIME} (s)" if name == TIME else name for name in written]
+    found = export(headings, [list(zip(*rows, strict=True))], len(rows), target, code, mask)
+    return Export(found.text, f"{found.note} {lacking}") if len(table.items) < table.total else found
+
+
+def _ordered(items: Sequence[Item], cells: Mapping[str, Sequence[Cell]], query: ItemQuery) -> list[int]:
+    found = [at for at, item in enumerate(items) if len(query.selected) < 2 or item.position in query.selected]
+    return sorted_rows(found, cells.get(query.order, cells["#"]), descending=query.descending)
 
 
 def columns_of(items: Sequence[Item], variable: str = "", mask: Mask | None = None) -> Columns:
@@ -166,17 +187,19 @@ def columns_of(items: Sequence[Item], variable: str = "", mask: Mask | None = No
     columns |= {name: cells for name, cells in own.items() if cells.count(None) < len(cells)}
     for name, cells in columns.items():
         if name not in ("#", TIME):
-            columns[name] = [mask(cell, variable if name == "result" else name) for cell in cells]
+            columns[name] = list(mask.column(cells, variable if name == "result" else name))
     return Columns(items, columns, variables, results)
 
 
 def matching(columns: Columns, words: str) -> Columns:
     """Return the columns with only the items that a filter accepts."""
-    wanted = words.lower().split()
-    if not wanted:
+    if not words:
         return columns
     items, cells, variables, results = columns
-    found = [at for at in range(len(items)) if _matches(wanted, cells, _texts(cells, at))]
+    searched = with_numbers(columns).cells.copy()
+    if TIME in cells and TIME.lower() not in words.lower():  # A condition compares seconds, and a word finds the text.
+        searched[TIME] = [_text(TIME, cell) for cell in cells[TIME]]
+    found = matching_rows(words, list(searched), list(searched.values()).__getitem__, len(items))
     kept = {name: [column[at] for at in found] for name, column in cells.items()}
     return Columns([items[at] for at in found], kept, variables, results)
 
@@ -225,8 +248,12 @@ def _row(item: Item, texts: list[str]) -> ItemRow:
     return ItemRow(item.position, item.step._key, item.step.status, texts)
 
 
-def _texts(cells: Mapping[str, Sequence[Cell]], at: int) -> list[str]:
-    return [_text(heading, column[at]) for heading, column in cells.items()]
+def _texts(columns: Columns, at: int) -> list[str]:
+    """Return the texts of a row. None is a value of a parameter, but a result that is None may be yet to come."""
+    return [
+        "None" if cells[at] is None and heading in columns.items[at].variables else _text(heading, cells[at])
+        for heading, cells in columns.cells.items()
+    ]
 
 
 def repeats(cells: list[Cell], earlier: list[Cell] | None) -> bool:
@@ -244,28 +271,8 @@ def _text(heading: str, cell: Cell) -> str:
     if cell is None:
         return ""
     if type(cell) is float:
-        return duration(cell) if heading == TIME else f"{cell:.6g}"
+        return duration(cell) if heading == TIME else float_text(cell)
     return line(str(cell), 200)
-
-
-def _matches(words: Sequence[str], headings: Iterable[str], texts: Sequence[str]) -> bool:
-    whole = " ".join(texts).lower()
-    pairs = {f"{heading}={text}".lower() for heading, text in zip(headings, texts, strict=True)}
-    return all(word in whole or word in pairs for word in words)
-
-
-def _sorted(positions: Sequence[int], cells: Sequence[Cell], *, descending: bool) -> list[int]:
-    known = []
-    unknown = []
-    for at in positions:
-        cell = cells[at]
-        if cell is None or (type(cell) is float and math.isnan(cell)):
-            unknown.append(at)
-        else:
-            known.append(at)
-    # Numbers and texts cannot be compared with each other.
-    known.sort(key=lambda at: (type(cells[at]) is str, cells[at]), reverse=descending)
-    return known + unknown
 
 
 def _note(table: ItemTable, matching: int, shown: int) -> str:

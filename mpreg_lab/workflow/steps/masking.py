@@ -27,7 +27,7 @@ _NAMES: dict[Literal["password", "secret", "token", "key"], re.Pattern[str]] = {
     "token": re.compile(r"(^|_)(tokens?|auth|cookie|pwd)$"),
     "key": re.compile(r"(^|_)(keys?|sig|signature)$"),
 }
-_ORDINARY = re.compile(r"\W*[^\W\d]?[^\W\dA-Z_]{0,14}\W*|.{0,5}|[-+.,\d]+|[<\[].*[>\]]|/.*", re.DOTALL)
+_ORDINARY = re.compile(r"\W*[^\W\d]?[^\W\dA-Z_]{0,14}('[a-z]+)?\W*|.{0,5}|[-+.,\d]+|[<\[].*[>\]]|/.*", re.DOTALL)
 """A word, a number, a list, a path, or a token of a language model."""
 _RUN = re.compile(r"[A-Za-z0-9]{12,}")
 _MIXED = re.compile(r"\d[A-Za-z]+\d")
@@ -69,9 +69,17 @@ class Mask:
                 value = pattern.sub(self._hide_part, value)
         return value
 
+    def column(self, cells: Sequence[Any], name: str) -> Sequence[Any]:
+        """Do the same for many values, of which each text is only searched once."""
+        if _kind(name) == "password":
+            return [self(cell, name) for cell in cells]
+        texts = dict.fromkeys([cell for cell in cells if isinstance(cell, str)])
+        changed = {text: shown for text in texts if (shown := self(text, name)) != text}
+        return [changed.get(cell, cell) if isinstance(cell, str) else cell for cell in cells] if changed else cells
+
     def columns(self, columns: Mapping[str, Sequence[Any]]) -> dict[str, tuple[Any, ...]]:
         """Do the same for columns by their names."""
-        return {name: tuple([self(cell, name) for cell in column]) for name, column in columns.items()}
+        return {name: tuple(self.column(column, name)) for name, column in columns.items()}
 
     @cached_property
     def _known(self) -> dict[str, str]:

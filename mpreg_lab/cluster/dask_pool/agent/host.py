@@ -596,7 +596,7 @@ async def call(session: str, verb: str, *args: Any, dask_worker: Any) -> Any:
     return await guest.order(verb, *args)
 
 
-async def excerpt(session: str, key: Any, rows: tuple[int, int], dask_worker: Any) -> Any:
+async def excerpt(session: str, key: Any, rows: tuple[int, int, str], dask_worker: Any) -> Any:
     """Return the part of a value that a view shows. None: this worker does not have it, or its guest is not ready."""
     host = dask_worker.plugins[NAME]
     guest, held = host.guest(session), host.worker.get(key)

@@ -1,0 +1,95 @@
+"""Writes the rows of a table with all their digits, for the clipboard or for a CSV file."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from itertools import islice
+from numbers import Number
+from typing import Any, Literal
+
+import msgspec
+
+from mpreg_lab.workflow.steps.masking import Mask
+
+from .row_queries import is_missing
+from .style import counted, listed
+
+Target = Literal["clipboard", "file"]
+
+MOST_ROWS = {"clipboard": 100_000, "file": 1_000_000}
+MOST_CHARACTERS = 50_000_000
+"""The text reaches the page in one message."""
+
+_MISREAD = re.compile(r"(?!-\d+(\.\d+)?\Z)\s*[=+\-@]|['\t\r]|(0\d+|\d{16,}|\d+[eE]\d+)\Z")
+"""A spreadsheet would evaluate such a text, or change its digits. An apostrophe before it prevents that."""
+_NEEDS_QUOTES = re.compile(r'["\t\r\n]')
+
+
+class Export(msgspec.Struct, frozen=True):
+    """The text of a table, and what to tell the user. Without a text, the note says why."""
+
+    text: str
+    note: str
+
+
+def export(
+    headings: Sequence[str], parts: Iterable[Sequence[Sequence[Any]]], count: int, target: Target, code: str, mask: Mask
+) -> Export:
+    """Write a table. The clipboard may get only its first rows, but a file has all or none.
+
+    Args:
+        parts: The columns of consecutive rows. Writing columns is several times as fast as writing rows.
+        count: The number of all rows.
+        code: The line of Python that writes a table of any size.
+        mask: The one that the rows have passed.
+    """
+    limits = f"{MOST_ROWS['file']:,} rows and {MOST_CHARACTERS // 10**6} MB"
+    refusal = Export("", f"A download has at most {limits}. In Python: {code}")
+    if target == "file" and count > MOST_ROWS[target]:
+        return refusal
+    separator = "," if target == "file" else "\t"
+    lines = [separator.join(_fields(headings, target))]
+    rows = (row for part in parts for row in zip(*(_fields(cells, target) for cells in part), strict=True))
+    room = MOST_CHARACTERS
+    for row in islice(rows, MOST_ROWS[target]):
+        text = separator.join(row) or '""'  # Readers skip an empty line.
+        room -= len(text) + 1
+        if room < 0:
+            break
+        lines.append(text)
+    taken = len(lines) - 1
+    if taken == count:
+        note = f"{'Downloaded' if target == 'file' else 'Copied'} {counted(count, 'row')}."
+    elif target == "clipboard":
+        note = f"Copied the first {taken:,} of {count:,} rows."
+    else:
+        return refusal
+    if mask.names:
+        note += f" Hidden as secret: {listed(sorted(mask.names), 5)}. For all values: {code}"
+    return Export("\n".join(lines) + "\n", note)
+
+
+def whole_cell(value: Any) -> Any:
+    """Return a number, a text that is not shortened, or None for a missing value."""
+    if type(value) in (int, float, str):
+        return value
+    if type(value).__module__ == "numpy" and hasattr(value, "tolist") and value.dtype.kind not in "mM":
+        value = value.tolist()  # NumPy would round and shorten an array.
+    if is_missing(value):
+        return None
+    return value if isinstance(value, Number) else str(value)
+
+
+def _fields(cells: Sequence[Any], target: Target) -> list[str]:
+    if set(map(type, cells)) <= {int, float}:
+        return ["" if text == "nan" else text for text in map(str, cells)]
+    texts = {text: _text_field(text, target) for text in {cell for cell in cells if isinstance(cell, str)}}
+    return [texts[cell] if isinstance(cell, str) else "" if is_missing(cell) else str(cell) for cell in cells]
+
+
+def _text_field(text: str, target: Target) -> str:
+    if _MISREAD.match(text):
+        text = f"'{text}"
+    # In a file, spreadsheets of some countries also split at semicolons.
+    return '"' + text.replace('"', '""') + '"' if target == "file" or _NEEDS_QUOTES.search(text) else text

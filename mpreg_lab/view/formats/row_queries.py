@@ -1,0 +1,111 @@
+"""Filters and sorts the rows of a table, in the same way for a fan-out and for a DataFrame."""
+
+from __future__ import annotations
+
+import math
+import operator
+import re
+from collections.abc import Callable, Sequence
+from decimal import Decimal
+from numbers import Real
+from typing import Any
+
+from .spreads import float_text
+
+_WORD = re.compile(r'(?:[^\s"]|"[^"]*"?)+')
+_CONDITION = re.compile(r"(.+?)([<>!=]=|[<>=])(.*)")
+_SPACED_SIGN = re.compile(r"\s+([<>!=]=|[<>=])\s+")
+_IN_NUMBER = re.compile(r"[-+.e\d]+|nan|-?inf")
+_COMPARISONS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
+
+
+class _Absent:
+    def __str__(self) -> str:
+        return ""
+
+
+ABSENT = _Absent()
+"""The cell of a dict that lacks a key of other rows."""
+
+
+def matching_rows(
+    words: str, headings: Sequence[str], column: Callable[[int], Sequence[Any]], count: int
+) -> Sequence[int]:
+    """Return the positions of the rows that match all words, in any case.
+
+    A word is a part of any cell, or a condition such as `C=10`, `price>5` or `city="New York"`.
+
+    Args:
+        column: Returns the cells below the heading at a position.
+    """
+    rows: Sequence[int] = range(count)
+    positions = {heading.lower(): at for at, heading in enumerate(headings)}
+    positions |= {heading: at for at, heading in enumerate(headings)}
+    for quoted in _WORD.findall(_SPACED_SIGN.sub(r"\1", words)):
+        word = quoted.replace('"', "")
+        condition = _CONDITION.fullmatch(word)
+        if condition and (at := positions.get(condition[1], positions.get(condition[1].lower()))) is not None:
+            accepts = _test(condition[2], condition[3].lower())
+            cells = column(at)
+            rows = [row for row in rows if accepts(cells[row])]
+        else:
+            found: set[int] = set()
+            for at in range(len(headings)):
+                found.update(_containing(word.lower(), column(at), rows))
+            rows = sorted(found)
+    return rows
+
+
+def sorted_rows(rows: Sequence[int], cells: Sequence[Any], *, descending: bool) -> list[int]:
+    """Sort positions by their cells. Equal ones keep their order, and missing ones come last."""
+    numbers: list[int] = []
+    others: list[int] = []
+    missing: list[int] = []
+    for row in rows:
+        cell = cells[row]
+        (missing if is_missing(cell) else numbers if _is_number(cell) else others).append(row)
+    numbers.sort(key=cells.__getitem__, reverse=descending)
+    try:
+        others = sorted(others, key=cells.__getitem__, reverse=descending)
+    except (TypeError, ValueError):
+        others.sort(key=lambda row: str(cells[row]), reverse=descending)
+    return [*others, *numbers, *missing] if descending else [*numbers, *others, *missing]
+
+
+def is_missing(cell: object) -> bool:
+    """Return whether a cell is None, NaN, or one of their kin in pandas."""
+    if isinstance(cell, float | Decimal):
+        return math.isnan(cell)
+    return cell is None or cell is ABSENT or type(cell).__name__ in ("NAType", "NaTType")
+
+
+def _is_number(cell: object) -> bool:
+    return isinstance(cell, (float, int, Decimal, Real))
+
+
+def _text(cell: object) -> str:
+    return float_text(cell) if isinstance(cell, float) else str(cell).lower()
+
+
+def _containing(word: str, cells: Sequence[Any], rows: Sequence[int]) -> list[int]:
+    if not _IN_NUMBER.fullmatch(word) and set(map(type, cells)) <= {int, float}:
+        return []  # Writing a million numbers takes a second.
+    return [row for row in rows if cells[row] is not None and word in _text(cells[row])]
+
+
+def _test(sign: str, wanted: str) -> Callable[[Any], bool]:
+    try:
+        number = int(wanted) if wanted.removeprefix("-").isdecimal() else float(wanted)
+    except ValueError:
+        number = math.nan
+
+    def holds(cell: Any, compare: Callable[[Any, Any], bool]) -> bool:
+        if is_missing(cell):
+            return False
+        if _is_number(cell):
+            return compare(float(cell) if type(cell) is Decimal else cell, number)
+        return compare(_text(cell).removesuffix(" 00:00:00"), wanted)  # Dates sort as their texts do.
+
+    if sign in _COMPARISONS:
+        return lambda cell: holds(cell, _COMPARISONS[sign])
+    return lambda cell: (holds(cell, operator.eq) or _text(cell) == wanted) != (sign == "!=")

@@ -1,0 +1,104 @@
+"""Secrets are in nothing that a user saves or shares, and ordinary words are."""
+
+import base64
+import json
+import re
+
+import pytest
+
+from mpreg_lab.notebook.run_display import RunDisplay
+from mpreg_lab.workflow.steps.masking import Mask
+from tests.notebook.test_cell_variables import page_of, saved_html
+from tests.notebook.test_cell_views import cell  # noqa: F401
+from tests.notebook.test_magics import run, shell  # noqa: F401
+
+SETUP = """
+import dataclasses
+import pandas as pd
+@dataclasses.dataclass
+class Login:
+    password: str
+    n: int
+def ask(*args, **options):
+    return len(repr([args, options]))
+def settings(n):
+    return {"n": n, "score": n / 3, "accessToken": token()}
+def table():
+    return pd.DataFrame(map(settings, xs))
+def refuse(n):
+    raise OSError(f"401 for https://example.org/?n={n}&api_key={token()}")
+word = token()
+api_key = word + "-of-the-notebook"
+"""
+
+
+def everything_of(ran):
+    live = RunDisplay(ran)
+    assert live.wait(30)
+    pages = [page_of(ran, key=each.key, target=to) for each in page_of(ran).variables for to in (None, "file")]
+    text = json.dumps([live.view.get_state(), saved_html(ran), ran.to_html(), ran.to_mermaid(), repr(pages)])
+    live.release()
+    return text + "".join(base64.b64decode(each).decode() for each in re.findall(r"svg\+xml;base64,([\w+/=]+)", text))
+
+
+def test_a_secret_is_masked_wherever_it_has_its_name(cell, shell):  # noqa: F811
+    run(shell, SETUP)
+    leaks = {}
+    for text in (
+        "ys = [ask(**each) for each in [{'n': n, 'api_key': word} for n in xs]]",
+        "ys = [ask(password) for password in (word, word + 'x')]",
+        "ys = [ask(url) for url in [f'https://a.example/{n}?token={word}' for n in xs]]",
+        "ys = [ask(url) for url in [f'db://me:{word}@a.example/{n}' for n in xs]]",
+        "ys = [ask(url) for url in [f'/{api_key}/{n}' for n in xs]]",
+        "ys = [ask(login) for login in [Login(word, 1), Login(word, 2)]]",
+        "ys = [ask(n, headers={'Authorization': word}) for n in xs]",
+        "ys = [settings(n) for n in xs]",
+        "ys = [refuse(n) for n in xs]",
+        "y = ask(1, api_key)",
+        "y = ask(1, secret='hush-42')",
+        "y = settings(1)",
+        "y = table()",
+        "db_password = token()",
+    ):
+        if found := re.findall(".{40}hush-42", everything_of(cell(text, ""))):
+            leaks[text] = found
+
+    assert not leaks, json.dumps(leaks, indent=1)
+
+
+def test_ordinary_values_stay(monkeypatch):
+    for name, value in {"MODEL": "resnet50", "SORT_KEY": "order_date", "POSTGRES_PASSWORD": "postgres"}.items():
+        monkeypatch.setenv(name, value)
+    columns = {
+        "model": ("resnet50", "order_date", "postgres", "https://a.example:8080/?key=price&page=2", "f(api_key=key)"),
+        "key": ("sales_2024_north", "efficientnetb0"),
+        "token": ("Elephant", "<|endoftext|>", "##ing", "doesn't", 50256),
+        "max_tokens": (100, "1000000"),
+        "tokenizer": ("gpt2-medium",),
+        "password_file": ("vault-1.txt",),
+        "author": ("x_1234567",),
+    }
+
+    assert Mask().columns(columns) == columns
+
+
+def test_different_secrets_stay_different():
+    assert Mask().columns({"API-Key": ["a", "b", "a"]}) == {"API-Key": ("•••", "•••2", "•••")}
+
+
+def test_a_report_has_the_last_value_of_a_cell_but_none_that_it_only_assigns(cell):  # noqa: F811
+    report = cell("word = token()\nn = scale(1234, 1001)\nn").to_html()
+
+    assert ("hush-42" in report, "1235234" in report) == (False, True)
+
+
+def test_json_keeps_a_secret_and_warns(cell, shell):  # noqa: F811
+    run(shell, SETUP)
+    for text, name in {
+        "y = settings(1)": "accessToken",
+        "y = table()": "accessToken",
+        "secret = token()": "secret",
+    }.items():
+        ran = cell(text, "")
+        with pytest.warns(UserWarning, match=f"'{name}'"):
+            assert "hush-42" in ran.to_json()

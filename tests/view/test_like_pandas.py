@@ -1,0 +1,135 @@
+"""Captions, copied rows and downloads say what pandas says about the same table."""
+
+import io
+import itertools
+import math
+import random
+import re
+
+import numpy as np
+import pandas as pd
+import polars as pl
+import pyarrow as pa
+import pytest
+
+from mpreg_lab.view.formats import exports
+from mpreg_lab.view.formats.excerpts import TableQuery, excerpt_of
+from mpreg_lab.view.formats.spreads import float_text
+from mpreg_lab.view.reports.results_tab import page_of_items
+from mpreg_lab.view.summaries.item_tables import Item, ItemQuery, ItemTable, export_items
+
+PARAMETERS = {"C": [0.1, 1.5, 20.25], "depth": [2, 4, 8], "kernel": ["rbf", "poly", "linear"], "rows": [10, 10**9, 7]}
+END = re.compile(r"(Highest|Lowest) (\S+) at (.*?)(?: and (\d+) more)?\.(?: |$)")
+
+
+def sweep(rng, *, has_folds=False):
+    """Return the names of the parameters, and the same sweep as a DataFrame and as a fan-out."""
+    names = rng.sample(list(PARAMETERS), rng.randint(1, 4))
+    axes = {name: PARAMETERS[name][: rng.randint(2, 3)] for name in names} | ({"fold": [0, 1]} if has_folds else {})
+    kinds = [
+        lambda: rng.choice([0.25, 0.5, 0.75, math.nan]),
+        lambda: 1 - rng.random() / 1e6,
+        lambda: rng.choice([round(rng.uniform(-1e11, 1e11), 2), math.nan]),
+        lambda: 2**60 + rng.randrange(5),
+    ]
+    draw = rng.choice(kinds[:3] if has_folds else kinds)
+    settings = [dict(zip(axes, values, strict=True)) for values in itertools.product(*axes.values())]
+    items = [Item(at, None, setting, {"result": draw()}) for at, setting in enumerate(settings)]
+    frame = pd.DataFrame([item.variables | item.results for item in items])
+    return names, frame, ItemTable("scores", items, len(items))
+
+
+def exported(value, target="file", **query):
+    return excerpt_of(value, 0, 1, TableQuery(target=target, code="sales", **query).text).export
+
+
+def test_a_caption_names_the_best_and_the_worst_rows():
+    compared = 0
+    for seed in range(200):
+        names, frame, table = sweep(random.Random(seed), has_folds=seed % 3 == 0)
+        if "fold" in frame:
+            frame = frame.groupby(names, sort=False, as_index=False)["result"].mean()
+        if frame.result.nunique() < 2:
+            continue
+        ends = END.findall(page_of_items(table, ItemQuery()).chart.summary)
+        for (_, number, places, more), sign in zip(ends, (1, -1), strict=True):
+            runner_up, best = sorted(set((sign * frame.result).dropna().tolist()))[-2:]
+            rows = frame[frame.result == sign * best][names].to_dict("records")
+            expected = [", ".join(f"{name}={value}" for name, value in row.items()) for row in rows]
+            said = sign * type(best)(number)
+            assert (re.split(", tied with |; ", places), int(more or 0)) == (expected[:5], len(expected[5:])), seed
+            assert runner_up < said <= best + (0 if type(best) is int else 4 * math.ulp(best)), seed
+            assert best - said < min(0.0101, abs(best) / 1e5), seed
+            compared += 1
+    assert compared > 300
+
+
+def test_copied_and_downloaded_rows_are_those_of_pandas():
+    for seed in range(60):
+        rng = random.Random(seed)
+        names, frame, table = sweep(rng)
+        order, descending, value = rng.choice([*names, "result"]), rng.random() < 0.5, PARAMETERS[names[0]][0]
+        filters = [
+            ("", frame),
+            (f"{names[0]}={value}", frame[frame[names[0]] == value]),
+            ("result > 0.3", frame[frame.result > 0.3]),
+        ]
+        words, expected = rng.choice(filters)
+        expected = expected.sort_values(order, ascending=not descending, kind="stable").reset_index(drop=True)
+        records, at = frame.to_dict("records"), list(frame).index(order)
+        target, separator = rng.choice([("file", ","), ("clipboard", "\t")])
+        found = [export_items(table, table, ItemQuery(words, order, descending, limit=1), target, "")]
+        for value, labels in ((frame, 1), (records, 0), (pl.DataFrame(records), 0), (pa.Table.from_pylist(records), 0)):
+            found.append(exported(value, target, words=words, order=labels + at, descending=descending))
+        for each in found:
+            read = pd.read_csv(io.StringIO(each.text), sep=separator)[list(frame)]
+            pd.testing.assert_frame_equal(read, expected, check_exact=True, check_dtype=False, obj=f"seed {seed}")
+            assert f" {len(expected)} row" in each.note
+
+
+def test_numbers_in_a_table_are_whole_or_keep_their_cents():
+    numbers = [2275307.09, 123456789012.34, 1e15, 1234.567, 0.1 + 0.2, 2 / 3, 0.9999999996, 1e-9, -math.inf]
+
+    assert " ".join(map(float_text, numbers)) == (
+        "2275307.09 123456789012.34 1000000000000000 1234.567 0.3 0.666667 0.9999999996 1e-09 -inf"
+    )
+
+
+def test_a_page_is_taken_from_the_rows_that_match_in_their_order():
+    days = pd.to_datetime(["2024-03-01", None, "2024-01-05"])
+    frame = pd.DataFrame({"city": ["New York", "York", None], "day": days, "mixed": ["a", 10, 9]}, index=[7, 7, 5])
+    for value, query, labels in [
+        (frame, TableQuery("york"), "7 7"),
+        (frame, TableQuery('city="new york"'), "7"),
+        (frame, TableQuery("day<2024-02"), "5"),
+        (frame, TableQuery("city!=York", 0), "5 7"),
+        (frame, TableQuery(order=3), "5 7 7"),
+        (frame, TableQuery("nowhere", 1), ""),
+        (np.array([[1, 5], [2, np.nan], [3, 9]]), TableQuery(order=2, descending=True), "2 0 1"),
+        ({"a": {"n": 1}, "b": {"m": 1}, "c": {"n": 2}}, TableQuery(order=1, descending=True), "c a b"),
+    ]:
+        page = excerpt_of(value, 0, 10, query.text)
+        assert (page.can_select, [row[0] for row in page.preview.rows]) == (True, labels.split()), query
+
+
+@pytest.mark.parametrize(("target", "separator"), [("file", ","), ("clipboard", "\t")])
+def test_text_stays_text_in_a_spreadsheet(target, separator):
+    misread = ["=1+1", " @SUM(A1)", "-2+3", "+49 30", "00123", "12E3", "'a"]
+    others = ['"=1', "a\n=1", "a\t=1", "a,b;c", "é" * 900]
+
+    text = exported([{"=name": each, "n": -1.5} for each in misread + others], target).text
+
+    read = pd.read_csv(io.StringIO(text), sep=separator)
+    assert read["'=name"].tolist() == [f"'{each}" for each in misread] + others
+    assert set(read.n) == {-1.5}
+
+
+@pytest.mark.parametrize(("limit", "value"), [("MOST_ROWS", {"clipboard": 3, "file": 3}), ("MOST_CHARACTERS", 12)])
+def test_beyond_its_limit_a_copy_counts_its_rows_and_a_download_names_the_code(monkeypatch, limit, value):
+    monkeypatch.setattr(exports, limit, value)
+    frame = pd.DataFrame({"n": range(4)})
+
+    assert exported(frame[:3]).note == "Downloaded 3 rows."
+    assert exported(frame, "clipboard").note == "Copied the first 3 of 4 rows."
+    assert exported(frame).text == ""
+    assert exported(frame).note.endswith('sales.to_csv("table.csv")')
