@@ -6,7 +6,7 @@ from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from heapq import nlargest
-from itertools import chain, islice
+from itertools import chain, islice, repeat
 from statistics import fmean
 from typing import Any
 
@@ -455,7 +455,7 @@ def detail(
         critical=tuple([table.names[row] for row in path]) if has_path else None,
         timeline=timeline(record, wanted.window or WHOLE) if wants("Timeline") else None,
         latency=latencies,
-        events=tuple(map(_printable, events)) or None,
+        events=tuple(map(_printable, events, repeat(Mask()))) or None,
         earlier_events=earlier_events,
         slowest=_named(record, slowest_calls(table, _SLOWEST), shown_step) if has_several else [],
         chosen=chosen,
@@ -523,8 +523,8 @@ def _linked_rows(
         yield from islice(keys_where(table.needs, {row}.intersection), MOST_LINKS)
 
 
-def _printable(event: EventRow) -> EventRow:
-    return msgspec.structs.replace(event, node=event.node and NodeName(line(event.node)))
+def _printable(event: EventRow, mask: Mask) -> EventRow:
+    return msgspec.structs.replace(event, text=mask(event.text), node=event.node and NodeName(line(event.node)))
 
 
 def _pictures(record: RunRecord, name: str, results: Mapping[str, object]) -> list[int]:

@@ -9,6 +9,7 @@ import msgspec
 
 from mpreg_lab.view.formats.style import counted, line, listed
 from mpreg_lab.workflow.record import Failure, RunRecord, StepStatus
+from mpreg_lab.workflow.steps.masking import Mask
 
 _PLACE = re.compile(r'File "[^"\n]*", line \d+')
 _NUMBER = re.compile(r"\d+")
@@ -51,7 +52,7 @@ def _others(record: RunRecord, rows: list[int]) -> tuple[str, ...]:
         names = listed((line(table.names[row], 60) for row in others), 4)
         return (f"The same error in {counted(len(others), 'more step')}: {names}",)
     shown = (
-        f"  {line(record.title(table.names[row]))}: {line(table.failure[row].message, 160)}"
+        f"  {line(record.title(table.names[row]))}: {line(Mask()(table.failure[row].message), 160)}"
         for row in others[:_MESSAGES]
     )
     more = [f"  and {len(others) - _MESSAGES:,} more"] if len(others) > _MESSAGES else []
