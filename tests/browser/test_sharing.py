@@ -87,6 +87,7 @@ def test_a_cell_that_is_continued_gets_its_outputs(lab: Lab, gate):
     assert saved_outputs(lab) == ["begin", "reading", "sum 6", "<Figure", "3"]
 
 
+@pytest.mark.timeout(600)  # Writing the rows takes a minute on a busy machine.
 def test_a_million_rows_are_sorted_filtered_copied_and_downloaded(lab: Lab):
     cell = "%%mpreg_workflow -o run\nsales = load(1_000_000)\nmore = load(1_000_001)\nn = len(sales) + len(more)"
     lab.open("million.ipynb", notebook_of([SETUP.format(flags="--processes"), cell]))
@@ -97,7 +98,7 @@ def test_a_million_rows_are_sorted_filtered_copied_and_downloaded(lab: Lab):
 
     tab.get_by_role("button", name="revenue").click()
     expect(tab.locator("tbody tr").first).to_contain_text("2275307.09")
-    with lab.page.expect_download() as started:
+    with lab.page.expect_download(timeout=4 * lab.wait_ms) as started:
         tab.get_by_role("button", name="CSV").click()
     read = pd.read_csv(started.value.path())
     assert started.value.suggested_filename == "sales.csv"
