@@ -36,8 +36,9 @@ class LogInbox:
             self._replayed = {log, *self._replayed.intersection(held.logs())}
         else:
             record = _Arrived(*content)
-            record.handle(files=True)  # Users follow these during long steps.
-            held.add(log, number, partial(record.handle, files=False), is_due=kind == Posted.DUE or self._has_crashed)
+            record.handle(promptly=True)
+            is_due = kind == Posted.DUE or self._has_crashed
+            held.add(log, number, partial(record.handle, promptly=False), is_due=is_due)
 
     def crashed(self) -> None:
         """Handle the records without waiting for their output, which may never arrive."""
@@ -51,30 +52,30 @@ class _Arrived:
     """A record from a node.
 
     Args:
-        handlers: The logger and the address of each handler that it is for.
+        handlers: The logger and the address of each handler that it is for, and whether that gets it on arrival.
         passed: The names of the filters of its logger that have run on the node.
         traceback: Its exception as Python formats it. The copy of the exception lacks the columns of its lines.
     """
 
-    def __init__(self, handlers: list[tuple[str, int]], passed: list[str], traceback: str, packed: Any) -> None:
+    def __init__(self, handlers: list[tuple[str, int, bool]], passed: list[str], traceback: str, packed: Any) -> None:
         self._addresses = handlers
         self._passed = passed
         self._traceback = traceback
         self._packed = packed
         self._record: logging.LogRecord | None = None
 
-    def handle(self, *, files: bool) -> None:
-        """Pass it either to the handlers of the class FileHandler, or to all others."""
-        for handler in self._handlers():
-            if (type(handler) is logging.FileHandler) is files:
-                try:
-                    self._pass_to(handler)
-                except Exception:  # noqa: BLE001  # It is code of the user, and the call that has logged is over.
-                    handler.handleError(self._record or logging.makeLogRecord({}))
+    def handle(self, *, promptly: bool) -> None:
+        """Pass it either to the handlers that get it on arrival, or to all others."""
+        for handler in self._handlers(promptly=promptly):
+            try:
+                self._pass_to(handler)
+            except Exception:  # noqa: BLE001  # It is code of the user, and the call that has logged is over.
+                handler.handleError(self._record or logging.makeLogRecord({}))
 
-    def _handlers(self) -> Iterator[logging.Handler]:
-        for name, address in self._addresses:
-            yield from [each for each in logging.getLogger(name).handlers if id(each) == address]
+    def _handlers(self, *, promptly: bool) -> Iterator[logging.Handler]:
+        for name, address, is_prompt in self._addresses:
+            if is_prompt == promptly:
+                yield from [each for each in logging.getLogger(name).handlers if id(each) == address]
 
     def _pass_to(self, handler: logging.Handler) -> None:
         if (packed := self._packed) is not None:

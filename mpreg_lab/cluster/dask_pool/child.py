@@ -243,5 +243,5 @@ def _for_this_machine(text: str) -> str:
     for logger in settings["logging"]["loggers"].values():
         for handler in logger["handlers"]:
             if handler["copy"] is not None and not Path(handler["copy"][0]).parent.is_dir():
-                handler["copy"] = None
+                handler.update(copy=None, is_prompt=False)
     return json.dumps(settings)

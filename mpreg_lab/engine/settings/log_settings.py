@@ -40,12 +40,17 @@ _OF_NODES = ("mpreg_lab", "websockets", "asyncio")
 
 
 class _HandlerSettings(TypedDict):
-    """A handler of the program. See `_identity_of` and `_read_copy`."""
+    """A handler of the program. See `_identity_of` and `_read_copy`.
+
+    Attributes:
+        is_prompt: Whether its records do not wait for their turn, because users follow its file during long steps.
+    """
 
     address: int
     level: int
     identity: str
     copy: list[Any] | None
+    is_prompt: bool
 
 
 class _LoggerSettings(TypedDict):
@@ -113,7 +118,7 @@ def read() -> dict[str, Any]:
     loggers = {}
     for name, logger in all_loggers.items():
         is_own = name == "__main__" or name.partition(".")[0] not in sys.modules
-        handlers = [_read_handler(each, may_copy=is_own) for each in _handlers_of(logger)]
+        handlers = [_read_handler(each, is_own=is_own) for each in _handlers_of(logger)]
         # A library with its own class of loggers must be the one that creates them. But structlog gives its class,
         # which adds no method, to all later loggers of the program.
         home = type(logger).__module__
@@ -157,9 +162,14 @@ def _chain_of(logger: logging.Logger | None) -> Iterator[logging.Logger]:
         logger = logger.parent if logger.propagate else None
 
 
-def _read_handler(handler: logging.Handler, *, may_copy: bool) -> _HandlerSettings:
-    copy = _read_copy(handler) if may_copy else None
-    return _HandlerSettings(address=id(handler), level=handler.level, identity=_identity_of(handler), copy=copy)
+def _read_handler(handler: logging.Handler, *, is_own: bool) -> _HandlerSettings:
+    return _HandlerSettings(
+        address=id(handler),
+        level=handler.level,
+        identity=_identity_of(handler),
+        copy=_read_copy(handler) if is_own else None,
+        is_prompt=is_own and type(handler) is logging.FileHandler,
+    )
 
 
 def _identity_of(handler: logging.Handler) -> str:
@@ -276,7 +286,7 @@ class _Forwarder(logging.Handler):
             traceback = logging.Formatter().formatException(record.exc_info) if record.exc_info else ""
             send(json.dumps([recipients, _passed_filters(record), traceback, pack_record(record)]))
 
-    def _recipients(self, record: logging.LogRecord) -> Iterator[tuple[str, int]]:
+    def _recipients(self, record: logging.LogRecord) -> Iterator[tuple[str, int, bool]]:
         """Yield the handlers of the program that accept a record, unless their copy or twin handles it."""
         others = [each for each in self._logger.handlers if each is not self and each not in self._copies.values()]
         for handler in self._handlers:
@@ -286,7 +296,7 @@ class _Forwarder(logging.Handler):
             if here is not None and _has_passed_all_filters not in here.filters:
                 here.filters.insert(0, _has_passed_all_filters)
             if record.levelno >= handler["level"]:
-                yield self._logger.name, handler["address"]
+                yield self._logger.name, handler["address"], handler["is_prompt"]
 
 
 def _take_twin(identity: str, handlers: list[logging.Handler]) -> logging.Handler | None:
