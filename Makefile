@@ -210,10 +210,10 @@ execute: $(READY)
 # Records the animation of the README, and takes the screenshots of the README and the manual.
 # Nothing else should run on the machine, because the pictures show times. An entry is SCREENSHOT:IMAGE, or one name for both.
 IMAGES := readme_sweep readme_latency latency_tail readme_slow_cell:slow_cell first_loop first_workflow first_results first_timeline \
-	first_step loop_light_done_results:loop_results pipeline_light_edited_graph:pipeline faults_timeline \
+	first_step loop_stages loop_light_done_results:loop_results pipeline_light_edited_graph:pipeline faults_timeline \
 	cluster_partition:cluster_view
 images: $(READY)
-	$(RUN) pytest -q $(patsubst %,tests/browser/test_%.py,first_workflow latency loops items pipeline faults cluster_view)
+	$(RUN) pytest -q $(patsubst %,tests/browser/test_%.py,first_workflow stages latency loops items pipeline faults cluster_view)
 	cp build/screenshots/readme_graph.gif docs/images/
 	for names in $(IMAGES); do cp build/screenshots/$${names%:*}.png docs/images/$${names#*:}.png || exit; done
 

@@ -251,6 +251,42 @@ check = sum(Parallel(-1)(delayed(stars)(image) for image in blurred))
 """,
         WORKFLOW,
     ),
+    "files": Cell(
+        "a loop of three stages over {} CSV files",
+        40,
+        """
+import tempfile
+import numpy as np
+import pandas as pd
+folder = tempfile.TemporaryDirectory()
+files = [f"{folder.name}/{n}.csv" for n in range(N)]
+rng = np.random.default_rng(0)
+sales = pd.DataFrame({"shop": rng.choice([" North", "south ", "East"], 100_000), "amount": rng.gamma(2, 30, 100_000)})
+sales["day"] = pd.Timestamp("2024-01-01") + pd.to_timedelta(rng.integers(0, 365, 100_000), "D")
+text = sales.to_csv(index=False)
+for n, name in enumerate(files):
+    with open(name, "w") as file:
+        file.write(f"{text}East,{n},2024-01-01")
+def load(name):
+    return pd.read_csv(name, parse_dates=["day"])
+def clean(table):
+    return table.assign(shop=table["shop"].str.strip().str.lower()).drop_duplicates()
+def best_month(table):
+    return table.groupby(["shop", table["day"].dt.month])["amount"].median().max()
+""",
+        """
+best = {}
+for name in files:
+    raw = load(name)
+    tidy = clean(raw)
+    best[name] = best_month(tidy)
+check = sum(best.values())
+""",
+        """
+check = sum(Parallel(-1)(delayed(lambda name: best_month(clean(load(name))))(name) for name in files))
+""",
+        WORKFLOW,
+    ),
     "steps": Cell(
         "three brief steps with scikit-learn",
         1,
@@ -264,7 +300,7 @@ check = model.score(X, y)
         WORKFLOW,
     ),
 }
-IN_README = ("digits", "images", "table", "models", "bootstrap", "apply")
+IN_README = ("digits", "files", "images", "table", "models", "bootstrap", "apply")
 """The cells of the README's table. For each magic, they include one at which it loses."""
 _LOADS = {PLAIN: "", JOBLIB: "from joblib import Parallel, delayed"}
 _NOW = "times.append(time.perf_counter())"

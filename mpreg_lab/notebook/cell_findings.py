@@ -20,6 +20,7 @@ from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.values.packing.blame import CannotTravelError, check_serialisable, is_plain
+from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.record import StepRecord, StepStatus
 from mpreg_lab.workflow.steps.findings import Findings, findings_in
 from mpreg_lab.workflow.steps.names import line_of
@@ -99,13 +100,26 @@ def _is_unfinished(step: StepRecord) -> bool:
     return not step.status.succeeded and step.fallback is None
 
 
+def _slow_loop(line: int, caption: CellLine | None) -> str:
+    advice = "If they are independent, %%mpreg_parallel runs them in parallel"
+    if caption is not None and caption.stages:
+        return f"line {line} has slow calls that are no stages, so these run one after another. {advice}"
+    reason = f": {caption.why_whole}" if caption is not None and caption.why_whole else ""
+    return f"line {line} is one step, so its items run one after another{reason}. {advice}"
+
+
 @contextmanager
 def naming_slow_loops(run: Run, uses: Uses) -> Iterator[None]:
     """While the cell waits in this context, name each slow line whose loop or `apply` is a single step."""
     lines = {use.group: use.line for use in reversed(uses.statements) if use.is_serial}
     templates = [fan_out.step.name for fan_out in run.template.fan_outs] if run.template else []
+    captions = run.record.cell.lines if run.record.cell is not None else {}
+    of_slow_rests = {
+        name for each in captions.values() if each.has_serial_work for loop in each.stages for name in loop
+    }
     for name in (*templates, *(group.name for group in run.record.groups)):
-        lines.pop(uses.groups.get(name, -1), None)
+        if name not in of_slow_rests:
+            lines.pop(uses.groups.get(name, -1), None)
     if not lines:
         yield
         return
@@ -119,10 +133,7 @@ def naming_slow_loops(run: Run, uses: Uses) -> Iterator[None]:
                 if group in lines and name in steps and steps[StepName(name)].status is StepStatus.RUNNING:
                     now_s = runtime.monotonic()
                     if now_s - since_s.setdefault(name, now_s - _EVERY_S) >= SLOW_LOOP_S:
-                        terminal.say(
-                            f"line {lines.pop(group)} is one step, so its items run one after another. If they are "
-                            "independent, %%mpreg_parallel runs them in parallel"
-                        )
+                        terminal.say(_slow_loop(lines.pop(group), captions.get(name)))
 
     # The context identifies the cell for the kernel.
     thread = threading.Thread(target=contextvars.copy_context().run, args=(follow,), name="mpreg-loops", daemon=True)

@@ -8,7 +8,7 @@ import sys
 import weakref
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, partial
 from types import ModuleType
 from typing import Any, NamedTuple
 
@@ -26,6 +26,7 @@ from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.blocks import Missing
 
 from .cell_findings import final_steps, observed_in, rest_after, say_lost_changes
+from .cell_stages import kept_result
 from .earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
 from .step_output import line_of
 
@@ -177,7 +178,7 @@ class CellNames:
         def link(values: dict[str, Any], deleted: list[str]) -> list[str]:
             if observed is None:
                 return []
-            return Links(observed, values, final_steps(outcome), cache(run.__getitem__)).repair(deleted)
+            return Links(observed, values, final_steps(outcome), cache(partial(kept_result, run))).repair(deleted)
 
         values, deleted, messages = outcome.variables(result_of, link)
         messages += attach_functions(values, outcome.uses, self._variables)

@@ -34,6 +34,7 @@ from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, MpregError, NotationError
+from mpreg_lab.stages.splitter import Splitter
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import StepName
 from mpreg_lab.values.inspection.bytecode import mentions
@@ -55,6 +56,7 @@ from .cell_findings import cannot_be_sent
 from .cell_identity import identities_of
 from .cell_jobs import can_use_threads, check_jobs, threads_of, with_jobs
 from .cell_names import BuiltCell, cell_names
+from .cell_stages import nodes_of, say_why_computed_again
 from .clusters import AnyCluster, Notebook, client_of, cluster_for, has_only_threads, members, running_cluster
 from .command_line import PARAMETERS, Command, Parameter, in_columns, signed, typed_line
 from .earlier_runs import UsedResults, hint_for, names_of_cell
@@ -77,6 +79,8 @@ class WorkflowCell:
     Args:
         stays: Why its statements must all run in the notebook. Empty: they need not.
     """
+
+    _splitter: Splitter
 
     def __init__(self, notebook: Notebook, text: str, stays: str = "") -> None:
         self._notebook = notebook
@@ -145,7 +149,7 @@ class WorkflowCell:
             draft = self._parse(cluster, assign=assign)
             if draft.is_empty:
                 return None
-            for doubt in draft.doubts:
+            for doubt in self._splitter.doubts:
                 notebook.say(doubt)
             if dry_run:
                 checked = self._dry_run(draft, name, keep, cluster, cache=cache)
@@ -208,6 +212,7 @@ class WorkflowCell:
         if not notebook.silent:
             may_use_threads = not (threads or jobs) and can_use_threads(workflow, target)
             kinds = ("step",) if threads else ()  # The other remedies are clusters, which --threads would not use.
+            say_why_computed_again(run.record)
             advise(run.record, may_use_threads=may_use_threads, kinds=kinds, in_magic=True)
         return watched
 
@@ -255,7 +260,7 @@ class WorkflowCell:
             return is_argument or not (self._on_threads or has_only_threads(self._running_cluster(cluster)))
 
         earlier = self._earlier.keys()
-        return parse(
+        draft = parse(
             self._text,
             namespace,
             assigns=assign,
@@ -264,7 +269,10 @@ class WorkflowCell:
             stays=self._stays,
             defers_annotations=_defers_annotations(names, self._text),
             seeded=seeded_generators(namespace),
+            has_stages=True,
         )
+        self._splitter = Splitter(draft, namespace, nodes_of(lambda: self._cluster, namespace))
+        return draft
 
     def _dry_run(
         self, draft: Draft, name: str, keep: Keep, cluster: str | None, *, cache: bool
@@ -314,6 +322,7 @@ class WorkflowCell:
                 backoff_s=settings.current.backoff,
                 scope=scope,
                 is_dry=is_dry,
+                prepare=self._splitter.prepare,
             )
         except NotationError as error:
             if isinstance(error.__cause__, NameError) and (missing := error.__cause__.name):
@@ -342,6 +351,8 @@ class WorkflowCell:
                 lines[step] = msgspec.structs.replace(lines[step], watched=watched)
         for step, parameters in script.outcome.joined_items.items():
             lines[step] = msgspec.structs.replace(lines[step], items=parameters)
+        script = self._splitter.finish(script, lines)
+        self._lines = dict(script.lines)
         mask = Mask()
         for step, each in lines.items():
             texts = {"label": mask(each.label), "below": mask(each.below), "title": mask(each.title)}

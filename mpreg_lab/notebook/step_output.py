@@ -19,18 +19,21 @@ from mpreg_lab.log_records import deliver
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.workflow.model import Ref
-from mpreg_lab.workflow.record import RunStatus
+from mpreg_lab.workflow.record import RunStatus, StepStatus
+from mpreg_lab.workflow.stage_output import keys_with_output, output_of
 from mpreg_lab.workflow.steps import names
 from mpreg_lab.workflow.steps.blocks import Missing
 from mpreg_lab.workflow.steps.containers import find
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, without_notices
 from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, MARKED, OPEN_FIGURE_MARK, figure_mark, unmarked
 
+from .cell_stages import output_until_failure
 from .earlier_runs import expression_for, words_for
 
 MOST_CHARACTERS = 100_000
 """How much text a cell shows. The notebook is saved with it."""
 _EVERY_S = 0.25
+_NOT_RUN = (StepStatus.SKIPPED, StepStatus.CANCELLED)
 
 
 def line_of(step: str, lines: Mapping[StepName, int]) -> int:
@@ -91,8 +94,8 @@ class StepOutput:
 
     def write_rest(self, output: Mapping[int, str], assign: Callable[[], object] = lambda: None) -> None:
         """Write what has not been written of this output of the steps, and the last value."""
-        for key in sorted(output, key=self._place):
-            self._write(key, output[key])
+        for key in sorted(keys_with_output(self._run.record, output), key=self._place):
+            self._write(key, output)
         self._say_what_is_missing()
         self._show_last_value(assign)
         self._show(self._open)
@@ -143,11 +146,13 @@ class StepOutput:
             line, key = self._places[-1]
             if not table.status[key].ended or line > min(growing, default=line):
                 return
-            self._write(key, table.printed.get(key, ""))
+            if self._is_unfinished_loop(key):  # The items before the failed one may still run.
+                return
+            self._write(key, table.printed)
             self._places.pop()
 
-    def _write(self, key: int, printed: str) -> None:
-        if not printed or key in self._written:
+    def _write(self, key: int, output: Mapping[int, str]) -> None:
+        if key in self._written or not (printed := self._output_of(key, output)):
             return
         self._written.add(key)
 
@@ -164,6 +169,17 @@ class StepOutput:
         self._open += mark + figures
         self._show(printed)
         deliver(printed)  # The records in text for which the cell has no room.
+
+    def _is_unfinished_loop(self, key: int) -> bool:
+        """Whether a step is the rest of a loop that has ended without running, because a stage has failed."""
+        record = self._run.record
+        line = None if record.cell is None else record.cell.lines.get(record.table.names[key])
+        return line is not None and bool(line.stages) and record.table.status[key] in _NOT_RUN
+
+    def _output_of(self, key: int, output: Mapping[int, str]) -> str:
+        if self._is_unfinished_loop(key) and self._outcome is not None:
+            output = {**output, key: output_until_failure(self._run, key, self._outcome.uses, self._variables)}
+        return output_of(self._run.record, key, output)
 
     def _show(self, printed: str) -> None:
         for position, part in enumerate(FIGURE.split(terminal.without_repeats(printed, self._notes))):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Annotated
 
 import msgspec
@@ -25,6 +26,11 @@ class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
         is_code: Whether its function is the code of the line, so that the parameters are variables of the cell.
         arguments: Otherwise, the code of the arguments that use variables, by their positions from 0 or their keywords.
         waits: Why it waits for lines whose results it does not use, such as `line 3 may write a database`.
+        stages: If it is the rest of loops, the fan-outs of each of them. See `mpreg_lab.stages`.
+        is_stage: Whether it is such a fan-out.
+        is_temporary: Whether its results are released when the steps that read them have ended.
+        has_serial_work: Whether it is a rest that makes calls which may be slow.
+        why_whole: Why its loop has no stages. Empty: it has no loop with work.
     """
 
     place: str
@@ -39,6 +45,11 @@ class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
     is_code: bool = False
     arguments: dict[str, str] = {}
     waits: tuple[str, ...] = ()
+    stages: tuple[tuple[str, ...], ...] = ()
+    is_stage: bool = False
+    is_temporary: bool = False
+    has_serial_work: bool = False
+    why_whole: str = ""
 
 
 class CellLines(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -66,6 +77,24 @@ class CellLines(msgspec.Struct, frozen=True, omit_defaults=True):
         """See `CellLine.is_helper`."""
         found = self.of(step)
         return found is not None and found.is_helper
+
+    def temporary(self, steps: Iterable[str]) -> list[int]:
+        """Return the positions of the steps whose results are released. That of the last item is in a variable."""
+        names = {name for name, line in self.lines.items() if line.is_temporary}
+        positions: dict[str, list[int]] = {name: [] for name in names}
+        for position, step in enumerate(steps) if names else ():
+            positions.get(line_of(step), []).append(position)
+        return sorted(position for of_line in positions.values() for position in of_line[:-1])
+
+    def is_temporary(self, step: str) -> bool:
+        """See `CellLine.is_temporary`."""
+        found = self.of(step)
+        return found is not None and found.is_temporary
+
+    def stage_of(self, variable: str) -> str | None:
+        """Return the last stage that assigns a variable."""
+        stages = [name for name, line in self.lines.items() if line.is_stage and line.label == variable]
+        return stages[-1] if stages else None
 
     def is_part(self, step: str) -> bool:
         """See `CellLine.is_part`."""

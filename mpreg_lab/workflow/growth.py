@@ -173,6 +173,8 @@ class Growth:
         members = self._members[ref.step].steps
         if not path:
             return [Ref(member) for member in members]
+        if not members and ref.otherwise is not None:
+            return []
         if type(path[0]) is not int or not -len(members) <= path[0] < len(members):
             known = f"{len(members)} step{'' if len(members) == 1 else 's'}"
             raise ReferenceValueError(f"the reference {ref} has no value: {ref.step!r} has {known}", step=ref.step)

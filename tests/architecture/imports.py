@@ -37,6 +37,7 @@ LEVELS = {
     "client": 5,
     "browser": 5,
     "cluster": 6,
+    "stages": 6,
     "parallel_loops": 7,
     "notebook": 8,
     "testing": 8,

@@ -309,7 +309,7 @@ def test_a_slow_loop_that_is_one_step_says_so_while_it_runs(notebook, monkeypatc
     monkeypatch.setattr(cell_findings, "SLOW_LOOP_S", SLOW_LOOP_S)
     assert said(notebook, "for k in (1, 2):\n    n = count(old)\n    m = n + k") == []
     monkeypatch.setattr(cell_findings, "SLOW_LOOP_S", 0.0)
-    (message,) = said(notebook, "a = load()\nfor k in a:\n    n = wait(k)\n    m = k", "--assign --timeout 20")
+    (message,) = said(notebook, "a = load()\nfor k in a:\n    a = wait(a)\n    m = k", "--assign --timeout 20")
 
     assert message.startswith("line 3 is one step")
     assert said(notebook, "n = cells.t.map(wait)", "--assign --timeout 20")[0].startswith("line 2 is one step")

@@ -24,7 +24,8 @@ def token():
     return "".join(["hush", "-", "42"])
 K, xs, seen, more = 1, [1, 2], [], []
 """
-LOOP = "total = 0\nfor x in xs:\n    y = scale(x, K)\n    total += y\n"
+LOOP = "total = 0\nfor x in xs:\n    y = scale(x + 0 * total, K)\n    total += y\n"
+"""It is one step, because each call reads the sum."""
 
 
 @pytest.fixture
@@ -56,7 +57,7 @@ def test_a_box_is_a_line_or_an_item_and_has_its_code(cell):
             ("d", "dict(d)"),
             ("print(len(d))",),
         ],
-        LOOP + "total + 1": [("for x in xs:", "lines 3\N{EN DASH}5"), ("total + 1",)],
+        LOOP + "total + 1": [("for x in xs:", "lines 3\N{EN DASH}5", "one step: 'total'…"), ("total + 1",)],
         "a, b = pair()\nc = a + b": [("a, b", "pair()"), ("c", "a + b")],
         "out = []\nfor k in range(20):\n    out.append(scale(k))": [("out", "20 \N{MULTIPLICATION SIGN} scale")],
         "d = {k: scale(k) for k in range(20)}": [("d", "20 \N{MULTIPLICATION SIGN} scale")],

@@ -78,7 +78,7 @@ def test_a_cluster_function_that_ran_in_the_notebook_is_reported_once(shell: Int
 
 def test_calls_in_the_notebook_are_reported_if_they_are_slow_or_bypass_the_cache(shell: InteractiveShell, monkeypatch):
     run(shell, "%mpreg start 1")
-    run(shell, "def read(path): return path")
+    run(shell, "import platform\ndef read(path): return platform.node() + path")  # A pure call would be a stage.
     cell = "\ntables = [echo(read(p)) for p in 'ab']"
     advice = "read_1 = [read(p) for p in 'ab']\n    tables = [echo(each) for each in read_1]"
 

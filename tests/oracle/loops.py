@@ -387,6 +387,8 @@ def workflow_outcomes(notebook: Notebook, seeds: Iterable[int]) -> Iterator[tupl
         cell = generate(seed, is_workflow=True)
         plain, seen = notebook.both_as_workflow(cell.setup, cell.text)
         how = "travelled" if seen.here < plain.here else "stayed"
+        lines = [line for run in notebook.shell.user_ns["cluster"].runs for line in run.record.cell.lines.values()]
+        how = "split" if any(line.is_stage or line.is_temporary for line in lines) else how
         named = re.findall(r"'(\w+)' (?:is not assigned|may be a view)", seen.said)
         named += re.findall(r"a function in '(\w+)' keeps", seen.said)
         if plain.error is not None and "Not assigned: " in seen.said:  # A failed step returns no variables.

@@ -10,12 +10,15 @@ import re
 from collections.abc import Callable
 
 
-def _names(patterns: str) -> Callable[[str], object]:
+def name_patterns(patterns: str) -> Callable[[str], object]:
+    """Return a test of names, given regular expressions that are separated by spaces."""
     # Compiling all of them takes longer than a brief cell, which needs none.
     compiled = functools.cache(lambda: re.compile("|".join(patterns.split())))
     # Each call in the code that is read asks dozens of these.
     return functools.lru_cache(1024)(lambda name: compiled().fullmatch(name))
 
+
+_names = name_patterns
 
 # --- by the last part of the name ---
 

@@ -69,6 +69,11 @@ Evaluate = Callable[[CodeType, Mapping[str, object]], object]
 
 The code also uses the function WITH_ITEMS, which returns the variable itself, or references to its items."""
 
+Prepare = Callable[[Line, Callable[[], dict[str, Any]]], Mapping[str, object]]
+"""May change a line just before it is evaluated, and returns further names for its code.
+
+It receives a function that returns the variables of the line, with references in place of results."""
+
 
 class Script(msgspec.Struct, frozen=True):
     """A workflow and the lines on which its steps are defined.
@@ -129,6 +134,7 @@ class Draft:
         backoff_s: float = 0.0,
         scope: dict[str, Any] | None = None,
         is_dry: bool = False,
+        prepare: Prepare | None = None,
     ) -> Script:
         """Return the workflow. Evaluates each expression once, in the order of the lines.
 
@@ -140,12 +146,13 @@ class Draft:
             backoff_s: The backoff for these steps.
             scope: Where imports, definitions and constants run. None: in a copy of the notebook's variables.
             is_dry: Whether to refuse a cell that would do its work in the notebook.
+            prepare: For `mpreg_lab.stages`.
 
         Raises:
             NotationError: If an expression raises an exception, or its value is invalid.
         """
         defaults = {"retries": retries, "backoff_s": backoff_s} if retries else {}
-        evaluation = _Evaluation(self._source, self._cell, evaluate, defaults)
+        evaluation = _Evaluation(self._source, self._cell, evaluate, defaults, prepare)
         evaluation.run_first(scope, is_dry=is_dry)
         evaluation.add_all(self._order)
         return evaluation.script()
@@ -159,6 +166,10 @@ class Draft:
             if (node.lineno <= line) if is_compound else ((node.end_lineno or node.lineno) < line):
                 names += filter(str.isidentifier, [*each.effects.assigns, *each.changed])
         return list(dict.fromkeys(names))
+
+    def translation(self) -> tuple[Source, Cell]:
+        """Return the text and its lines."""
+        return self._source, self._cell
 
     @property
     def has_only_steps(self) -> bool:
@@ -205,6 +216,7 @@ def parse(
     stays: str = "",
     defers_annotations: bool = False,
     seeded: tuple[str, ...] | None = None,
+    has_stages: bool = False,
 ) -> Draft:
     """Parse the text of a cell without evaluating it.
 
@@ -214,14 +226,14 @@ def parse(
         earlier: The names in `namespace` that are from earlier workflow cells, so that no cluster finds them by name.
         unsendable: See `Rules`. Lines that use such a value run in the notebook.
         stays: Why all statements must run in the notebook. Empty: they need not.
-        defers_annotations: See `Source`.
+        defers_annotations, has_stages: See `Source`.
         seeded: See `Source`. None: no magic has observed them, so the history in `namespace` is the hint.
 
     Raises:
         NotationError: If a line is invalid. Reports the first invalid line.
     """
     source = Source(text, namespace)
-    source.defers_annotations = defers_annotations
+    source.defers_annotations, source.has_stages = defers_annotations, has_stages
     if seeded is None and type(history := namespace.get("In")) is list:
         seeded = seeded_in(history, namespace)
     source.seeded = seeded or ()
@@ -354,9 +366,11 @@ class _Evaluation:
         defaults: Options of the steps that do not have the option `retry`.
     """
 
-    def __init__(self, source: Source, cell: Cell, evaluate: Evaluate, defaults: Mapping[str, Any]) -> None:
+    def __init__(
+        self, source: Source, cell: Cell, evaluate: Evaluate, defaults: Mapping[str, Any], prepare: Prepare | None
+    ) -> None:
         lines = cell.lines
-        self._cell = cell
+        self._cell, self._prepare = cell, prepare
         self._outcome = dataclasses.replace(cell.outcome, ran_here=bool(cell.first))
         self._values: dict[str, object] = {}
         self._scope: dict[str, Any] = {}
@@ -420,6 +434,10 @@ class _Evaluation:
     def _local(self, line: Line) -> dict[str, object]:
         return self._values | {name: self._known[step] for name, step in line.uses.items()}
 
+    def _variables(self, line: Line) -> dict[str, Any]:
+        found: Any = self._evaluate(_ALL_VARIABLES, self._local(line))
+        return dict(found)
+
     def add_all(self, order: Sequence[Line]) -> None:
         """Evaluate the lines. Each must follow the fan-outs that it uses.
 
@@ -447,6 +465,8 @@ class _Evaluation:
         line = made.line
         local: dict[str, object] = {INNER_STEP: _inner_step, PART: _part, KNOWN: _known_value, ONCE: _once(), ZIP: zip}
         local |= self._local(line) | {ITEMS: all_items}
+        if self._prepare is not None:
+            local |= self._prepare(line, partial(self._variables, line))
         with self._blaming(line.statement, line.options):
             if line.items is not None:
                 made.items = line.items if isinstance(line.items, str) else self._items(made, line.items, local)

@@ -43,6 +43,7 @@ class Written:
         node: The statement without its options.
         options: The operators and operands that follow its call, the call of its fan-out, or the `append` of its loop.
         after: Its option `after`, which is not among these.
+        inner_options: The options of the lines in its body, if it is another `for` loop.
         has_value: Whether a notebook shows its value.
         is_setup: Whether it is a magic that concerns no variable.
         by_name: The names whose calls mean a function, although a step has the same name.
@@ -62,6 +63,7 @@ class Written:
     start: ast.stmt | None = None
     collects: tuple[str, ast.ListComp] | None = None
     after: Stated | None = None
+    inner_options: dict[ast.stmt, Options] = field(default_factory=dict)
 
     @property
     def is_fan_out(self) -> bool:
@@ -99,6 +101,7 @@ def statements_of(source: Source, namespace: Mapping[str, object]) -> list[Writt
                 raise source.error(with_options(node.value, written.options), message)
         elif not isinstance(node, Definition | ast.ClassDef):
             written.options = _take_options_of_loop(node, namespace, assigned)
+            written.inner_options = _take_inner_options(node, namespace, assigned)
             _refuse_inner_options(source, node, {*namespace, *assigned})
         found.append(written)
     if nodes and isinstance(last := nodes[-1], ast.Expr):
@@ -122,6 +125,10 @@ def _take_options_of_loop(loop: ast.stmt, namespace: Mapping[str, object], assig
     """Remove and return the options in `for x in xs: out.append(f(x)) | retries(2)`. Empty for other statements."""
     if not isinstance(loop, ast.For) or not isinstance(last := _levels_of(loop)[1], ast.Expr):
         return []
+    return _take_options_of_append(last, namespace, assigned)
+
+
+def _take_options_of_append(last: ast.Expr, namespace: Mapping[str, object], assigned: Collection[str]) -> Options:
     call, options = _split_options(last.value, namespace, assigned)
     match call:
         case ast.Call(ast.Attribute(ast.Name(), "append"), [item], []):
@@ -133,6 +140,24 @@ def _take_options_of_loop(loop: ast.stmt, namespace: Mapping[str, object], assig
     return []
 
 
+def _take_inner_options(
+    loop: ast.stmt, namespace: Mapping[str, object], assigned: Collection[str]
+) -> dict[ast.stmt, Options]:
+    """Remove and return the options of the lines in a `for` loop, which are meant for their stages."""
+    found: dict[ast.stmt, Options] = {}
+    todo = list(loop.body) if isinstance(loop, ast.For) else []
+    for line in todo:
+        if isinstance(line, ast.For | ast.If):
+            todo += line.body
+        elif isinstance(line, ast.Expr) and (options := _take_options_of_append(line, namespace, assigned)):
+            found[line] = options
+        elif isinstance(line, ast.Assign | ast.AugAssign | ast.Expr) and _ends_with_option(
+            line.value, {*namespace, *assigned}
+        ):
+            line.value, found[line] = _split_options(line.value, namespace, assigned)
+    return found
+
+
 def _refuse_inner_options(source: Source, statement: ast.stmt, variables: Collection[str]) -> None:
     """Refuse the options of lines inside a statement such as `for` or `if`. Python would take them for operators."""
     todo: list[ast.AST] = [statement]
@@ -140,8 +165,7 @@ def _refuse_inner_options(source: Source, statement: ast.stmt, variables: Collec
         if isinstance(node, ast.Assign | ast.Expr) and _ends_with_option(getattr(*call_place(node)), variables):
             message = (
                 "options belong to a step, and this line is only a part of one. Move the work into a function, and "
-                "call that on a line of its own. A loop can have options if its body is one line: "
-                "out.append(function(x)) | ..."
+                "call that on a line of its own. The lines of a `for` loop can have options too"
             )
             raise source.error(getattr(*call_place(node)).right, message)
         if not isinstance(node, Definition | ast.ClassDef | ast.expr):
@@ -438,7 +462,7 @@ def _collected(loop: ast.For, namespace: Mapping[str, object]) -> tuple[str, ast
     """Return the list to which a loop only appends, and the comprehension for what it appends."""
     levels, node = _levels_of(loop)
     for level in levels:
-        level.iter = _without_bar(level.iter, namespace)
+        level.iter = without_bar(level.iter, namespace)
     calls = [each.func for level in levels for each in ast.walk(level.iter) if isinstance(each, ast.Call)]
     if any(conventions.has_local_items(ast.unparse(each).rpartition(".")[2]) for each in calls):
         return None
@@ -463,7 +487,7 @@ def _levels_of(loop: ast.For) -> tuple[list[ast.comprehension], ast.stmt]:
     return levels, node
 
 
-def _without_bar(iterable: ast.expr, namespace: Mapping[str, object]) -> ast.expr:
+def without_bar(iterable: ast.expr, namespace: Mapping[str, object]) -> ast.expr:
     """Return an iterable without tqdm. A fan-out reads all items first, so the bar would be full before the work."""
     if not isinstance(iterable, ast.Call):
         return iterable
@@ -472,7 +496,7 @@ def _without_bar(iterable: ast.expr, namespace: Mapping[str, object]) -> ast.exp
     # A name that the notebook lacks is imported by the cell.
     is_bar = module_of(function).partition(".")[0] == "tqdm" or first not in namespace
     name = attribute_of(function, "__name__") or [first, *attributes][-1]
-    args = [_without_bar(each, namespace) for each in iterable.args]
+    args = [without_bar(each, namespace) for each in iterable.args]
     given = [*args[:1], *(each.value for each in iterable.keywords if each.arg == "iterable")]
     if is_bar and name in ("trange", "tnrange"):
         return at(iterable, ast.Call(ast.Name("range", ast.Load()), args, []))

@@ -65,6 +65,7 @@ class Source:
         variables: The names of the notebook, except modules.
         doubts: Messages about lines that can be read in two ways.
         defers_annotations: Whether an earlier cell has imported `annotations` from `__future__`.
+        has_stages: Whether its loops get stages, so that their lines can have options.
         seeded: The global generators that have a seed.
     """
 
@@ -73,6 +74,7 @@ class Source:
         self.variables = {name for name, value in list(namespace.items()) if type(value) is not ModuleType}
         self.doubts: list[str] = []
         self.defers_annotations = False
+        self.has_stages = False
         self.seeded: tuple[str, ...] = ()
         self.text = dedented(text)
         self.lines = re.split(r"\r\n?|\n", self.text)
@@ -111,6 +113,14 @@ class Source:
         """Return an error at a position. Lines count from 1, and columns from 0, in characters."""
         text = self.lines[line - 1] if line <= len(self.lines) else ""
         return NotationError(message, line=line, column=column, end_column=end_column, text=text, step=step)
+
+    def compiled(self, body: list[ast.stmt], kind: str = "workflow", flags: int = 0) -> CodeType:
+        """Compile statements of the text, so that tracebacks can show their lines."""
+        file = f"<{kind} {zlib.crc32(self.text.encode()):08x}>"
+        linecache.cache[file] = len(self.text), None, [f"{line}\n" for line in self.lines], file
+        module = ast.fix_missing_locations(ast.Module(body, []))
+        code: CodeType = compile(module, file, "exec", flags, dont_inherit=True)
+        return code
 
     def words(self, node: ast.stmt) -> set[str]:
         """Return the words in the lines of a statement."""
@@ -291,6 +301,8 @@ class Line:
         is_group: Whether it is a fan-out whose number of steps is known before the run.
         code: Evaluates to (args, (kwargs, ...), options), where options are fields of Step. For a group, to an iterator
             of (values of the loop variables, call).
+        expression: The syntax tree of `code`.
+        body: The statements, if it is a single step that calls `run_block`.
         items: For a fan-out over a result: code that evaluates to a function that returns the list of items, and its
             arguments. The name of another fan-out if this is the list. Then `code` evaluates to the call for one item.
         loops: The loops and conditions of a fan-out over a result.
@@ -311,6 +323,7 @@ class Line:
     statement: ast.Assign | ast.Expr
     function: FunctionName
     code: CodeType
+    expression: ast.expr
 
     def __init__(
         self,
@@ -326,6 +339,7 @@ class Line:
         self.text = self.loops = ""
         self.is_group = self._is_plain = False
         self.inner_steps = 0
+        self.body: list[ast.stmt] = []
         self.group: int | None = None
         self.whole: Line | None = None
         self.key_variables: frozenset[str] | None = None
@@ -357,8 +371,13 @@ class Line:
             self.function, expression = self._fan_out(value)
         else:
             self.function, expression = self._fan_out_over_result(value)
-        self.code, self.text = self._compiled(expression), text or self.text
+        self.compile(expression)
+        self.text = text or self.text
         return self
+
+    def compile(self, expression: ast.expr) -> None:
+        """Set `expression` and `code`."""
+        self.expression, self.code = expression, self._compiled(expression)
 
     def read_returned(self, statement: ast.Expr, nodes: list[ast.expr]) -> Self:
         """Parse the last line, which names the results to return. Then `code` evaluates to a list of them."""

@@ -9,8 +9,6 @@ import __future__
 import ast
 import builtins
 import dataclasses
-import linecache
-import zlib
 from collections import ChainMap, Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
@@ -79,6 +77,8 @@ class Cell:
         helpers: Make the values of the names that the translation has added, from the variables of the notebook.
         flow: None if the text is all notation.
         only_waits: Whether it has a flow only because some of its steps wait for others.
+        read_flow: The flow of any text, unless its lines need each other.
+        groups: The statements for each value of `Line.group`.
         with_whole: Returns the cell whose later lines use the `whole` of a fan-out. The lines up to it are the same.
     """
 
@@ -92,6 +92,8 @@ class Cell:
         self.outcome = Outcome()
         self.flow: Flow | None = None
         self.only_waits = False
+        self.read_flow: Flow | None = None
+        self.groups: list[list[Statement]] = []
         self.with_whole: Callable[..., Cell] | None = None
 
 
@@ -116,6 +118,12 @@ def translate(
     stated = [each.after for each in written if each.after]
     if stated and in_order(written, namespace) is None:
         refuse_circles(source, [each.node for each in written], stated)
+    for options in () if source.has_stages else (line for each in written for line in each.inner_options.values()):
+        message = (
+            "options belong to a step, and this line is only a part of one. Loops get stages only under "
+            "%%mpreg_workflow. Here, write [function(x) | ... for x in xs]"
+        )
+        raise source.error(options[0][1], message)
     cell = None if stays else _as_notation(source, namespace, written)
     if cell is None:
         ordered = None
@@ -160,6 +168,7 @@ def _keep_notation(cell: Cell, source: Source, namespace: Scope, written: Sequen
             return False
     source.doubts += doubts + flow.doubts
     cell.outcome.unseen = flow.unseen
+    cell.read_flow, cell.groups = flow, [[statement] for statement in flow.steps]
     groups = {statement: number for number, statement in enumerate(flow.steps)}
     steps = {version: version.name for statement in flow.steps for version in statement.outputs.values()}
     cell.outcome.uses = uses_of(flow, namespace, groups, steps)
@@ -429,7 +438,8 @@ class _Translation:
             if version and self._groups.of(version.maker) is not self._groups.of(each) and _is_straight(each.node)
         }
         self.cell = Cell()
-        self.cell.flow = flow
+        self.cell.flow = self.cell.read_flow = flow
+        self.cell.groups = self._groups.ordered
         outcome = self.cell.outcome
         outcome.unseen = flow.unseen
         outcome.has_value = self._last is not None and self._last.written.has_value
@@ -688,6 +698,7 @@ class _Translation:
                 self._source.doubts.append(f"line {each.node.lineno}: the items {reason}, so they are one step")
         value = with_options(at(anchor, call), options)
         self._add(at(anchor, _assignment(VALUE, value)), self._seen(group, inputs), {VALUE: step})
+        self.cell.lines[step].body = body
         if not is_single:
             for key, name in names.items():
                 self._add_part(step, key, name, outputs.get(key) or values[key])
@@ -813,16 +824,12 @@ class _Translation:
         return ast.Dict([each.slice for each in items], [*copied_tree(items)]) if items else _name(name)
 
     def _compiled(self, body: list[ast.stmt], kind: str) -> CodeType:
-        text = self._source.text
-        file = f"<{kind} {zlib.crc32(text.encode()):08x}>"
-        linecache.cache[file] = len(text), None, [f"{line}\n" for line in self._source.lines], file
         futures = [each.node for each in self._flow.here if getattr(each.node, "module", "") == "__future__"]
         module = ast.Module([*futures, *body], [])
         # Flags are part of cache keys, so code without annotations does not get this one.
         is_deferred = self._source.defers_annotations and any(map(_has_annotation, ast.walk(module)))
         flags = __future__.annotations.compiler_flag if is_deferred else 0
-        code: CodeType = compile(ast.fix_missing_locations(module), file, "exec", flags, dont_inherit=True)
-        return code
+        return self._source.compiled(module.body, kind, flags)
 
     def _helper(self, make: Callable[[Scope], object]) -> ast.expr:
         name = f"<helper {len(self.cell.helpers)}>"

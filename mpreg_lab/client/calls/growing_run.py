@@ -137,6 +137,9 @@ class GrowingRun(OpenRun):
         if self._whole.keep == "returned":
             kept = {*self._growth.needed, *self._growth.returned(self.queue.steps), *self.queue.not_kept}
             self.queue.keep_no_results([key for key, step in enumerate(self.queue.steps) if step.name not in kept])
+        elif self._whole.cell is not None:
+            names, kept = self._record.table.names, {*self._growth.needed, *self.queue.not_kept}
+            self.queue.keep_no_results([key for key in self._whole.cell.temporary(names) if names[key] not in kept])
 
     def _add(self, steps: list[Step]) -> None:
         here = {step.name for step in steps}

@@ -164,7 +164,7 @@ class RowRun(Run):
             raise self._unknown(name)
         super()._check_result(name)
         if name in self.queue.not_kept:
-            raise StepNotFinishedError(discarded_result(name), step=name, run=self)
+            raise StepNotFinishedError(discarded_result(name, self._record.cell), step=name, run=self)
 
     # --- adding steps. Return False or None if the run accepts no more ---
 

@@ -63,6 +63,7 @@ from mpreg_lab.workflow.plan import (
 )
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepRecord, StepStatus
 from mpreg_lab.workflow.scheduling.fallbacks import LeftOutError, fallbacks_for, with_fallbacks
+from mpreg_lab.workflow.stage_output import keys_with_output, output_of, without_later_turns
 from mpreg_lab.workflow.steps.names import by_name
 from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, figure_mark
 
@@ -358,7 +359,7 @@ class Run(SavedRun):
         """
         if isinstance(self._refused, RunCancelledError):
             return self._refused
-        errors = self._untolerated()
+        errors = without_later_turns(self.record, self._untolerated())
         # If the entry node was lost, all steps that were in progress have the same exception.
         failed = list({id(error): error for error in (*errors.values(), self._refused) if error is not None}.values())
         if len(failed) <= 1:
@@ -508,7 +509,9 @@ class Run(SavedRun):
     def print_output(self) -> None:
         """Print the output of all steps."""
         notes: set[str] = set()
-        for _, printed in sorted(self.record.table.printed.items()):
+        output = self.record.table.printed.copy()
+        for key in keys_with_output(self.record, output):
+            printed = output_of(self.record, key, output)
             terminal.write(terminal.without_repeats(warn_again(printed, notes), notes))
 
     def show_figures(self) -> None:

@@ -207,7 +207,8 @@ class SavedRun:
         group = self._fan_out(fan_out)
         known = results_of_steps(self.record, self.loadable_results())
         found: dict[StepName, Any] = {}
-        for step in group.steps:
+        is_released = self.record.cell is not None and self.record.cell.is_temporary(group.name)
+        for step in () if is_released else group.steps:
             if self.record.steps[step].status.succeeded:
                 with suppress(SavedRunError):
                     found[step] = known[step] if step in known else self[step]
@@ -495,6 +496,9 @@ class SavedRun:
         for group in self.record.groups:
             if group.name == name:
                 return group
+        stage = self.record.cell and self.record.cell.stage_of(name)
+        if stage and (of_stage := self.record.group(stage)) is not None:
+            return of_stage
         if name in self.record.steps:
             raise UnknownStepError(f"{name!r} is a single step, not a fan-out. Its result is run[{name!r}]")
         raise self._unknown(name)

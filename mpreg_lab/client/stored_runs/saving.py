@@ -319,6 +319,9 @@ class _UnsavedRun:
             if run.workflow.keep == "returned":
                 steps, wanted = enumerate(run.workflow.steps), run.plan.wanted
                 self._not_kept = {s.name for key, s in steps if key not in wanted and s.function != EARLIER_RESULT}
+            elif run.record.cell is not None:
+                names = run.record.table.names
+                self._not_kept = {names[key] for key in run.record.cell.temporary(names)}
 
     @property
     def ended(self) -> bool:

@@ -24,6 +24,7 @@ from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.workflow.steps.blocks import (
     ALIASES,
     GENERATORS,
+    STAGES,
     UNLESS_SEEDED,
     UNPACKS,
     generator_states,
@@ -36,7 +37,7 @@ from .change_check import Change, ChangeCheck
 from .guards import Copies, Guards
 from .seed_watch import SeedWatch
 
-_OWN_KEYWORDS = (ALIASES, GENERATORS, UNLESS_SEEDED)
+_OWN_KEYWORDS = (ALIASES, GENERATORS, STAGES, UNLESS_SEEDED)
 _MOST_LINKS = 1000
 """Beyond so many in one argument, a step only reports that there are links."""
 

@@ -153,6 +153,8 @@ class EntryRun:
             self._borrow(plan.keys, submit, sources, reuse)
         if submit.workflow.keep == "returned":
             self.values.keep_only_returned()
+        elif submit.workflow.cell is not None and (temporary := submit.workflow.cell.temporary(plan.keys)):
+            self._results.release_unless_failed(temporary)
         self._calls = RunCalls(submit, self._scheduler, self.values, sender, history, is_local=is_local)
         self.report = RunReport(submit.u, self._scheduler.record, kept=kept, shared=is_local)
         self.appends = AppendQueue()

@@ -221,8 +221,9 @@ class RunValues:
             return (
                 f"the result of step {step!r} is no longer available. Compute it again: run.rerun(from_step={step!r})"
             )
-        if self._scheduler.plan.workflow.keep == "returned":
-            return discarded_result(step)
+        workflow = self._scheduler.plan.workflow
+        if workflow.keep == "returned" or workflow.cell is not None:
+            return discarded_result(step, workflow.cell)
         return f"the result of step {step!r} was released when map() had returned it. Keep it in a variable"
 
     # --- orders ---

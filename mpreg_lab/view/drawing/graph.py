@@ -468,7 +468,8 @@ def _content(record: RunRecord, box: Fold) -> _Content:
     caption = record.cell.lines.get(name) if record.cell is not None else None
     reason = "" if record.cell is None else reason_on_box(record, box.steps)
     if caption is not None and count == 1:
-        texts = tuple(line(text, 500) for text in (caption.below, where, reason) if text)
+        whole = caption.why_whole and f"one step: {caption.why_whole}"
+        texts = tuple(line(text, 500) for text in (caption.below, whole, where, reason) if text)
         return _Content(line(caption.label, 500), texts, is_code=True)
     if caption is not None:
         texts = f"{count:,} \N{MULTIPLICATION SIGN} {below}", where, reason
@@ -815,7 +816,8 @@ def _tooltip(node: PictureNode, counts: Counter[State], record: RunRecord) -> st
     where = f" @ {', '.join(plan.resources)}" if plan.resources else ""
     if record.cell is not None and (caption := record.cell.lines.get(plan.name)) is not None:
         code = caption.title or " = ".join(filter(None, (caption.label, caption.below)))
-        return line(f"{code}{where}, {_group_state(counts)}", 500)
+        whole = caption.why_whole and f". One step, because {caption.why_whole}"
+        return line(f"{code}{where}, {_group_state(counts)}{whole}", 500)
     return line(f"{record.title(plan.name)}: {plan.function}{where}, {_group_state(counts)}", 500)
 
 

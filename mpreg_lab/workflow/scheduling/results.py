@@ -21,6 +21,7 @@ from typing import Any
 import msgspec
 
 from mpreg_lab.types import NodeName, RunId, StepName
+from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.ranges import within
 from mpreg_lab.workflow.record import StepStatus
 
@@ -502,8 +503,10 @@ class Results:
                         del self._item_users[node, need]
 
 
-def discarded_result(step: StepName) -> str:
-    """Return the message for a result that is read although its workflow keeps only the returned ones."""
+def discarded_result(step: StepName, cell: CellLines | None = None) -> str:
+    """Return the message for a result that is read although its workflow does not keep it."""
+    if cell is not None and cell.is_temporary(step):
+        return f"the result of step {step!r} was released after the next stage. To keep it, append it to a list"
     return (
         f'the result of step {step!r} was discarded, because the workflow has keep="returned" (in a cell: --keep '
         "returned). Add the step to the returned ones, or run the workflow without this option"

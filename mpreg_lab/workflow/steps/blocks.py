@@ -17,7 +17,7 @@ from typing import Any, NoReturn
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 
 from .attributes import attribute_of
-from .wrappers import wrapper
+from .wrappers import W, wrapper
 
 AFTER = "<after>"
 """The keyword argument that stands for `Step.after` in workflows that 1.0.0 has stored. Functions do not get it."""
@@ -29,6 +29,8 @@ GENERATORS = "<generators>"
 """The variable with the states of global random generators, by their modules."""
 UNLESS_SEEDED = "<unless seeded>"
 """The same for statements that are expected to set a seed first. Cache keys do not get it."""
+STAGES = "<stages>"
+"""A keyword argument with what a stage or the rest of a loop needs besides its variables: see `mpreg_lab.stages`."""
 UNPACKS = " = …"
 """Follows the names in the text of a step of a line such as `a, b = f()`."""
 STANDS_FOR = "<stands for>"
@@ -82,7 +84,16 @@ class Missing:
         self.refuse()
 
 
-@wrapper
+_RUNNERS: set[object] = set()
+
+
+def runs_block(function: W) -> W:
+    """Mark a function that has the parameters of `run_block`, so that `body_of` finds its statements."""
+    _RUNNERS.add(function)
+    return wrapper(function)
+
+
+@runs_block
 def run_block(body: FunctionType, outputs: str | tuple[str, ...], /, **inputs: Any) -> Any:
     """Run statements, and return one variable or a dict of several.
 
@@ -134,7 +145,9 @@ def variable(name: str, is_needed: bool, *versions: Any) -> Any:
 
 def body_of(function: object) -> FunctionType | None:
     """Return the `body` of a function that runs statements. None for other functions."""
-    return function.args[0] if type(function) is partial and function.func is run_block else None
+    if type(function) is not partial or type(function.func) is not FunctionType:
+        return None
+    return function.args[0] if function.func in _RUNNERS else None
 
 
 def without_waits(kwargs: Mapping[str, Any]) -> dict[str, Any]:

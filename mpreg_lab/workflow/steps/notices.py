@@ -16,11 +16,13 @@ import msgspec
 NOTICE_MARK = "\x1b_4"
 FINDINGS_MARK = f"{NOTICE_MARK}="
 LOG_MARK = f"{NOTICE_MARK}/"
+TURN_MARK = f"{NOTICE_MARK}+"
+"""See `stage_output.py`."""
 LOGGED = re.compile(f"({LOG_MARK}[A-Za-z0-9+/=]+\x1b\\\\)")
 """Splits an output into texts and the marks of log records: see `log_records.py`."""
 DATA = re.compile(f"{NOTICE_MARK}[A-Za-z0-9+/=]*\x1b\\\\")
 """The part of a notice that users do not see."""
-_LINE = re.compile(f"(?:\x1b_2\x1b\\\\)?{NOTICE_MARK}(?![=/])([A-Za-z0-9+/=]*)\x1b\\\\.*\n")
+_LINE = re.compile(f"(?:\x1b_2\x1b\\\\)?{NOTICE_MARK}(?![=/+])([A-Za-z0-9+/=]*)\x1b\\\\.*\n")
 """A notice with its sentence, and with `text.ERROR_MARK` if that is for standard error."""
 
 
@@ -41,6 +43,7 @@ class NoticeKind(StrEnum):
     SHARED_GENERATORS = "shared generators"
     IMPORTED_MODULES = "imported modules"
     COSTLY_COPIES = "costly copies"
+    DECLINED_ITEMS = "declined items"
     FINDINGS = "findings"
     """It has no sentence, and is none of the notices of its step: see `findings.py`."""
     WARNING = "warning"

@@ -175,7 +175,7 @@ class Notebook:
             cluster.runs.clear()  # An error would mention the steps of earlier cells.
         with mock.patch.object(terminal, "say", lambda text, _=None: sys.stderr.write(f"{text}\n")):
             seen = self.run(f"%%mpreg_workflow --assign\n{cell}")
-        if seen.value == "Run":
+        if seen.value in ("Run", "GrowingRun"):
             seen = replace(seen, value=described(None, {}, "_"), printed=seen.printed.rpartition("Out: ")[0])
         # The error of a line that has run in the notebook is quoted.
         if isinstance(seen.error, NotationError) and f"{type(plain.error).__name__}: {plain.error}" in str(seen.error):

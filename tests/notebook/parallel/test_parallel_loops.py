@@ -441,5 +441,6 @@ def test_drawn_loops_give_the_result_of_python_in_a_workflow_cell(notebook, seed
     outcomes = list(loops.workflow_outcomes(notebook, seeds))
 
     assert [f"{cell}\n{differences}" for cell, _, differences in outcomes if differences] == []
-    assert sum(how == "travelled" for _, how, _ in outcomes) > len(seeds) / 4
+    assert sum(how in ("travelled", "split") for _, how, _ in outcomes) > len(seeds) / 4
+    assert any(how == "split" for _, how, _ in outcomes)
     assert sum(how == "warned" for _, how, _ in outcomes) < len(seeds) / 5

@@ -1,0 +1,21 @@
+"""Gives the slow calls in the loops and comprehensions of a workflow cell a step for each item.
+
+A *stage* is a part of a loop's body that needs nothing from earlier iterations. Each stage becomes a fan-out. The
+statement itself stays the step that `cells.workflows` has made of it, and is then called the *rest*. It still runs
+the loop, but takes the results of the stages instead of computing them:
+
+    for f in files:                  each raw   = [load(f) for f in files]
+        raw = load(f)                each score = [rate(raw) for raw in each raw]
+        score = rate(raw)     ->
+        best[f] = score              for f in files:
+                                         replay.enter(f)
+                                         raw = replay.take(0) if replay.is_ready else load(f)
+                                         score = replay.take(1) if replay.is_ready else rate(raw)
+                                         best[f] = score
+
+So accumulators, prints and variables need no rules. And whatever only shows during the run, such as a result that
+cannot be sent, has one remedy: the stage declines the item, and the rest computes it as plain Python does.
+
+Before the run, `finding` looks for loops, `division` divides each with the facts from `survey`, and `code` writes the
+parts. `items` lists the items and weighs the cost, and `splitter` adds the steps. On nodes, `running` runs them.
+"""

@@ -1,0 +1,314 @@
+"""Adds the steps of stages to the workflow of a cell, and turns the steps of their statements into rests."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+from types import FunctionType, ModuleType
+from typing import Any
+
+from msgspec.structs import replace
+
+from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.cells.workflows.export import described_cell
+from mpreg_lab.cells.workflows.notation import Script
+from mpreg_lab.cells.workflows.statements import free_name
+from mpreg_lab.cells.workflows.syntax import Line, Source
+from mpreg_lab.errors import InvalidStepError
+from mpreg_lab.types import StepName
+from mpreg_lab.values.comparing.fingerprint import CONSTANTS
+from mpreg_lab.workflow.cell_lines import CellLine
+from mpreg_lab.workflow.model import EACH, SENT_FUNCTION, FanOut, Group, GrowingWorkflow, Ref, Step, Workflow
+from mpreg_lab.workflow.parameters import parameters_of
+from mpreg_lab.workflow.plan import function_name
+from mpreg_lab.workflow.steps.blocks import ALIASES, STAGES, VALUE, body_of, is_detached
+from mpreg_lab.workflow.steps.findings import EVERYTHING, PROCESS
+from mpreg_lab.workflow.steps.step_options import SKIP
+
+from .code import brief_lines, function_of, listing_code, rest_code, stage_code
+from .division import Head, Piece, Stage
+from .finding import Candidate, Loop
+from .items import COSTS, Costs, list_items
+from .running import LEFT_OUT, LINKED_STAGES, Hints, Terms, run_rest, run_stage
+
+_NO_COSTS = Costs(0.0, {}, None)
+
+
+@dataclass(eq=False)
+class Plan:
+    """A loop that gets its stages.
+
+    Attributes:
+        variables: The values of the names of its line. Those of results are references.
+        items: See `list_items`. None: a step lists them.
+        awaited: The results that its first stages receive only in order to wait for them.
+        names: The name of the fan-out of each stage.
+        options: For each stage, the options of all its steps, or those of each step.
+    """
+
+    candidate: Candidate
+    loop: Loop
+    line: Line
+    variables: dict[str, Any]
+    costs: Costs = _NO_COSTS
+    items: list[Any] | None = None
+    awaited: set[str] = field(default_factory=set)
+    names: dict[Stage, StepName] = field(default_factory=dict)
+    options: dict[Stage, list[dict[str, Any]]] = field(default_factory=dict)
+
+    def rows(self) -> list[dict[str, Any]]:
+        """Return the loop variables of each item."""
+        names = self.loop.division.variables
+        return [dict(zip(names, item if len(names) > 1 else [item], strict=True)) for item in self.items or ()]
+
+    def shared_by(self, stage: Stage) -> set[str]:
+        """Return the variables that a stage reads, and that are the same for all items."""
+        is_first = not stage.needs and self.items is not None
+        return shared_names([stage, *brief_lines(stage)]) | (self.awaited if is_first else set())
+
+
+def shared_names(pieces: Iterable[Piece]) -> set[str]:
+    """Return the variables from outside of their loop that some pieces read."""
+    return {name for piece in pieces for name in piece.reads - piece.inputs.keys() if name.isidentifier()}
+
+
+def _loop_variables(stage: Stage) -> set[str]:
+    inputs = [pair for piece in (stage, *brief_lines(stage)) for pair in piece.inputs.items()]
+    return {name for name, piece in inputs if isinstance(piece, Head)}
+
+
+class StagedScript:
+    """Builds a script with stages from one without them.
+
+    Args:
+        lines: What each step is in the cell. It receives the stages.
+    """
+
+    def __init__(self, script: Script, lines: dict[str, CellLine], source: Source) -> None:
+        self._script, self._lines, self._source = script, lines, source
+        workflow = script.workflow
+        self._steps = {step.name: step for step in workflow.steps}
+        self._added: dict[StepName, list[Step]] = {}
+        """The new steps, by the step that follows them."""
+        self._groups = list(workflow.groups)
+        self._fan_outs = list(workflow.fan_outs) if isinstance(workflow, GrowingWorkflow) else []
+        self._numbers = dict(script.lines)
+
+    def with_plans(self, plans: Sequence[Plan]) -> Script:
+        """Return the script with the stages of some loops."""
+        for line in dict.fromkeys(plan.line for plan in plans):
+            of_line = [plan for plan in plans if plan.line is line]
+            replays = [self._add_stages(plan) for plan in of_line]
+            if not line.is_group:
+                self._make_rest(line, of_line, replays)
+        steps = tuple([each for name, step in self._steps.items() for each in (*self._added.get(name, ()), step)])
+        returns, groups = self._script.workflow.returns, tuple(self._groups)
+        workflow = Workflow(steps, returns, groups)
+        if self._fan_outs:
+            workflow = GrowingWorkflow(steps, returns, groups, fan_outs=tuple(self._fan_outs))
+        return replace(self._script, workflow=workflow, lines=self._numbers)
+
+    def _owner(self, plan: Plan) -> Step:
+        """Return the step of the statement, or the first one of its fan-out."""
+        return self._steps[StepName(f"{plan.line.name}[0]") if plan.line.is_group else plan.line.name]
+
+    # --- stages ---
+
+    def _add_stages(self, plan: Plan) -> dict[str, Any]:
+        """Add the fan-outs of a loop, and return the arguments of its `Replay`."""
+        division = plan.loop.division
+        variables = division.variables
+        rows = plan.rows()
+        items: Any = None
+        if plan.items is None:
+            items = Ref(self._add_listing(plan))
+            item = Ref(items.step, (EACH,))
+            rows = [{name: item[at] if len(variables) > 1 else item for at, name in enumerate(variables)}]
+        parameters = parameters_of({name: [row[name] for row in rows] for name in variables}, self._groups)
+        results: dict[int, Any] = {}
+        last: dict[int, Ref] = {}
+        for index, stage in enumerate(division.stages):
+            name = plan.names[stage]
+            steps = self._steps_of(plan, stage, rows)
+            if plan.items is None:
+                self._fan_outs.append(FanOut(steps[0], items.step, f"for {', '.join(variables)} in items"))
+            else:
+                self._added.setdefault(self._owner(plan).name, []).extend(steps)
+                self._groups.append(Group(name, [step.name for step in steps], parameters))
+            if stage.is_needed:
+                results[index] = Ref(name) if plan.items is None else [Ref(step.name) for step in steps]
+            elif stage.is_final:
+                last[index] = Ref(name, (-1,), otherwise="") if plan.items is None else Ref(steps[-1].name)
+            self._note(plan, name, self._line_of(plan, stage), steps)
+        read = {name for stage in division.stages for name in _loop_variables(stage)}
+        if plan.items is not None:
+            read = {name for name in read if type(rows[0][name]) is not Ref}
+            listed = [tuple([row[name] if name in read else None for name in variables]) for row in rows]
+            items = listed if len(variables) > 1 else [item for (item,) in listed]
+        return {
+            "head": _head_of(plan),
+            "items": items,
+            "variables": len(variables),
+            "compared": [position for position, name in enumerate(variables) if name in read],
+            "sizes": [len(stage.outputs) for stage in division.stages],
+            "results": results,
+            "last": last,
+        }
+
+    def _add_listing(self, plan: Plan) -> StepName:
+        division = plan.loop.division
+        name = free_name(_head_of(plan) + ":", self._lines)
+        names = shared_names(division.listing) | plan.costs.readers.keys() | plan.awaited
+        function, inputs = self._call(plan, list_items, name, listing_code(division), names)
+        step = self._step(plan, name, function, inputs | {COSTS: plan.costs}, {}, waits=True)
+        self._added.setdefault(self._owner(plan).name, []).append(step)
+        watched = EVERYTHING if self._is_linked(plan) else (PROCESS,)
+        place = f"line {plan.loop.written.lineno}"
+        self._note(plan, name, CellLine(place, name, is_helper=True, is_code=True, watched=watched), [step])
+        return name
+
+    def _steps_of(self, plan: Plan, stage: Stage, rows: Sequence[dict[str, Any]]) -> list[Step]:
+        """Return the step of each item, or the one that stands for all if they are not known yet."""
+        keywords = {each: f"<{name.removeprefix('each ')}>" for each, name in plan.names.items()}
+        code = stage_code(stage, keywords)
+        function, shared = self._call(plan, run_stage, _title_of(stage), code, plan.shared_by(stage))
+        read = sorted(_loop_variables(stage))
+        options = [each | {"on_error": LEFT_OUT} if _skips(each) else each for each in plan.options[stage]]
+        terms = {is_last: self._terms(plan, stage, keywords, is_last=is_last) for is_last in (False, True)}
+        steps = []
+        for position, row in enumerate(rows):
+            suffix, path = ("", (EACH,)) if plan.items is None else (f"[{position}]", ())
+            inputs = shared | {name: row[name] for name in read}
+            inputs |= {keywords[need]: Ref(plan.names[need] + suffix, path) for need in stage.needs}
+            inputs[STAGES] = terms[row is rows[-1]]
+            name = plan.names[stage] + suffix
+            waits = not stage.needs and plan.items is not None
+            try:
+                steps.append(self._step(plan, name, function, inputs, options[position % len(options)], waits=waits))
+            except InvalidStepError as error:
+                raise self._source.error(stage.options[0][1], str(error), step=name) from error
+        return steps
+
+    def _terms(self, plan: Plan, stage: Stage, keywords: dict[Stage, str], *, is_last: bool) -> Hints:
+        stages = plan.loop.division.stages
+        changed = [stage.inputs.get(name) for name in stage.changed]
+        unchecked = []
+        for need in stage.needs:
+            has_other_reader = any(need in other.needs for other in stages if other is not stage)
+            if need in changed or not (has_other_reader or need.is_needed or (need.is_final and is_last)):
+                unchecked.append(keywords[need])
+        is_counted = stage.is_needed and not stage.is_kept
+        return Hints(Terms(plan.names[stages[0]], tuple(unchecked), not stage.needs, is_counted, _can_decline(plan)))
+
+    def _step(
+        self, plan: Plan, name: str, function: object, inputs: dict[str, Any], options: dict[str, Any], *, waits: bool
+    ) -> Step:
+        owner = self._owner(plan)
+        if waits and owner.after:
+            options = options | {"after": owner.after}
+        if "retries" not in options and "retries" not in plan.line.options:  # Those of `%mpreg config`.
+            options = {"retries": owner.retries, "backoff_s": owner.backoff_s} | options
+        if options.get("cache") is False:
+            options = options | {"always_run": True}
+        return Step(name, SENT_FUNCTION, (function,), inputs, **options)
+
+    def _call(
+        self, plan: Plan, runner: Callable[..., Any], title: str, body: list[ast.stmt], names: Collection[str]
+    ) -> tuple[Callable[..., Any], dict[str, Any]]:
+        """Return a function that runs statements, and its arguments. They get their variables as the rest does."""
+        owner = self._owner(plan)
+        block = None if plan.line.is_group else body_of(owner.args[0])
+        if block is None:
+            given = {name: plan.variables[name] for name in plan.candidate.statement.inputs if name in plan.variables}
+            definitions = {name: value for name, value in given.items() if type(value) is ModuleType}
+        else:
+            given, definitions = owner.kwargs | owner.kwargs.get(ALIASES, {}), block.__globals__
+        definitions = {name: definitions[name] for name in sorted(names) if name in definitions}
+        inputs = {name: given[name] for name in sorted(names) if name in given and name not in definitions}
+        like = self._source.compiled([]) if block is None else block.__code__
+        function = function_of(runner, title, body, VALUE, like, definitions)
+        self._complete(function.args[0], plan, block, inputs.values())
+        return function, inputs
+
+    def _complete(self, body: FunctionType, plan: Plan, block: FunctionType | None, inputs: Iterable[object]) -> None:
+        """Give the code of a step the text of its cell, and the names by which a node imports submodules."""
+        named = sorted(plan.candidate.statement.inputs.keys() & plan.variables.keys() - plan.line.uses.keys())
+        body.__doc__ = (block and block.__doc__) or described_cell(
+            self._source.text, {n: plan.variables[n] for n in named}
+        )
+        detached: list[Any] = list(filter(is_detached, (*inputs, *body.__globals__.values())))
+        attributes = sorted({name for function in detached for name in function.__code__.co_names})
+        body.__code__ = body.__code__.replace(co_names=(*body.__code__.co_names, *attributes))
+
+    def _line_of(self, plan: Plan, stage: Stage) -> CellLine:
+        # A stage that can decline compares its inputs itself. It only needs the node to notice draws and links.
+        watched: tuple[str, ...] = (PROCESS,) if self._script.outcome.uses.seeded else ()
+        if self._is_linked(plan) or not _can_decline(plan):
+            watched = EVERYTHING
+        label = ", ".join(stage.outputs) if stage.expression is None else plan.names[stage]
+        return CellLine(
+            f"line {stage.statements[0].lineno}",
+            label,
+            _title_of(stage) if stage.expression is None else "",
+            is_helper=stage.expression is not None and not (stage.is_work or stage.is_kept),
+            is_code=True,
+            watched=watched,
+            is_stage=not plan.line.is_group,
+            is_temporary=plan.line.is_group or not stage.is_needed,
+        )
+
+    def _note(self, plan: Plan, name: StepName, line: CellLine, steps: Sequence[Step]) -> None:
+        self._lines[name] = replace(line, waits=plan.line.waits) if steps[0].after else line
+        number = self._numbers[self._owner(plan).name]
+        self._numbers |= dict.fromkeys([step.name for step in steps], number)
+        if plan.line.group is not None:
+            self._script.outcome.uses.groups[name] = plan.line.group
+
+    def _is_linked(self, plan: Plan) -> bool:
+        """Whether the variables that the cell assigns may share objects with others through the results of stages."""
+        if not self._script.outcome.uses.assigns:
+            return False
+        rows = plan.rows()
+        for stage in plan.loop.division.stages:
+            values = [plan.variables.get(name) for name in plan.shared_by(stage)]
+            values += [row[name] for name in _loop_variables(stage) for row in rows]
+            has_data = any(type(each) not in (*CONSTANTS, FunctionType, ModuleType, type) for each in values)
+            if stage.shares and (has_data or plan.items is None):
+                return True
+        return plan.loop.division.has_aliases
+
+    # --- the rest ---
+
+    def _make_rest(self, line: Line, plans: Sequence[Plan], replays: list[dict[str, Any]]) -> None:
+        step = self._steps[line.name]
+        block, outputs = step.args[0].args
+        body = copied_tree(line.body, {plan.loop.written: rest_code(plan.loop, at) for at, plan in enumerate(plans)})
+        definitions = {name: value for name, value in block.__globals__.copy().items() if not name.startswith("__")}
+        function = function_of(run_rest, function_name(step), body, outputs, block.__code__, definitions)
+        self._complete(function.args[0], plans[0], block, step.kwargs.values())
+        keyword = LINKED_STAGES if any(map(self._is_linked, plans)) else STAGES
+        self._steps[line.name] = replace(step, args=(function,), kwargs=step.kwargs | {keyword: replays})
+        stages = tuple([tuple(plan.names.values()) for plan in plans])
+        has_work = any(plan.loop.division.rest_has_work for plan in plans)
+        self._lines[line.name] = replace(self._lines[line.name], stages=stages, has_serial_work=has_work)
+
+
+def _can_decline(plan: Plan) -> bool:
+    return not plan.line.is_group and not plan.loop.division.is_asked_for
+
+
+def _skips(options: dict[str, Any]) -> bool:
+    return type(options.get("on_error")) is str and options["on_error"] == SKIP
+
+
+def _head_of(plan: Plan) -> str:
+    head = plan.loop.division.listing[0].statements[0]
+    return free_name(ast.unparse(head).partition("\n")[0].removesuffix(":"), ())
+
+
+def _title_of(stage: Stage) -> str:
+    """Return what views call the function of a stage: that of its call, if it is one."""
+    values = [getattr(line, "value", line) for line in stage.statements]
+    texts = [ast.unparse(value.func if isinstance(value, ast.Call) else value).partition("\n")[0] for value in values]
+    return free_name(", ".join(texts), ())

@@ -1,0 +1,358 @@
+"""Finds the loops and comprehensions of a cell whose calls can run ahead, and the reasons of those that cannot."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Literal, TypeVar
+
+from mpreg_lab.cells.reading.effects import position_of
+from mpreg_lab.cells.reading.library_calls import Act
+from mpreg_lab.cells.reading.objects import Trait, reach
+from mpreg_lab.cells.reading.scopes import assigned_names, free_names
+from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.cells.workflows.flow import Statement
+from mpreg_lab.cells.workflows.rewriting import call_place, has_work, without_bar
+from mpreg_lab.cells.workflows.statements import at
+from mpreg_lab.cells.workflows.syntax import Line
+from mpreg_lab.cells.workflows.translation import Cell
+
+from . import names
+from .division import Divider, Division, StaysWhole, evaluated_parts
+from .survey import Facts, Surveyor
+
+Comprehension = ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp
+N = TypeVar("N", bound=ast.AST)
+Form = Literal["block", "line", "fan-out"]
+"""What the translation has made of a statement: a call of `run_block`, another single step, or a fan-out."""
+
+_JUMPS = {ast.Break: "break", ast.Try: "try", ast.TryStar: "try", ast.Raise: "raise", ast.Assert: "assert"}
+
+
+@dataclass(eq=False)
+class Loop:
+    """A loop or a comprehension that has stages.
+
+    Attributes:
+        written: Its node in the statement.
+        node: The same without progress bars, and with a generator in place of `map`. The division refers to this.
+    """
+
+    written: ast.For | ast.expr
+    node: ast.For | Comprehension
+    division: Division
+
+
+@dataclass(eq=False)
+class Candidate:
+    """A statement with loops that do work.
+
+    Attributes:
+        step: The name of its line of the notation.
+        reason: Why a loop of it stays whole. Empty: none does.
+        follows_effects: Whether a statement above it may write files or has other side effects.
+    """
+
+    statement: Statement
+    step: str
+    form: Form
+    loops: list[Loop] = field(default_factory=list)
+    reason: str = ""
+    follows_effects: bool = False
+
+
+def candidates_in(cell: Cell, namespace: Mapping[str, object]) -> list[Candidate]:
+    """Return the statements of a cell that have stages, or a reason for having none."""
+    found = {candidate.statement: candidate for candidate in _with_loops(cell)}
+    if not found:
+        return []
+    assert cell.read_flow is not None
+    statements = sorted((*cell.read_flow.here, *cell.read_flow.steps), key=lambda each: each.position)
+    finder = _Finder(cell, namespace)
+    for statement in statements:
+        finder.read(statement, found.get(statement))
+    return [candidate for candidate in found.values() if candidate.loops or candidate.reason]
+
+
+def _with_loops(cell: Cell) -> Iterator[Candidate]:
+    """Yield the statements that may have stages. It only looks at their syntax, so other cells lose no time."""
+    lines: dict[int | None, list[Line]] = {}
+    for line in cell.lines.values():
+        lines.setdefault(line.group, []).append(line)
+    for number, group in enumerate(cell.groups):
+        for statement in group:
+            if statement.written.loop is None and (candidate := _candidate(statement, lines.get(number, []))):
+                yield candidate
+
+
+def _candidate(statement: Statement, lines: Sequence[Line]) -> Candidate | None:
+    node = statement.node
+    block = next((line for line in lines if line.body), None)
+    if isinstance(node, ast.For):
+        return None if block is None else Candidate(statement, block.name, "block")
+    if not isinstance(node, ast.Assign | ast.AugAssign | ast.Expr) or not any(_comprehensions(node.value)):
+        return None
+    if block is not None:
+        return Candidate(statement, block.name, "block")
+    if statement.written.is_fan_out:
+        return next(
+            (Candidate(statement, each.name, "fan-out") for each in lines if each.is_group and each.local_calls), None
+        )
+    whole = [line for line in lines if position_of(line.statement.value) == position_of(node.value)]
+    return Candidate(statement, whole[0].name, "line") if whole else None
+
+
+def _comprehensions(node: ast.expr, consumer: ast.Call | None = None) -> Iterator[tuple[ast.expr, ast.Call | None]]:
+    """Yield the comprehensions and calls of `map` that Python evaluates once, each with the call that reads it."""
+    match node:
+        case ast.ListComp() | ast.SetComp() | ast.DictComp():
+            if has_work(node):
+                yield node, None
+        case ast.GeneratorExp() | ast.Call(ast.Name("map"), [ast.Name() | ast.Attribute() | ast.Lambda(), _, *_], []):
+            if consumer is not None and names.reads_all(_last_name(consumer)):
+                yield node, consumer
+        case _:
+            for part in evaluated_parts(node):
+                is_first = isinstance(node, ast.Call) and node.args == [part, *node.args[1:]]
+                yield from _comprehensions(part, node if isinstance(node, ast.Call) and is_first else None)
+
+
+class _Finder:
+    """Reads the statements of a cell in order, and divides the loops of the candidates."""
+
+    def __init__(self, cell: Cell, namespace: Mapping[str, object]) -> None:
+        assert cell.read_flow is not None
+        self._flow, self._namespace = cell.read_flow, namespace
+        self._groups = {statement: group for group in cell.groups for statement in group}
+        self._surveyor = Surveyor(namespace)
+        self._facts: dict[Statement, Facts] = {}
+        self._divided: list[Candidate] = []
+        sets_seed = any(Act.SEEDS in each.effects.acts for each in (*self._flow.here, *self._flow.steps))
+        options = [ast.unparse(option) for each in self._flow.steps for _, option in each.written.options]
+        self._leaves_out = any(option.startswith("on_error") for option in options)
+        self._is_seeded = sets_seed or bool(self._flow.rules.seeded)
+
+    def read(self, statement: Statement, candidate: Candidate | None) -> None:
+        """Read the next statement."""
+        if candidate is not None:
+            candidate.follows_effects = any(facts.side_effects for facts in self._facts.values())
+            self._divide(candidate)
+        facts = self._facts[statement] = self._surveyor.survey(statement.node)
+        for each in self._divided:
+            if any(not loop.division.fragile.isdisjoint(facts.changes) for loop in each.loops):
+                each.loops.clear()
+                each.reason = f"its results share objects that line {statement.node.lineno} may change"
+
+    def _divide(self, candidate: Candidate) -> None:
+        node = candidate.statement.node
+        loops: list[tuple[ast.For | ast.expr, ast.Call | None]]
+        loops = [(node, None)] if isinstance(node, ast.For) else [*_comprehensions(vars(node)["value"])]
+        for written, consumer in loops:
+            try:
+                if isinstance(written, ast.For):
+                    candidate.loops.append(self._of_loop(candidate.statement, written))
+                else:
+                    candidate.loops.append(self._of_comprehension(candidate, written, consumer))
+            except StaysWhole as reason:
+                candidate.reason = candidate.reason or str(reason)
+        self._divided.append(candidate)
+
+    def _of_loop(self, statement: Statement, written: ast.For) -> Loop:
+        loop = self._without_bars(written, kept=statement.written.inner_options)
+        options = statement.written.inner_options
+        facts = self._surveyor.peek(loop)
+        self._check(statement, facts, has_options=bool(options))
+        for node in ast.walk(loop):
+            if type(node) in _JUMPS:
+                raise StaysWhole(f"it has `{_JUMPS[type(node)]}`")
+        varying = self._made_in_step(statement)
+        for name in facts.reads:
+            if not facts.changes.isdisjoint(reach(self._surveyor.variable(name))):
+                varying[name] = f"its iterations may change {name!r}"
+        varying |= {name: f"{name!r} depends on earlier lines or iterations" for name in facts.effects.assigns}
+        with self._surveyor.undone():
+            division = Divider(self._surveyor, varying, options).divide(loop)
+        return Loop(written, loop, division)
+
+    def _of_comprehension(self, candidate: Candidate, written: ast.expr, consumer: ast.Call | None) -> Loop:
+        statement = candidate.statement
+        if consumer is not None and (
+            self._is_own(consumer) or (isinstance(written, ast.Call) and self._is_own(written))
+        ):
+            raise StaysWhole
+        node = self._without_bars(_as_comprehension(written))
+        is_fan_out = candidate.form == "fan-out"
+        parts = [node.key, node.value] if isinstance(node, ast.DictComp) else [node.elt]
+        if is_fan_out:
+            parts = self._lifted_arguments(statement, parts[-1])
+        loop = _as_loop(node, parts)
+        facts = self._surveyor.peek(loop)
+        self._check(statement, facts, has_options=False)
+        around = facts if is_fan_out else self._surveyor.peek(_as_read(vars(statement.node)["value"]))
+        if any(isinstance(part, ast.NamedExpr) for part in ast.walk(statement.node)):
+            raise StaysWhole("it assigns a variable with :=")
+        if not around.changes.isdisjoint(self._surveyor.objects_outside()) or around.carries:
+            raise StaysWhole("its calls may change an object that they share")
+        if candidate.form != "block":
+            self._check_line(candidate)
+        varying = self._made_in_step(statement)
+        varying |= {name: f"a function reads {name!r}" for name in assigned_names(loop) if name in facts.late}
+        with self._surveyor.undone():
+            division = Divider(self._surveyor, varying, {}, nests=not is_fan_out).divide(loop)
+        if around.side_effects and division.reads_files and not _is_first_call(written, statement.node):
+            raise StaysWhole(min(around.side_effects.values()))
+        # The rest enters each item after the last `for` or `if`.
+        if len(division.listing) != sum(1 + len(level.ifs) for level in node.generators):
+            raise StaysWhole("a condition decides which calls it makes")
+        if is_fan_out and [stage.expression for stage in division.stages] != parts:
+            raise StaysWhole
+        for stage in division.stages:
+            stage.is_kept = consumer is None or not names.keeps_no_items(_last_name(consumer))
+        return Loop(written, node, division)
+
+    def _check(self, statement: Statement, facts: Facts, *, has_options: bool) -> None:
+        """Raise StaysWhole if no call of a loop may run ahead."""
+        if not facts.is_work and not has_options:
+            raise StaysWhole
+        # Also if only the rest has them. An interrupt would lose all that it has saved after each iteration.
+        if facts.side_effects and not has_options:
+            raise StaysWhole(min(facts.side_effects.values()))
+        if facts.carries:
+            raise StaysWhole(facts.carries)
+        acts = facts.effects.acts
+        if Act.SEEDS in acts or (Act.DRAWS in acts and self._is_seeded):
+            raise StaysWhole("it uses a global random generator with a seed")
+        if len(facts.effects.printing) > 1 and any("\r" in text for text in facts.effects.texts):
+            raise StaysWhole("it overwrites what it has printed")
+        if self._leaves_out and any(map(statement.inputs.get, facts.reads)):
+            raise StaysWhole("results that it uses may be left out")
+        group = self._groups[statement]
+        for other in group[: group.index(statement)]:
+            if other in statement.waits or self._facts[other].side_effects or self._facts[other].carries:
+                raise StaysWhole(f"it is one step with line {other.node.lineno}")
+        is_fan_out = statement.written.is_fan_out and not statement.is_block and len(group) == 1
+        if not is_fan_out and any(each.written.options for each in group):
+            raise StaysWhole("its options apply to the whole step")
+
+    def _check_line(self, candidate: Candidate) -> None:
+        """Raise StaysWhole if a line would do something else on a node than the notation does."""
+        statement, flow = candidate.statement, self._flow
+        early = (each for other in flow.steps for each in other.effects.early)
+        if any(Trait.ITERATOR not in each.traits for each in early):
+            raise StaysWhole("a line changes a value in its arguments")
+        if candidate.form == "fan-out":
+            return
+        if flow.calls_registered(statement) or flow.calls_async(statement):
+            raise StaysWhole("only the cluster can make the call around it")
+        top = getattr(*call_place(statement.node))  # type: ignore[arg-type]  # It is a line of the notation.
+        for argument in list(evaluated_parts(top))[1:] if isinstance(top, ast.Call) else ():
+            if any(_comprehensions(argument, top)):
+                continue
+            of_argument = self._surveyor.peek(_as_read(argument))
+            is_timed = not of_argument.effects.acts.isdisjoint((Act.DRAWS, Act.SEEDS, Act.NEEDS_FRONTEND))
+            if of_argument.is_work or of_argument.side_effects or is_timed or _selects_field(argument, statement):
+                raise StaysWhole("the call around it has other work. Give the comprehension a line of its own")
+
+    def _lifted_arguments(self, statement: Statement, item: ast.expr) -> list[ast.expr]:
+        """Return the arguments in the item of a fan-out that call a function of the user for each item."""
+        assert isinstance(statement.node, ast.Assign | ast.Expr)
+        levels = vars(statement.node.value)["generators"]
+        if not isinstance(item, ast.Call) or any(_reads_result(level, statement) for level in levels):
+            return []
+        variables = {name for level in levels for name in assigned_names(level.target)}
+        return [
+            argument
+            for argument in list(evaluated_parts(item))[1:]
+            if isinstance(argument, ast.Call)
+            and not _reads_result(argument, statement)
+            and not variables.isdisjoint(name.id for name in free_names(argument))
+            and self._is_worth_lifting(argument)
+        ]
+
+    def _is_worth_lifting(self, call: ast.Call) -> bool:
+        is_class = _last_name(call)[:1].isupper()  # As in `fit(Model(n))`, it only describes the work.
+        return not is_class and self._surveyor.peek(_as_read(call)).is_work
+
+    def _made_in_step(self, statement: Statement) -> dict[str, str]:
+        """Return the variables that statements of the same step give to a statement, each with that reason."""
+        return {
+            name: f"it is one step with line {candidate.maker.node.lineno}"
+            for name, version in statement.inputs.items()
+            if version is not None
+            for candidate in version.candidates()
+            if candidate.maker in self._groups[statement]
+        }
+
+    def _is_own(self, call: ast.Call) -> bool:
+        """Whether a call is that of a function or method of the user."""
+        return bool(self._surveyor.peek(_as_read(at(call, ast.Call(call.func, [], [])))).effects.called)
+
+    def _without_bars(self, node: N, kept: Collection[ast.AST] = ()) -> N:
+        """Return a copy without tqdm, whose bar would only show how the rest takes the results."""
+        copy = copied_tree(node, {line: line for line in kept})
+        for level in ast.walk(copy):
+            if isinstance(level, ast.For | ast.comprehension):
+                level.iter = without_bar(level.iter, self._namespace)
+        return copy
+
+
+def _as_comprehension(node: ast.expr) -> Comprehension:
+    """Return a comprehension as it is, and the generator for a call of `map`."""
+    if isinstance(node, Comprehension):
+        return node
+    assert isinstance(node, ast.Call)
+    function, *iterables = node.args
+    variables = ["item"] if len(iterables) == 1 else [f"item_{n}" for n in range(1, len(iterables) + 1)]
+    if any(isinstance(each, ast.Starred) for each in iterables) or any(n.id in variables for n in free_names(function)):
+        raise StaysWhole
+    targets: list[ast.expr] = [ast.Name(name, ast.Store()) for name in variables]
+    level = ast.comprehension(targets[0], iterables[0], [], 0)
+    if len(iterables) > 1:
+        level.target = ast.Tuple(targets, ast.Store())
+        level.iter = ast.Call(ast.Name("zip", ast.Load()), iterables, [])
+    call = ast.Call(function, [ast.Name(name, ast.Load()) for name in variables], [])
+    return at(node, ast.GeneratorExp(call, [level]))
+
+
+def _as_loop(node: Comprehension, parts: list[ast.expr]) -> ast.For:
+    """Return the `for` statement that evaluates some expressions for each item of a comprehension."""
+    body: ast.stmt = ast.Expr(ast.Tuple(parts, ast.Load()))
+    for level in reversed(node.generators):
+        for test in reversed(level.ifs):
+            body = ast.If(test, [body], [])
+        body = ast.For(level.target, level.iter, [body], [])
+    assert isinstance(body, ast.For)
+    return at(node, body)
+
+
+def _as_read(node: ast.expr) -> ast.stmt:
+    """Return a statement that uses the value of an expression. A bare call would count as one for its effect."""
+    return at(node, ast.Expr(ast.Tuple([node], ast.Load())))
+
+
+def _last_name(call: ast.Call) -> str:
+    return ast.unparse(call.func).rpartition(".")[2]
+
+
+def _reads_result(node: ast.AST, statement: Statement) -> bool:
+    return any(statement.inputs.get(name.id) for name in free_names(node))
+
+
+def _is_first_call(comprehension: ast.expr, statement: ast.stmt) -> bool:
+    """Whether no call of a statement has ended before a comprehension in it begins."""
+    start = comprehension.lineno, comprehension.col_offset
+    calls = [node for node in ast.walk(statement) if isinstance(node, ast.Call)]
+    return not any((call.end_lineno or 0, call.end_col_offset or 0) <= start for call in calls)
+
+
+def _selects_field(argument: ast.expr, statement: Statement) -> bool:
+    """Whether an argument may be such as `row.total` of a dict or `scores["svc"]`, which only the notation has."""
+    for node in ast.walk(argument):
+        match node:
+            case ast.Attribute(whole, name) if name not in ("index", "columns") and _reads_result(whole, statement):
+                return True
+            case ast.Subscript(ast.Name(name)) if version := statement.inputs.get(name):
+                if version.maker.written.is_fan_out:
+                    return True
+    return False

@@ -1,0 +1,263 @@
+"""Runs the stages and the rest of a loop on nodes. Stored workflows and cached results name what it defines.
+
+The code of a cell only suggests that the items of a loop are independent. So a stage compares its inputs before and
+after its call, and the rest compares each item with the one that the stages had. After a difference, the rest computes
+all further items itself.
+"""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+from types import FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+from mpreg_lab import runtime
+from mpreg_lab.engine.calling.change_check import ChangeCheck
+from mpreg_lab.engine.output import current_output
+from mpreg_lab.step_context import current_step, is_in_step
+from mpreg_lab.system.machine import usable_processors
+from mpreg_lab.values.comparing.fingerprint import CONSTANTS, fingerprint
+from mpreg_lab.values.copies.sizes import estimated_bytes
+from mpreg_lab.values.inspection.libraries import is_library
+from mpreg_lab.values.packing.blame import why_not
+from mpreg_lab.workflow.stage_output import turn_mark
+from mpreg_lab.workflow.steps.blocks import STAGES, Missing, run_block, runs_block
+from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
+
+from .items import NoItems
+
+LINKED_STAGES = "<linked stages>"
+"""The same as STAGES, if the results may share objects with variables. Nodes report where the rest puts these."""
+LEFT_OUT = "<left out>"
+"""The fallback of a stage with `on_error("skip")`. A gap in the list of results would move the later ones."""
+MOST_WAITING_BYTES = 300_000_000
+"""How much the results on a machine may take that wait for the rest, although plain Python would drop each at once."""
+_SLOW_S = 2.0
+
+
+class Terms(NamedTuple):
+    """What a stage must observe.
+
+    Attributes:
+        loop: Identifies its loop in the run.
+        unchecked: The arguments that it may change, because it returns them or nothing else reads them.
+        is_first: Whether it needs no other stage.
+        is_counted: See MOST_WAITING_BYTES.
+        can_decline: False: it has options, which the rest would not follow, or there is no rest.
+    """
+
+    loop: str
+    unchecked: tuple[str, ...]
+    is_first: bool
+    is_counted: bool
+    can_decline: bool
+
+
+@dataclass
+class Hints:
+    """Passes `Terms` to a stage. Because of the name of the attribute, they are not in its cache key."""
+
+    mpreg_hints: Terms
+
+
+@dataclass(frozen=True)
+class Declined:
+    """The result of a stage whose item is left to the rest.
+
+    Attributes:
+        affects_later: Whether the later items depend on this one, so that their results are of no use either.
+    """
+
+    reason: str
+    affects_later: bool = False
+
+
+class Stop(BaseException):
+    """Ends the rest at the first call of a stage that has no result."""
+
+
+@dataclass
+class _Progress:
+    """What the stages of a loop have found in this process. A lost update only costs a call."""
+
+    room_bytes: int
+    declined: Declined | None = None
+
+
+@lru_cache(64)
+def _progress_of(_run: str, _loop: str) -> _Progress:
+    return _Progress(MOST_WAITING_BYTES // usable_processors())
+
+
+@runs_block
+def run_stage(body: FunctionType, output: str, /, **inputs: Any) -> Any:
+    """Run a stage for one item, and return its result or `Declined`."""
+    terms: Terms = inputs.pop(STAGES).mpreg_hints
+    for value in inputs.values():
+        if type(value) is Declined or _is_left_out(value):
+            return value
+    if not terms.can_decline or not is_in_step():
+        result = run_block(body, output, **inputs)
+        if type(result) is Missing:
+            result.refuse("the result")
+        return result
+    progress = _progress_of(current_step().run, terms.loop)
+    if terms.is_first and progress.declined is not None:
+        return progress.declined
+    values = {name: value for name, value in (body.__globals__ | inputs).items() if _can_change(value)}
+    values = {name: value for name, value in values.items() if name not in terms.unchecked}
+    check = ChangeCheck(values, process=False, is_strict=True)
+    result = run_block(body, output, **inputs)
+    if changes := check.changes():
+        progress.declined = Declined(f"a call has changed {changes[0].name.strip('<>')!r}", affects_later=True)
+        return progress.declined
+    if type(result) is Missing or why_not(result) is not None:
+        progress.declined = Declined("a result cannot be sent from its node")
+        return progress.declined
+    if terms.is_counted:
+        progress.room_bytes -= estimated_bytes(result)
+        if progress.room_bytes < 0:
+            progress.declined = Declined("the results of all items would take too much memory")
+    return result
+
+
+def _can_change(value: object) -> bool:
+    if type(value) is ModuleType:
+        return not is_library(value.__name__)
+    return type(value) not in CONSTANTS and value is not vars(builtins)
+
+
+def replay_name(number: int) -> str:
+    """Return the variable in which the code of a rest finds the `Replay` of one of its loops."""
+    return f"<replay {number}>"
+
+
+@runs_block
+def run_rest(body: FunctionType, outputs: str | tuple[str, ...], /, **inputs: Any) -> Any:
+    """Run statements whose loops have stages."""
+    loops = inputs.pop(STAGES, None) or inputs.pop(LINKED_STAGES)
+    replays = {replay_name(number): Replay(number, **loop) for number, loop in enumerate(loops)}
+    began_s = runtime.monotonic()
+    try:
+        return run_block(body, outputs, **inputs, **replays)
+    except Stop:
+        return None
+    finally:
+        for replay in replays.values():
+            replay.end(is_slow=runtime.monotonic() - began_s > _SLOW_S)
+
+
+class Replay:
+    """Hands the results of the stages to one loop of the rest.
+
+    Args:
+        head: The beginning of the loop's code, for messages.
+        items: See `list_items`. None stands for a value that is the result of a step.
+        variables: The number of loop variables.
+        compared: The positions of those that stages read.
+        sizes: The number of variables in the result of each stage.
+        results: By the index of a stage, its results for all items.
+        last: For other stages, the result of the last item, which stays in a variable.
+        stop: The position of an item and the index of a stage, at which to raise `Stop`.
+
+    Attributes:
+        is_ready: Whether the stages have computed the current item.
+    """
+
+    def __init__(
+        self,
+        number: int,
+        head: str,
+        items: Sequence[Any],
+        variables: int,
+        compared: Sequence[int],
+        sizes: Sequence[int],
+        results: Mapping[int, Sequence[Any]],
+        last: Mapping[int, Any],
+        stop: tuple[int, int] | None = None,
+    ) -> None:
+        self._number, self._head, self._items, self._compared = number, head, items, compared
+        self._sizes, self._results, self._last, self._stop = sizes, results, last, stop
+        # Before the loop, because the listed items can be the very objects that it changes.
+        self._digests = [self._digest_of(item if variables > 1 else (item,)) for item in items]
+        self._position = -1
+        self._declined: Declined | None = None
+        self._is_over = False
+        self._computed = 0
+        self._first_turn = 0
+        self._mark = ""
+        self.is_ready = False
+
+    def enter(self, *values: Any) -> bool:
+        """Go on to the next item, given its loop variables. Return False if it is left out."""
+        self._position += 1
+        was_ready, self.is_ready = self.is_ready, False
+        if self._is_over or self._position >= len(self._items):
+            return self._compute()
+        results = [of_stage[self._position] for of_stage in self._results.values()]
+        declined = [result for result in results if type(result) is Declined]
+        if self._digest_of(values) != self._digests[self._position]:
+            declined.append(Declined("its items were not the same as before the loop", affects_later=True))
+        if declined:
+            self._declined = declined[-1]
+            self._is_over = any(each.affects_later for each in declined)
+            return self._compute()
+        self.is_ready = True
+        if not was_ready:
+            self._first_turn, self._mark = self._position * len(self._sizes), ""
+        if any(map(_is_left_out, results)):
+            self._show(len(self._sizes) - 1)
+            return False
+        return True
+
+    def take(self, index: int) -> Any:
+        """Return the result of a stage for the current item. A variable that no line reads gets no value."""
+        if self._stop is not None and (self._position, index) >= self._stop:
+            self._show(self._stop[1])
+            raise Stop
+        self._show(index)
+        if index in self._results:
+            return self._results[index][self._position]
+        if index in self._last and self._position == len(self._items) - 1:
+            return self._last[index]
+        return Missing() if self._sizes[index] == 1 else (Missing(),) * self._sizes[index]
+
+    def end(self, *, is_slow: bool) -> None:
+        """Say so if the rest has computed items itself."""
+        if (output := current_output()) is None:
+            return
+        if self._mark:  # A progress bar after the loop has erased the earlier marks.
+            output.mark(self._mark, previous=self._mark)
+        if self._declined is not None:
+            text = (
+                f"`{self._head}` has run {self._computed:,} of its items one after another, because "
+                f"{self._declined.reason}. Some of their calls may have been made twice"
+            )
+        elif isinstance(self._items, NoItems) and is_slow:
+            text = f"`{self._head}` has run its items one after another, because {self._items.reason}"
+        else:
+            return
+        output.add_notice(Notice(NoticeKind.DECLINED_ITEMS, (self._head,), text))
+
+    def _compute(self) -> bool:
+        if self._stop is not None:
+            raise Stop  # It only shows what the loop has done, and starts no further work.
+        self._computed += 1
+        return True
+
+    def _digest_of(self, values: Sequence[Any]) -> list[bytes]:
+        return [fingerprint(values[position]).digest for position in self._compared]
+
+    def _show(self, index: int) -> None:
+        """Give the output of the stages up to this one its place in the output of the rest."""
+        if (output := current_output()) is not None:
+            mark = turn_mark(self._number, self._first_turn, self._position * len(self._sizes) + index)
+            output.mark(mark, previous=self._mark)
+            self._mark = mark
+
+
+def _is_left_out(value: object) -> bool:
+    return type(value) is str and value == LEFT_OUT

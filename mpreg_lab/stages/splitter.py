@@ -1,0 +1,265 @@
+"""Decides for each loop of a cell whether it gets its stages, once the values of its variables are known."""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import dataclasses
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from itertools import count
+from types import ModuleType
+from typing import Any
+
+from msgspec.structs import replace
+
+from mpreg_lab.cells.reading.effects import position_of
+from mpreg_lab.cells.reading.scopes import free_names, root_of
+from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.cells.workflows.notation import Draft, Script
+from mpreg_lab.cells.workflows.rewriting import with_options
+from mpreg_lab.cells.workflows.statements import at, free_name
+from mpreg_lab.cells.workflows.syntax import Assignment, Line
+from mpreg_lab.errors import WorkflowError
+from mpreg_lab.types import StepName
+from mpreg_lab.workflow.cell_lines import CellLine
+from mpreg_lab.workflow.model import SENT_FUNCTION, Ref
+from mpreg_lab.workflow.steps.blocks import VALUE, run_block
+from mpreg_lab.workflow.steps.containers import TemporaryList
+
+from .code import function_of, listing_code
+from .division import Stage, StaysWhole
+from .fan_outs import Plan, StagedScript, shared_names
+from .finding import Candidate, Loop, candidates_in
+from .items import (
+    BRIEF_BUDGET_S,
+    BUDGET_S,
+    COSTS,
+    SLOW_BUDGET_S,
+    STEP_S,
+    Costs,
+    NoItems,
+    cost_of,
+    list_items,
+    options_need_stages,
+)
+
+_CALL = "<call>"
+_FEW, _FEW_SLOW = 8, 32
+"""So many items get their stages without a step that first looks at the size of the results that they share."""
+
+
+@dataclasses.dataclass
+class Nodes:
+    """What decides whether work can move from the notebook to the nodes. These are asked only if there is such work.
+
+    Attributes:
+        cannot_receive: Whether a value cannot be sent.
+        places: Whether the cluster decides where a function of this name runs, or has another one under that name.
+        share_files: Whether they see the files of the notebook.
+    """
+
+    cannot_receive: Callable[[object], bool]
+    places: Callable[[str], bool]
+    share_files: Callable[[], bool]
+
+
+class Splitter:
+    """Adds the stages to one workflow. Pass `prepare` to `Draft.build`, and its result to `finish`.
+
+    Raises:
+        NotationError: If a line has options, but cannot be a stage.
+    """
+
+    def __init__(self, draft: Draft, namespace: Mapping[str, object], nodes: Nodes) -> None:
+        self._source, self._cell = draft.translation()
+        self._nodes = nodes
+        self._candidates: dict[str, list[Candidate]] = {}
+        self._plans: list[Plan] = []
+        self._names: set[str] = set(draft.names)
+        found = {candidate.statement: candidate for candidate in candidates_in(self._cell, namespace)}
+        for candidate in found.values():
+            self._candidates.setdefault(candidate.step, []).append(candidate)
+        flow = self._cell.read_flow
+        for statement in (*flow.here, *flow.steps) if flow is not None else ():
+            for options in statement.written.inner_options.values():
+                if statement not in found or not found[statement].loops:
+                    reason = found[statement].reason if statement in found else flow and flow.rules.reason
+                    raise self._source.error(options[0][1], options_need_stages(reason or "it has no work"))
+        divided = tuple(f"line {each.node.lineno}: the items " for each in found if found[each].loops)
+        self.doubts = [doubt for doubt in draft.doubts if not doubt.startswith(divided)]
+        """Those of the draft, except the reasons for which items that have stages would be one step."""
+
+    def prepare(self, line: Line, variables: Callable[[], dict[str, Any]]) -> Mapping[str, object]:
+        """See `notation.Prepare`."""
+        plans = []
+        for candidate in self._candidates.get(line.name, ()):
+            known = variables()
+            for loop in candidate.loops:
+                try:
+                    plans.append(self._plan(candidate, loop, line, known))
+                except StaysWhole as reason:
+                    candidate.reason = str(reason)
+                except WorkflowError as error:
+                    raise self._source.error(loop.written, str(error)) from error
+        self._plans += plans
+        if not plans or plans[0].candidate.form == "block":
+            return {}
+        if plans[0].candidate.form == "fan-out":
+            return _with_lifted_arguments(line, plans[0])
+        return self._as_block(line, plans[0])
+
+    def finish(self, script: Script, lines: dict[str, CellLine]) -> Script:
+        """Return the script with the steps of the stages, and add their lines."""
+        for step, candidates in self._candidates.items():
+            reason = next((each.reason for each in candidates if each.reason and each.form != "fan-out"), "")
+            if reason and step in lines:
+                lines[step] = replace(lines[step], why_whole=reason)
+        if not self._plans:
+            return script
+        plans, self._plans = self._plans, []  # They have all variables of the notebook.
+        return StagedScript(script, lines, self._source).with_plans(plans)
+
+    def _plan(self, candidate: Candidate, loop: Loop, line: Line, variables: dict[str, Any]) -> Plan:
+        division = loop.division
+        if candidate.form != "block":
+            self._check_move(candidate, loop, variables)
+        plan = Plan(candidate, loop, line, variables)
+        results = line.uses.keys()
+        # The step does not wait for a line that writes a file if it uses a result of that line anyway.
+        if candidate.follows_effects and (division.reads_files or division.is_asked_for):
+            plan.awaited = set(results)
+        plan.costs = self._costs(plan)
+        of_heads = results & shared_names(division.listing)
+        lists_later = division.lists_files and (candidate.follows_effects or not self._nodes.share_files())
+        if not lists_later and all(_is_only_iterated(name, plan) for name in of_heads):
+            items = self._items(plan)
+            if isinstance(items, NoItems) and not of_heads:
+                raise StaysWhole(items.reason)
+            is_few = len(items) <= (_FEW_SLOW if division.is_slow else _FEW)
+            if not isinstance(items, NoItems) and (is_few or not plan.costs.readers):
+                plan.items = items
+        if plan.items == [] or (plan.items is None and candidate.form == "fan-out"):
+            raise StaysWhole
+        for stage in division.stages:
+            plan.names[stage] = self._free_name(stage)
+            plan.options[stage] = self._options(plan, stage)
+        return plan
+
+    def _check_move(self, candidate: Candidate, loop: Loop, variables: Mapping[str, Any]) -> None:
+        """Raise StaysWhole if a comprehension that the notebook would evaluate cannot move to the nodes."""
+        statement = candidate.statement
+        if loop.division.reads_files and not self._nodes.share_files():
+            raise StaysWhole("it reads files, which the nodes may not have")
+        for name in sorted((statement.inputs.keys() | statement.late) & variables.keys()):
+            is_run = type(variables[name]).__module__.startswith("mpreg_lab.client.")
+            if not statement.inputs.get(name) and (is_run or self._nodes.cannot_receive(variables[name])):
+                raise StaysWhole(f"{name!r} cannot be sent")
+        for call in ast.walk(statement.node):
+            if not isinstance(call, ast.Call) or not isinstance(root_of(call.func), ast.Name):
+                continue
+            is_around = any(node is loop.written for node in ast.walk(call))
+            if is_around and self._nodes.places(ast.unparse(call.func)):
+                raise StaysWhole("only the cluster can make the call around it")
+        # The notebook reports such a name before anything runs, and knows what to write instead.
+        for name in shared_names(loop.division.stages):
+            if name not in variables and not hasattr(builtins, name):
+                raise StaysWhole
+
+    def _costs(self, plan: Plan) -> Costs:
+        division = plan.loop.division
+        if division.is_asked_for:
+            return Costs(0.0, {}, None)
+        item_s = STEP_S * len(division.stages)
+        readers: dict[str, int] = {}
+        for stage in division.stages:
+            for name in sorted(plan.shared_by(stage) & plan.variables.keys()):
+                readers[name] = readers.get(name, 0) + 1
+        for name in [name for name in readers if name not in plan.line.uses]:
+            item_s += readers.pop(name) * cost_of(plan.variables[name])
+        budget_s = SLOW_BUDGET_S if division.is_slow else BUDGET_S if division.may_be_slow else BRIEF_BUDGET_S
+        return Costs(item_s, readers, budget_s)
+
+    def _items(self, plan: Plan) -> list[Any]:
+        """List the items in the notebook. Those that are results of a fan-out are references."""
+        division = plan.loop.division
+        function = function_of(list_items, "", listing_code(division), VALUE, self._source.compiled([]), {})
+        inputs = {name: plan.variables[name] for name in shared_names(division.listing) & plan.variables.keys()}
+        items: list[Any] = function(**inputs, **{COSTS: dataclasses.replace(plan.costs, readers={})})
+        return items
+
+    def _options(self, plan: Plan, stage: Stage) -> list[dict[str, Any]]:
+        """Return the fields of `Step` that the options of a stage give: for all items, or for each."""
+        if not stage.options:
+            return [{}]
+        first = stage.statements[0]
+        call = with_options(at(first, ast.Call(ast.Name("stage", ast.Load()), [], [])), copied_tree(stage.options))
+        assert self._cell.read_flow is not None
+        kinds: dict[str, Any] = dict.fromkeys(self._cell.read_flow.latest, "step")
+        variables = plan.loop.division.variables
+        if plan.items is not None:
+            kinds |= dict.fromkeys(variables, "value")
+        line = Line(self._source, kinds, set())
+        line.read(plan.names[stage], Assignment(at(first, ast.Assign([ast.Name(VALUE, ast.Store())], call))), "step")
+        named = {name.id for _, operand in stage.options for name in free_names(operand)}
+        rows = [{}] if named.isdisjoint(variables) else plan.rows()
+        return [eval(line.code, plan.variables | row)[2] for row in rows]  # noqa: S307  # The user has written them.
+
+    def _free_name(self, stage: Stage) -> StepName:
+        # The variable itself has the value of the last item.
+        text = ast.unparse(stage.expression) if stage.expression else f"each {', '.join(stage.outputs)}"
+        name = free_name(f"({text})" if text.endswith("]") else text, self._names)
+        self._names.add(name)
+        return name
+
+    def _as_block(self, line: Line, plan: Plan) -> dict[str, object]:
+        """Let Python evaluate all of a line on a node, so that it can be the rest of its comprehensions."""
+        statement = plan.candidate.statement
+        line.body = [at(statement.node, ast.Assign([ast.Name(VALUE, ast.Store())], vars(statement.node)["value"]))]
+        inputs = {name: plan.variables[name] for name in sorted(statement.inputs.keys() & plan.variables.keys())}
+        modules = {name: inputs.pop(name) for name in list(inputs) if type(inputs[name]) is ModuleType}
+        inputs |= {name: list(value) for name, value in inputs.items() if isinstance(value, TemporaryList)}
+        function = function_of(
+            run_block, free_name(line.text, ()), line.body, VALUE, self._source.compiled([]), modules
+        )
+        line.function, line.is_expression, line.inner_steps, line.local_calls = SENT_FUNCTION, False, 0, []
+        line.compile(ast.Name(_CALL, ast.Load()))
+        return {_CALL: ((function,), (inputs,), {})}
+
+
+def _with_lifted_arguments(line: Line, plan: Plan) -> dict[str, object]:
+    """Let each item of a fan-out refer to the steps of its arguments, instead of evaluating them."""
+    names = {position_of(stage.expression): name for stage, name in plan.names.items() if stage.expression}
+    replaced: dict[ast.AST, ast.AST] = {}
+    for node in ast.walk(line.expression):
+        if isinstance(node, ast.Call) and position_of(node) in names:
+            replaced[node] = at(node, ast.Call(ast.Name(f"<{names[position_of(node)]}>", ast.Load()), [], []))
+    moved = {inner for node in replaced for inner in ast.walk(node)}
+    line.local_calls = [call for call in line.local_calls if call not in moved]
+    line.compile(copied_tree(line.expression, replaced))
+    return {f"<{name}>": partial(next, _members(name)) for name in names.values()}
+
+
+def _members(fan_out: str) -> Iterator[Ref]:
+    return (Ref(f"{fan_out}[{position}]") for position in count())
+
+
+def _is_only_iterated(name: str, plan: Plan) -> bool:
+    """Whether a loop only goes through the results of a fan-out, so that each item can depend on one of its steps."""
+    listing = plan.loop.division.listing
+    if not isinstance(plan.variables[name], TemporaryList) or len(listing) > 1:
+        return False
+    head = listing[0].statements[0]
+    assert isinstance(head, ast.For)
+
+    def binds_whole(target: ast.expr, iterable: ast.expr) -> bool:
+        match target, iterable:
+            case ast.Name(), ast.Name():
+                return True
+            case ast.Tuple([_, second]), ast.Call(ast.Name("enumerate"), [inner] | [inner, ast.Constant()]):
+                return binds_whole(second, inner)
+            case ast.Tuple(targets), ast.Call(ast.Name("zip"), iterables) if len(targets) == len(iterables):
+                return all(map(binds_whole, targets, iterables))
+        return all(each.id != name for each in free_names(iterable))
+
+    return binds_whole(head.target, head.iter)

@@ -1,0 +1,208 @@
+"""Reads a piece of a loop, and tells what decides whether it can run ahead of the loop."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any
+
+from mpreg_lab.cells.reading import conventions
+from mpreg_lab.cells.reading.effects import Effects, Reader
+from mpreg_lab.cells.reading.library_calls import Act, LibraryCall
+from mpreg_lab.cells.reading.objects import NOTHING, Code, Existing, Object, Trait, Value, constant, reach, union
+from mpreg_lab.values.comparing.snapshots import CONSTANTS
+from mpreg_lab.workflow.steps.limits import MAX_STEPS
+
+from . import names
+
+FILES, ANYTHING = "files", "anything"
+"""Keys of `Facts.side_effects`. The others are the values of `Place`."""
+_LOOPS = (ast.For, ast.While, ast.comprehension, ast.MatMult)
+
+
+@dataclass
+class Facts:
+    """What a statement may do.
+
+    Attributes:
+        late: The global variables of the functions that it may call.
+        side_effects: What it may use outside of its variables, each with the reason for users.
+        carries: Why it may leave something in its process for the next iteration. Empty: it does not.
+        is_repeatable: See `names.is_repeatable`.
+        is_slow: Whether it makes a call that usually takes long.
+        may_be_slow: Whether it has a loop or a recursion, or calls something of a library that may take long.
+    """
+
+    effects: Effects = field(default_factory=Effects)
+    late: set[str] = field(default_factory=set)
+    side_effects: dict[str, str] = field(default_factory=dict)
+    carries: str = ""
+    is_repeatable: bool = True
+    is_slow: bool = False
+    may_be_slow: bool = False
+
+    @property
+    def reads(self) -> set[str]:
+        """The variables that it or its functions read."""
+        return self.effects.reads.keys() | self.late
+
+    @property
+    def changes(self) -> set[Object]:
+        """The objects that it changes, or tells from their copies."""
+        return self.effects.changes | self.effects.hidden | self.effects.compared
+
+    @property
+    def is_work(self) -> bool:
+        """Whether it may be worth a step."""
+        return self.is_slow or bool(self.effects.called or self.effects.accesses)
+
+    @property
+    def reads_files(self) -> bool:
+        """Whether it reads or lists files."""
+        return not self.effects.acts.isdisjoint((Act.READS_FILE, Act.LISTS_FILES))
+
+
+def _hold_only_constants(containers: Iterable[Object]) -> None:
+    """Note that items are numbers or texts. Otherwise, `n //= 2` in a function would seem to change their list."""
+    for container in containers:
+        container.traits.add(Trait.CONTAINER)
+        container.parts = {each for each in container.parts if Trait.CONSTANT in each.traits} | constant()
+
+
+class _Notebook(Existing):
+    """Also notes the objects of libraries that are not known to only compute."""
+
+    def __init__(self, namespace: Mapping[str, object]) -> None:
+        super().__init__(namespace)
+        self.objects: set[Object] = set()
+        self.foreign: dict[Object, str] = {}
+
+    def _describe(self, real: Any, made: Object) -> None:
+        self.objects.add(made)
+        super()._describe(real, made)
+        kind = type(real)
+        if kind in (list, tuple) and real and len(real) <= MAX_STEPS and CONSTANTS.issuperset(map(type, real)):
+            _hold_only_constants([made])
+        if Trait.UNFAMILIAR in made.traits and not names.only_computes(f"{kind.__module__}.{kind.__name__}"):
+            self.foreign[made] = kind.__module__
+
+
+class Surveyor(Reader):
+    """Reads the statements of a cell, or their pieces, in order."""
+
+    def __init__(self, namespace: Mapping[str, object]) -> None:
+        self._notebook = _Notebook(namespace)
+        super().__init__(self._notebook, mentioned=())
+        self._facts = Facts()
+        self._stored: list[tuple[Object, Value]] = []
+
+    def survey(self, statement: ast.stmt) -> Facts:
+        """Return the facts of a statement, and note what it assigns."""
+        facts = self._facts = Facts()
+        before = dict(self.variables)
+        effects = facts.effects = self.read(statement, is_shown=False)
+        used = union(before.get(name) or self.variable(name) for name in effects.reads) | effects.defined
+        while more := {name for each in reach(used) if each.code for name in each.code.names} - facts.late:
+            facts.late |= more
+            used = union(map(self.variable, more))
+        for access in effects.accesses:
+            facts.side_effects[access.place.value] = f"it uses {access.place.value}"
+        if Act.WRITES_FILE in effects.acts:
+            facts.side_effects[FILES] = "it writes files"
+        if effects.is_incomplete:
+            facts.side_effects[ANYTHING] = "it calls more functions than can be examined"
+        if Act.NEEDS_FRONTEND in effects.acts or effects.registers_callback:
+            facts.carries = "it needs the notebook's own variables"
+        facts.is_slow |= Act.READS_FILE in effects.acts
+        facts.may_be_slow |= not facts.is_repeatable
+        multiplies = any(isinstance(node, ast.MatMult) for node in ast.walk(statement))
+        if facts.is_work or multiplies or Act.DRAWS in effects.acts:
+            facts.is_repeatable = False
+        return facts
+
+    def peek(self, statement: ast.stmt) -> Facts:
+        """Return the facts of a statement, without noting what it does."""
+        with self.undone():
+            return self.survey(statement)
+
+    @contextmanager
+    def undone(self) -> Iterator[None]:
+        """Forget afterwards what the statements in this context have assigned and stored."""
+        variables, outer = dict(self.variables), self._stored
+        self._stored = []
+        try:
+            yield
+        finally:
+            for container, added in self._stored:
+                container.parts -= added
+            self.variables, self._stored = variables, outer
+
+    def objects_outside(self, variables: Collection[str] = ()) -> set[Object]:
+        """Return the objects of the notebook, of modules, and of all variables except some."""
+        values = (value for name, value in self.variables.items() if name not in variables)
+        return reach(union(values) | self._notebook.objects)
+
+    def _doubt(self, library: str) -> None:
+        package = library.partition(".")[0]
+        self._facts.side_effects.setdefault(ANYTHING, f"it uses {package}, which may have side effects")
+
+    def _statement(self, node: ast.stmt) -> None:
+        # A function inside another one, which is being read too, only assigns the variables of that call.
+        if isinstance(node, ast.Nonlocal) and (len(self._calls) < 2 or self._calls[-1].compiled is not None):
+            self._facts.carries = f"a function assigns {node.names[0]!r}"
+        super()._statement(node)
+
+    def _bind(self, name: str, value: Value) -> None:
+        if name in self._frame.shared:
+            self._facts.carries = f"a function assigns {name!r}"
+        super()._bind(name, value)
+
+    def _change(self, value: Value, stored: Value = NOTHING, *, is_hidden: bool = False) -> None:
+        if value and not is_hidden and all(each.origin for each in value):
+            self._facts.carries = f"it changes {min(each.origin for each in value)}"
+        self._stored += [(each, stored - each.parts) for each in value]
+        super()._change(value, stored, is_hidden=is_hidden)
+
+    def _value(self, node: ast.expr | None) -> Value:
+        value = super()._value(node)
+        if isinstance(node, ast.List | ast.Tuple) and {type(each) for each in node.elts} == {ast.Constant}:
+            _hold_only_constants(value)
+        return value
+
+    def _name(self, name: str, node: ast.AST) -> Value:
+        value = super()._name(name, node)
+        for each in reach(value) & self._notebook.foreign.keys() if self._notebook.foreign else ():
+            self._doubt(self._notebook.foreign[each])
+        return value
+
+    def _follow(self, function: Object, args: list[Value], keywords: dict[str, Value]) -> Value:
+        code = function.code
+        if code is not None and code.node is not None and not self._facts.may_be_slow:
+            has_loop = any(isinstance(node, _LOOPS) for node in ast.walk(code.node))
+            self._facts.may_be_slow = has_loop or code in self._calls
+        return super()._follow(function, args, keywords)
+
+    def _guess(self, code: Code, given: Value) -> None:
+        # The methods of dataclasses and named tuples have no source code either.
+        if code.compiled is not None and not code.compiled.co_name.startswith("__"):
+            self._facts.side_effects[ANYTHING] = f"the source code of {code.compiled.co_name} is unknown"
+            super()._guess(code, given)
+
+    def _library_call(self, call: LibraryCall) -> Value:
+        facts = self._facts
+        result = super()._library_call(call)
+        if call.origin == "builtins.range":
+            _hold_only_constants(result)
+        for origin in sorted({call.origin, *(each.origin for each in call.given)} - {""}):
+            if not names.only_computes(origin):
+                self._doubt(origin)
+                self._notebook.foreign.update({each: origin for each in result if Trait.UNFAMILIAR in each.traits})
+        if call.owner and conventions.sends(call.name):
+            facts.side_effects.setdefault(ANYTHING, f"{call.name}() may have side effects")
+        if call.is_setting() and not call.origin.lstrip("_py").startswith("warnings"):
+            facts.carries = "it changes a setting"
+        facts.is_slow |= bool(names.takes_long(call.name))
+        facts.is_repeatable &= bool(names.is_repeatable(call.name))
+        return result

@@ -1,0 +1,77 @@
+"""Puts what the stages of a loop have printed or raised into the order of plain Python. See `mpreg_lab.stages`.
+
+A *turn* counts the calls of a loop's stages in that order. Where the rest takes results, its output has a mark with the
+turns so far.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+
+from mpreg_lab.types import StepName
+
+from .record import RunRecord
+from .steps.notices import TURN_MARK
+
+_TURNS = re.compile(f"{re.escape(TURN_MARK)}(\\d{{1,9}})/(\\d{{1,9}})/(\\d{{1,9}})\x1b\\\\")
+
+
+def turn_mark(loop: int, first: int, last: int) -> str:
+    """Return the mark for the output of some turns, as far as it has not been shown."""
+    return f"{TURN_MARK}{loop}/{first}/{last}\x1b\\"
+
+
+def steps_in_turn(record: RunRecord, stages: Sequence[str]) -> list[StepName]:
+    """Return the steps of a loop's stages in the order in which plain Python makes their calls."""
+    groups = [record.group(name) for name in stages]
+    items = zip(*[() if group is None else group.steps for group in groups], strict=False)
+    return [step for steps in items for step in steps]
+
+
+def output_of(record: RunRecord, key: int, output: Mapping[int, str]) -> str:
+    """Return the output of a step at its place in the output of the run. A rest has that of its stages.
+
+    Args:
+        output: What each step has printed itself.
+    """
+    table = record.table
+    printed = output.get(key, "")
+    line = None if record.cell is None else record.cell.of(table.names[key])
+    if line is None or not (line.stages or line.is_stage):
+        return printed
+    if line.is_stage:
+        return ""
+    loops = [[record.steps[step] for step in steps_in_turn(record, stages)] for stages in line.stages]
+    outputs = [[output.get(step._key, "") for step in steps] for steps in loops]
+    if not printed and not table.status[key].succeeded:
+        return "".join(text for texts in outputs for text in texts)
+    shown = [0] * len(loops)
+
+    def inserted(found: re.Match[str]) -> str:
+        loop, first, last = map(int, found.groups())
+        if loop >= len(loops):  # A function can print anything.
+            return ""
+        first, shown[loop] = max(first, shown[loop]), last + 1
+        return "".join(outputs[loop][first : last + 1])
+
+    return _TURNS.sub(inserted, printed)
+
+
+def keys_with_output(record: RunRecord, output: Mapping[int, str]) -> list[int]:
+    """Return the steps for which `output_of` may have a text, in order."""
+    keys = set(output)
+    lines = record.cell.lines if record.cell is not None else {}
+    keys.update(
+        record.steps[StepName(name)]._key for name, line in lines.items() if line.stages and name in record.steps
+    )
+    return sorted(keys)
+
+
+def without_later_turns(record: RunRecord, errors: dict[StepName, Exception]) -> dict[StepName, Exception]:
+    """Return only the first error among the stages of each statement, at which plain Python stops, and all others."""
+    later: set[StepName] = set()
+    for line in record.cell.lines.values() if record.cell is not None and len(errors) > 1 else ():
+        failed = [step for stages in line.stages for step in steps_in_turn(record, stages) if step in errors]
+        later.update(failed[1:])
+    return {step: error for step, error in errors.items() if step not in later}

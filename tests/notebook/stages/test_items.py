@@ -1,0 +1,201 @@
+"""What the stages of a loop offer for each item, and what happens if an item fails or cannot be a step."""
+
+import pytest
+
+from mpreg_lab import MpregError, NotationError, parse_workflow
+from mpreg_lab.stages import items, running
+from mpreg_lab.system.machine import usable_processors
+from tests.notebook.stages.cells import SETUP, compare, fan_outs, last_run, reasons, run_cell
+from tests.notebook.stages.cells import notebook as notebook
+
+STAGES = "out = {}\nfor n in months:\n raw = load(n)\n sold = total(raw)\n out[n] = sold"
+OF_RESULT = "known = sorted(months)\n" + STAGES.replace("in months", "in known")
+FAILING = """
+def checked(n):
+    print("checks", n)
+    if n > 1:
+        raise KeyError(n)
+    return n
+"""
+
+
+def steps_with(run, status):
+    return sorted(name for name, step in run.record.steps.items() if step.status == status and name.endswith("]"))
+
+
+@pytest.mark.parametrize("cell", [STAGES, OF_RESULT])
+def test_items_are_named_by_their_loop_values_and_variables_keep_the_last(notebook, cell):
+    notebook.begin(SETUP)
+
+    run = run_cell(notebook, cell)
+
+    assert run.frame("sold")[["n", "result"]].to_numpy().tolist() == [[1, 3], [2, 6], [3, 9]]
+    assert (run["sold", 2], run["sold"], run["raw"]["sold"].max()) == (6, 9, 6)
+    assert run.frame("raw")["n"].tolist() == [1, 2, 3]
+    assert run.frame("raw")["node"].tolist()[:2] == run.frame("sold")["node"].tolist()[:2]
+
+
+@pytest.mark.parametrize("cell", [STAGES, OF_RESULT])
+def test_a_result_that_only_the_next_stage_reads_is_released(notebook, cell):
+    notebook.begin(SETUP)
+    run = run_cell(notebook, cell)
+
+    with pytest.raises(MpregError, match="next stage"):
+        run["raw", 1]
+
+
+@pytest.mark.parametrize("cell", [STAGES, OF_RESULT])
+def test_the_cache_computes_only_a_new_item(notebook, cell):
+    notebook.begin(SETUP + "cluster.clear_cache()")
+    run_cell(notebook, cell, "--cache")
+    notebook.run("months.append(7)")
+
+    run = run_cell(notebook, cell, "--cache")
+
+    assert steps_with(run, "done") == ["each raw[3]", "each sold[3]"]
+    assert run["out"] == {1: 3, 2: 6, 3: 9, 7: 21}
+
+
+@pytest.mark.parametrize("first", ["", "months = sorted(months)\n"])
+def test_a_failure_has_the_output_and_the_error_of_python_and_a_rerun_repeats_only_its_items(notebook, first):
+    cell = first + "out = 0\nfor n in months:\n print('month', n)\n s = checked(n)\n print('got', s)\n out += s"
+
+    plain, seen = notebook.both_as_workflow(SETUP + FAILING, cell)
+
+    assert repr(seen.error) == "KeyError(2)"
+    assert seen.printed.startswith(plain.printed)
+    assert "checks 3" not in seen.printed
+
+    notebook.run("def checked(n):\n    return n")
+    with pytest.warns(UserWarning, match="`checked` changed"):
+        again = last_run(notebook).rerun(from_failed=True)
+
+    assert steps_with(again, "done") == ["each s[1]", "each s[2]"]
+    assert again["out"] == 6
+
+
+def test_the_run_prints_its_output_in_the_order_of_python(notebook):
+    notebook.begin(SETUP)
+    run_cell(notebook, "for n in (1, 2):\n print(loud(n))")
+
+    assert notebook.run("cluster.runs[-1].print_output()").printed == "at 1\n2\nat 2\n3\n"
+
+
+def test_a_check_prevents_the_calls_below_it(notebook):
+    notebook.begin(SETUP + FAILING)
+
+    notebook.run("%%mpreg_workflow\nfor n in months:\n checked(n)\n s = score(n)")
+
+    assert steps_with(last_run(notebook), "skipped") == ["each s[1]", "each s[2]"]
+
+
+@pytest.mark.parametrize("flags", ["", "--assign"])
+def test_a_result_that_cannot_be_sent_is_computed_by_the_loop(notebook, flags):
+    notebook.begin(SETUP + "def keys(n):\n    return memoryview(bytes(n)) if n == 2 else [n]")
+
+    seen = notebook.run(f"%%mpreg_workflow {flags}\nout = []\nfor n in months:\n k = keys(n)\n out.append(sum(k))")
+
+    assert last_run(notebook)["out"] == [1, 0, 3]
+    assert "a result cannot be sent" in seen.printed
+
+
+def test_after_a_change_that_the_code_does_not_show_the_loop_goes_on_in_order(notebook):
+    notebook.begin(SETUP + "import operator\nseen = []\ndef noted(to, n):\n    return len(operator.iadd(to, [n]))")
+
+    seen = notebook.run("%%mpreg_workflow\nout = {}\nfor n in months:\n out[n] = noted(seen, n)")
+
+    assert last_run(notebook)["out"] == {1: 1, 2: 2, 3: 3}
+    assert "has changed 'seen'" in seen.printed
+
+
+def test_an_item_that_the_loop_has_changed_unseen_is_computed_again(notebook):
+    notebook.begin(SETUP + "import operator\nlists = [[]] * 3\ndef size(x):\n    return len(x)")
+
+    run = run_cell(notebook, "out = []\nfor x in lists:\n out.append(size(x))\n y = operator.iadd(x, [len(out)])")
+
+    assert run["out"] == [0, 1, 2]
+
+
+@pytest.mark.parametrize(("share", "is_declined"), [(0.1, False), (1.1, True)])
+def test_a_sum_of_large_arrays_does_not_wait_with_all_of_them(notebook, share, is_declined):
+    size = int(share * running.MOST_WAITING_BYTES / usable_processors())
+    notebook.begin(SETUP + f"def image(n):\n    return np.zeros({size} if n == 0 else 1, bool)")
+
+    seen = notebook.run("%%mpreg_workflow --jobs 1\nout = 0\nfor n in range(6):\n a = image(n)\n out += a[out * 0] + 1")
+
+    assert last_run(notebook)["out"] == 6
+    assert ("too much memory" in seen.printed) is is_declined
+
+
+@pytest.mark.parametrize("first", ["", "count = abs(count)\n"])
+@pytest.mark.parametrize(("function", "budget_s"), [("pair", items.BRIEF_BUDGET_S), ("slow", items.BUDGET_S)])
+def test_a_long_loop_of_calls_that_may_be_brief_stays_whole(notebook, first, function, budget_s):
+    most = round(budget_s / items.STEP_S)
+    cell = first + f"out = {{}}\nfor n in range(count):\n out[n] = {function}(n)"
+
+    assert fan_outs(compare(notebook, cell, f"count = {most - 1}")) == {f"{function}(n)": most - 1}
+    assert fan_outs(compare(notebook, cell, f"count = {most + 1}")) == {}
+
+
+def test_a_loop_whose_items_would_each_copy_a_large_table_stays_whole(notebook):
+    cell = "out = 0\nfor n in range(40):\n out += at(_ones, n)"
+    notebook.begin(SETUP + "_ones = np.ones(3_000_000)\ndef at(_ones, n):\n    return _ones[n]")
+
+    assert "large values" in reasons(run_cell(notebook, cell))
+    assert fan_outs(run_cell(notebook, "_ones = np.ones(3_000_000)\n" + cell)) == {}
+    assert fan_outs(run_cell(notebook, "_ones = np.ones(3_000)\n" + cell)) == {"at(_ones, n)": 40}
+
+
+def test_options_apply_to_each_item_of_their_stage(notebook):
+    notebook.begin(SETUP + FAILING + "cluster.add('special', ['gpu'])")
+    cell = """out = {}
+for n in months:
+    a = score(n, 0) @ "gpu" | timeout(10 * n)
+    b = checked(3 - n) | retries(1) | on_error("skip")
+    out[n] = checked(n) | on_error(-1)"""
+
+    run = run_cell(notebook, cell)
+    notebook.run("cluster.remove('special')")
+
+    assert run["out"] == {2: -1, 3: -1}
+    assert run.frame("a")["node"].tolist() == ["special"] * 3
+    assert run.frame("b")["attempts"].tolist() == [2, 1, 1]
+    assert run.workflow.step("each a[2]").timeout == 30
+
+
+def test_an_option_lets_a_call_with_side_effects_be_a_stage(notebook):
+    notebook.begin(SETUP + "def save(t, n):\n    t.to_csv(f'{n}.csv')")
+
+    run = run_cell(notebook, "for n in months:\n t = load(n)\n save(t, n) | retries(0)")
+
+    assert fan_outs(run) == {"each t": 3, "save(t, n)": 3}
+    assert sorted(path.name for path in notebook.folder.iterdir()) == ["1.csv", "2.csv", "3.csv"]
+
+
+def test_options_are_refused_where_they_cannot_apply(notebook):
+    cell = "out = 0\nfor n in months:\n out = score(n, out) | retries(1)"
+    notebook.begin(SETUP)
+
+    error = notebook.run(f"%%mpreg_workflow\n{cell}").error
+
+    assert (type(error), error.line) == (NotationError, 4)
+    assert "'out' depends on earlier" in str(error)
+    with pytest.raises(NotationError, match="options"):
+        parse_workflow(cell, notebook.shell.user_ns)
+
+
+def test_the_call_around_a_comprehension_keeps_its_node(notebook):
+    notebook.begin(SETUP + "def merged(xs):\n    return sum(xs)\ncluster.register(merged, nodes=[max(cluster.nodes)])")
+
+    run = run_cell(notebook, "out = merged([loud(n) for n in months])")
+
+    assert (run["out"], run.workflow.step("out").function) == (9, "merged")
+
+
+def test_results_that_were_left_out_stay_paired(notebook):
+    notebook.begin(SETUP + FAILING)
+    cell = (
+        "ks = [checked(3 - n) | on_error('skip') for n in months]\nout = dict(pair(n + k) for n, k in zip(months, ks))"
+    )
+
+    assert run_cell(notebook, cell)["out"] == {3: -3}
