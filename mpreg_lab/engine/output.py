@@ -18,7 +18,7 @@ from types import MappingProxyType, TracebackType
 from typing import Any, TextIO
 
 from mpreg_lab.log_records import replaces
-from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.support.patches import Patch, Patches, private_patch
 from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.system import after_fork
 from mpreg_lab.values.copies.step_warnings import issued, lines_of_warning
@@ -521,9 +521,11 @@ _patches = Patches(
     {
         "sys": _capture_streams,
         "contextlib": _redirect_for_steps,
-        "matplotlib._pylab_helpers": lambda module: [Patch(module.Gcf, "figs", _Figures)],
+        "matplotlib._pylab_helpers": lambda module: private_patch(
+            module, "Gcf.figs", _Figures, "the figures of steps can mix"
+        ),
         "matplotlib.pyplot": lambda module: [Patch(module, "show", _show_in_steps)],
-        "tqdm.std": lambda module: [Patch(module.tqdm, "_instances", _Bars)],
+        "tqdm.std": lambda module: private_patch(module, "tqdm._instances", _Bars, "the bars of steps can mix"),
         "tqdm.notebook": _print_bars_of_steps,
     }
 )

@@ -15,6 +15,7 @@ from importlib.machinery import ModuleSpec
 from types import FunctionType, ModuleType
 from typing import Any
 
+from .private_names import warn_of_missing
 from .replacements import Replacement
 
 _INHERITED = object()
@@ -64,6 +65,16 @@ class Patch:
             setattr(self._owner, self._name, new)
         if self._on_swap is not None:
             self._on_swap(old, new)
+
+
+def private_patch(module: Any, path: str, wrap: Callable[[Any], Any], consequence: str) -> list[Patch]:
+    """Return the patch for a name such as "Class._method". If the module lacks it, warn of the consequence."""
+    kind, _, name = path.rpartition(".")
+    owner = getattr(module, kind, None) if kind else module
+    if hasattr(owner, name):
+        return [Patch(owner, name, wrap)]
+    warn_of_missing(module.__name__.partition(".")[0], path, consequence)
+    return []
 
 
 def _is_mock(value: Any) -> bool:

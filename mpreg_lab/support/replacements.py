@@ -18,7 +18,8 @@ class Replacement:
     def __init__(self, owner: Any, name: str, original: Callable[..., Any]) -> None:
         self._original = original
         functools.update_wrapper(self, original, updated=())
-        self.__module__, self._name = owner.__name__, name
+        self.__module__ = owner.__name__
+        self._name: str = name
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         return self._original(*args, **kwargs)

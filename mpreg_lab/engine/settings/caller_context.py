@@ -75,7 +75,7 @@ class CallerContext:
             if name in sys.modules:
                 self._per_thread[name] = adapter(name).settings()
         self._old_numpy: Mapping[str, Options] = adapter("old_numpy").settings() if _has_old_numpy() else _NONE
-        self.pandas: Options = adapter("pandas").options() if "pandas" in sys.modules else _NONE
+        self.pandas: Options = adapter("pandas_options").options() if "pandas" in sys.modules else _NONE
         self.of_loop = of_loop.get()
         self.assigned: tuple[Assigned, ...] = ()
         if self.of_loop is not None:

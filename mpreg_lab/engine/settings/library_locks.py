@@ -12,6 +12,7 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.support.frames import current_frames
+from mpreg_lab.support.private_names import uses_private
 
 _OF_LOOPS = "asyncio_"
 _THREADS_OF_NODE = ("mpreg", "MainThread", _OF_LOOPS)
@@ -29,6 +30,7 @@ class _Held(runtime.local):
 _held = _Held()
 
 
+@uses_private("importlib", "a node does not watch its imports, and two at the same time can fail", otherwise=None)
 def acquire(bootstrap: Any, module: str) -> Any:
     """Wait until no other thread of the node imports the library of a module. Return its lock, if it was acquired."""
     library = module.partition(".")[0]
@@ -42,7 +44,7 @@ def acquire(bootstrap: Any, module: str) -> Any:
         return None
     try:
         lock.acquire()
-    except bootstrap._DeadlockError:  # Two libraries import each other.
+    except RuntimeError:  # A deadlock: two libraries import each other.
         return None
     _held.locks.append(lock)
     return lock

@@ -22,6 +22,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, NamedTuple
 
+from mpreg_lab.support.private_names import warn_of_missing
 from mpreg_lab.system.installed import is_installed
 from mpreg_lab.values.inspection.libraries import PLAIN_OPTIONS, is_importable, is_library, module_of, own_modules
 from mpreg_lab.values.inspection.library_users import OF_THE_KERNEL, library_of
@@ -89,12 +90,15 @@ def assigned_places() -> Places:
     namespace = getattr(shell, "user_ns", None) or getattr(main, "__dict__", {})
     history = namespace.get("In") if shell else None
     # It also has the cells without history, such as those of `%%capture` and of `%run other.ipynb`.
-    compiled = getattr(getattr(shell, "compile", None), "_filename_map", ())
+    compiler = getattr(shell, "compile", None)
+    compiled = getattr(compiler, "_filename_map", ())
     state = len(sys.modules), id(main), len(history) if type(history) is list else 0, len(compiled)
     latest = _latest
     if latest.state == state and latest.kinds == [type(namespace.get(name)) for name in latest.names]:
         return latest.places
 
+    if compiler is not None and not (hasattr(compiler, "_filename_map") and hasattr(shell, "_main_mod_cache")):
+        warn_of_missing("IPython", "its tables of executed code", "nodes can lack what `%run` assigns to a library")
     cells = [*map(str, history)] if type(history) is list else []
     if cells:
         _cells.pop(cells[-1], None)  # A cell that runs again can find other files.

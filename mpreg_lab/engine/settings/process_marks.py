@@ -53,7 +53,7 @@ _FILTERS = _Probe(
 _PROBES = (
     *(_Probe(name, "generator", name, generator.mark) for name, generator in GLOBAL_GENERATORS.items()),
     _Probe("rcParams", "setting", "matplotlib", lambda _: adapter("matplotlib").style()),
-    _Probe("pandas options", "setting", "pandas", lambda _: adapter("pandas").all_options()),
+    _Probe("pandas options", "setting", "pandas", lambda _: adapter("pandas_options").all_options()),
     _Probe("os.environ", "setting", "os", lambda _: dict(variables()), ("environ", "putenv", "load_dotenv")),
     _Probe("the working directory", "setting", "os", lambda _: os.getcwd()),  # noqa: PTH109  # A Path is slower.
     _Probe("sys.path", "setting", "sys", lambda _: list(sys.path), ("path",)),

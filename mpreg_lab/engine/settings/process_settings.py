@@ -20,6 +20,7 @@ from mpreg_lab.engine.figures import is_in_kernel, painter
 from mpreg_lab.inline_figures import Formats, current_formats
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.support.patches import Patch, Patches, after_import
+from mpreg_lab.support.private_names import warn_of_missing
 from mpreg_lab.system import regional
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import imported
@@ -45,7 +46,9 @@ def read() -> str:
     of_logging = log_settings.sources()
     imports = assignments.texts, len(unfinished_imports.withheld)
     of_jax = {} if imported("jax") is None else adapter("jax").options()
-    float_format = None if imported("pandas") is None else adapter("pandas").float_format()
+    if not of_jax and imported("jax") is not None:
+        warn_of_missing("jax", "_src.config", "node processes and cache keys ignore its options")
+    float_format = None if imported("pandas") is None else adapter("pandas_options").float_format()
     sources = (
         list(warnings.filters),
         of_logging,

@@ -30,8 +30,10 @@ _WHY = (
 _PROGRAMS = ("__main__", "__mp_main__")
 _WAITING = "mpreg_waiting"
 
-running_imports: Mapping[str, object] = vars(importlib)["_bootstrap"]._module_locks
-"""Empty unless a thread is importing a module. This is much faster to check than a stack."""
+running_imports: Mapping[str, object] = getattr(vars(importlib).get("_bootstrap"), "_module_locks", {"": None})
+"""Empty unless a thread is importing a module. This is much faster to check than a stack.
+
+If Python lacks that table, it is never empty, so that the stack is checked."""
 
 withheld: dict[str, list[str] | None] = {}
 """The modules that nodes must not import, each with its folders if it is a package."""

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from http import HTTPStatus
 from typing import Any
 
-from mpreg_lab.support.patches import Define, Patch, Patches
+from mpreg_lab.support.patches import Define, Patch, Patches, private_patch
 
 from .hooks import current_ledgers
 
@@ -97,7 +97,9 @@ _patches = Patches(
         "http.client": _watching("HTTPConnection.endheaders", "HTTPConnection.getresponse", "HTTPResponse.read"),
         "urllib3.connectionpool": _watching("HTTPConnectionPool.urlopen"),
         "requests.sessions": _watching("Session.send"),
-        "aiohttp.client": _watching(awaited="ClientSession._request"),
+        "aiohttp.client": lambda module: private_patch(
+            module, "ClientSession._request", _noting_async, "a call with a failed request can be cached"
+        ),
         **dict.fromkeys(("httpx", "httpx2"), _watching("Client.send", awaited="AsyncClient.send")),
     }
 )

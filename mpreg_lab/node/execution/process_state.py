@@ -95,7 +95,7 @@ class ProcessState:
             if not self._running or pandas != self._pandas:
                 self._pandas = pandas
                 if self._has_pandas:
-                    adapter("pandas").use_options(pandas)
+                    adapter("pandas_options").use_options(pandas)
             if not self._running and self._observes_options:
                 self._may_have_set_options = False
             self._running[step] = None
@@ -108,7 +108,7 @@ class ProcessState:
         if self._changed or modules.has_changes():
             return True
         # Comparing the options takes as long as all other work for an item.
-        return self._may_have_set_options and adapter("pandas").options() != self._pandas
+        return self._may_have_set_options and adapter("pandas_options").options() != self._pandas
 
     def end(self, step: Attempt) -> None:
         """Undo the changes of a step."""
@@ -145,7 +145,7 @@ class ProcessState:
     def _pandas_imported(self, _: object) -> None:
         with self._lock:
             self._has_pandas = True
-            adapter("pandas").use_options(self._pandas)
+            adapter("pandas_options").use_options(self._pandas)
             self._observe_options()
 
     def _observe_options(self) -> None:
@@ -158,9 +158,9 @@ class ProcessState:
 
             return noting
 
-        module, name = adapter("pandas").called_to_set_option()
+        module, name = adapter("pandas_options").called_to_set_option()
         Patch(module, name, observed).apply()
-        adapter("pandas").set_an_option_again()
+        adapter("pandas_options").set_an_option_again()
         self._observes_options = self._may_have_set_options
         self._may_have_set_options = True
 

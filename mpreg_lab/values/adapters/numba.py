@@ -10,9 +10,11 @@ import functools
 import io
 import sys
 from collections.abc import Iterable, Iterator
+from contextlib import nullcontext
 from types import FunctionType
 from typing import Any
 
+from mpreg_lab.support.private_names import uses_private
 from mpreg_lab.values.copies.class_rules import Rules
 from mpreg_lab.values.copies.reducers import is_generator_class, reducer_of
 from mpreg_lab.values.inspection.bytecode import with_inner
@@ -28,9 +30,11 @@ def rules_for(kind: type) -> Rules | None:
 
 def _source(function: Any) -> tuple[Any, ...]:
     """Return the Python function. A call can compile it for further types, which is no change of its results."""
-    return (getattr(function, "_dispatcher", function).py_func,)
+    dispatcher = getattr(function, "_dispatcher", function)
+    return (getattr(dispatcher, "py_func", None) or function.__wrapped__,)
 
 
+@uses_private("numba", "its functions are pickled in its own way, which can fail on nodes", otherwise=NotImplemented)
 def _reduce(function: Any) -> tuple[Any, ...]:
     data = io.BytesIO()
     _pickler()(data, protocol=4).dump(function)
@@ -45,8 +49,8 @@ def _pickler() -> Any:
         # `rand` is a method of a global generator. Numba cannot compile a call of that method of a copy.
         if is_generator_class(type(value)) and (reducer := reducer_of(type(value))) is not None:
             return reducer(value)
-        if rules_for(type(value)) is not None and _has_outdated_globals(value):
-            return _reduce_with_frozen_globals(value)
+        if rules_for(type(value)) is not None and (reduced := _reduce_with_frozen_globals(value)) is not None:
+            return reduced
         return base.reducer_override(self, value)
 
     return type("Pickler", (base,), {"reducer_override": reducer_override})
@@ -85,7 +89,12 @@ def _has_outdated_globals(function: Any) -> bool:
     )
 
 
-def _reduce_with_frozen_globals(function: Any) -> tuple[Any, ...]:
+@uses_private("numba", "nodes compile its functions with the present values of global variables", otherwise=None)
+def _reduce_with_frozen_globals(function: Any) -> tuple[Any, ...] | None:
+    if not _has_outdated_globals(function):
+        return None
+    if not hasattr(function, "_dispatcher"):
+        _ = function._compiler.py_func, function._can_compile  # Loading needs them, and cannot do without.
     states = function._reduce_states()
     states["siglist" if "siglist" in states else "sigs"] = []  # Numba would compile these with the present values.
     is_closed = states.get("frozen", False)
@@ -120,5 +129,5 @@ def compile_with_frozen_globals(function: Any, state: tuple[list[tuple[Any, dict
 def restore_function(_kind: type, data: bytes) -> Any:
     """Load a function. Loading its class has imported Numba."""
     # Otherwise, a second thread gets the function before its signatures are compiled, and its call fails.
-    with sys.modules["numba.core.compiler_lock"].global_compiler_lock:
+    with getattr(sys.modules.get("numba.core.compiler_lock"), "global_compiler_lock", nullcontext()):
         return loads((data, ()))

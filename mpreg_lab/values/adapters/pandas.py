@@ -7,14 +7,12 @@ import gc
 import sys
 import weakref
 from collections import Counter
-from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
-from types import MappingProxyType
+from collections.abc import Callable, Collection, Hashable, Iterator
 from typing import Any
 
 from mpreg_lab.values.comparing.snapshots import LEAVES
 from mpreg_lab.values.copies.class_rules import Rules, package_of
 from mpreg_lab.values.copies.copying import Memo, are_constant, copy_item, copy_object, share
-from mpreg_lab.values.inspection.libraries import changed_options
 
 _SMALL_BYTES = 1 << 16
 _BYTES_PER_USER = 1 << 12
@@ -55,11 +53,35 @@ class _Nan:
         return float, ("nan",)
 
 
+@functools.cache
+def _has_known_internals() -> bool:
+    """Whether the private names exist that the fast paths for rows use. Otherwise, rows are ordinary Series."""
+    try:
+        row = next(_rows_of_apply(sys.modules["pandas"].DataFrame([[1.0]], index=[7])))
+        index, _, name = labels_of_row(row)
+        made = _series_with(row._values, index, name)
+        return bool(made.name == row.name and not made._attrs and made._flags.allows_duplicate_labels)
+    except (AttributeError, KeyError, TypeError):
+        return False
+
+
 def rows_of(table: Any) -> Iterator[Any]:
     """Yield what `table.apply(function, axis=1)` passes to the function: the same Series, with each row in turn.
 
     The function can change the rows, and with them the table.
     """
+    return _rows_of_apply(table) if _has_known_internals() else _public_rows(table)
+
+
+def _public_rows(table: Any) -> Iterator[Any]:
+    """`iterrows` would give the rows of a table with extension types another dtype than `apply` does."""
+    rows: list[Any] = []
+    if len(table):
+        table.apply(lambda row: rows.append(row.copy()), axis=1)
+    return iter(rows)
+
+
+def _rows_of_apply(table: Any) -> Iterator[Any]:
     frame_apply = sys.modules["pandas.core.apply"].frame_apply
     applier = frame_apply(table, func=len, axis=1, args=(), kwargs={})
     if not table._mgr.any_extension_types:
@@ -70,6 +92,8 @@ def rows_of(table: Any) -> Iterator[Any]:
 
 def cells_of_row(series: Any) -> bytes | tuple[Any, ...] | None:
     """Return a copy of the data of a small Series, for `series_of`. None: it has more than constants and a name."""
+    if not _has_known_internals():
+        return None
     values = series._values
     if len(values) > _MOST_CELLS or series._attrs or not series._flags.allows_duplicate_labels:
         return None
@@ -126,6 +150,8 @@ def separate_rows_of(table: Any) -> Iterator[Any]:
     """Like `rows_of`, with a new Series for each row. They must not be changed."""
     if type(table) is not sys.modules["pandas"].DataFrame or table.attrs or not table.flags.allows_duplicate_labels:
         yield from (row for _, row in table.iterrows())
+    elif not _has_known_internals():
+        yield from _public_rows(table)
     elif len(table):
         applier = sys.modules["pandas.core.apply"].frame_apply(table, func=len, axis=1, args=(), kwargs={})
         columns = table.columns
@@ -141,16 +167,24 @@ def _series_with(values: Any, index: Any, name: Any) -> Any:
     return series
 
 
+def _blocks_or_columns(table: Any) -> Any:
+    """Return the parts of a table. Each has `values` and a `dtype`."""
+    try:
+        return table._mgr.blocks
+    except AttributeError:
+        return [table] if table.ndim == 1 else [column for _, column in table.items()]
+
+
 def _has_no_objects(table: Any) -> bool:
     # The dtypes of the blocks, because `table.dtypes` takes ten times as long.
-    dtypes = [each.dtype for each in (*table._mgr.blocks, *table.axes)]
+    dtypes = [each.dtype for each in (*_blocks_or_columns(table), *table.axes)]
     return not table.attrs and all(dtype.kind != "O" or dtype.name != "object" for dtype in dtypes)
 
 
 def _size(value: Any, of_items: Callable[[Collection[Any]], int]) -> int:
     """Estimate the size. `sys.getsizeof` would visit each string."""
-    if hasattr(value, "_mgr"):
-        return of_items([*(block.values for block in value._mgr.blocks), *value.axes])
+    if isinstance(value, (sys.modules["pandas"].DataFrame, sys.modules["pandas"].Series)):
+        return of_items([*(block.values for block in _blocks_or_columns(value)), *value.axes])
     if not hasattr(type(value), "nbytes"):
         return of_items(gc.get_referents(value))
     inner = getattr(value, "_ndarray", None)
@@ -200,7 +234,7 @@ def copies_on_write() -> bool:
 
 def blocks_of(table: Any) -> list[Any]:
     """Return the arrays that hold the data of a DataFrame or a Series. Those of dates are NumPy's too."""
-    return [getattr(block.values, "_ndarray", block.values) for block in table._mgr.blocks]
+    return [getattr(block.values, "_ndarray", block.values) for block in _blocks_or_columns(table)]
 
 
 def _copy_blocks(value: Any, memo: Memo) -> Any:
@@ -298,80 +332,6 @@ def _references_in_dict() -> int:
 
 
 _IN_DICT = _references_in_dict()
-
-
-# --- options --------------------------------------------------------------------------------------------------------
-
-Options = Mapping[str, Any]
-_NONE: Options = MappingProxyType({})
-_last: tuple[Options, Options] = (_NONE, _NONE)
-"""A copy of all options when they were last read, and those that differed from their defaults."""
-
-
-def options() -> Options:
-    """Return the options of pandas that differ from their defaults, by their full names."""
-    global _last  # comparing takes a tenth of the time of reading
-    config = sys.modules.get("pandas._config.config")
-    if config is None or (tree := vars(config).get("_global_config")) is None:
-        return _NONE
-    before, changed = _last
-    if tree != before:
-        before = _copy_of(tree)
-        defaults = {name: option.defval for name, option in config._registered_options.copy().items()}
-        changed = changed_options({name: _at(before, name, default) for name, default in defaults.items()}, defaults)
-        _last = before, changed
-    return changed
-
-
-def float_format() -> Any:
-    """Return the option `display.float_format`. It is a function, so it is not among the `options`."""
-    tree = getattr(sys.modules.get("pandas._config.config"), "_global_config", _NONE)
-    return tree.get("display", _NONE).get("float_format")
-
-
-def all_options() -> tuple[Options, Any]:
-    """Return `options` and `float_format`."""
-    return options(), float_format()
-
-
-def called_to_set_option() -> tuple[Any, str]:
-    """Return the module and the name of a function that `set_option` calls, and `get_option` does not.
-
-    Replacing `set_option` itself would miss the modules that have imported it.
-    """
-    return sys.modules["pandas._config.config"], "_get_registered_option"
-
-
-def set_an_option_again() -> None:
-    """Set an option to the value that it has. This shows whether `called_to_set_option` holds for this version."""
-    config = sys.modules["pandas._config.config"]
-    config.set_option("display.precision", config.get_option("display.precision"))
-
-
-def use_options(wanted: Options) -> None:
-    """Set these options of pandas, and reset all others. pandas must have been imported."""
-    config = sys.modules["pandas._config.config"]
-    now = options()
-    for name in now.keys() | wanted.keys():
-        # `set_option` would repeat the warnings about deprecated options that the caller has seen.
-        if (option := config._registered_options.get(name)) is not None:
-            value = wanted.get(name, option.defval)
-            if value != now.get(name, option.defval):
-                group, key = config._get_root(name)
-                group[key] = value
-                if option.cb is not None:
-                    option.cb(name)
-
-
-def _copy_of(tree: Options) -> dict[str, Any]:
-    return {name: _copy_of(value) if type(value) is dict else value for name, value in dict(tree).items()}
-
-
-def _at(tree: Options, name: str, default: Any) -> Any:
-    *groups, key = name.split(".")
-    for group in groups:
-        tree = tree.get(group, _NONE)
-    return tree.get(key, default)
 
 
 def columns_of_objects(table: Any) -> list[Any]:

@@ -11,6 +11,7 @@ import sys
 from typing import Any
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
+from mpreg_lab.support.private_names import uses_private
 from mpreg_lab.values.copies.class_rules import Rules
 from mpreg_lab.values.inspection.libraries import own_variable
 
@@ -29,6 +30,7 @@ def rules_for(kind: type) -> Rules | None:
     return None if names.isdisjoint(("PlainQuantity", "PlainUnit")) else Rules(reduce=_reduce)
 
 
+@uses_private("pint", "copies of quantities belong to the application registry", otherwise=NotImplemented)
 def _reduce(value: Any) -> Any:
     make, args = value.__reduce__()
     registry, name = value._REGISTRY, None

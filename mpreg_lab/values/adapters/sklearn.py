@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 from mpreg_lab.values.copies.class_rules import Rules
@@ -25,27 +25,35 @@ def starts_anew(model: Any) -> bool:
 
 def settings() -> dict[str, Any]:
     """Return the settings of the current thread that differ from their defaults."""
-    if (module := imported("sklearn._config")) is None or (config := module.get_config()) == module._global_config:
+    if (sklearn := imported("sklearn")) is None:
         return {}
-    return {name: value for name, value in config.items() if value != module._global_config.get(name)}
+    defaults = _defaults(sklearn)
+    return {name: value for name, value in sklearn.get_config().items() if value != defaults.get(name)}
 
 
 def setter_of(wanted: Mapping[str, Any], **_: bool) -> Callable[[], object]:
     """Return a function that applies the result of `settings` to the current thread."""
-    if wanted or (module := imported("sklearn._config")) is None:
+    local = getattr(imported("sklearn._config"), "_threadlocal", None)
+    if wanted or not hasattr(local, "__dict__"):
         return partial(use_settings, wanted)
     # A thread without a configuration gets the default one. Comparing it would take longer than a brief item.
-    of_thread: dict[str, Any] = vars(module._threadlocal)
+    of_thread: dict[str, Any] = vars(local)
     return of_thread.clear
 
 
 def use_settings(wanted: Mapping[str, Any]) -> None:
     """Apply the result of `settings` to the current thread."""
-    if (module := imported("sklearn._config")) is None:
+    if (sklearn := imported("sklearn")) is None:
         return
-    config = module._global_config
-    if wanted:
-        config = {name: wanted.get(name, default) for name, default in config.items()}
-    if getattr(module._threadlocal, "global_config", None) != config:  # `get_config` would copy it.
-        # `set_config` imports a module, which fails while another step is importing scikit-learn.
-        module._threadlocal.global_config = dict(config)
+    present = sklearn.get_config()
+    config = {**present, **_defaults(sklearn), **wanted}
+    if present != config:
+        sklearn.set_config(**{name: config[name] for name, value in present.items() if value != config[name]})
+
+
+@cache
+def _defaults(sklearn: Any) -> dict[str, Any]:
+    """Return the table beside `get_config` that has the defaults. Without one, all settings count as changed."""
+    names = sklearn.get_config().keys()
+    variables = getattr(sklearn.get_config, "__globals__", {})
+    return next((each for each in variables.values() if type(each) is dict and each.keys() == names), {})

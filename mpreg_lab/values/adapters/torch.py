@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from functools import cache, partial
 from typing import Any, NamedTuple
 
+from mpreg_lab.support.private_names import uses_private
 from mpreg_lab.values.copies.class_rules import Rules
 from mpreg_lab.values.copies.copying import Memo, copy_item, copy_object, share
 from mpreg_lab.values.copies.reducers import CopyWarning
@@ -39,6 +40,7 @@ def rules_for(kind: type) -> Rules | None:
     )
 
 
+@uses_private("torch", "a change of a large tensor in a step can go unnoticed", otherwise=None)
 def _modifications(tensor: Any) -> object:
     """Return how often a tensor and its gradient were modified in place."""
     if not type(tensor).__name__.startswith("Uninitialized") and not tensor.is_inference():
@@ -70,6 +72,7 @@ def _gradient(tensor: Any) -> Any:
     return tensor.grad if tensor.is_leaf or tensor.retains_grad else None
 
 
+@uses_private("torch", "the warning about lost gradients can be missing", otherwise=False)
 def _is_cut(tensor: Any) -> bool:
     """Whether gradients would flow from a tensor to others in plain Python."""
     return not tensor.is_leaf or _warn_of_cut in (tensor._backward_hooks or {}).values()

@@ -20,6 +20,7 @@ WITH_CERTIFICATES = frozenset(("httpcore", "httpcore2"))
 _CLIENTS = ("httpx", "httpx2")
 _OF_USE = ("_connections", "_requests", "_optional_thread_lock", "_pool_lock")
 _CONTEXTS = ("_ssl_context", "_proxy_ssl_context")
+_AS_SET = {"HttpOnly": None}
 _CREDENTIAL = re.compile(
     r"authorization|(.*[-_])?(api[-_]?(key|token)|(auth|access|private)[-_]token|subscription-key)"
 )
@@ -73,6 +74,8 @@ def is_jar(kind: type) -> bool:
 
 def cookies_in(jar: Any) -> list[Any]:
     """Return the cookies in a jar, to which other threads may be adding."""
+    if not hasattr(jar, "_cookies"):
+        return list(jar)
     by_name = [names for paths in list(jar._cookies.values()) for names in list(paths.values())]
     return [cookie for names in by_name for cookie in list(names.values())]
 
@@ -82,12 +85,12 @@ def is_of_server(cookie: Any) -> bool:
     if not cookie.domain:
         return False
     has_domain_as_given = cookie.domain_specified and cookie.domain_initial_dot == cookie.domain.startswith(".")
-    return not (has_domain_as_given and cookie._rest == {"HttpOnly": None})
+    return not (has_domain_as_given and getattr(cookie, "_rest", _AS_SET) == _AS_SET)
 
 
 def _has_credentials(kind: type, state: dict[str, Any]) -> bool:
     if "_transport" in state and "_headers" in state and _inherits(kind, *_CLIENTS):
-        return state["_auth"] is not None or _name_credentials(state["_headers"], state["_params"])
+        return state.get("_auth") is not None or _name_credentials(state["_headers"], state.get("_params"))
     if "cookies" in state and "adapters" in state and _inherits(kind, "requests.sessions"):
         return bool(state["auth"] or state["cert"]) or _name_credentials(state["headers"], state["params"])
     # The client of a service, such as that of OpenAI, adds its key to each request of an inner client.

@@ -71,8 +71,13 @@ def library_generators() -> dict[tuple[str, str], Any]:
 
     They are neither copied nor sent, because all calls would return the same numbers.
     """
-    found = {place: getattr(sys.modules.get(place[0]), place[1], None) for place in _PLACES}
+    found = {place: _generator_in(sys.modules.get(place[0]), place[1]) for place in _PLACES}
     return {place: generator for place, generator in found.items() if generator is not None}
+
+
+def _generator_in(module: Any, name: str) -> Any:
+    """Its variable is private. The public function can be a mock, so it is the second choice."""
+    return getattr(module, name, None) or getattr(getattr(module, "random", None), "__self__", None)
 
 
 def loses_attributes(kind: type) -> bool:
@@ -89,7 +94,8 @@ def lost_attributes(value: Any) -> tuple[dict[str, Any], dict[str, Any]]:
 
 
 def _variable(module: str, name: str) -> Any:
-    return getattr(importlib.import_module(module), name)
+    find = _generator_in if (module, name) in _PLACES else getattr
+    return find(importlib.import_module(module), name)
 
 
 _reducers: WeakKeyDictionary[type, Reducer | None] = WeakKeyDictionary()

@@ -9,18 +9,20 @@ import math
 import sys
 from collections import ChainMap
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar
 from enum import Enum
 from itertools import count
 from types import CodeType, FunctionType, MappingProxyType, ModuleType, SimpleNamespace
 from typing import Any, ClassVar, ForwardRef
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from msgspec import Struct
 
+from mpreg_lab.support.private_names import warn_of_missing
 from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.values.comparing.parts import global_names
+from mpreg_lab.values.copies import differences
 from mpreg_lab.values.copies.class_rules import registrations
 from mpreg_lab.values.copies.reducers import reducer_of
 from mpreg_lab.values.inspection.annotations import ARE_DEFERRED, quoted_variables
@@ -61,6 +63,10 @@ def reduce_code(code: CodeType) -> tuple[Any, ...]:
 def code_pickler() -> Any:
     """Return the class of picklers that include code."""
     import cloudpickle  # The import takes 40 ms, and most values do not need it.
+
+    if differences.has_program and not hasattr(cloudpickle.Pickler, "_dynamic_function_reduce"):
+        lost = "nodes lack variables that only formulas name, and functions that you have replaced in modules"
+        warn_of_missing("cloudpickle", "Pickler._dynamic_function_reduce", lost)
 
     def with_source(code: CodeType) -> tuple[Any, ...]:
         make, args = reduce_code(code)
@@ -201,6 +207,7 @@ def always_as_code(module: str) -> None:
 _OWN = math.inf
 _class_versions: WeakKeyDictionary[type, float] = WeakKeyDictionary()
 """The versions of classes that were received as code. _OWN: the class was defined here, and was sent."""
+_own_class_tables = nullcontext(), WeakValueDictionary[str, type](), WeakKeyDictionary[type, str]()
 _sent_classes = count(1)
 _received_names: WeakKeyDictionary[type, set[str]] = WeakKeyDictionary()
 
@@ -225,7 +232,11 @@ def _reduce_class(kind: type, reduced: tuple[Any, ...], quoted: dict[str, Any]) 
         state = _without_notebook(ordered_attributes(kind, state[0])), state[1]
     version = _class_versions.setdefault(kind, _OWN)
     version = next(_sent_classes) if version == _OWN else version
-    args = args[-2], build, (type(kind), kind.__name__, *parts)
+    lock, by_identifier, by_class = _class_tables()
+    with lock:
+        identifier = by_class.setdefault(kind, args[-2])
+        by_identifier.setdefault(identifier, kind)
+    args = identifier, build, (type(kind), kind.__name__, *parts)
     return _made_class, args, (version, set_state, state, quoted), None, None, _set_class_state
 
 
@@ -237,15 +248,25 @@ def _without_notebook(attributes: dict[str, Any]) -> dict[str, Any]:
     return attributes
 
 
-def _made_class(identifier: str, build: Callable[..., type], args: tuple[Any, ...]) -> Any:
-    """Return the class for which cloudpickle has chosen this identifier. Create it if this process does not have it."""
+def _class_tables() -> tuple[Any, Any, Any]:
+    """Return a lock, classes by identifier, and the reverse. Those of cloudpickle also serve its own pickles."""
     from cloudpickle import cloudpickle
 
-    with cloudpickle._DYNAMIC_CLASS_TRACKER_LOCK:
-        known = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID.get(identifier)
+    try:
+        lock = cloudpickle._DYNAMIC_CLASS_TRACKER_LOCK
+        return lock, cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID, cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS
+    except AttributeError:
+        return _own_class_tables
+
+
+def _made_class(identifier: str, build: Callable[..., type], args: tuple[Any, ...]) -> Any:
+    """Return the class for which cloudpickle has chosen this identifier. Create it if this process does not have it."""
+    lock, by_identifier, by_class = _class_tables()
+    with lock:
+        known = by_identifier.get(identifier)
         if known is None:
-            known = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID[identifier] = build(_class_versions, *args)
-            cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS[known] = identifier
+            known = by_identifier.setdefault(identifier, build(_class_versions, *args))
+            by_class[known] = identifier
             _class_versions[known] = 0
     if _class_versions.get(known) != _OWN:
         arriving_classes.begin(known)

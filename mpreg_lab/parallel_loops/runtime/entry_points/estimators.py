@@ -24,7 +24,8 @@ from mpreg_lab.cells.reading.objects import is_array
 from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop, loop_of_method
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.parallel_loops.worker.tasks import Arguments, as_call, run_task
-from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.support.patches import Patch, Patches, private_patch
+from mpreg_lab.support.private_names import warn_of_missing
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
@@ -38,6 +39,7 @@ _MODULES = (
     *("ensemble._forest", "ensemble._bagging", "ensemble._voting", "ensemble._stacking"),
     *("multiclass", "multioutput", "calibration"),
 )
+_IN_ORDER = "searches and ensembles without n_jobs can run in order"
 _BRIEF_S = 0.2
 _MOST_BRIEF_CALLS = 3
 """After so many brief calls in a row, those of the same place run as they are, until one of them is slow."""
@@ -112,6 +114,8 @@ def _has_backend() -> bool:
     module = sys.modules.get("joblib.parallel")
     default = getattr(module, "default_parallel_config", None)
     state = getattr(module, "_backend", None)
+    if default is not None and state is None:
+        warn_of_missing("joblib", "parallel._backend", _IN_ORDER)
     return default is None or state is None or getattr(state, "config", default) != default
 
 
@@ -161,9 +165,9 @@ def _parallel(original: Callable[..., Any], n_jobs: int | None = None, *args: An
 
 
 def _patches_of(module: Any) -> Iterator[Patch]:
-    yield Patch(module, "Parallel", lambda original: partial(_parallel, original))
+    yield from private_patch(module, "Parallel", lambda original: partial(_parallel, original), _IN_ORDER)
     if module.__name__.endswith("_bagging") and hasattr(module, "Parallel"):
-        yield Patch(module, "_partition_estimators", _with_more_parts)
+        yield from private_patch(module, "_partition_estimators", _with_more_parts, _IN_ORDER)
 
 
 def _with_more_parts(original: Callable[..., Any]) -> Callable[..., Any]:

@@ -19,6 +19,7 @@ from mpreg_lab.engine.settings.seeds import Seed, saved_generator, seed_generato
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.values.copies.reducers import library_generators
 
 _open: list[SeedStreams] = []
 """A cell can run another one."""
@@ -94,7 +95,7 @@ class SeedStreams:
             seed_generator(name, module, self._notebook_seed)
             return ()
         # A call of `seed` would leave the generator marked as seeded, and keep the loops of later cells in order.
-        spare = copy.deepcopy(getattr(sys.modules[generator.place[0]], generator.place[1]))
+        spare = copy.deepcopy(library_generators()[generator.place])
         if hasattr(module, "get_bit_generator") and type(module.get_bit_generator()) is not module.MT19937:
             spare = module  # Only the module can seed another kind of generator.
         seed_generator(name, spare, self._notebook_seed)
