@@ -256,6 +256,11 @@ class _Request:
             self._values.finish(entry)
 
 
+def is_in_set_up() -> bool:
+    """Whether the current context runs a function with `per_node` or `per_thread`."""
+    return bool(_building.get())
+
+
 def _build(entry: Entry, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
     made = function(*args, **kwargs)
     if not (inspect.isgenerator(made) and inspect.isgeneratorfunction(inspect.unwrap(function))):

@@ -211,6 +211,22 @@ def test_what_a_node_has_set_stays_until_the_program_has_another_value(notebook,
         assert found_after(notebook, f"ftplib.FTP.{name} = {value}", WORKFLOW) == [value] * 2
 
 
+def test_the_options_of_a_set_up_stay_until_the_program_changes_them(notebook):
+    setup = """
+        import pandas as pd
+        @mpreg_lab.per_node
+        def prepare():
+            pd.set_option("display.max_seq_items", 50)
+        def read(_):
+            prepare()
+            return pd.get_option("display.max_seq_items")
+    """
+    cell = "found = mpreg_lab.parallel_map(read, range(3))"
+
+    assert found_after(notebook, setup, cell) + found_after(notebook, cell) == [50] * 6
+    assert found_after(notebook, f"with pd.option_context('display.max_seq_items', 7): {cell}") == [7] * 3
+
+
 def test_an_import_that_the_program_has_overruled_does_not_stay(notebook):
     (notebook.folder / "sets_port.py").write_text("import ftplib\nftplib.FTP.port = 50")
     (notebook.folder / "imports_sets_port.py").write_text("import sets_port")

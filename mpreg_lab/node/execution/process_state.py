@@ -2,7 +2,8 @@
 
 The state is the working directory, the environment variables, the import path, the umask and the options of pandas. A
 change lasts until its step ends. Other steps that run meanwhile see it, so there is a warning. Changes that a module
-makes to variables and the import path while it is imported stay, because it is imported only once.
+makes to variables and the import path while it is imported stay, because it is imported only once. So do the
+options of a set-up. Its variables do not, because cache keys would then differ before and after it.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from functools import wraps
 from typing import Any
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.per_node import is_in_set_up
 from mpreg_lab.engine.set_ups.per_node_values import Attempt
 from mpreg_lab.engine.settings.caller_context import Options
 from mpreg_lab.engine.settings.process_settings import is_importing
@@ -59,6 +61,10 @@ class ProcessState:
         self._running: dict[Attempt, None] = {}
         self._changed: dict[Part, set[Attempt]] = {}
         """The parts that running steps have changed."""
+        self._options_of_caller: Options = {}
+        self._own_options: dict[str, Options] = {}
+        """The options of pandas that set-ups have set, each with all changed options at that time."""
+        self._unread_options: set[str] = set()
         self._warned: set[Part] = set()
         self._lock = runtime.RLock()
         self._restoring = False
@@ -91,6 +97,7 @@ class ProcessState:
             self._restore()
             if not self._running:  # Otherwise, a step may need what it has assigned.
                 modules.restore()
+            pandas = self._with_own_options(pandas)
             # Options that a running step has set stay, unless this step needs others than that one began with.
             if not self._running or pandas != self._pandas:
                 self._pandas = pandas
@@ -142,6 +149,29 @@ class ProcessState:
         finally:
             self._restoring = False
 
+    def _with_own_options(self, of_caller: Options) -> Options:
+        """Add the options that set-ups have set, unless the caller has changed them since."""
+        self._read_own_options()
+        before = self._options_of_caller
+        self._options_of_caller = of_caller
+        if not self._own_options:
+            return of_caller
+        options = dict(of_caller)
+        for name, own in self._own_options.copy().items():
+            if of_caller.get(name, ...) != before.get(name, ...):
+                del self._own_options[name]
+            elif name in own:
+                options[name] = own[name]
+            else:
+                options.pop(name, None)
+        return options
+
+    def _read_own_options(self) -> None:
+        """Read their values before the next change. When pandas reports an option, it has not set it yet."""
+        if self._unread_options:
+            names, self._unread_options = self._unread_options, set()
+            self._own_options.update(dict.fromkeys(names, adapter("pandas_options").options()))
+
     def _pandas_imported(self, _: object) -> None:
         with self._lock:
             self._has_pandas = True
@@ -154,6 +184,9 @@ class ProcessState:
         def observed(function: Callable[..., Any]) -> Callable[..., Any]:
             def noting(*args: Any, **kwargs: Any) -> Any:
                 self._may_have_set_options = True
+                self._read_own_options()
+                if is_in_set_up() and not is_importing():
+                    self._unread_options.update(args[:1])
                 return function(*args, **kwargs)
 
             return noting
