@@ -352,6 +352,7 @@ class WorkflowCell:
         for step, parameters in script.outcome.joined_items.items():
             lines[step] = msgspec.structs.replace(lines[step], items=parameters)
         script = self._splitter.finish(script, lines)
+        del self._splitter  # It refers to this object, whose results would stay until a garbage collection.
         self._lines = dict(script.lines)
         mask = Mask()
         for step, each in lines.items():

@@ -10,7 +10,7 @@ from tests.docs.pages import blocks
 
 NOTEBOOK = ROOT / "notebooks" / "01_first_workflow.ipynb"
 CELLS = nbformat.read(NOTEBOOK, 4).cells
-WORKFLOW, CHANGED, FAILING, REPAIRED, PARALLEL, _ = (
+WORKFLOW, CHANGED, FAILING, REPAIRED, STAGES, PARALLEL, _ = (
     index for index, cell in enumerate(CELLS) if cell.cell_type == "code" and cell.source.startswith("%%mpreg_")
 )
 UNTIL_PREPARED = """
@@ -138,6 +138,7 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
     lab.screenshot("first_failing", output)
 
     expect(lab.output(REPAIRED).locator(".mpreg-headline")).to_contain_text("2 done, 2 cached")
+    expect(lab.output(STAGES).locator(".mpreg-headline")).to_contain_text("7 steps: 7 done")
 
 
 def test_a_saved_run_is_readable_with_no_kernel_and_no_widget(lab: Lab):
