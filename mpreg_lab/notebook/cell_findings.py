@@ -11,6 +11,7 @@ from mpreg_lab import runtime, terminal
 from mpreg_lab.cells.workflows.lost_changes import LostChanges
 from mpreg_lab.cells.workflows.observed import Observed
 from mpreg_lab.cells.workflows.outcome import Outcome
+from mpreg_lab.cells.workflows.overtaking import overtaking_warnings
 from mpreg_lab.cells.workflows.resuming import Rest, rest_of
 from mpreg_lab.cells.workflows.uses import Uses
 from mpreg_lab.client.runs.run import Run
@@ -66,6 +67,16 @@ def say_lost_changes(observed: Observed, outcome: Outcome) -> None:
         terminal.say(warning)
     for findings in observed.findings.get(outcome.generators.step, ()) if outcome.generators else ():
         note_seeds([name for name, kind in findings.others if kind == "seed"])
+
+
+def say_overtaking(run: Run, uses: Uses) -> None:
+    """Warn of the lines of a run that have used a file too early."""
+    if len(uses.with_files) < 2:
+        return
+    table = run.record.table
+    findings = {str(table.names[row]): findings_in(printed) for row, printed in table.printed.copy().items()}
+    for warning in overtaking_warnings(uses, findings, run.record):
+        terminal.say(warning)
 
 
 def cannot_be_sent(value: object) -> bool:

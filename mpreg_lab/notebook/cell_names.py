@@ -25,7 +25,7 @@ from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.blocks import Missing
 
-from .cell_findings import final_steps, observed_in, rest_after, say_lost_changes
+from .cell_findings import final_steps, observed_in, rest_after, say_lost_changes, say_overtaking
 from .cell_stages import kept_result
 from .earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
 from .step_output import line_of
@@ -143,6 +143,8 @@ class CellNames:
         observed = None if source.run is None else observed_in(source.run, outcome, self._variables)
         if observed is not None:
             say_lost_changes(observed, outcome)
+        if source.run is not None:
+            say_overtaking(source.run, outcome.uses)
         for name in outcome.names:
             self._unassigned.pop(name, None)
         if source.cell.assigns:

@@ -149,6 +149,8 @@ is_familiar = _names(
     "builtins collections datetime decimal fractions numpy pandas pathlib polars re scipy sklearn statsmodels"
 )
 """The packages whose methods follow the conventions above."""
+computes = _names("math cmath time random statistics itertools string hashlib json")
+"""Further packages that open no files by themselves."""
 is_known = _names("matplotlib numpy pandas polars scipy seaborn sklearn statsmodels torch")
 """The packages that are libraries even if they are installed as editable ones, as the user's own can be."""
 of_estimators = _names(r"sklearn(\..*)?")
@@ -202,6 +204,7 @@ runs_program = _names(
     r"""subprocess\.(run|call|check_(call|output)|Popen|get(status)?output) asyncio\..*create_subprocess_.*
     (os|posix|nt)\.(system|popen|(posix_)?spawn.*) (sh|pexpect)\..*"""
 )
+makes_folder = _names("mkdir makedirs")
 removes_files = _names("unlink rmdir rmtree removedirs")
 moves_files = _names(r"shutil\.move (os|posix|nt)\.(remove|renames?|replace)")
 opens_database = _names(

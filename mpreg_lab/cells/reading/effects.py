@@ -84,6 +84,7 @@ class Effects:
         compares_with_module: Whether one of these variables is that of a module.
         registers_callback: Whether it gives an object of a library a callback that changes something.
         is_incomplete: Whether it reaches more functions than were read.
+        is_opaque: Whether it calls something that may use files, although its name does not say so.
     """
 
     reads: dict[str, ast.AST] = field(default_factory=dict)
@@ -111,6 +112,7 @@ class Effects:
     compares_with_module: bool = False
     registers_callback: bool = False
     is_incomplete: bool = False
+    is_opaque: bool = False
 
 
 @dataclass
@@ -658,6 +660,7 @@ class Reader:
         self._call_back(wrapped, [], keywords | {_ANY: given.union(each for each in wrapped if not each.code)})
         origin = min((each.origin for each in function if each.origin), default="")
         if not (owner or function or name == "display"):
+            self._effects.is_opaque = True
             return new()  # Only the cluster knows this function.
         name = origin.rpartition(".")[2] or name
         call = LibraryCall(node, name, origin, owner, args, keywords, given, is_unused, function)
@@ -718,6 +721,7 @@ class Reader:
             self._act(act)
         self._library_changes(call, has_purpose=bool(acts - {Act.DRAWS}))
         self._access(accesses_of(call))
+        self._effects.is_opaque |= not acts & FILE_ACTS and call.is_opaque()
         result = call.result(plots=Act.PLOTS in acts)
         describe_result(call, result)
         return result
@@ -847,9 +851,10 @@ class Reader:
         self._visits[code] += bool(self._calls)
         most = _MOST_VISITS_WITH_ACCESS if code in self._with_access else _MOST_VISITS
         if code in self._calls or len(self._calls) > _DEEPEST or (self._calls and self._visits[code] > most):
+            self._effects.is_opaque |= len(self._calls) > _DEEPEST
             return new()
         if self._calls and code.module is not None and len(self._visits) > _MOST_FUNCTIONS:
-            self._effects.is_incomplete = True
+            self._effects.is_incomplete = self._effects.is_opaque = True
             return new()
         if not self._calls:
             self._effects.called.add(code)
@@ -895,6 +900,7 @@ class Reader:
             self._frame.result = new(Trait.ITERATOR, Trait.LOCAL, parts=given)
         if may_change(code.compiled):
             self._change(given, is_hidden=True)
+        self._effects.is_opaque = True
         self._access(accesses_of_code(code.compiled))
         for name in code.compiled.co_names:
             for act, matches in ACTS_BY_NAME.items():

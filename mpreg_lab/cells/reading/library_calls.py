@@ -35,6 +35,7 @@ class Act(Enum):
     READS_FILE = auto()
     LISTS_FILES = auto()
     WRITES_FILE = auto()
+    MAKES_FOLDER = auto()
     REMOVES_FILE = auto()  # Or it moves one. Both are writes too.
     RUNS_ALONE = auto()  # It reads the clock, or changes a setting for a while.
     ASSERTS = auto()
@@ -52,6 +53,7 @@ ACTS_BY_NAME = {
     Act.READS_FILE: conventions.reads_file,
     Act.LISTS_FILES: conventions.lists_files,
     Act.WRITES_FILE: conventions.writes_file,
+    Act.MAKES_FOLDER: conventions.makes_folder,
     Act.REMOVES_FILE: conventions.removes_files,
 }
 
@@ -100,6 +102,13 @@ class LibraryCall:
         if not package:
             return has(self.owner, Trait.UNFAMILIAR)
         return package not in sys.stdlib_module_names and not conventions.is_familiar(package)
+
+    def is_opaque(self) -> bool:
+        """Whether its name does not tell if it uses files."""
+        if not self.origin:
+            return not self.owner or has(self.owner, Trait.UNFAMILIAR)
+        package = self.origin.partition(".")[0]
+        return self.name in ("eval", "exec") or not (conventions.is_familiar(package) or conventions.computes(package))
 
     def is_on(self, keyword: str) -> bool:
         """Whether a keyword argument is given, and may be something else than False or None."""

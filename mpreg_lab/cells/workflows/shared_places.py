@@ -161,6 +161,8 @@ def _may_share_file(earlier: Footprint, later: Footprint) -> bool:
     acts = first.acts | second.acts
     if not first.acts & FILE_ACTS or not second.acts & FILE_ACTS or Act.WRITES_FILE not in acts:
         return False
+    if Act.MAKES_FOLDER in first.acts - second.acts and Act.WRITES_FILE in second.acts:
+        return True
     are_named = bool(earlier.paths and later.paths)
     may_name_one = not are_named or _overlap(earlier.paths, later.paths)
     if (first.own_acts | second.own_acts) & FILE_ACTS:

@@ -9,10 +9,11 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
 from mpreg_lab.cells.reading.library_calls import Act
+from mpreg_lab.cells.reading.objects import Place
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.values.comparing.snapshots import CONSTANTS
-from mpreg_lab.workflow.steps.findings import ARGUMENTS, PROCESS
+from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, PROCESS
 
 from .flow import Flow, Statement
 from .rewriting import call_place, has_work
@@ -76,6 +77,8 @@ class Uses:
         seeded: The global generators that have a seed.
         doubts_draws: See `Flow`.
         drawn_here: The last line that has used each global generator in the notebook, before any step ran.
+        followed: For each group, a bit for each one that it needs or waits for, directly or not. With `after()`, all.
+        with_files: The groups whose code may use files, each with whether it may change them.
     """
 
     statements: list[Use] = field(default_factory=list)
@@ -87,6 +90,12 @@ class Uses:
     seeded: tuple[str, ...] = ()
     doubts_draws: bool = False
     drawn_here: dict[str, int] = field(default_factory=dict)
+    followed: dict[int, int] = field(default_factory=dict)
+    with_files: dict[int, bool] = field(default_factory=dict)
+
+    def may_overtake(self, later: int, earlier: int) -> bool:
+        """Whether a group can start before an earlier one has ended, without its author having asked for that."""
+        return not self.followed[later] >> earlier & 1
 
     def note_addresses(self, values: Mapping[str, object]) -> None:
         """Note the values of those variables that statements name."""
@@ -96,7 +105,21 @@ class Uses:
     def watched(self) -> dict[str, tuple[str, ...]]:
         """Return what a node must watch during each step or fan-out. Comparing large arguments takes time."""
         needed = {use.group for use in self.statements if self.assigns or use.shares_values} | self._seen_later()
-        return {name: (PROCESS, ARGUMENTS) if group in needed else (PROCESS,) for name, group in self.groups.items()}
+        racing = self._racing()
+        return {
+            name: (PROCESS, *[ARGUMENTS] * (group in needed), *[FILES] * (group in racing))
+            for name, group in self.groups.items()
+        }
+
+    def _racing(self) -> set[int]:
+        """Return the groups that may use files at the same time as another one."""
+        users = writers = racing = 0
+        for group, writes in sorted(self.with_files.items()):
+            if overtaken := (users if writes else writers) & ~self.followed[group]:
+                racing |= overtaken | 1 << group
+            users |= 1 << group
+            writers |= writes << group
+        return {group for group in self.with_files if racing >> group & 1}
 
     def _seen_later(self) -> set[int]:
         """Return the groups after which another statement uses one of their inputs, or what may share parts with it."""
@@ -172,7 +195,22 @@ def uses_of(
         )
         uses.statements.append(use)
     uses.note_addresses(namespace)
+    uses.followed = _followed(groups)
+    for statement, group in groups.items():
+        effects = statement.effects
+        writes = effects.is_opaque or Act.WRITES_FILE in effects.acts or flow.calls_registered(statement)
+        of_databases = [access.writes for access in effects.accesses if access.place is Place.DATABASE]
+        if writes or of_databases or Act.READS_FILE in effects.acts:
+            uses.with_files[group] = writes or any(of_databases) or uses.with_files.get(group, False)
     return uses
+
+
+def _followed(groups: Mapping[Statement, int]) -> dict[int, int]:
+    followed = dict.fromkeys(groups.values(), 0)
+    for statement, group in sorted(groups.items(), key=lambda item: item[1]):
+        for other in (*statement.waits, *(version.maker for version in statement.inputs.values() if version)):
+            followed[group] |= followed[groups[other]] | 1 << groups[other]
+    return followed | {group: -1 for statement, group in groups.items() if statement.stated == ()}
 
 
 def _late_bound(statement: Statement) -> frozenset[str]:

@@ -12,6 +12,7 @@ from typing import Any
 from mpreg_lab.engine.output import current_output
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
+from mpreg_lab.engine.tracking.file_uses import FileUses
 from mpreg_lab.engine.tracking.network_errors import keep_out_of_cache
 from mpreg_lab.values.comparing.array_views import Memory
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
@@ -30,7 +31,7 @@ from mpreg_lab.workflow.steps.blocks import (
     generator_states,
     set_generators,
 )
-from mpreg_lab.workflow.steps.findings import ARGUMENTS, OWNER, ChangedArgument, Findings, Link, Slot
+from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, OWNER, ChangedArgument, Findings, Link, Slot
 from mpreg_lab.workflow.steps.wrappers import name_of, owner_of, user_function, wrapper
 
 from .change_check import Change, ChangeCheck
@@ -54,6 +55,7 @@ class StepWatch:
         self._called = called
         self._owner = owner_of(called)
         self._watched = watched
+        self._watches_files = FILES in watched
         self._has_copies = copies != "none"
         self._noted: tuple[ChangeCheck, ProcessMarks] | None = None
         self._names: set[str] = set()
@@ -96,7 +98,13 @@ class StepWatch:
         if states := unless_seeded or kwargs.get(GENERATORS):
             set_generators(states)
             seeds.start()  # That was no draw.
-        result = function(*args, **kwargs)
+        uses = FileUses() if self._watches_files else None
+        self._watches_files = False  # The further calls of a batch are so brief that it would double their time.
+        try:
+            result = function(*args, **kwargs)
+        finally:  # A step that has come too early often fails.
+            if uses is not None and (files := uses.end()) and (output := current_output()) is not None:
+                output.add_notice(Findings(files=files).as_notice())
         if type(result) is dict and GENERATORS in result:
             seeds.stop()
             # A block only returns the states that have changed. A seed can lead to the state that it has found.

@@ -43,7 +43,7 @@ _HOUSEKEEPING = (
 """Modules that read files or start programs to learn about the installation and the machine, or to keep a log."""
 _OF_DATA = ("pandas.io.", "numpy.", "scipy.io.", "PIL.Image.", "joblib.numpy_pickle.", "openpyxl.", "polars.")
 _BOOKKEEPING = tuple(
-    f"{__package__}.{name}" for name in ("digests", "states", "ledger", "outside", "memoized", "watch")
+    f"{__package__}.{name}" for name in ("digests", "states", "ledger", "outside", "memoized", "watch", "file_uses")
 )
 _CALLERS = (
     "mpreg_lab.engine.",
@@ -330,10 +330,15 @@ def _on_link(ledger: Ledger, origin: Origin, _source: object, target: Any, *_: o
     ledger.write(path_of(target), "kind", own=origin.own)
 
 
-def _on_database(ledger: Ledger, _: Origin, database: Any) -> None:
+def database_path(database: Any) -> str:
+    """Return the file that `sqlite3.connect` opens. Empty: there is none."""
     path = path_of(database)
     path = paths.from_url(unquote(urlsplit(path).path)) if path.startswith("file:") else path
-    if path and path != ":memory:":
+    return "" if path == ":memory:" else path
+
+
+def _on_database(ledger: Ledger, _: Origin, database: Any) -> None:
+    if path := database_path(database):
         ledger.connect(path)
 
 

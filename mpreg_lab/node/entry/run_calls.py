@@ -366,7 +366,7 @@ class RunCalls:
         if line is None or not line.watched:
             return ()
         # A later cell can use the cached result, and its lines may see more than those of this one.
-        return EVERYTHING if step.cache else line.watched
+        return tuple(dict.fromkeys((*EVERYTHING, *line.watched))) if step.cache else line.watched
 
     def _loop_of(self, key: int) -> OfLoop | None:
         return self._loops[bisect(self._append_starts, key) - 1]

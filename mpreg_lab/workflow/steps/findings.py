@@ -20,6 +20,9 @@ _FINDINGS = re.compile(f"{FINDINGS_MARK}([A-Za-z0-9+/=]*)\x1b\\\\")
 PROCESS, ARGUMENTS = "process", "arguments"
 EVERYTHING = PROCESS, ARGUMENTS
 """What a node can watch during a step. PROCESS includes the variables of its functions, and the global generators."""
+FILES = "files"
+"""Only watched if another line may run at the same time."""
+FileUse = Literal["read", "appended", "changed"]
 
 Slot = int | str
 """The position or the keyword of an argument, or OWNER."""
@@ -71,6 +74,7 @@ class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
         others: The name and the kind of each other change: see `Change`.
         has_copies: Whether its functions had copies of the variables of the notebook.
         is_apart: Whether it ran in another process than the notebook.
+        files: The paths that it has used. A database also counts as changed if another step has done that meanwhile.
     """
 
     arguments: tuple[ChangedArgument, ...] = ()
@@ -78,6 +82,7 @@ class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
     others: tuple[tuple[str, str], ...] = ()
     has_copies: bool = False
     is_apart: bool = False
+    files: tuple[tuple[str, FileUse], ...] = ()
 
     def as_notice(self) -> Notice:
         """Return them in the form that the output of a step takes."""

@@ -64,6 +64,10 @@ def write(path):
     Path(path).write_text("")
 
 
+def prepare(folder):
+    Path(folder).mkdir()
+
+
 def clean_up(folder):
     shutil.rmtree(folder)
 
@@ -105,6 +109,7 @@ ORDERED = {
     "shell('make')\nb = amounts()": "runs a program",
     "write('a.txt')\nb = shell('cat a.txt')": "may write a file",
     "a = read('a.txt')\nwrite('a.txt')": "reads a file",
+    "prepare('out')\nwrite('out/a.txt')": "may write a file",
     "write('out/a.txt')\nclean_up('out')": "may write a file",
     "a = same()\nb = same() | after(a) | retries(1)": "after(a)",
     "a = same()\nafter = same() | after(a)": "after(a)",

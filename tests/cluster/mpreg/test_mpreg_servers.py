@@ -22,6 +22,7 @@ from mpreg_lab.errors import (
     WorkflowError,
 )
 from mpreg_lab.node.mpreg.mpreg_servers import SLOTS
+from mpreg_lab.types import StepName
 from mpreg_lab.view.cluster import cluster_scene
 from mpreg_lab.view.cluster_status import Life, NodeState
 from mpreg_lab.workflow.model import Ref, Step, Workflow
@@ -78,6 +79,18 @@ def test_all_servers_are_known_after_join(theirs: MpregCluster, ours: LocalClust
         "add": ("(a: int, b: int = 1) -> int", "Add two numbers.\n\nBoth are integers."),
         "fail": ("(kind: str) -> None", ""),
     }
+
+
+def test_a_step_on_a_server_waits_for_one_whose_result_has_no_json(theirs: MpregCluster, ours: LocalCluster):
+    ours.join(theirs.start({"add": add}).url)
+    ours.register(lambda: 1j, name="first")
+
+    run = ours.run(
+        Workflow([Step("a", "first"), Step("b", "add", (1,), after="a"), Step("c", "wrap", (0,), after="b")])
+    )
+
+    assert (run["b"], run["c"]) == (2, {"ours": 0})
+    assert run.record.steps[StepName("b")].plan.needs == ("a",)
 
 
 def test_servers_of_january_do_not_describe_their_functions(ours: LocalCluster):

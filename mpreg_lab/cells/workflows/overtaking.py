@@ -1,0 +1,67 @@
+"""Warns if two lines have used one file out of the order of their cell, which their code did not show."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import combinations
+from pathlib import PurePath
+
+from mpreg_lab.types import StepName
+from mpreg_lab.workflow.record import RunRecord, StepStatus
+from mpreg_lab.workflow.steps.findings import FileUse, Findings
+from mpreg_lab.workflow.steps.names import line_of
+
+from .uses import Use, Uses
+
+
+@dataclass
+class _Visit:
+    """How and when the steps of a line have used a file."""
+
+    how: set[FileUse] = field(default_factory=set)
+    started_s: float = math.inf
+    ended_s: float = -math.inf
+
+
+def overtaking_warnings(uses: Uses, findings: Mapping[str, list[Findings]], record: RunRecord) -> Iterator[str]:
+    """Yield one warning for each line that has started too early."""
+    lines = {use.group: use for use in uses.statements}
+    warned = set()
+    for path, visits in _visits(uses, findings, record).items():
+        if all(visit.how == {"read"} for visit in visits.values()):
+            continue
+        for first, second in combinations(sorted(visits), 2):
+            how = visits[first].how | visits[second].how
+            is_early = visits[second].started_s < visits[first].ended_s and uses.may_overtake(second, first)
+            if is_early and how not in ({"read"}, {"appended"}) and second not in warned:
+                warned.add(second)
+                yield _warning(lines[first], lines[second], path)
+
+
+def _visits(uses: Uses, findings: Mapping[str, list[Findings]], record: RunRecord) -> dict[str, dict[int, _Visit]]:
+    """Return the visits of each file, by their groups."""
+    visits: dict[str, dict[int, _Visit]] = {}
+    for name, found in findings.items():
+        files = [file for each in found for file in each.files]
+        group = uses.groups.get(name, uses.groups.get(line_of(name)))
+        if not files or group is None or (step := record.steps[StepName(name)]).status is StepStatus.CACHED:
+            continue
+        for path, how in files:
+            visit = visits.setdefault(path, {}).setdefault(group, _Visit())
+            visit.how.add(how)
+            visit.started_s = min(visit.started_s, step.started_s or 0.0)
+            visit.ended_s = max(visit.ended_s, step.ended_s or 0.0)
+    return visits
+
+
+def _warning(earlier: Use, later: Use, path: str) -> str:
+    name = next(filter(str.isidentifier, earlier.outputs), None)
+    remedy = f"Add | after({name}) to line {later.line}"
+    if name is None:
+        remedy = f"Assign a name in line {earlier.line}, as in `done = ...`, and add | after(done) to line {later.line}"
+    return (
+        f"line {later.line} has started before line {earlier.line} had ended, but both have used "
+        f"{PurePath(path).name!r}, which was changed. The result may differ from that of plain Python. {remedy}"
+    )

@@ -1,0 +1,92 @@
+"""Notes which files a step of a cell opens, so that the cell can tell if two lines have used one out of order.
+
+Unlike a ledger, it reads no file and replaces no function. It only sees audit events, and so no native code.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import re
+import sys
+from contextlib import suppress
+from contextvars import ContextVar
+from types import FrameType
+from typing import Any
+
+from mpreg_lab.system.paths import is_never_data
+from mpreg_lab.workflow.steps.findings import FileUse
+
+from .hooks import _origin, database_path, path_of
+
+_EVENTS = frozenset(("open", "sqlite3.connect", "os.remove", "os.rename", "os.truncate"))
+_MOST_FILES = 100
+"""Of a step with more, only the first are compared with those of other lines."""
+_OF_LIBRARY = re.compile(r"[/\\]\.|cache|\.lock$", re.I)
+"""A library keeps such a path for itself, and expects several processes there."""
+
+_current: ContextVar[FileUses | None] = ContextVar("mpreg_file_uses", default=None)
+
+
+class FileUses:
+    """The files that are used in the current context, until `end` is called."""
+
+    def __init__(self) -> None:
+        self._uses: dict[tuple[str, FileUse], None] = {}
+        self._databases: dict[str, object] = {}
+        _install()
+        _current.set(self)
+
+    def end(self) -> tuple[tuple[str, FileUse], ...]:
+        """Stop observing, and return each absolute path with its use."""
+        _current.set(None)
+        for path, state in self._databases.items():
+            self._uses[path, "read" if state == _state_of_database(path) else "changed"] = None
+        return tuple(self._uses)
+
+    def note(self, event: str, args: tuple[Any, ...], frame: FrameType | None) -> None:
+        """Take an audit event."""
+        if len(self._uses) + len(self._databases) >= _MOST_FILES:
+            return
+        origin = _origin(frame)
+        # The paths of `rmtree` are relative to a folder that it has opened.
+        if origin is None or origin.is_shared_cache or not origin.through.isdisjoint(("rmtree", "tempfile")):
+            return
+        is_database = event == "sqlite3.connect"
+        names = [database_path(args[0])] if is_database else map(path_of, args[: 1 + (event == "os.rename")])
+        for path in map(os.path.abspath, filter(None, names)):
+            is_of_library = not (origin.own or origin.is_data) and _OF_LIBRARY.search(path)
+            if is_of_library or is_never_data(path) or not path.isprintable():
+                continue
+            if not is_database:
+                self._uses[path, _use_of(args[2]) if event == "open" else "changed"] = None
+            elif path not in self._databases:
+                self._databases[path] = _state_of_database(path)
+
+
+def _use_of(flags: int) -> FileUse:
+    if not flags & (os.O_WRONLY | os.O_RDWR):
+        return "read"
+    return "appended" if flags & os.O_APPEND else "changed"
+
+
+def _state_of_database(path: str) -> object:
+    """Return what changes with each transaction. Opening the file would release the locks that SQLite has on it."""
+    found = []
+    for file in (path, f"{path}-wal"):
+        with suppress(OSError):
+            status = os.stat(file)
+            found += [(status.st_size, status.st_mtime_ns)] if status.st_size else []
+    return found
+
+
+@functools.cache
+def _install() -> None:
+    # A hook stays for good, and `id` raises an event, so `deepcopy` takes twice as long. Most cells never get here.
+    sys.addaudithook(_on_event)
+
+
+def _on_event(event: str, args: tuple[Any, ...]) -> None:
+    if event in _EVENTS and (uses := _current.get()) is not None:
+        with suppress(OSError, ValueError):  # The operation itself reports a bad path.
+            uses.note(event, args, sys._getframe().f_back)

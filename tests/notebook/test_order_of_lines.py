@@ -1,0 +1,72 @@
+"""A cell keeps the order of lines that share a database, and warns where their code does not show it."""
+
+import pytest
+
+from tests.notebook import test_magics
+from tests.notebook.test_cell_findings import said
+from tests.notebook.test_magics import run
+
+shell = test_magics.shell
+
+# The reader of cells cannot see what `getattr` returns.
+NOTEBOOK = """
+import contextlib, pathlib, sqlite3, time
+def sql(text):
+    with contextlib.closing(sqlite3.connect("shop.db")) as db, db:
+        return db.execute(text).fetchall()
+def insert(n): sql(f"insert into t values ({n})")
+def total(*_): return sql("select sum(n) from t")[0][0]
+def hidden_sql(text):
+    with contextlib.closing(getattr(sqlite3, "conn" + "ect")("shop.db")) as db, db:
+        getattr(db, "exec" + "ute")(text)
+def hidden_open(mode): getattr(pathlib.Path("a.txt"), "op" + "en")(mode).close()
+def meet(function, name, *args):
+    getattr(pathlib.Path(name), "mk" + "dir")()
+    while len(list(getattr(pathlib.Path(), "gl" + "ob")(name[:-1] + "?"))) < 2:
+        time.sleep(0.01)
+    time.sleep(0.1)
+    return function(*args)
+def same(value): return value
+sql("create table t(n)")
+hidden_open("w")
+"""
+
+
+@pytest.fixture(params=["threads", "processes"])
+def notebook(request, shell, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    run(shell, f"%mpreg start 2{' --processes' * (request.param == 'processes')}\n%mpreg config view none\n{NOTEBOOK}")
+    yield shell
+    shell.reset(new_session=False)
+
+
+def test_lines_that_have_raced_for_a_file_get_a_warning_with_the_remedy(notebook):
+    (of_database,) = said(notebook, "n = meet(hidden_sql, 'a1', 'insert into t values (1)')\nm = meet(total, 'a2')")
+    (of_file,) = said(notebook, "meet(hidden_open, 'b1', 'r')\nm = meet(hidden_open, 'b2', 'w')")
+
+    assert all(words in of_database for words in ("line 2", "line 3", "'shop.db'", "| after(n)"))
+    assert all(words in of_file for words in ("line 2", "line 3", "'a.txt'", "| after(done)"))
+    for harmless in (
+        "n = hidden_sql('insert into t values (2)')\nfound = total() | after(n)",
+        "n = meet(hidden_sql, 'c1', 'select 1')\nm = meet(total, 'c2')",
+        "n = meet(hidden_open, 'd1', 'a')\nm = meet(hidden_open, 'd2', 'a')",
+        "n = meet(hidden_open, 'e1', 'w')\nm = meet(hidden_open, 'e2', 'r') | after()",
+    ):
+        assert said(notebook, harmless) == [], harmless
+    assert notebook.user_ns["found"] == 3
+
+
+def test_a_cached_line_runs_again_only_after_the_line_that_it_waits_for(notebook):
+    for number, text in enumerate(
+        (
+            "a = same(N)\nb = same('one') | after(a)",
+            "a = bool(N)\nb = same(a) | after(a)",
+            "a = [same(n) for n in (0, N)]\nb = [same(n) | after(a) for n in 'xy']",
+        )
+    ):
+        found = []
+        for n in (1, 1, 2, 2):
+            said(notebook, text.replace("N", str(10 * number + n)), "--cache -o run")
+            steps = notebook.user_ns["run"].record.steps
+            found += {step.status for name, step in steps.items() if name.startswith("b")}
+        assert found == ["done", "cached", "done", "cached"], text
