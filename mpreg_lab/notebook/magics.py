@@ -47,7 +47,7 @@ from mpreg_lab.workflow.model import Keep, Ref, Workflow
 from mpreg_lab.workflow.plan import with_earlier_results
 from mpreg_lab.workflow.steps.containers import find
 from mpreg_lab.workflow.steps.masking import Mask
-from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, signature
+from mpreg_lab.workflow.steps.step_options import CELL_OPTIONS, signature
 from mpreg_lab.workflow.steps.text import plain as plain_text
 
 from . import kept_output, notebook_shell, settings
@@ -519,7 +519,7 @@ class FunctionsCell(NamedTuple):
 
 
 def _notation_help() -> str:
-    options = (in_columns(f"| {signature(name)}", option.summary) for name, option in STEP_OPTIONS.items())
+    options = (in_columns(f"| {signature(name)}", option.summary) for name, option in CELL_OPTIONS.items())
     return _NOTATION.replace("OPTIONS", "\n".join(chain.from_iterable(options)))
 
 

@@ -30,6 +30,7 @@ class KnownSteps(msgspec.Struct, frozen=True, omit_defaults=True):
         items: Further steps, between those in the columns.
         loop: See `RunRecord.items`: the line, the start and the stop. It is not among the groups.
         loop_log: The iterations of a loop of `%%mpreg_parallel`, once it has ended. Earlier releases ignore them.
+        after: See `StepTable.after`. Earlier releases ignore it too.
     """
 
     name: str
@@ -42,6 +43,7 @@ class KnownSteps(msgspec.Struct, frozen=True, omit_defaults=True):
     items: tuple[KnownItems, ...] = ()
     loop: tuple[str, int, int] | None = None
     loop_log: str = ""
+    after: dict[int, frozenset[int]] = {}
 
     @classmethod
     def of(cls, record: RunRecord) -> KnownSteps:
@@ -68,6 +70,7 @@ class KnownSteps(msgspec.Struct, frozen=True, omit_defaults=True):
             items=tuple(items),
             loop=None if loop is None else (loop.line, loop.positions.start, loop.positions.stop),
             loop_log="" if record.loop is None or record.loop.status == "running" else encode_log(record.loop),
+            after=table.after.copy(),
         )
 
     @property
@@ -78,6 +81,7 @@ class KnownSteps(msgspec.Struct, frozen=True, omit_defaults=True):
     def record(self) -> RunRecord:
         """Return the record of a run whose steps have not begun."""
         record = RunRecord(self._table(), groups=self.groups, name=self.name, began_at=self.began_at)
+        record.table.after = self.after
         if self.loop is not None:
             line, start, stop = self.loop
             record.items = ItemNames(line, range(start, stop))

@@ -99,6 +99,7 @@ class Plan(msgspec.Struct, frozen=True):
             self.needs,
             tuple([step.resources for step in steps]),
         )
+        table.note_waits(steps)
         return RunRecord(table, groups=self.workflow.groups, name=self.workflow.name, cell=self.workflow.cell)
 
     def opened(self, nodes: Sequence[NodeName] = ()) -> Opened:

@@ -51,3 +51,23 @@ def test_an_ordinary_cell_shows_its_output_and_leaves_its_variables(lab: Lab):
     saved = "".join("<figure>" if "image/png" in o.get("data", ()) else o.get("text", "") for o in cells[1].outputs)
     assert re.search("3 rides\n.*no convergence.*<figure>best 5.0\n", saved, re.DOTALL)
     assert cells[2].outputs[0].data["text/plain"] == "3"
+
+
+def test_a_wait_is_a_dashed_arrow_and_its_step_says_why(lab: Lab):
+    setup = """%load_ext mpreg_lab
+%mpreg start 2;
+import sqlite3, time
+def extract(): return time.sleep(0.3) or 30
+def insert(n): sqlite3.connect("waits.db").executescript(f"create table if not exists t as select {n} n")
+def revenue(): return sqlite3.connect("waits.db").execute("select sum(n) from t").fetchone()[0]"""
+    lab.open("waits.ipynb", notebook_of([setup, "%%mpreg_workflow\nrows = extract()\ninsert(rows)\ntotal = revenue()"]))
+
+    assert lab.run_all()
+
+    view = lab.output(1)
+    view.get_by_role("tab", name="Graph").click()
+    arrow = view.locator(".mpreg-edge[data-only-waits=true]")
+    expect(arrow).to_have_css("stroke-dasharray", "8px, 4px")
+    view.locator(".mpreg-label", has_text="total").click(force=True)
+    expect(view).to_contain_text("line 3 may write a database")
+    lab.screenshot("dashed_arrow")

@@ -7,6 +7,7 @@ import pytest
 
 from mpreg_lab import Client, Group, LocalCluster, Ref, Step, Workflow
 from mpreg_lab.errors import CycleError, InvalidStepError, UnknownStepError
+from mpreg_lab.view.reports.files import from_json, mermaid
 from mpreg_lab.workflow.plan import Reuse, reusable, validate
 from tests.cluster.launching import ON_DASK, launched
 
@@ -127,6 +128,21 @@ def test_a_client_on_the_network_can_wait(path):
 
         assert client.run(Workflow([Step("w", "note", (path,)), Step("r", "notes", (path,), after="w")]))["r"] == "x"
         assert client.options(after=client.submit("note", path)).submit("notes", path).result() == "xx"
+
+
+def test_a_stored_run_and_its_exports_keep_the_wait(path, tmp_path):
+    with LocalCluster(2, store=tmp_path / "store") as first:
+        first.register(note)
+        first.register(notes)
+        first.run(Workflow([Step("w", "note", (path,)), Step("r", "notes", (path,), after="w")]))
+
+    with LocalCluster(2, store=tmp_path / "store") as second:
+        second.register(note)
+        second.register(notes)
+        stored = second.runs[-1]
+
+        assert "s0 -.-> s1" in mermaid(from_json(stored.to_json())[0])
+        assert stored.rerun()["r"] == "xx"
 
 
 def test_mistakes_are_named(cluster):

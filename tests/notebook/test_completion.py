@@ -89,6 +89,7 @@ CELLS: dict[str, str | None] = {
     'a = parse(text) @ "gpu" | re‸': "retries resources",
     "a = parse(text) | retry(3) | t‸": "timeout",
     "a = [score(c) | ‸ for c in chunks]": OPTIONS,
+    "rows = parse(text)\nb = parse(text) | after(‸": "rows",
     "a = parse(text) | retry(‸": "text chunks",
     "a = parse(text) | retry(3, ‸": "backoff= jitter= retry_on=",
     "a = parse(text) | retry(3, b‸)": "backoff=",

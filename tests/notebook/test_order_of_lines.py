@@ -2,6 +2,8 @@
 
 import pytest
 
+from mpreg_lab.view.drawing.graph import picture
+from mpreg_lab.view.summaries.cell_lines import by_lines
 from tests.notebook import test_magics
 from tests.notebook.test_cell_findings import said
 from tests.notebook.test_magics import run
@@ -70,3 +72,15 @@ def test_a_cached_line_runs_again_only_after_the_line_that_it_waits_for(notebook
             steps = notebook.user_ns["run"].record.steps
             found += {step.status for name, step in steps.items() if name.startswith("b")}
         assert found == ["done", "cached", "done", "cached"], text
+
+
+def test_the_graph_tells_waits_from_values_also_between_fan_outs(notebook):
+    said(notebook, "ns = same([1])\na = [insert(n) for n in ns]\nb = [total(n) for n in 'x']", "-o run")
+
+    drawn = picture(by_lines(notebook.user_ns["run"].record))
+
+    names = {step["box"]: step["key"] for step in drawn["steps"]}
+    edges = {(names[edge["source"]], names[edge["target"]]): edge["only_waits"] for edge in drawn["edges"]}
+    assert edges == {("ns", "a[0]"): False, ("a[0]", "b[0]"): True}
+    reasons = {step["key"]: step["waits_because"] for step in drawn["steps"]}
+    assert reasons == {"ns": "", "a[0]": "", "b[0]": "line 3 may write a database"}

@@ -62,6 +62,7 @@ class Prediction:
         given = [steps.get(name) or steps.get(line_of(name)) for name in table.names]
         resources = [() if step is None else step.resources for step in given]
         plain = StepTable([*table.names], [*table.functions], [*table.needs], resources)
+        plain.after.update(table.after)
         self.workflow = workflow
         self.record = RunRecord(plain, groups=lookups.groups, name=lookups.name, cell=lookups.cell)
         self.states: dict[StepName, Freshness] = {}

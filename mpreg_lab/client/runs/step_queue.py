@@ -276,6 +276,7 @@ class StepQueue:
         self.contexts.update(dict.fromkeys(keys, context))
         self.steps.extend(steps)
         table.extend(names, list(map(function_name, steps)), new.needs, [step.resources for step in steps])
+        table.note_waits(steps, keys.start)
         self.add_groups(groups)
         if self.cancelled:
             new = replace(new, awaited=tuple(keys))
@@ -400,6 +401,7 @@ class StepQueue:
         self._keep_steps(rows)
         functions = [function_name(row.step) for row in rows]
         table.extend([row.name for row in rows], functions, needs, [row.step.resources for row in rows])
+        table.note_waits(steps, first)
         self._added.append(
             NewSteps(
                 tuple(steps),

@@ -219,7 +219,7 @@ export class GraphTab {
   /** @param {PictureEdge} edge */
   createEdge(edge) {
     return {
-      path: svgElement("path", { class: "mpreg-edge", d: edge.path }),
+      path: svgElement("path", { class: "mpreg-edge", d: edge.path, "data-only-waits": String(edge.only_waits) }),
       key: "",
       isHighlighted: false,
       isCritical: false,

@@ -191,6 +191,7 @@ export class StepPanel {
       ["Its result", instead],
       [this.run.scene.noun === "step" ? "Function" : "Loop", step.function],
       ["Needs", links(step.needs)],
+      ["Order", step.waits_because],
       ["Needed by", links(relations.dependents[index])],
       ["Resources", step.resources.join(", ")],
       ["Node", node[index]],

@@ -25,7 +25,7 @@ from mpreg_lab.view.formats.style import (
     wrap,
 )
 from mpreg_lab.view.formats.values import Argument, arguments
-from mpreg_lab.view.summaries.cell_lines import code_of, masked_step
+from mpreg_lab.view.summaries.cell_lines import code_of, masked_step, why_it_waits
 from mpreg_lab.view.summaries.outlook import Freshness
 from mpreg_lab.view.summaries.reasons import reason_on_box
 from mpreg_lab.view.summaries.row_texts import warned_rows
@@ -115,6 +115,20 @@ def edges_between(record: RunRecord, boxes: Sequence[Fold]) -> list[Edge]:
     box_of = {step: i for i, box in enumerate(boxes) for step in box.steps}
     edges = {(box_of[need], box_of[step]) for step, needs in enumerate(record.table.needs) for need in needs}
     return sorted((source, target) for source, target in edges if source != target)
+
+
+def _waits_between(record: RunRecord, boxes: Sequence[Fold]) -> set[Edge]:
+    """Return the edges along which no result is sent."""
+    table = record.table
+    if not table.after:
+        return set()
+    box_of = {step: i for i, box in enumerate(boxes) for step in box.steps}
+    waits, values = set[Edge](), set[Edge]()
+    for step in box_of:
+        for need in table.needs[step]:
+            edges = waits if need in table.after.get(step, ()) else values
+            edges.add((box_of[need], box_of[step]))
+    return waits - values
 
 
 def _is_acyclic(record: RunRecord, boxes: Sequence[Fold]) -> bool:
@@ -239,6 +253,8 @@ class PictureEdge(msgspec.Struct, frozen=True):
     path: str
     source: int
     target: int
+    only_waits: bool = False
+    """Whether no result is sent along it."""
 
 
 class Scene(msgspec.Struct, frozen=True):
@@ -308,11 +324,17 @@ def page_scene(
     )
     direction = drawing.direction
     places = [(node.y, node.x) if direction == "down" else (node.x, node.y) for node in nodes]
+    waits = _waits_between(record, every)
     return Drawing(
         drawing.width,
         drawing.height,
         nodes,
-        tuple(PictureEdge(curve(route.points, direction), route.source, route.target) for route in drawing.routes),
+        tuple(
+            PictureEdge(
+                curve(route.points, direction), route.source, route.target, (route.source, route.target) in waits
+            )
+            for route in drawing.routes
+        ),
         tuple(sorted(range(len(nodes)), key=places.__getitem__)),
         drawing,
         found,
@@ -665,7 +687,7 @@ def svg(scene: Drawing, record: RunRecord, *, title: str = "Workflow", states: S
         f"<style>{_STYLE}{_colours(counts)}</style>",
         '<defs><marker id="a" viewBox="0 0 8 8" refX="7" refY="4" markerWidth="8" markerHeight="8" '
         f'markerUnits="userSpaceOnUse" orient="auto"><path d="M0 .5L7.5 4L0 7.5Z" fill="{EDGE}"/></marker></defs>',
-        *(f'<path class="e{" w" * w}" d="{edge.path}"/>' for edge, w in zip(scene.edges, waits, strict=True)),
+        *(_svg_edge(edge, is_pending=w) for edge, w in zip(scene.edges, waits, strict=True)),
         *(_svg_node(node, count, record, states) for node, count in zip(scene.nodes, counts, strict=True)),
         *(_svg_times(node, record, facts.get(node.steps[0])) for node in scene.nodes if is_timed),
         *(_svg_warning(node) for node in scene.nodes if warned and not warned.isdisjoint(node.steps)),
@@ -673,6 +695,11 @@ def svg(scene: Drawing, record: RunRecord, *, title: str = "Workflow", states: S
         "</svg>",
     ]
     return "\n".join(parts)
+
+
+def _svg_edge(edge: PictureEdge, *, is_pending: bool) -> str:
+    dashes = ' style="stroke-dasharray:9 5"' * edge.only_waits
+    return f'<path class="e{" w" * is_pending}"{dashes} d="{edge.path}"/>'
 
 
 def group_status(counts: Counter[StepStatus]) -> StepStatus:
@@ -864,6 +891,7 @@ class PictureStep(msgspec.Struct, frozen=True, gc=False):
         label: What differs from the other steps of the fan-out. May be empty.
         needs: The positions of the steps that it refers to, as far as the page has them.
         box: The position of its node in the scene.
+        waits_because: See `why_it_waits`.
     """
 
     key: str
@@ -874,6 +902,7 @@ class PictureStep(msgspec.Struct, frozen=True, gc=False):
     needs: tuple[int, ...]
     arguments: tuple[Argument, ...]
     box: int
+    waits_because: str = ""
 
 
 class Picture(Scene, frozen=True):
@@ -984,5 +1013,6 @@ def picture_steps(
         resources = tuple(map(line, sorted(table.resources[row])))
         needs = tuple(filter(node_of.__contains__, table.needs[row]))
         given = written.get(name, ())
-        found.append(PictureStep(name, title, label, table.functions[row], resources, needs, given, node_of[row]))
+        why = line(why_it_waits(record, row), 300) if table.after else ""
+        found.append(PictureStep(name, title, label, table.functions[row], resources, needs, given, node_of[row], why))
     return found

@@ -44,6 +44,8 @@ class _Result(msgspec.Struct, omit_defaults=True):
 
 class _Step(StepState, kw_only=True):
     plan: StepPlan
+    after: tuple[StepName, ...] = ()
+    """Those of its needs whose results it does not receive."""
 
 
 class _Title(msgspec.Struct):
@@ -75,7 +77,10 @@ def to_json(record: RunRecord, results: Mapping[str, object]) -> str:
     file = _File(
         format="mpreg_lab run",
         version=1,
-        steps=[_Step(plan=table.plan(key), **msgspec.structs.asdict(table.state(key))) for key in range(len(table))],
+        steps=[
+            _Step(plan=table.plan(key), after=_awaited(table, key), **msgspec.structs.asdict(table.state(key)))
+            for key in range(len(table))
+        ],
         results=[
             _Result(name, value) if _is_json(value) else _Result(name, shown=rounded_preview(value, _SHOWN))
             for name, value in results.items()
@@ -111,6 +116,10 @@ def _visit(mask: Mask, name: str, value: object) -> None:
         mask(value, name)
 
 
+def _awaited(table: StepTable, key: int) -> tuple[StepName, ...]:
+    return tuple([table.names[need] for need in sorted(table.after.get(key, ()))])
+
+
 def from_json(text: str | bytes) -> tuple[RunRecord, dict[str, object]]:
     """Load the record and the results from JSON text.
 
@@ -129,6 +138,8 @@ def from_json(text: str | bytes) -> tuple[RunRecord, dict[str, object]]:
     table = StepTable.of([step.plan for step in file.steps])
     for key, step in enumerate(file.steps):
         table.set(key, step)
+        if awaited := set(step.after):
+            table.after[key] = frozenset([need for need in table.needs[key] if table.names[need] in awaited])
     record = RunRecord(table, groups=file.groups, name=file.name, nodes=file.nodes, began_at=file.began_at)
     record.status, record.now_s, record.duration_s = file.status, file.now_s, file.duration_s
     record.faults, record.earlier_s = file.faults, file.earlier_s
@@ -256,7 +267,7 @@ def dot(record: RunRecord) -> str:
         '  graph [bgcolor="transparent", fontname="Helvetica"];',
         '  node [shape=box, style="rounded,filled", fontname="Helvetica", fontsize=11];',
         f'  edge [color="{EDGE}"];',
-        *_diagram(record, node, begin, "  }", "  {} -> {};"),
+        *_diagram(record, node, begin, "  }", "  {} -> {};", "  {} -> {} [style=dashed];"),
         "}",
     ]
     return "\n".join(lines) + "\n"
@@ -272,7 +283,7 @@ def mermaid(record: RunRecord) -> str:
     def begin(number: int, name: str) -> str:
         return f'  subgraph g{number}["{_text(name)}"]'
 
-    lines = ["flowchart TD", *_diagram(record, node, begin, "  end", "  {} --> {}")]
+    lines = ["flowchart TD", *_diagram(record, node, begin, "  end", "  {} --> {}", "  {} -.-> {}")]
     for status in StepStatus:
         if members := [f"s{i}" for i, found in enumerate(record.table.status) if found is status]:
             shade = PALETTE[status].light
@@ -287,6 +298,7 @@ def _diagram(
     begin: Callable[[int, str], str],
     end: str,
     arrow: str,
+    dashed: str,
 ) -> Iterable[str]:
     """Yield the lines for the steps of each fan-out, all other steps, and the arrows.
 
@@ -296,6 +308,7 @@ def _diagram(
         node: Returns the line of a step for an identifier.
         begin: Returns the first line of a fan-out for its number and name. end: The last line.
         arrow: The line of an arrow, with two placeholders.
+        dashed: The same for an arrow along which no result is sent.
     """
     left = {name: f"s{i}" for i, name in enumerate(record.steps)}
     ids = left.copy()
@@ -306,7 +319,9 @@ def _diagram(
             yield end
     yield from (f"  {node(key, record.steps[name])}" for name, key in left.items())
     for name, step in record.steps.items():
-        yield from (arrow.format(ids[need], ids[name]) for need in step.plan.needs if need in ids)
+        awaited = set(_awaited(record.table, step._key))
+        for need in filter(ids.__contains__, step.plan.needs):
+            yield (dashed if need in awaited else arrow).format(ids[need], ids[name])
 
 
 def _quoted(text: str) -> str:

@@ -106,6 +106,12 @@ def _without(table: StepTable, helpers: set[int]) -> StepTable:
     def inputs(row: int) -> list[int]:
         return list(dict.fromkeys(source for need in table.needs[row] for source in passed_on.get(need, (need,))))
 
+    values_of: dict[int, set[int]] = {}
+
+    def received(row: int) -> set[int]:
+        needs = set(table.needs[row]).difference(table.after.get(row, ()))
+        return {source for need in needs for source in values_of.get(need, (need,))}
+
     todo = sorted(helpers, reverse=True)
     while todo:
         if missing := [need for need in table.needs[todo[-1]] if need in helpers and need not in passed_on]:
@@ -116,7 +122,25 @@ def _without(table: StepTable, helpers: set[int]) -> StepTable:
         if len(sources) > _MOST_NEEDS:
             sources = list({line_of(table.names[source]): source for source in sources}.values())
         passed_on[helper] = sources
-    return table.selected(kept, [tuple([position[source] for source in inputs(row)]) for row in kept])
+        if table.after:
+            values_of[helper] = received(helper).intersection(sources)
+    shown = table.selected(kept, [tuple([position[source] for source in inputs(row)]) for row in kept])
+    for row in kept if table.after else ():
+        if awaited := set(inputs(row)) - received(row):
+            shown.after[position[row]] = frozenset([position[source] for source in awaited])
+    return shown
+
+
+def why_it_waits(record: RunRecord, row: int) -> str:
+    """Return why a step waits for others whose results it does not use. Empty: it does not."""
+    table = record.table
+    if row not in table.after:
+        return ""
+    found = None if record.cell is None else record.cell.of(table.names[row])
+    if found is not None and found.waits:
+        return "; ".join(dict.fromkeys(found.waits))
+    lines = dict.fromkeys(line_of(table.names[need]) for need in sorted(table.after[row]))
+    return f"it runs after {', '.join(lines)}"
 
 
 def masked_step(record: RunRecord, step: Step) -> Step:
