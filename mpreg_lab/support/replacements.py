@@ -42,7 +42,7 @@ class Replacement:
 
     def __reduce__(self) -> str | tuple[Any, ...]:
         if getattr(sys.modules.get(self.__module__), self._name, None) is self:
-            return self._name
+            return str(self._name)
         import pkgutil  # It is rarely needed, and slow to import.
 
         return pkgutil.resolve_name, (f"{self.__module__}:{self._name}",)
