@@ -173,6 +173,15 @@ def test_a_fan_out_is_copied_with_its_whole_texts(cell):  # noqa: F811
     assert [row.split("\t")[2] for row in copied.text.splitlines()] == ["result", "ab" * 100, "ab" * 200]
 
 
+def test_the_rows_that_were_shown_can_be_copied_after_the_cluster_has_stopped(cell, shell):  # noqa: F811
+    ran = cell("ys = [scale(x, 1 / 3) for x in xs]\nz = sum(ys)", "")
+    tab = RunVariables(ran)
+    tab.items.table(ran._drawn, "ys", float("inf"))
+    run(shell, "%mpreg stop")
+
+    assert f"\t{2 / 3}\t" in tab.page(ran._drawn, ResultsQuery("ys", target="clipboard")).export.text
+
+
 def test_a_saved_table_keeps_its_cents_and_nbval_compares_six_digits(cell, monkeypatch):  # noqa: F811
     ran = cell("ys = [scale(x, 2275307.09) for x in xs]", "")
     saved = saved_html(ran)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
@@ -10,6 +11,7 @@ from mpreg_lab import runtime
 from mpreg_lab.errors import MpregError
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.cells import Cell, cells_of, is_date, result_cells
+from mpreg_lab.view.formats.exports import whole_cell
 from mpreg_lab.view.formats.values import call_text
 from mpreg_lab.view.summaries.item_tables import Item, ItemTable, columns_of, is_numeric, with_numbers
 from mpreg_lab.workflow.record import RunRecord, StepRecord
@@ -56,6 +58,17 @@ class ItemResults:
                 is_loading = runtime.monotonic() > until_s
             items.append(Item(position, step, variables, self._results.get(step_name, {})))
         return ItemTable(name, items, total, is_loading=is_loading)
+
+    def for_export(self, record: RunRecord, name: str, until_s: float) -> tuple[ItemTable, ItemTable]:
+        """Return the table of a fan-out as it is shown, and with results that are not shortened."""
+        self.load(record, name, until_s, math.inf, math.inf)
+        shown = self.table(record, name, math.inf)
+        whole = ItemResults(self._run, whole_cells)
+        whole.load(record, name, until_s, math.inf, math.inf)
+        # The rows that were shown outlive the cluster.
+        pairs = zip(shown.items, whole.table(record, name, math.inf).items, strict=False)
+        items = [short if item.results.get("result") == _NOT_KEPT else item for short, item in pairs]
+        return shown, shown._replace(items=items)
 
     def may_have_numbers(self, record: RunRecord, name: str, until_s: float) -> bool:
         """Return False if the first results of a fan-out are large, or all are texts or objects."""
@@ -143,6 +156,11 @@ class ItemResults:
     def _load(self, step: StepRecord) -> None:
         value = small_result(self._run, step)
         self._results[step.name] = self._to_cells(_NOT_KEPT if type(value) is Unavailable else value)
+
+
+def whole_cells(result: object) -> dict[str, Cell]:
+    """Return the cells of a result for a file or the clipboard."""
+    return cells_of("result", result, whole_cell)
 
 
 def _with_results(record: RunRecord, name: str) -> Iterator[StepRecord]:

@@ -22,9 +22,9 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.types import StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.view.drawing.graph import group_status
-from mpreg_lab.view.formats.cells import Cell, cells_of, result_cells
+from mpreg_lab.view.formats.cells import Cell, result_cells
 from mpreg_lab.view.formats.excerpts import Excerpt, excerpt_of, from_reply
-from mpreg_lab.view.formats.exports import Export, Target, whole_cell
+from mpreg_lab.view.formats.exports import Export, Target
 from mpreg_lab.view.formats.style import counted, line, size
 from mpreg_lab.view.formats.values import PICTURES, masked, rendered
 from mpreg_lab.view.reports.results_tab import (
@@ -42,7 +42,7 @@ from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
 from mpreg_lab.workflow.steps.blocks import Missing
 
-from .item_results import ItemResults
+from .item_results import ItemResults, whole_cells
 from .previews import ViewedRun
 from .run_results import is_modified
 from .saved_run import DRAWING
@@ -301,15 +301,12 @@ class RunVariables:
         name = query.key
         code = f'{run_code}.frame({name!r}).to_csv("table.csv")'
         if name == record.items.line if record.items is not None else record.group(name) is not None:
-            tables = []
-            for results in (self.items, ItemResults(self._run, _whole_cells)):
-                results.load(record, name, runtime.monotonic() + _REPORTING_S, math.inf, math.inf)
-                tables.append(results.table(record, name, math.inf))
+            shown, whole = self.items.for_export(record, name, runtime.monotonic() + _REPORTING_S)
             if record.items is not None:  # A loop does not keep the results that it has handed over.
                 code = 'pandas.DataFrame(results).to_csv("table.csv"), with the results of your loop'
-            return export_items(tables[0], tables[1], query.items, target, code)
+            return export_items(shown, whole, query.items, target, code)
         if (table := self._joined_items(name)) is not None:
-            return export_items(table, self._joined_items(name, _whole_cells) or table, query.items, target, code)
+            return export_items(table, self._joined_items(name, whole_cells) or table, query.items, target, code)
         value_code = f"{run_code}[{name!r}]"
         wanted = replace(query.table, target=target, name=name, code=value_code)
         return self._part(name, 0, 1, wanted.text).export or Export("", f"Its rows are only in Python: {value_code}")
@@ -386,10 +383,6 @@ class RunVariables:
         with DRAWING:
             shown = rendered(value)
         return replace(found, image=shown.image, html=shown.html, height_px=shown.height_px, note=shown.note)
-
-
-def _whole_cells(result: object) -> dict[str, Cell]:
-    return cells_of("result", result, whole_cell)
 
 
 def _read(payload: Payload) -> object:

@@ -75,6 +75,7 @@ def _draw_function(
     if scale is not None:
         _draw_mark_labels(chart, function, top + 12)
         top += _MARKS_PX + _COUNTS_PX + _HISTOGRAM_PX
+        chart.add("text", "calls, √ scale", x=0, y=top)
         for label in function.count_labels:
             y = round(top - label.at * _HISTOGRAM_PX, 1)
             chart.add("path", class_="g", d=f"M{chart.left:g} {y:g}H{chart.right:g}")
@@ -100,10 +101,14 @@ def _draw_numbers(chart: Chart, texts: Sequence[str], top: float) -> None:
 
 
 def _draw_axis(chart: Chart, scale: Scale, top: float, bottom: float) -> None:
+    free_x = 0.0
     for label in scale.labels:
         x = chart.x(label.at)
         chart.add("path", class_="g", d=f"M{x:g} {top:g}V{bottom + 3:g}")
-        chart.add("text", label.text, class_="c", x=x, y=bottom + 15)
+        half_px = text_width(label.text, _TEXT_PX) / 2
+        if x - half_px >= free_x:  # Long names of functions leave the axis little room.
+            chart.add("text", label.text, class_="c", x=x, y=bottom + 15)
+            free_x = x + half_px + 6
     if scale.is_log:
         chart.add("text", "log scale", x=0, y=bottom + 15)
 

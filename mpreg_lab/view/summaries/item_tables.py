@@ -161,7 +161,11 @@ def export_items(table: ItemTable, whole: ItemTable, query: ItemQuery, target: T
     rows = [by_number[items[at].position] for at in _ordered(items, cells, query)]
     headings = [f"{TIME} (s)" if name == TIME else name for name in written]
     found = export(headings, [list(zip(*rows, strict=True))], len(rows), target, code, mask)
-    return Export(found.text, f"{found.note} {lacking}") if len(table.items) < table.total else found
+    if len(table.items) < table.total:
+        return Export(found.text, f"{found.note} {lacking}")
+    if found.text and any(type(cell) is str and cell.endswith(("…", " in all]")) for row in rows for cell in row):
+        return Export(found.text, f"{found.note} Long values are shortened. For whole ones: {code}")
+    return found
 
 
 def _ordered(items: Sequence[Item], cells: Mapping[str, Sequence[Cell]], query: ItemQuery) -> list[int]:
