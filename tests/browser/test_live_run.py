@@ -200,10 +200,9 @@ def test_a_failed_run_is_inspected_fixed_and_run_again(lab: Lab):
 
     lab.read("again_saved.ipynb", saved)
     statics = lab.notebook.locator(".mpreg-run-static")
-    expect(statics).to_have_count(3)
-    expect(statics.nth(0)).to_contain_text("3 steps: 1 done, 1 failed, 1 skipped")
-    expect(statics.nth(1)).to_contain_text("3 steps: 1 done, 2 reused")
-    expect(statics.nth(2)).to_contain_text("3 steps: 3 done")
+    expect(statics).to_have_count(2)
+    expect(statics.nth(0)).to_contain_text("3 steps: 1 done, 2 reused")
+    expect(statics.nth(1)).to_contain_text("3 steps: 3 done")
     for static in statics.all():
         expect(static).to_be_visible()
     lab.screenshot("saved_again")

@@ -174,6 +174,7 @@ export class LatencyTab {
       { class: "mpreg-row-name" },
       laneName(title),
       ...notes.map((note) => element("div", { class: "mpreg-row-note" }, note)),
+      isWhole && owner.scale ? element("div", { class: "mpreg-muted" }, "calls, √ scale") : null,
     );
     const marks = row.marks.map(({ at, text }) =>
       element("i", { class: "mpreg-percentile", "data-mark": text, style: `left:${percent(at, 1)}` }),

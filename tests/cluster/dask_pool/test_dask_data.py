@@ -390,4 +390,5 @@ def test_the_tab_results_gets_a_page_of_a_large_value_from_its_worker(cluster: D
 
     assert (page.variables[0].type_name, page.variables[0].size) == ("ndarray", "20,000,000")
     assert page.value.preview.rows == (("19999999", "1"),)
+    assert "to_csv" in tab.page(run._drawn, ResultsQuery("table", target="file")).export.note
     assert gathered == []

@@ -79,3 +79,7 @@ def test_the_figure_has_room_for_a_long_name():
     record.table.functions = ["model_selection.cross_val_score", *record.table.functions[1:]]
 
     assert "…" not in latency_svg(record)
+
+
+def test_a_histogram_says_how_its_heights_are_scaled():
+    assert ["√ scale" in latency_svg(runs.fan(count)) for count in (24, 25)] == [False, True]
