@@ -57,6 +57,7 @@ _CALLERS = (
 """The modules of this package that call functions of the user. The files and sockets of the others do not count."""
 _REPLACING = (
     __name__,
+    "mpreg_lab.support.replacements",
     f"{__package__}.network_errors",
     "mpreg_lab.parallel_loops.worker.removals",
     "mpreg_lab.parallel_loops.worker.native_calls",
