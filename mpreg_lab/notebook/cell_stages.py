@@ -3,27 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 
 from mpreg_lab import terminal
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.workflows.uses import Uses
 from mpreg_lab.client.runs.run import Run
-from mpreg_lab.client.sync import Client
-from mpreg_lab.cluster.local import LocalCluster, running_clusters
+from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.errors import MpregError
 from mpreg_lab.stages.failures import rest_until_failure
 from mpreg_lab.stages.splitter import Nodes
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.workflow.cache_notes import ReasonKind
+from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import RunRecord, RunStatus
 from mpreg_lab.workflow.stage_output import steps_in_turn
+from mpreg_lab.workflow.steps.text import marked
 from mpreg_lab.workflow.steps.wrappers import name_of
 
 from .cell_findings import cannot_be_sent
 from .clusters import AnyCluster, client_of, members
 
-_AFTER_CANCEL_S = 2.0
+_AFTER_CANCEL_S = 5.0
 """How long a cell that was stopped waits for the output of the iterations that had their results."""
 
 
@@ -52,19 +52,27 @@ def kept_result(run: Run, name: str) -> object:
     return [run[step] if step == group.steps[-1] else None for step in group.steps]
 
 
-def output_until_failure(run: Run, key: int, uses: Uses, variables: Mapping[str, object]) -> str:
+def output_until_failure(run: Run, key: int, uses: Uses) -> str:
     """Return the output of a rest that has not run, as far as plain Python would have come."""
     name = run.record.table.names[key]
     statements = [use for use in uses.statements if use.group == uses.groups.get(name)]
     only_computes = all(use.acts <= {Act.READS_FILE, Act.FORMATS, Act.ASSERTS, Act.DRAWS} for use in statements)
-    clients = [*running_clusters(), *(each for each in list(variables.values()) if type(each) is Client)]
-    owner = next((each for each in clients if each.has_run(run)), None)
-    with suppress(MpregError):  # A node with results has been lost. The error of the run itself matters more.
-        if owner is not None and not only_computes and (rest := rest_until_failure(run, name)) is not None:
-            timeout = None if run.status is RunStatus.FAILED else _AFTER_CANCEL_S
-            record = owner.submitter.run_aside(rest, timeout, "%%mpreg_workflow").record
-            return record.table.printed.get(record.steps[name]._key, "")
-    return ""
+    try:
+        if only_computes or (rest := rest_until_failure(run, name)) is None:
+            return ""
+        timeout = None if run.status is RunStatus.FAILED else _AFTER_CANCEL_S
+        shown = run._owner.look_up(validate(rest), timeout).result()
+        shown.join()
+    except MpregError as error:  # A node with results has been lost. The error of the run itself matters more.
+        terminal.say(f"The output of the loop in line {statements[0].line} is incomplete: {error}")
+        return ""
+    step = shown.record.steps[name]
+    printed = shown.record.table.printed.get(step._key, "")
+    if step.failure is not None:
+        printed += marked(
+            f"The loop also fails before the failed item: {step.failure.type_name}: {step.failure.message}\n"
+        )
+    return printed
 
 
 def say_why_computed_again(record: RunRecord) -> None:

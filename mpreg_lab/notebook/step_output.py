@@ -178,7 +178,7 @@ class StepOutput:
 
     def _output_of(self, key: int, output: Mapping[int, str]) -> str:
         if self._is_unfinished_loop(key) and self._outcome is not None:
-            output = {**output, key: output_until_failure(self._run, key, self._outcome.uses, self._variables)}
+            output = {**output, key: output_until_failure(self._run, key, self._outcome.uses)}
         return output_of(self._run.record, key, output)
 
     def _show(self, printed: str) -> None:

@@ -176,7 +176,8 @@ class Divider:
             raise StaysWhole(reason)
         if not facts.is_repeatable or not _has_only_names(loop.target):
             raise StaysWhole("a call makes its items. Put them into a list first")
-        if repeated := (self._known.keys() - {"_"}) & facts.effects.assigns.keys():
+        unread = {"_"}.difference(*(piece.reads for piece in self._pieces))
+        if repeated := ({*self._division.variables} - unread) & facts.effects.assigns.keys():
             raise StaysWhole(f"it assigns {min(repeated)!r} twice")
         self._add_head(at(loop, ast.For(loop.target, loop.iter, [], [])), facts)
         self._read_body(loop.body)
@@ -270,7 +271,7 @@ class Divider:
             division.listing = list(self._pieces)
             self._known = known
         else:
-            raise StaysWhole(f"it assigns {outputs[0]!r} twice")
+            raise StaysWhole(f"it assigns {min(set(outputs).intersection(division.variables))!r} twice")
 
     def _add_line(self, stage: Stage, previous: Stage | None) -> None:
         [line] = stage.statements
@@ -387,7 +388,8 @@ class Divider:
             return min(facts.side_effects.values())
         if not effects.acts.isdisjoint((Act.PLOTS, Act.MAY_PLOT)):
             return "it draws a figure"
-        if Act.RUNS_ALONE in effects.acts and facts.reads.isdisjoint(self._known):
+        # A function may time its own work. Any other reading concerns the lines around it.
+        if Act.RUNS_ALONE in effects.own_acts or (Act.RUNS_ALONE in effects.acts and not facts.may_be_slow):
             return "it reads the clock"
         changed = self._changed_variables(facts)
         outside = self._surveyor.objects_outside(self._known)

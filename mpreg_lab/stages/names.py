@@ -24,6 +24,11 @@ takes_long = name_patterns(
     minimize.* curve_fit least_squares differential_evolution solve(_ivp)? odeint (dbl|n)?quad svd eig(h|s|vals.*)?"""
 )
 
+reads_clock = name_patterns("(utc)?now today (time|perf_counter|monotonic|(process|thread)_time)(_ns)? default_timer")
+
+describes_model = name_patterns(r"sklearn\..*\.([A-Z]\w*|make_pipeline)")
+"""By the full name: calls that are repeatable too, because they only keep their parameters."""
+
 is_repeatable = name_patterns(
     """range len zip enumerate sorted reversed list tuple dict set frozenset str int float bool round abs divmod repr
     min max isinstance format items keys values get copy index count join [lr]?split(lines)? [lr]?strip lower upper

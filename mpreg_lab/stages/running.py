@@ -22,11 +22,11 @@ from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, fingerprint
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.inspection.libraries import is_library
-from mpreg_lab.values.packing.blame import why_not
 from mpreg_lab.workflow.stage_output import turn_mark
 from mpreg_lab.workflow.steps.blocks import STAGES, Missing, run_block, runs_block
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 
+from .copies import why_no_copy
 from .items import NoItems
 
 LINKED_STAGES = "<linked stages>"
@@ -114,8 +114,8 @@ def run_stage(body: FunctionType, output: str, /, **inputs: Any) -> Any:
     if changes := check.changes():
         progress.declined = Declined(f"a call has changed {changes[0].name.strip('<>')!r}", affects_later=True)
         return progress.declined
-    if type(result) is Missing or why_not(result) is not None:
-        progress.declined = Declined("a result cannot be sent from its node")
+    if reason := why_no_copy(result, (part.value for part in check.parts.found)):
+        progress.declined = Declined(reason)
         return progress.declined
     if terms.is_counted:
         progress.room_bytes -= estimated_bytes(result)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import logging
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -11,7 +12,19 @@ from typing import Any
 from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.effects import Effects, Reader
 from mpreg_lab.cells.reading.library_calls import Act, LibraryCall
-from mpreg_lab.cells.reading.objects import NOTHING, Code, Existing, Object, Trait, Value, constant, reach, union
+from mpreg_lab.cells.reading.objects import (
+    NOTHING,
+    Code,
+    Existing,
+    Object,
+    Trait,
+    Value,
+    constant,
+    mark,
+    new,
+    reach,
+    union,
+)
 from mpreg_lab.values.comparing.snapshots import CONSTANTS
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
 
@@ -71,6 +84,12 @@ def _hold_only_constants(containers: Iterable[Object]) -> None:
         container.parts = {each for each in container.parts if Trait.CONSTANT in each.traits} | constant()
 
 
+def _has_log_file() -> bool:
+    loggers = [logging.root, *logging.root.manager.loggerDict.copy().values()]
+    handlers = [handler for logger in loggers for handler in getattr(logger, "handlers", ())]
+    return any(isinstance(handler, logging.FileHandler) for handler in handlers)
+
+
 class _Notebook(Existing):
     """Also notes the objects of libraries that are not known to only compute."""
 
@@ -96,6 +115,7 @@ class Surveyor(Reader):
         self._notebook = _Notebook(namespace)
         super().__init__(self._notebook, mentioned=())
         self._facts = Facts()
+        self._logs_to_file = _has_log_file()
         self._stored: list[tuple[Object, Value]] = []
 
     def survey(self, statement: ast.stmt) -> Facts:
@@ -116,7 +136,6 @@ class Surveyor(Reader):
         if Act.NEEDS_FRONTEND in effects.acts or effects.registers_callback:
             facts.carries = "it needs the notebook's own variables"
         facts.is_slow |= Act.READS_FILE in effects.acts
-        facts.may_be_slow |= not facts.is_repeatable
         multiplies = any(isinstance(node, ast.MatMult) for node in ast.walk(statement))
         if facts.is_work or multiplies or Act.DRAWS in effects.acts:
             facts.is_repeatable = False
@@ -153,6 +172,19 @@ class Surveyor(Reader):
         if isinstance(node, ast.Nonlocal) and (len(self._calls) < 2 or self._calls[-1].compiled is not None):
             self._facts.carries = f"a function assigns {node.names[0]!r}"
         super()._statement(node)
+
+    def _assign(self, target: ast.expr, value: Value, *, is_new: bool = False) -> None:
+        match target:
+            case ast.Attribute(ast.Call(ast.Name("type")) | ast.Attribute(attr="__class__") | ast.Name("cls"), name):
+                self._facts.carries = f"a function assigns {name!r} of a class"
+        super()._assign(target, value, is_new=is_new)
+
+    def _pass(self, parameters: ast.arguments, args: list[Value], keywords: dict[str, Value], defaults: Value) -> None:
+        if any(isinstance(each, ast.List | ast.Dict | ast.Set | ast.Call) for each in parameters.defaults):
+            shared = new(Trait.CONTAINER)  # All calls have the same default.
+            self._notebook.objects |= shared
+            defaults |= shared
+        super()._pass(parameters, args, keywords, defaults)
 
     def _bind(self, name: str, value: Value) -> None:
         if name in self._frame.shared:
@@ -204,5 +236,17 @@ class Surveyor(Reader):
         if call.is_setting() and not call.origin.lstrip("_py").startswith("warnings"):
             facts.carries = "it changes a setting"
         facts.is_slow |= bool(names.takes_long(call.name))
-        facts.is_repeatable &= bool(names.is_repeatable(call.name))
+        is_clock = bool(call.origin and names.reads_clock(call.name))
+        if is_clock:
+            self._act(Act.RUNS_ALONE)
+        if not (names.is_repeatable(call.name) or names.describes_model(call.origin)):
+            facts.is_repeatable = False
+            facts.may_be_slow |= not is_clock
+        if call.origin.startswith("logging.") and self._calls and self._logs_to_file:
+            facts.side_effects[FILES] = "its functions log to a file, whose lines keep their order"
+        self._logs_to_file |= call.origin.startswith("logging.") and (
+            "File" in call.name or "filename" in call.keywords
+        )
+        if call.origin == "PIL.Image.open":  # Its copy has only the current frame.
+            mark(result, Trait.LOCAL)
         return result

@@ -99,6 +99,65 @@ def test_a_result_that_cannot_be_sent_is_computed_by_the_loop(notebook, flags):
     assert "a result cannot be sent" in seen.printed
 
 
+COPIED = """
+class Grid:
+    def __init__(self, n):
+        self.all = np.zeros(3)
+        self.inner = self.all[n:]
+class Place:
+    pass
+places = [Place()]
+def nearest(places):
+    return places[0]
+def named(n):
+    table = load(n)
+    table.name = n
+    return table
+"""
+
+
+@pytest.mark.parametrize(
+    ("body", "reason"),
+    [
+        ("x = nearest(places)\n out += x in places", "existing object"),
+        ("x = Grid(2)\n x.inner[0] = out + 1\n out = x.all[2]", "share their memory"),
+        ("x = named(n)\n out = x.name + 0 * out", "lack the attributes"),
+    ],
+)
+def test_a_result_whose_copy_would_differ_is_computed_by_the_loop(notebook, body, reason):
+    notebook.begin(SETUP + COPIED)
+
+    seen = notebook.run(f"%%mpreg_workflow\nout = 0\nfor n in months:\n {body}")
+
+    assert last_run(notebook)["out"] == 3
+    assert reason in seen.printed
+
+
+def test_a_log_file_has_the_order_of_python(notebook):
+    setup = "import logging\nlog = logging.getLogger('stages')\ndef logged(n):\n    log.error(n)\n    return n\n"
+    notebook.begin(SETUP + setup + "log.addHandler(logging.FileHandler('loop.log'))")
+
+    run_cell(notebook, "for n in months:\n s = logged(n)\n log.error(-s)")
+    notebook.run("log.handlers.pop().close()")
+
+    assert (notebook.folder / "loop.log").read_text().split() == ["1", "-1", "2", "-2", "3", "-3"]
+
+
+@pytest.mark.parametrize("flags", ["--keep returned", "--jobs 2"])
+def test_the_output_before_a_failure_appears_with_other_flags(notebook, flags):
+    notebook.begin(SETUP + FAILING)
+
+    seen = notebook.run(f"%%mpreg_workflow {flags}\nfor n in months:\n s = checked(n)\n print('got', s)")
+
+    assert seen.printed.startswith("checks 1\ngot 1\nchecks 2\n")
+
+
+def test_an_earlier_error_of_the_other_lines_is_named(notebook):
+    notebook.begin(SETUP + FAILING)
+
+    assert "TypeError" in notebook.run("%%mpreg_workflow\nfor n in months:\n print('a' + checked(n))").said
+
+
 def test_after_a_change_that_the_code_does_not_show_the_loop_goes_on_in_order(notebook):
     notebook.begin(SETUP + "import operator\nseen = []\ndef noted(to, n):\n    return len(operator.iadd(to, [n]))")
 

@@ -1,0 +1,86 @@
+"""Tells whether a copy of a stage's result can take the place of the result itself."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from enum import Enum
+from itertools import combinations
+from types import FunctionType, ModuleType
+from typing import Any
+
+from mpreg_lab.cells.reading.objects import is_array, overlap
+from mpreg_lab.values.comparing.fingerprint import CONSTANTS
+from mpreg_lab.values.comparing.object_parts import parts_of
+from mpreg_lab.values.comparing.sharing import attached_to
+from mpreg_lab.values.inspection.libraries import is_library, module_of
+from mpreg_lab.values.packing.blame import why_not
+from mpreg_lab.workflow.steps.blocks import Missing
+
+_MOST_VIEWS = 200
+"""Comparing all pairs of more views of one array would take long, so they count as overlapping."""
+
+
+def why_no_copy(result: Any, inputs: Iterable[object]) -> str:
+    """Return why a loop would notice that it has a copy of a result. Empty: it would not.
+
+    Args:
+        inputs: The values that the call could reach, and that other lines have too.
+    """
+    if type(result) in CONSTANTS:
+        return ""
+    if type(result) is Missing or why_not(result) is not None:
+        return "a result cannot be sent from its node"
+    parts = list(_parts_in([result]))
+    if any(map(attached_to, parts)):
+        return "a copy of a table would lack the attributes that were set on it"
+    if _have_views_in_common(filter(is_array, parts)):
+        return "the arrays of a result share their memory"
+    # A model of a library is often reported with its score, and hardly ever looked up.
+    compared = {id(part) for part in parts if _has_only_identity(part) and (part is result or _is_own(part))}
+    if compared and not compared.isdisjoint(map(id, _parts_in(inputs))):
+        return "a result contains an existing object, which its copy would not equal"
+    return ""
+
+
+def _parts_in(values: Iterable[object]) -> Iterator[Any]:
+    """Yield some values, and what their containers and the user's objects hold. Libraries copy their own parts."""
+    todo: list[Any] = list(values)
+    seen: dict[int, object] = {}
+    while todo:
+        value = todo.pop()
+        if type(value) in CONSTANTS or id(value) in seen or isinstance(value, type | ModuleType | FunctionType | Enum):
+            continue
+        seen[id(value)] = value
+        yield value
+        if isinstance(value, dict):
+            todo += _objects_among(value) + _objects_among(value.values())
+        elif isinstance(value, list | tuple | set | frozenset):
+            todo += _objects_among(value)
+        elif _is_own(value):
+            todo += [part for _, part in parts_of(value)]
+
+
+def _objects_among(items: Iterable[object]) -> list[object]:
+    return [] if CONSTANTS.issuperset(map(type, items)) else list(items)
+
+
+def _is_own(value: object) -> bool:
+    return not is_library(module_of(type(value)))
+
+
+def _has_only_identity(value: object) -> bool:
+    return type(value).__eq__ is object.__eq__
+
+
+def _have_views_in_common(arrays: Iterable[Any]) -> bool:
+    by_base: dict[int, list[Any]] = {}
+    for array in arrays:
+        by_base.setdefault(id(array if array.base is None else array.base), []).append(array)
+    for address, views in by_base.items():
+        if len(views) > 1 and any(id(view) == address for view in views):
+            return True
+        # Columns of one array lie within the same bounds, and have no item in common.
+        whole = [view for view in views if view.flags.c_contiguous]
+        if len(whole) > _MOST_VIEWS or any(overlap(*pair) for pair in combinations(whole, 2)):
+            return True
+    return False
