@@ -11,6 +11,7 @@ import tokenize
 import traceback
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from itertools import chain
 from types import CodeType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -322,7 +323,7 @@ class WorkflowCell:
                 backoff_s=settings.current.backoff,
                 scope=scope,
                 is_dry=is_dry,
-                prepare=self._splitter.prepare,
+                prepare=partial(self._splitter.prepare, keep=keep),
             )
         except NotationError as error:
             if isinstance(error.__cause__, NameError) and (missing := error.__cause__.name):

@@ -9,7 +9,7 @@ from typing import Literal, TypeVar
 
 from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.library_calls import Act
-from mpreg_lab.cells.reading.objects import Trait, reach
+from mpreg_lab.cells.reading.objects import Trait, reach, union
 from mpreg_lab.cells.reading.scopes import assigned_names, free_names
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.cells.workflows.flow import Statement
@@ -205,6 +205,11 @@ class _Finder:
         # The rest enters each item after the last `for` or `if`.
         if len(division.listing) != sum(1 + len(level.ifs) for level in node.generators):
             raise StaysWhole("a condition decides which calls it makes")
+        # The notebook has the originals, and nodes report no links to the variables of a function that they receive.
+        of_functions = reach(union(map(self._surveyor.variable, facts.late)))
+        returns_part = any(not of_functions.isdisjoint(stage.value & stage.objects) for stage in division.stages)
+        if returns_part and candidate.form == "line" and self._flow.rules.assigns:
+            raise StaysWhole("its results may be parts of a variable")
         if is_fan_out and [stage.expression for stage in division.stages] != parts:
             raise StaysWhole
         for stage in division.stages:

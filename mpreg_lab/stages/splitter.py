@@ -14,6 +14,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from mpreg_lab.cells.reading.effects import position_of
+from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.cells.workflows.notation import Draft, Script
@@ -23,7 +24,7 @@ from mpreg_lab.cells.workflows.syntax import Assignment, Line
 from mpreg_lab.errors import WorkflowError
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.cell_lines import CellLine
-from mpreg_lab.workflow.model import SENT_FUNCTION, Ref
+from mpreg_lab.workflow.model import SENT_FUNCTION, Keep, Ref
 from mpreg_lab.workflow.steps.blocks import VALUE, run_block
 from mpreg_lab.workflow.steps.containers import TemporaryList
 
@@ -90,10 +91,14 @@ class Splitter:
         self.doubts = [doubt for doubt in draft.doubts if not doubt.startswith(divided)]
         """Those of the draft, except the reasons for which items that have stages would be one step."""
 
-    def prepare(self, line: Line, variables: Callable[[], dict[str, Any]]) -> Mapping[str, object]:
+    def prepare(self, line: Line, variables: Callable[[], dict[str, Any]], *, keep: Keep) -> Mapping[str, object]:
         """See `notation.Prepare`."""
         plans = []
         for candidate in self._candidates.get(line.name, ()):
+            is_shown = Act.PRINTS in candidate.statement.effects.acts and not candidate.statement.written.inner_options
+            if keep == "returned" and is_shown and candidate.loops:  # See `failures`, which needs the results.
+                candidate.reason = "with --keep returned, a failed item would lose its output"
+                continue
             known = variables()
             for loop in candidate.loops:
                 try:

@@ -97,6 +97,8 @@ def stamp(n):
 def remembered(n, known=[]):
     known.append(n)
     return len(known)
+def row_at(n):
+    return rows[n]
 def numbers():
     return [loud(0), 5]
 """
@@ -119,11 +121,15 @@ WHOLE = {
     "made items": ("out = 0\nfor n in numbers():\n out += score(n)", "a call makes its items"),
     "set": ("out = 0\nfor n in set(months):\n out += loud(n)", "order of a set"),
     "shared": ("out = []\nfor row in rows:\n w = wrapped(row)\n out.append(w)\nrows[0]['n'] = 9", "line 6 may change"),
-    "lazy items": ("out = 0\nfor n, same in itertools.groupby(months):\n out += loud(len([*same]))\n del same", "cannot be sent"),
+    "lazy items": (
+        "out = 0\nfor n, same in itertools.groupby(months):\n out += loud(len([*same]))\n del same",
+        "cannot be sent",
+    ),
     "time in a row": (SUM + " out += min(n, time.time()) + score(n) + stamp(n)", "clock"),
     "time of pandas": (SUM + " year = pd.Timestamp.now().year\n out += score(n)", "clock"),
     "default": (SUM + " out += remembered(n)", "share"),
     "underscore": ("out = 0\nfor _ in months:\n q = _ + 1\n for _ in range(2):\n  out += score(q)", "twice"),
+    "parts": ("out = tuple([row_at(n) for n in range(2)])", "parts of a variable"),
     "any": ("out = any(loud(n) for n in months)", ""),
     "own consumer": ("out = first(loud(n) for n in months)", ""),
     "branch": ("out = [loud(n) for n in months] if len(months) > 5 else 0", ""),
