@@ -6,7 +6,9 @@ import re
 
 import pytest
 
+from mpreg_lab.client.runs.failed_items import item_note
 from mpreg_lab.notebook.run_display import RunDisplay
+from mpreg_lab.workflow.model import SENT_FUNCTION, Step
 from mpreg_lab.workflow.steps.masking import Mask
 from tests.notebook.test_cell_variables import page_of, saved_html
 from tests.notebook.test_cell_views import cell  # noqa: F401
@@ -27,7 +29,12 @@ def table():
     return pd.DataFrame(map(settings, xs))
 def refuse(n):
     raise OSError(f"401 for https://example.org/?n={n}&api_key={token()}")
+def log_in(user, password):
+    return user
 word = token()
+api_keys = [word + "-first", word + "-second"]
+config = {"shop": {"api_key": word + "-shop"}}
+urls = [f"/{word}-shop/{n}" for n in xs]
 api_key = word + "-of-the-notebook"
 """
 
@@ -58,6 +65,12 @@ def test_a_secret_is_masked_wherever_it_has_its_name(cell, shell):  # noqa: F811
         "y = ask(1, secret='hush-42')",
         "y = settings(1)",
         "y = table()",
+        "y = table().T",
+        "ys = [ask(k) for k in api_keys]",
+        "ys = [ask(url) for url in urls]",
+        "y = ask(auth=('me', word), secret=word.encode(), passwords=[word])",
+        "ys = [log_in(n, word) for n in xs]",
+        "password: str = 'hush-42'\nsecret   = 'hush-42'\ny = ask(1)",
         "db_password = token()",
     ):
         if found := re.findall(".{40}hush-42", everything_of(cell(text, ""))):
@@ -71,7 +84,10 @@ def test_ordinary_values_stay(monkeypatch):
         monkeypatch.setenv(name, value)
     columns = {
         "model": ("resnet50", "order_date", "postgres", "https://a.example:8080/?key=price&page=2", "f(api_key=key)"),
-        "key": ("sales_2024_north", "efficientnetb0"),
+        "key": ("sales_2024_north", "efficientnetb0", "logs/20240101T120000", "part-3f9a1b2c4d5e.parquet"),
+        "cost_per_token": ("1.5e-05",),
+        "tokens": ("list of 12", "New York"),
+        "password": (999, "999", "0.25"),
         "token": ("Elephant", "<|endoftext|>", "##ing", "doesn't", 50256),
         "max_tokens": (100, "1000000"),
         "tokenizer": ("gpt2-medium",),
@@ -80,6 +96,23 @@ def test_ordinary_values_stay(monkeypatch):
     }
 
     assert Mask().columns(columns) == columns
+
+
+def test_the_note_on_a_failed_item_lacks_its_password():
+    step = Step("login", SENT_FUNCTION, (lambda user, password: None, "me", "hush-42"))
+
+    assert "'me', '•••'" in str(item_note(step))
+
+
+def test_a_pin_is_no_count():
+    assert Mask().column([1000, "1000"], "password") == ["•••", "•••2"]
+
+
+@pytest.mark.parametrize(("count", "shown"), [(30, "/$api_keys.0"), (31, "/made-up-000")])
+def test_only_short_lists_of_the_notebook_are_searched(monkeypatch, count, shown):
+    monkeypatch.setattr("__main__.api_keys", [f"made-up-{n:03}" for n in range(count)], raising=False)
+
+    assert Mask()("/made-up-000") == shown
 
 
 def test_different_secrets_stay_different():

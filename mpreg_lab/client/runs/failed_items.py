@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar
 from mpreg_lab.client.blocking import NoteOfStep, hide_internal_frames
 from mpreg_lab.errors import DebugError
 from mpreg_lab.values.packing.error_pickling import notes_of
-from mpreg_lab.view.formats.values import item_text
+from mpreg_lab.view.formats.values import item_text, masked_args
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.steps.masking import Mask
@@ -98,6 +98,7 @@ def item_note(step: Step) -> ItemNote | None:
         function, *args = args
         if not args and not isinstance(function, partial) and hasattr(type(function), "wrapped"):
             args = contents_of(function)[1:]
+        args = masked_args(function, tuple(args))
     texts = [item_text(value) for value in args[:_FEW]]
     texts += [f"{name}={item_text(Mask()(value, name))}" for name, value in islice(step.kwargs.items(), _FEW)]
     if not texts:

@@ -10,13 +10,14 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from io import BytesIO
 from itertools import groupby, islice
 from numbers import Number
+from types import FunctionType
 from typing import Any, Literal
 
 import msgspec
 
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step
-from mpreg_lab.workflow.steps.masking import Mask
+from mpreg_lab.workflow.steps.masking import Mask, may_name_secret
 from mpreg_lab.workflow.steps.text import plain, whole
 
 from .spreads import float_text
@@ -116,8 +117,12 @@ def masked_columns(
     """Return columns without secrets. The name of a cell is its heading, its key, or that of the variable."""
     pairs = zip(headings, columns, strict=False)
     found = [mask.column(cells, name if heading == "result" else heading) for heading, cells in pairs]
-    if len(found) == 2 and not headings[0]:  # A dict or a Series.
-        found[1] = mask.column(list(map(mask, found[1], columns[0])), name)
+    if len(found) < 2 or headings[0]:
+        return found
+    if any(map(may_name_secret, columns[0])):
+        found[1:] = [list(map(mask, cells, columns[0])) for cells in found[1:]]
+    if len(found) == 2:  # A dict or a Series.
+        found[1] = mask.column(found[1], name)
     return found
 
 
@@ -222,8 +227,18 @@ def _shows_result(value: Any) -> bool:
 
 
 def _written_args(step: Step) -> tuple[Any, ...]:
-    """Leave out a function that is sent with the step, such as a lambda or the code of a line of a cell."""
-    return step.args[1:] if step.function == SENT_FUNCTION else step.args
+    """Leave out secrets, and a function that is sent with the step, such as a lambda or the code of a line."""
+    if step.function == SENT_FUNCTION and step.args:
+        return masked_args(step.args[0], step.args[1:])
+    return masked_args(getattr(sys.modules.get("__main__"), "__dict__", {}).get(step.function), step.args)
+
+
+def masked_args(function: object, args: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Hide the positional arguments of a call whose parameters have the names of secrets."""
+    if type(function) is not FunctionType:
+        return args
+    names = function.__code__.co_varnames[: function.__code__.co_argcount]
+    return (*map(Mask(), args, names), *args[len(names) :]) if any(map(may_name_secret, names)) else args
 
 
 def _first_entries(series: Mapping[Any, Any]) -> str:

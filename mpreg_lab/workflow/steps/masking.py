@@ -9,13 +9,15 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property, lru_cache
 from typing import Any, Literal
 
 _HIDDEN = "•••"
 _SHORTEST = 8
 """A shorter secret is only hidden under its name. In other texts, it could occur by chance."""
+_MOST_SETTINGS = 30
+"""A longer list or dict of the notebook is data, which would take too long to search for each label."""
 
 _WORDS = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
 _NAMES: dict[Literal["password", "secret", "token", "key"], re.Pattern[str]] = {
@@ -29,13 +31,20 @@ _NAMES: dict[Literal["password", "secret", "token", "key"], re.Pattern[str]] = {
 }
 _ORDINARY = re.compile(r"\W*[^\W\d]?[^\W\dA-Z_]{0,14}('[a-z]+)?\W*|.{0,5}|[-+.,\d]+|[<\[].*[>\]]|/.*", re.DOTALL)
 """A word, a number, a list, a path, or a token of a language model."""
+_MEASURED = re.compile(r"-?\d+\.\d+|-?\d(\.\d+)?e[-+]\d+|\d{1,3}|nan")
+"""A result such as `cost_per_token`, or the count of the word "password" in a text."""
+_FILE = re.compile(r"[^?]*\.[a-z][a-z\d]{1,6}")
+_TIME_STAMP = re.compile(r"\d{8}T\d{4,6}")
 _RUN = re.compile(r"[A-Za-z0-9]{12,}")
 _MIXED = re.compile(r"\d[A-Za-z]+\d")
 _NAMED_PARTS = [
     re.compile(r"(?<=://)[^/\s:@]*:(?P<value>[^/\s{}]+(?=@)|(?!\d)[^/\s@]+(?=…))"),
     re.compile(r"\bBearer (?P<value>[\w.~+/=-]{8,})"),
     re.compile(r"(?:[?&;#]|(?<!\S)--|\b (?=password=))(?P<name>[\w-]{3,40})=(?P<value>[^&;\s'\"{}]+)"),
-    re.compile(r"""\b(?P<name>[\w-]{3,40})(?:['"]\]?)? ?[:=] ?b?(?P<quote>['"])(?P<value>(?:(?!(?P=quote)).)+)"""),
+    re.compile(
+        r"""\b(?P<name>[\w-]{3,40})(?:['"]\]?|: ?str)? {0,30}[:=] {0,30}[br]?"""
+        r"""(?P<quote>['"])(?P<value>(?:(?!(?P=quote)).)+)"""
+    ),
 ]
 """The password of a URL, a header, a part of a query or a command, and a text in code or in a repr."""
 _MAY_HAVE_PARTS = re.compile("[:=]|Bearer ")
@@ -53,10 +62,9 @@ class Mask:
         self._numbers: dict[object, int] = {}
 
     def __call__(self, value: Any, name: object = "") -> Any:
-        """Return a text or a number as it may be shown under this name. Other values are unchanged."""
+        """Return a value as it may be shown under this name. Objects are unchanged: mask their texts."""
         if not isinstance(value, str):
-            is_pin = type(value) is int and isinstance(name, str) and _kind(name) == "password"
-            return self._hide(value, str(name)) if is_pin else value
+            return self._other(value, name) if may_name_secret(name) else value
         if isinstance(name, str) and _is_secret(name, value):
             return self._hide(value, name)
         if len(value) < _SHORTEST:
@@ -81,13 +89,27 @@ class Mask:
         """Do the same for columns by their names."""
         return {name: tuple(self.column(column, name)) for name, column in columns.items()}
 
+    def _other(self, value: Any, name: Any) -> Any:
+        kind = type(value)
+        if kind is tuple and len(value) == 2 and name == "auth" and type(value[1]) is str:
+            return value[0], self._hide(value[1], name)  # A user and a password.
+        if kind in (list, tuple) and _kind(name) in ("password", "secret"):
+            return kind(self.column(value, name))
+        if kind is bytes and _is_secret(name, value[:200].decode("latin-1")):
+            return self._hide(value, name)
+        is_pin = kind is int and value >= 1000 and _kind(name) == "password"
+        return self._hide(value, name) if is_pin else value
+
     @cached_property
     def _known(self) -> dict[str, str]:
         """The secrets in the variables of the notebook and the environment, with their names. The longest is first."""
-        found = {}
+        found: dict[str, str] = {}
         for name, value in getattr(sys.modules.get("__main__"), "__dict__", {}).copy().items():
             if type(value) is str and _is_secret(str(name), value) and _is_distinctive(value):
                 found[value] = name
+            elif type(value) in (dict, list, tuple) and not str(name).startswith("_"):
+                for secret, path in _in_settings(value, str(name), depth=2):
+                    found.setdefault(secret, path)
         for name, text in os.environ.copy().items():
             found.update(dict.fromkeys(_in_environment(name, text), name))
         return dict(sorted(found.items(), key=lambda pair: -len(pair[0])))
@@ -119,6 +141,29 @@ class Mask:
         return found[0].removesuffix(value) + self._hide(value, name)
 
 
+def may_name_secret(name: object) -> bool:
+    """Return whether any value would be hidden because of this name."""
+    return isinstance(name, str) and _kind(name) is not None
+
+
+def _in_settings(settings: Any, path: str, depth: int) -> Iterator[tuple[str, str]]:
+    """Yield the secrets in a small dict or list, with paths such as `config.api_key` and `api_keys.0`."""
+    is_dict = type(settings) is dict
+    if len(settings) > _MOST_SETTINGS or not (is_dict or _kind(path)):
+        return
+    for key, value in settings.copy().items() if is_dict else enumerate(settings):
+        name = key if is_dict else path
+        if type(name) is not str:
+            continue
+        if type(value) is str:
+            # Lists named `keys` and `tokens` are mostly data.
+            is_secret = _kind(name) in ("password", "secret") or (_kind(name) == "token" and _looks_random(value))
+            if is_secret and _is_distinctive(value):
+                yield value, f"{path}.{key}"
+        elif depth > 1 and type(value) in (dict, list, tuple):
+            yield from _in_settings(value, f"{path}.{key}", depth - 1)
+
+
 @lru_cache(maxsize=2048)
 def _kind(name: str) -> str | None:
     """Classify a name by its last words. `password_file` and `tokenizer` name no secrets."""
@@ -130,15 +175,17 @@ def _kind(name: str) -> str | None:
 
 def _is_secret(name: str, text: str) -> bool:
     kind = _kind(name)
-    if kind is None or text in ("", "None", "True", "False"):
+    if kind is None or text in ("", "None", "True", "False") or _MEASURED.fullmatch(text):
         return False
     if kind == "key":
-        return _looks_random(text)
-    return kind != "token" or not _ORDINARY.fullmatch(text) or _looks_random(text)
+        return _looks_random(text) and not _FILE.fullmatch(text)  # The files of a bucket have keys.
+    if kind != "token" or _looks_random(text):
+        return True
+    return not (_ORDINARY.fullmatch(text) or all(map(_ORDINARY.fullmatch, text.split())))
 
 
 def _looks_random(text: str) -> bool:
-    return any(_MIXED.search(run) for run in _RUN.findall(text))
+    return any(_MIXED.search(run) for run in _RUN.findall(_TIME_STAMP.sub("", text)))
 
 
 def _is_distinctive(text: str) -> bool:
