@@ -25,6 +25,7 @@ from mpreg_lab.view.summaries.sweep_columns import (
     count_distinct,
     dates_of,
     is_axis,
+    is_index,
     parameters_in,
     varying_in,
 )
@@ -200,7 +201,22 @@ def sweep_chart(columns: Columns, query: ChartQuery | None = None) -> SweepChart
         if len(ranked) > _MOST_PANELS:
             note = f"The {_MOST_PANELS} of {len(ranked):,} charts with the {_end(sweep)} results are shown. {note}"
         chart = msgspec.structs.replace(first, panels=panels, note=note.strip())
-    return msgspec.structs.replace(chart, summary=summary, selectors=selectors)
+    note = f"{chart.note} {_single_items(columns, sweep)}".strip()
+    return msgspec.structs.replace(chart, summary=summary, note=note, selectors=selectors)
+
+
+def _single_items(columns: Columns, sweep: _Sweep) -> str:
+    """Name the best items if those of a mean may be no replicates. They can differ in a table, which has no column."""
+    if len(sweep.means) == len(sweep.results):
+        return ""
+    names = varying_in(columns)
+    if count_distinct(columns, names) < len(columns.items):
+        names = ["#", *names]
+    elif not any(is_index(name, columns.cells[name]) for name in sweep.replicates):
+        return ""
+    points = _points(columns, sweep.chosen, names)
+    results = {point.setting: point.result for point in points if point.result is not None}
+    return f"Without averaging: {extremes_text(names, results)}"
 
 
 def _sweep(columns: Columns, chosen: ChartColumns) -> tuple[_Sweep, list[_Point]]:

@@ -80,7 +80,7 @@ def parameters_in(columns: Columns) -> list[str]:
     """Return the variables that do more than number the items. Items that agree in all of them are replicates."""
     cells = columns.cells
     names = [name for name in varying_in(columns) if not _numbers_replicates(name, cells[name])]
-    others = [name for name in names if not _is_index(name, cells[name])]
+    others = [name for name in names if not is_index(name, cells[name])]
     if count_distinct(columns, others) == count_distinct(columns, names):
         return others
     return [*others, *(name for name in names if name not in others)]
@@ -95,7 +95,7 @@ def _numbers_replicates(name: str, cells: Sequence[Cell]) -> bool:
     """Whether a variable only tells repetitions apart. `split="test"` and `dry_run=True` do more."""
     if _REPETITION.fullmatch(name.lower()):
         return all(type(cell) is int for cell in cells)
-    return bool(_SEED.fullmatch(name.lower())) or (_is_index(name, cells) and len(set(cells)) >= _MANY_REPLICATES)
+    return bool(_SEED.fullmatch(name.lower())) or (is_index(name, cells) and len(set(cells)) >= _MANY_REPLICATES)
 
 
 def _is_echo(columns: Columns, name: str) -> bool:
@@ -145,7 +145,8 @@ def _is_ordered(cells: Sequence[Cell]) -> bool:
     return is_axis(cells) or bool(dates_of(cells))
 
 
-def _is_index(name: str, cells: Sequence[Cell]) -> bool:
+def is_index(name: str, cells: Sequence[Cell]) -> bool:
+    """Return whether a variable such as `i` counts from 0."""
     if not _INDEX.fullmatch(name) or any(type(cell) is not int for cell in cells):
         return False
     values = set(cells)

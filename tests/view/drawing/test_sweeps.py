@@ -247,3 +247,11 @@ def test_neither_an_echo_nor_an_id_is_plotted_unasked():
     assert chart_of([(k, 1 / k) for k in ks], k=ks).title == "result[1] by k"
     assert chart_of([{"userId": 7 * k, "id": -k, "paid": k / 3} for k in ks], k=ks).title == "paid by k"
     assert chart_of([{"id": 7 * k, "name": "a"} for k in ks], k=ks) is None
+
+
+def test_the_best_item_is_named_too_if_those_of_a_mean_may_be_no_replicates():
+    depths = [1, 1, 2, 2]
+
+    assert "Without averaging: Highest 101 at #1, depth=1." in chart_of([1, 101, 62, 62], depth=depths).note
+    assert "Highest 59 at i=29, depth=2." in chart_of(range(60), i=[*range(30)] * 2, depth=sorted(depths * 15)).note
+    assert "Highest" not in chart_of([1, 101, 62, 62], depth=depths, seed=[7, 8] * 2).note
