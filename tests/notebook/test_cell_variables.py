@@ -282,3 +282,10 @@ def test_a_store_describes_its_arrays_and_unpickles_other_large_values_only_when
         assert [type_name for _, type_name, _ in listed(ran)] == ["ndarray", "", "int"]
         assert page_of(ran, key="big", first_row=999_999).value.preview.rows[0][-1] == "2999999"
         assert page_of(ran, key="many").value.size == "300,000 items"
+
+
+def test_a_download_says_if_it_lacks_large_results(cell):  # noqa: F811
+    ran = cell("small = [scale('a', x) for x in xs]\nlarge = [scale('a', 70_000 * x) for x in xs]", "")
+
+    assert page_of(ran, key="small", target="file").export.note == "Downloaded 2 rows."
+    assert "missing. For whole ones: run.frame('large')" in page_of(ran, key="large", target="file").export.note

@@ -13,6 +13,7 @@ import pyarrow as pa
 import pytest
 
 from mpreg_lab.view.formats import exports
+from mpreg_lab.view.formats.cells import result_cells
 from mpreg_lab.view.formats.excerpts import TableQuery, excerpt_of
 from mpreg_lab.view.formats.spreads import float_text
 from mpreg_lab.view.reports.results_tab import page_of_items
@@ -101,6 +102,9 @@ def test_a_page_is_taken_from_the_rows_that_match_in_their_order():
     for value, query, labels in [
         (frame, TableQuery("york"), "7 7"),
         (frame, TableQuery('city="new york"'), "7"),
+        (frame, TableQuery("day <2024-02"), "5"),
+        (frame, TableQuery("day< 2024-02"), "5"),
+        ({"a": "x = 1", "b": "x=1"}, TableQuery('"x = 1"'), "a"),
         (frame, TableQuery("day<2024-02"), "5"),
         (frame, TableQuery("city!=York", 0), "5 7"),
         (frame, TableQuery(order=3), "5 7 7"),
@@ -133,3 +137,15 @@ def test_beyond_its_limit_a_copy_counts_its_rows_and_a_download_names_the_code(m
     assert exported(frame, "clipboard").note == "Copied the first 3 of 4 rows."
     assert exported(frame).text == ""
     assert exported(frame).note.endswith('sales.to_csv("table.csv")')
+
+
+def test_a_table_in_a_cell_is_exported_with_all_its_digits():
+    series = pd.Series([1 / 3] * 100)
+
+    assert exported({"a": series, "b": series.to_frame()}).text.count(str(1 / 3)) == 200
+
+
+def test_the_export_of_a_loop_says_if_it_has_only_kept_a_summary():
+    for result, is_shortened in [("a" * 100, False), ("a" * 101, True), ([1 / 3], True), ({1: 2}, True)]:
+        table = ItemTable("results", [Item(0, None, {}, result_cells(result))], 1)
+        assert ("shortened" in export_items(table, table, ItemQuery(), "file", "").note) == is_shortened, result

@@ -16,7 +16,7 @@ from mpreg_lab.view.formats.values import call_text
 from mpreg_lab.view.summaries.item_tables import Item, ItemTable, columns_of, is_numeric, with_numbers
 from mpreg_lab.workflow.record import RunRecord, StepRecord
 
-from .previews import ViewedRun, is_small, small_result
+from .previews import NOT_LOADED, ViewedRun, is_small, small_result
 from .saved_run import Unavailable
 from .stuck import step_at
 
@@ -68,7 +68,8 @@ class ItemResults:
         # The rows that were shown outlive the cluster.
         pairs = zip(shown.items, whole.table(record, name, math.inf).items, strict=False)
         items = [short if item.results.get("result") == _NOT_KEPT else item for short, item in pairs]
-        return shown, shown._replace(items=items)
+        lacks_results = any(item.results.get("result") in (NOT_LOADED, _NOT_KEPT) for item in items)
+        return shown, shown._replace(items=items, lacks_results=lacks_results)
 
     def may_have_numbers(self, record: RunRecord, name: str, until_s: float) -> bool:
         """Return False if the first results of a fan-out are large, or all are texts or objects."""

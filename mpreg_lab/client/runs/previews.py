@@ -23,7 +23,7 @@ from .stuck import Steps
 _SHOWN = 50
 _SMALL_BYTES = 64 * 1024
 """A larger result is not copied or fetched for a preview."""
-_LARGE = "(a large result, which is not loaded for this preview)"
+NOT_LOADED = "(a large result, which is not loaded for this preview)"
 
 
 class _Fetcher(Protocol):
@@ -87,9 +87,9 @@ def is_small(step: StepRecord) -> bool:
 def small_result(run: ViewedRun, step: StepRecord) -> object:
     """Return a result without letting the run keep it. A view must not change what the caller receives later."""
     if not is_small(step):
-        return _LARGE
+        return NOT_LOADED
     try:
         payload = run._arrived.payloads.get(step.name) or run._fetch(step.name)
-        return _LARGE if run._is_large(payload) else payload.copy()
+        return NOT_LOADED if run._is_large(payload) else payload.copy()
     except Exception as error:  # noqa: BLE001  # unpickling; or a loop has yielded and released it
         return Unavailable(error)

@@ -5,6 +5,7 @@ A loop does this between its iterations, so no method of the user's classes is c
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from datetime import date
 from enum import Enum
@@ -50,6 +51,11 @@ def _result_cell(value: Any) -> Cell:
     cell = cell_of(value)
     is_exact = type(value).__module__ in ("decimal", "fractions")
     return int(cell) if is_exact and type(cell) is str and cell.removeprefix("-").isdecimal() else cell
+
+
+def is_summary(cell: Cell) -> bool:
+    """Return whether a cell looks like a shortened text, a list of rounded numbers, or the size of a value."""
+    return type(cell) is str and bool(re.search(r"…|^\[.*\d[.e]|^\w+ of \d", cell))
 
 
 def is_date(value: object) -> bool:

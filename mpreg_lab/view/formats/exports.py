@@ -76,6 +76,13 @@ def whole_cell(value: Any) -> Any:
         return value
     if type(value).__module__ == "numpy" and hasattr(value, "tolist") and value.dtype.kind not in "mM":
         value = value.tolist()  # NumPy would round and shorten an array.
+    match type(value).__module__.partition(".")[0], type(value).__name__:
+        case ("torch", "Tensor"):
+            value = value.tolist()
+        case ("pandas", "Series"):
+            value = list(value.items())
+        case ("pandas", "DataFrame"):
+            value = [(name, list(column.items())) for name, column in value.items()]
     if is_missing(value):
         return None
     return value if isinstance(value, Number) else str(value)

@@ -14,7 +14,7 @@ from .spreads import float_text
 
 _WORD = re.compile(r'(?:[^\s"]|"[^"]*"?)+')
 _CONDITION = re.compile(r"(.+?)([<>!=]=|[<>=])(.*)")
-_SPACED_SIGN = re.compile(r"\s+([<>!=]=|[<>=])\s+")
+_SPACED_SIGN = re.compile(r'("[^"]*")|\s*([<>!=]=|[<>=])(?:\s+|(?=[-.\d]))')
 _IN_NUMBER = re.compile(r"[-+.e\d]+|nan|-?inf")
 _COMPARISONS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 
@@ -41,7 +41,7 @@ def matching_rows(
     rows: Sequence[int] = range(count)
     positions = {heading.lower(): at for at, heading in enumerate(headings)}
     positions |= {heading: at for at, heading in enumerate(headings)}
-    for quoted in _WORD.findall(_SPACED_SIGN.sub(r"\1", words)):
+    for quoted in _WORD.findall(_SPACED_SIGN.sub(r"\1\2", words)):
         word = quoted.replace('"', "")
         condition = _CONDITION.fullmatch(word)
         if condition and (at := positions.get(condition[1], positions.get(condition[1].lower()))) is not None:

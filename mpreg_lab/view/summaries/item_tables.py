@@ -12,7 +12,7 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
-from mpreg_lab.view.formats.cells import MOST_COLUMNS, Cell
+from mpreg_lab.view.formats.cells import MOST_COLUMNS, Cell, is_summary
 from mpreg_lab.view.formats.exports import Export, Target, export
 from mpreg_lab.view.formats.row_queries import matching_rows, sorted_rows
 from mpreg_lab.view.formats.spreads import Spread, float_text, spread_of
@@ -93,13 +93,18 @@ class ItemPage(msgspec.Struct, frozen=True):
 
 
 class ItemTable(NamedTuple):
-    """The first items of a fan-out or a loop, and the number of all."""
+    """The first items of a fan-out or a loop, and the number of all.
+
+    Attributes:
+        lacks_results: Whether a remark stands for some results of an export.
+    """
 
     name: str
     items: Sequence[Item]
     total: int
     noun: str = "item"
     is_loading: bool = False
+    lacks_results: bool = False
 
 
 class Columns(NamedTuple):
@@ -149,7 +154,7 @@ def export_items(table: ItemTable, whole: ItemTable, query: ItemQuery, target: T
     """Write all rows that match a query. See `export` for the last arguments.
 
     Args:
-        whole: The same items with results that are not shortened.
+        whole: The same items with results that are not shortened, or `table` if only its cells were kept.
     """
     lacking = f"The table has only {len(table.items):,} of {counted(table.total, table.noun)}. For all of them: {code}"
     if len(table.items) < table.total and target == "file":
@@ -163,9 +168,16 @@ def export_items(table: ItemTable, whole: ItemTable, query: ItemQuery, target: T
     found = export(headings, [list(zip(*rows, strict=True))], len(rows), target, code, mask)
     if len(table.items) < table.total:
         return Export(found.text, f"{found.note} {lacking}")
-    if found.text and any(type(cell) is str and cell.endswith(("…", " in all]")) for row in rows for cell in row):
-        return Export(found.text, f"{found.note} Long values are shortened. For whole ones: {code}")
+    if found.text and (whole.lacks_results or _has_summaries(whole.items, table.items)):
+        return Export(found.text, f"{found.note} Long values are shortened or missing. For whole ones: {code}")
     return found
+
+
+def _has_summaries(items: Sequence[Item], shown: Sequence[Item]) -> bool:
+    """Variables are always as they are shown, and so are results that could not be loaded again."""
+    rows = [item.variables for item in items]
+    rows += [item.results for item, short in zip(items, shown, strict=False) if item is short]
+    return any(is_summary(cell) for row in rows for cell in row.values())
 
 
 def _ordered(items: Sequence[Item], cells: Mapping[str, Sequence[Cell]], query: ItemQuery) -> list[int]:
