@@ -32,6 +32,36 @@ class Box_SEED:
         return self
 """
 
+_PLACES = """import json, os, sqlite3, time, urllib.request
+def sql_SEED(text):
+    with contextlib.closing(sqlite3.connect("shop_SEED.db")) as db, db:
+        db.execute("pragma synchronous = off")
+        return [n for n, in db.execute(text)]
+def insert_SEED(n):
+    time.sleep(0.01)
+    sql_SEED(f"insert into t values ({n})")
+    return n
+def stored_SEED(*_): return sql_SEED("select n from t order by n")
+def post_SEED(n):
+    time.sleep(0.01)
+    urllib.request.urlopen(os.environ["ORACLE_SERVICE"] + "/SEED", str(n).encode()).close()
+    return n
+def posted_SEED(*_):
+    with urllib.request.urlopen(os.environ["ORACLE_SERVICE"] + "/SEED") as reply:
+        return json.load(reply)
+def drop_SEED():
+    urllib.request.urlopen(urllib.request.Request(os.environ["ORACLE_SERVICE"] + "/SEED", method="DELETE")).close()
+"""
+_PLACES_WHILE_DRAWING = """stored, posted = [], []
+def sql_SEED(text): stored.clear()
+def insert_SEED(n): return stored.append(n) or n
+def stored_SEED(*_): return sorted(stored)
+def post_SEED(n): return posted.append(n) or n
+def posted_SEED(*_): return sorted(posted)
+def drop_SEED(): posted.clear()
+"""
+"""The same values without a file or a server, because each drawn statement repeats all earlier ones."""
+
 NAMES = {
     "int": ("n", "m", "k"),
     "list": ("a", "b", "c"),
@@ -164,6 +194,27 @@ STATEMENTS = {
         "<=int> = int(<frame>.sum().sum())",
     ),
 }
+# Like calls run in any order, so reads are sorted.
+_OF_PLACES = {
+    "write": (
+        *("insert_SEED(<int>)", "<=int> = insert_SEED(<9>)", "<=list> = [insert_SEED(x) for x in <list>]"),
+        *("post_SEED(<int>)", "<=int> = post_SEED(<9>)", "[post_SEED(x) for x in range(2)]"),
+        *("for x in <list>:\n    insert_SEED(x)", "sql_SEED('delete from t')", "drop_SEED()"),
+    ),
+    "read": (
+        *(
+            "<=list> = stored_SEED()",
+            "<=int> = sum(stored_SEED())",
+            "<=list> = [double_SEED(x) for x in stored_SEED()]",
+        ),
+        *(
+            "<=list> = posted_SEED()",
+            "print(posted_SEED(), stored_SEED())",
+            "<=rows> = [posted_SEED(x) for x in (1, 2)]",
+        ),
+        *("<=list> = stored_SEED(<int>)", "<=list> = []\nfor x in posted_SEED():\n    <^>.append(double_SEED(x))"),
+    ),
+}
 _IMPORTS = {"numpy": "import numpy as np\n", "pandas": "import pandas as pd\n"}
 _ALWAYS = ("call", "alias", "change")
 
@@ -214,7 +265,7 @@ class _Writer:
                 return assigned[-1]
             return self._draws.choice([name for name in NAMES[word] if name in self.variables])
 
-        return re.sub(r"<(=?\w+|\^)>", fill, self._draws.choice(STATEMENTS[kind]))
+        return re.sub(r"<(=?\w+|\^)>", fill, self._draws.choice((STATEMENTS | _OF_PLACES)[kind]))
 
 
 def generate(seed: int) -> Program:
@@ -226,10 +277,14 @@ def generate(seed: int) -> Program:
     draws = random.Random(f"cell {seed}")
     kinds = [kind for kind in STATEMENTS if kind in _ALWAYS or draws.random() < (0.15 if kind in _IMPORTS else 0.5)]
     setup = SETUP + "".join(_IMPORTS.get(kind, "") for kind in kinds)
-    writer = _Writer(draws, kinds, setup)
+    has_places = random.Random(f"places {seed}").random() < 0.5
+    kinds += [*_OF_PLACES] * 3 * has_places
+    writer = _Writer(draws, kinds, setup + _PLACES_WHILE_DRAWING * has_places)
+    if has_places:
+        setup += _PLACES + 'sql_SEED("create table if not exists t(n)")\nsql_SEED("delete from t")\ndrop_SEED()\n'
     before = [writer.statement(["call", "constant"]) for _ in range(draws.randrange(4))]
     lines = [writer.statement() for _ in range(draws.randint(3, 12))]
-    has_cache = draws.random() < 0.25
+    has_cache = draws.random() < 0.25 and not has_places  # A cached line does not write again.
     assigns = random.Random(f"assign {seed}").random() > 1 / 3
     names = [name for kind, of_kind in NAMES.items() if kind not in _NOT_DESCRIBED for name in of_kind]
 
@@ -250,6 +305,7 @@ def generate(seed: int) -> Program:
     # Together, they show which objects the variables share.
     look += f"\nobserve([globals().get(name) for name in {names}])"
     looks = (look,) if assigns else ("observe(run_SEED['told'])", "observe(told)")
+    looks = tuple(each + "\nobserve(stored_SEED(), posted_SEED())" * has_places for each in looks)
     magic = f"%%mpreg_workflow {'--assign' if assigns else '-o run_SEED'}" + " --cache" * has_cache
 
     def cell(source: str, plain: str = "", **options: Any) -> Cell:
@@ -261,5 +317,7 @@ def generate(seed: int) -> Program:
         prints_all = not (has_cache and "loud_" in text)
         cells += [cell(reset), cell(f"{magic}\n{text}", f"exec({text!r})", compares_output=prints_all), cell(*looks)]
     cluster = draws.choice(ways.CLUSTERS)
-    summary = "; ".join(["ordinary cell", *kinds, cluster.name, *["cache"] * has_cache, *["no assign"] * (not assigns)])
+    summary = "; ".join(
+        ["ordinary cell", *dict.fromkeys(kinds), cluster.name, *["cache"] * has_cache, *["no assign"] * (not assigns)]
+    )
     return Program(seed, summary, cluster.launch, has_pyarrow=True, files={}, sessions=[cells])

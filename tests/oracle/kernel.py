@@ -34,6 +34,7 @@ from traitlets.config import Config
 
 from .describe import describe
 from .reruns import BrokenPromiseError, check_plan
+from .service import start_service
 
 _HANGS_S = 180 if sys.platform == "win32" else 30  # In Wine, the import of a library can take a minute.
 _MESSAGE = re.compile(r"^(?:line \d+[: ]|The arguments took |The notebook keeps its old ).*\n", re.MULTILINE)
@@ -147,8 +148,7 @@ def difference(cell: dict[str, Any], expected: Outcome, got: Outcome) -> str:
         return "" if _has_words(cell["error_words"], said) else _error_text(got.error)
     if cell.get("compares_output") and (alarm := _ALARM.search(got.printed)):
         return f"it warns, although the translation follows all changes of these cells: {alarm[0]}"
-    compares_output = cell.get("compares_output") and "is cached, so it has not printed" not in got.printed
-    if compares_output and _MESSAGE.sub("", got.printed) != expected.printed:
+    if cell.get("compares_output") and _MESSAGE.sub("", got.printed) != expected.printed:
         return f"it prints {got.printed!r} instead of {expected.printed!r}"
     return "" if len(got.observed) == len(expected.observed) else "the number of results is wrong"
 
@@ -176,6 +176,7 @@ def main(folder: Path) -> None:
 
     programs = json.loads((folder / "programs.json").read_text())
     del os.environ["PYTHONHASHSEED"]  # Users do not set it, so nodes must not inherit it.
+    os.environ.update(ORACLE_SERVICE=start_service(), no_proxy="127.0.0.1")
     notebook = Notebook()
     expected = {}
     with notebook.folder(folder / "plain", "sequential"):

@@ -20,6 +20,7 @@ from pathlib import Path
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
 from mpreg_lab.support.parsing import parse_module
 from tests.notebook.parallel.comparing import Notebook, open_notebook
+from tests.oracle.excuses import excused
 from tests.oracle.functions import in_function
 from tests.thresholds.drawing import DRAWN
 from tests.thresholds.override import Override
@@ -238,7 +239,6 @@ _EXPRESSIONS = (
 )
 _USED_UP_GROUP = "members: _grouper -> tuple_iterator"
 """Python pickles a group of `groupby` that has no items left as `iter(())`."""
-_NAMES_A_LOSS = re.compile("cannot see that change|cannot rely on that change|not follow (the|that) seed|do not see")
 _THRESHOLDS = {name: values for name, values in DRAWN.items() if name.startswith("parallel_loops.")}
 
 
@@ -395,8 +395,8 @@ def workflow_outcomes(notebook: Notebook, seeds: Iterable[int]) -> Iterator[tupl
             named += [*plain.variables, *seen.variables]
         differences = [text for text in seen.differences(plain) if text != _USED_UP_GROUP]
         differences = [text for text in differences if text.partition(":")[0] not in named]
-        if differences and _NAMES_A_LOSS.search(seen.said):
-            how, differences = "warned", []
+        if differences and (affected := excused(seen.said, cell.setup, cell.text)):
+            how, differences = "warned", [text for text in differences if text.partition(":")[0] not in affected]
         yield cell, how, differences and [*differences, seen.said]
 
 

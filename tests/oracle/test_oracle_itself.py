@@ -9,6 +9,7 @@ import pytest
 from mpreg_lab import LocalCluster, Step, Workflow
 from tests.oracle import bulk, pipelines, places, programs, reruns, ways
 from tests.oracle.describe import describe
+from tests.oracle.excuses import excused
 from tests.oracle.kernel import BrokenPromiseError, Outcome, difference
 from tests.oracle.programs import Cell, Program, generate, with_imports
 from tests.oracle.search import run_batch
@@ -122,3 +123,11 @@ def test_a_kernel_reports_each_kind_of_failure_and_continues():
     assert "['step'] ran again" in findings.differences[4]
     assert "after the restart" in findings.differences[5]
     assert findings.differences[6] == ""
+
+
+def test_a_warning_excuses_only_what_it_names_and_what_follows_from_that():
+    said = "line 2 has changed a copy of 'a', so line 3 cannot see that change."
+    cell = "for i in range(3):\n    out.append(size())\n    other = i\n    print(other)"
+
+    assert excused(said, "def size(): return len(a)", cell) == {"a", "size", "out"}
+    assert excused("", "", cell) == set()

@@ -35,6 +35,7 @@ def slow(x):
     return (x * 37 % 11) / 7
 """
 """`slow` stands for the work. Its calls in the notebook are counted."""
+_OF_LOOP = re.compile(r"^`for .*` has run [\d,]+ of its items one after another, .*\n", re.MULTILINE)
 _ADDRESS = re.compile(r" at 0x\w+")
 
 
@@ -177,6 +178,8 @@ class Notebook:
             seen = self.run(f"%%mpreg_workflow --assign\n{cell}")
         if seen.value in ("Run", "GrowingRun"):
             seen = replace(seen, value=described(None, {}, "_"), printed=seen.printed.rpartition("Out: ")[0])
+        notices = "".join(_OF_LOOP.findall(seen.printed))  # They come with the output of their step.
+        seen = replace(seen, printed=_OF_LOOP.sub("", seen.printed), said=seen.said + notices)
         # The error of a line that has run in the notebook is quoted.
         if isinstance(seen.error, NotationError) and f"{type(plain.error).__name__}: {plain.error}" in str(seen.error):
             seen = replace(seen, error=plain.error)
