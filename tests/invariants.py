@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Mapping
 
-from mpreg_lab.types import POOL, NodeName, StepName
+from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.workflow.record import RunStatus, StepStatus
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 from mpreg_lab.workflow.scheduling.throttles import throttle_of
@@ -94,6 +94,7 @@ def _progress(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[tuple[
     delayed = {key for _, key, _, is_timeout in timers if not is_timeout}
     limited = {key for _, key, _, is_timeout in timers if is_timeout}
     limited.update(key for _, _, keys in scheduler._deadlines._batch_timers for key in keys)
+    keeps_clock = not hasattr(scheduler._placer, "set_workers")  # On Dask, the workers do.
     for key in unfinished:
         sent = scheduler.attempts.is_sent[key]
         reasons = ["a slot"] * queued.get(key, 0)
@@ -108,7 +109,7 @@ def _progress(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[tuple[
             reasons.append("a timer")
         if len(reasons) != 1:
             yield key, f"waits for {' and '.join(reasons) or 'nothing'}"
-        if sent and steps[key].timeout_s is not None and key not in limited and scheduler.attempts.node[key] != POOL:
+        if sent and steps[key].timeout_s is not None and key not in limited and keeps_clock:
             yield key, "has no timer for its timeout"
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import CancelledError
 from contextlib import suppress
 from functools import partial
@@ -17,7 +17,7 @@ import msgspec
 from mpreg_lab.client.blocking import async_variant, hide_internal_frames
 from mpreg_lab.errors import ClusterError, ClusterSpecError, ClusterStoppedError, UnknownNodeError, require
 from mpreg_lab.protocol.messages import Member
-from mpreg_lab.types import FunctionName, NodeName, Resource
+from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
 from mpreg_lab.view.cluster_status import ClusterStatus
 from mpreg_lab.workflow.plan import did_you_mean
 
@@ -28,6 +28,7 @@ from .launcher import CLIENT, ListenConfig, cluster_token
 from .spec import MAX_NODES, NodeSpec, check_name, memory_limit_bytes, node_spec, node_specs
 
 if TYPE_CHECKING:
+    from mpreg_lab.client.runs.run import Run
     from mpreg_lab.store import Store
 
     from .dask_pool.launcher import DaskLauncher
@@ -37,6 +38,8 @@ if TYPE_CHECKING:
 _numbers = count(1)
 _WITHOUT_WORKERS = 16
 """The number of calls that libraries submit at once before there are workers. With one, joblib would call it itself."""
+_BEFORE_ADAPTING = 500
+"""The same for an adaptive cluster, which asks for workers by the calls that it sees: two for each of these."""
 
 
 class DaskCluster(BaseCluster):
@@ -63,6 +66,8 @@ class DaskCluster(BaseCluster):
             different folders.
         in_worker: Whether all steps run in the process of their worker, as plain tasks do, and not in a child. They
             then see what `client.run` or a plugin has set up there.
+        environment: The names of environment variables that steps get from this program. Other variables are only
+            sent if the program changes them later, because they can be secrets.
 
     Raises:
         ConnectError: If nothing answers at the address.
@@ -88,9 +93,10 @@ class DaskCluster(BaseCluster):
         memory_limit: int | float | str | None = None,
         directory: Literal["here", "job", "worker"] | None = None,
         in_worker: bool = False,
+        environment: Iterable[str] | str = (),
     ) -> None:
         require("dask", "distributed", what="a DaskCluster")
-        from .dask_pool.connection import scheduler_of
+        from .dask_pool.connection import internals, scheduler_of
         from .dask_pool.launcher import DaskLauncher
         from .dask_pool.local_workers import LocalWorkers
         from .dask_pool.watch import PoolWatch
@@ -99,6 +105,7 @@ class DaskCluster(BaseCluster):
             raise ClusterSpecError(
                 f'directory must be "here", "job" or "worker", not {directory!r:.60}. For another one, call os.chdir'
             )
+        variables = _names_of_variables(environment, in_worker=in_worker)
         address, own_security = scheduler_of(where)
         limit_bytes = None if memory_limit is None else memory_limit_bytes(memory_limit)
         if address is not None and limit_bytes is not None:
@@ -125,6 +132,8 @@ class DaskCluster(BaseCluster):
             security=own_security if security is None else security,
             directory=directory,
             in_worker=in_worker,
+            environment=variables,
+            is_adaptive=partial(internals.is_adaptive, where),
         )
         self._fault_log = FaultLog(launcher)
         self._scaling = asyncio.Lock()
@@ -353,7 +362,15 @@ class DaskCluster(BaseCluster):
 
     @property
     def _max_workers(self) -> int:
-        return sum(member.slots for member in self._launcher.members) or _WITHOUT_WORKERS
+        if slots := sum(member.slots for member in self._launcher.members):
+            return slots
+        return _BEFORE_ADAPTING if self._launcher.is_adaptive() else _WITHOUT_WORKERS
+
+    def _empty_copies(self, run: Run, steps: Sequence[StepName]) -> list[Any] | None:
+        """See `DaskPool.empty_copies`. None also if the results are cheap to fetch."""
+        if not self._launcher.is_far or not self.running or not self.has_run(run):
+            return None
+        return self._loop.call(self._launcher.pool.empty_copies(run.id, steps), doing="a cell")
 
     def _check_placement(self, function: FunctionName, held: frozenset[Resource], only: frozenset[str] | None) -> None:
         """Accept all resources, because workers that hold them may join later."""
@@ -371,6 +388,16 @@ class _WorkerFaults(Faults):
         super().do(action)
 
     do_async = async_variant(do)  # type: ignore[arg-type]  # mypy expects the type of the base class
+
+
+def _names_of_variables(given: Any, *, in_worker: bool) -> list[str]:
+    """Check the argument `environment`. Errors do not quote it, because it may contain a value by mistake."""
+    names: list[Any] = [*given] if isinstance(given, Iterable) and not isinstance(given, str | Mapping) else [given]
+    if not all(isinstance(name, str) and name and "=" not in name and "\0" not in name for name in names):
+        raise ClusterSpecError('environment must list names of variables, such as ["SCALE"]. Set values in os.environ')
+    if names and in_worker:
+        raise ClusterSpecError("with in_worker=True, steps have the environment of their worker. Set variables there")
+    return names
 
 
 def _unknown(name: str, known: Collection[str]) -> UnknownNodeError:

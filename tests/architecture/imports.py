@@ -53,7 +53,7 @@ INNER_LEVELS = {
     "workflow": ("steps", "*", "scheduling"),
     "cells": ("*", "reading", "workflows"),
     "parallel_loops": ("worker", "*", "analysis", "runtime"),
-    "values": ("inspection", "*", "copies", "comparing", "packing", "payload items blocks adapters"),
+    "values": ("inspection", "*", "copies", "comparing", "packing", "payload deferred items blocks adapters"),
     "view": ("formats", "summaries", "drawing", "reports", "*"),
     "engine": ("*", "settings", "set_ups", "calling", "per_node driver inline"),
     "client": (

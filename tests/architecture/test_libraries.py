@@ -51,6 +51,7 @@ MAY_NAME = {
         "workflow.parameters",
     ),
     *("values.comparing.differing_parts", "values.comparing.lasting", "engine.calling.copied_generators"),
+    "cluster.dask_pool.empty_copies",
     "cluster.preloading",  # It has the libraries that are safe to fork.
     "inline_figures",  # below the adapters; it finds the functions that IPython has for the class of figures
     "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib

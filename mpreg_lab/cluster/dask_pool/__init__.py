@@ -9,4 +9,7 @@
 
 The scheduler and the workers only run `agent/`. All uses of the internals of Dask are in `agent/internals.py`. Large
 values pass between a worker and its child as files: see `agent/held.py` and `files.py`.
+
+The link to the scheduler may be slow, and nothing is shared. `uploads.py` and `tickets.py` save bytes, `clock.py` keeps
+timeouts on the workers, and `unshared.py` warns of files and environment variables.
 """

@@ -13,9 +13,7 @@ import mmap
 import os
 import sys
 from collections.abc import Iterable, Sequence
-from concurrent.futures import Future
 from contextlib import suppress
-from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -46,7 +44,9 @@ from . import in_worker
 from .agent.pipe import STARTED, Pipe
 from .directories import ANYWHERE, REMEDY, is_same, mark_of
 from .own_modules import ProgramFinder, Source
+from .read_variables import ReadVariables
 from .session import Post, Session, _Task
+from .written_files import WrittenFiles
 
 _LOOK_S = 0.5
 _CLEAN_UP_S = 2.5
@@ -108,8 +108,8 @@ class ChildSession(Session):
         self._is_worker_there = True
         self._state = ProcessState()
         self._settings = Follower()
-        self._asked: dict[int, Future[Source | str | None]] = {}
-        self._questions = count()
+        self._written: WrittenFiles | None = None
+        self._read: ReadVariables | None = None
 
     async def _look_around(self) -> None:
         parent, ended = os.getppid(), 0
@@ -129,6 +129,9 @@ class ChildSession(Session):
         if self._other_directory and dropped is not None:
             self.send(("elsewhere", self._other_directory))
             self._other_directory = ""
+        task = self._tasks[number]
+        if self._written is not None and task.paths and task.left:
+            self._written.note_named((task.job.run, next(reversed(task.left.values()))), task.paths)
         super()._on_start(number, dropped)
 
     def _call_in_worker(self, task: _Task, call: Any, package: tuple[str, str] = ("", "")) -> Any:
@@ -179,12 +182,21 @@ class ChildSession(Session):
         self._other_directory = "" if is_there else directory or start.directory
 
     def _ask(self, name: str) -> Source | None:
-        number = next(self._questions)
-        answer = self._asked[number] = Future()
-        self.send(("imports", number, name))
-        if isinstance(source := answer.result(), str):
+        source: Source | str | None = self._ask_program("imports", name)
+        if isinstance(source, str):
             raise ImportError(f"the notebook cannot load its module {name!r}: {source}", name=name)
         return source
+
+    def _is_of_worker(self, name: bytes, value: bytes | None) -> bool:
+        return name not in self._own[2] and self._start.environment.get(name) == value
+
+    def _report_unshared(self, task: _Task) -> None:
+        if self._read is not None and (read := self._read.take(self._remote_session)):
+            self.send(("read", read))
+        if self._written is not None and self._written.has_notes:
+            running = {(each.job.run, step) for each in self._tasks.values() for step in each.left.values()}
+            if files := self._written.take(task.job.run, running):
+                self.send(("wrote", task.job.run, files))
 
     # --- orders ---
 
@@ -202,7 +214,12 @@ class ChildSession(Session):
         return has_disk, self.executor.journal is not None
 
     def _order_source(self, number: int, source: Source | str | None) -> None:
-        self._asked.pop(number).set_result(source)
+        self._answer(number, source)
+
+    def _order_remote(self, session: str) -> None:
+        super()._order_remote(session)
+        self._written = WrittenFiles()
+        self._read = ReadVariables(self._is_of_worker)
 
     async def _order_compare(self, digests: Sequence[Any], again: bool, deleted: Sequence[Any]) -> bytes:
         def compare() -> bytes:
@@ -223,7 +240,7 @@ class ChildSession(Session):
         directory, added, variables, umask, settings, self._mark, self._rule = changes
         before, self._own = self._own[2], (directory, added, dict(variables), umask)
         self._relocate(before)
-        self._settings.apply(_for_this_machine(settings))
+        self._settings.apply(_without_log_files(settings))
         is_there = not self._other_directory
         exists = directory is None or self._rule == "job" or Path(directory).is_dir()
         if not exists:
@@ -237,11 +254,11 @@ def _journal_in(path: str) -> journal.Journal:
         return journal.Journal(mmap.mmap(file.fileno(), journal.SIZE_BYTES))
 
 
-def _for_this_machine(text: str) -> str:
-    """Return settings without the copies of handlers whose folder is missing here. The program gets their records."""
+def _without_log_files(text: str) -> str:
+    """Return settings by which all records go to the program. A log file of the same path can be another one here."""
     settings = json.loads(text)
     for logger in settings["logging"]["loggers"].values():
         for handler in logger["handlers"]:
-            if handler["copy"] is not None and not Path(handler["copy"][0]).parent.is_dir():
+            if handler["copy"] is not None:
                 handler.update(copy=None, is_prompt=False)
     return json.dumps(settings)

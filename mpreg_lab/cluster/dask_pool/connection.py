@@ -7,7 +7,7 @@ import functools
 import hashlib
 import importlib.util
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Hashable, Sequence
 from contextlib import AsyncExitStack, suppress
 from itertools import count
 from pathlib import Path
@@ -19,11 +19,12 @@ from distributed.comm.core import connect
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import ConnectError
+from mpreg_lab.node.execution.caller import INLINE_BYTES
 from mpreg_lab.values.inspection.libraries import version_of
 
 from .agent.pipe import Stored
-from .repeated import RepeatedParts
 from .session import Session
+from .uploads import Contents, Uploads
 from .wire import Frame, Wire
 
 _CONNECT_S = 10
@@ -91,7 +92,7 @@ class Connection:
     Attributes:
         client: The Dask client.
         session: The id of the session.
-        takers: The addresses of the workers that `store` may use.
+        takers: The addresses of the workers that may receive the uploads for tasks.
     """
 
     client: Any
@@ -101,10 +102,10 @@ class Connection:
         self.session = runtime.token_hex(16)
         self.wire = Wire(by_reference=is_in_process(address))
         self.takers: set[str] = set()
-        self.repeated = RepeatedParts(self.store)
+        self.uploads = Uploads(self._store, is_near=is_near)
         self._security = distributed.Security(**security) if isinstance(security, dict) else security  # type: ignore[no-untyped-call]
         self._numbers = count()
-        self._is_near = is_near
+        self.is_near = is_near
         self._on_event = on_event
         self._closing = AsyncExitStack()
 
@@ -129,7 +130,7 @@ class Connection:
                 asynchronous=True,
                 timeout=_CONNECT_S,
                 set_as_default=False,
-                direct_to_workers=self._is_near,
+                direct_to_workers=self.is_near,
             )
             self._closing.push_async_callback(self._close_client)
             # Dask cancels all futures when it loses its connection, or when its cluster is restarted.
@@ -159,6 +160,11 @@ class Connection:
         """Check that a scheduler answers, because a Dask client that cannot connect does not clean up completely."""
         security = self._security or distributed.Security()  # type: ignore[no-untyped-call]  # it has no hints
         arguments = security.get_connection_args("client")
+        if self.address.startswith(("tls://", "wss://")) and arguments.get("ssl_context") is None:
+            raise NotImplementedError(
+                "its address needs TLS, but no certificates were given. Pass security=distributed.Security(...) to "
+                "DaskCluster, or pass a connected distributed.Client instead of the address"
+            )
         comm = await connect(self.address, timeout=_CONNECT_S, **arguments)  # type: ignore[no-untyped-call]
         await comm.close()
 
@@ -192,15 +198,18 @@ class Connection:
             futures: list[Any] = self.client.map(host.run, *columns, pure=False, fifo_timeout="0 ms", **options)
         return futures
 
-    async def store(self, value: Stored) -> Any:
-        """Give Dask a value, and return its future."""
-        key = (f"argument-{runtime.token_hex(4)}", self.session, next(self._numbers))
-        if self.takers:
+    async def _store(self, values: list[Stored], workers: Collection[str]) -> list[Any]:
+        """Give Dask values, and return their futures."""
+        by_key = {(f"argument-{runtime.token_hex(4)}", self.session, next(self._numbers)): each for each in values}
+        if workers:
             with suppress(OSError, KeyError):  # The worker has just left.
-                return (await self.client.scatter({key: held.Held(value)}, workers=[*self.takers], timeout=1))[key]
+                data = {key: held.Held(value) for key, value in by_key.items()}
+                futures = await self.client.scatter(data, workers=[*workers], timeout=1)
+                return [futures[key] for key in by_key]
         # Without workers, only a task can hold a value. The scheduler then keeps a copy.
         with _any_size():
-            return self.client.submit(held.Held, [*map(bytes, value)], key=key, pure=False)
+            submit = functools.partial(self.client.submit, held.Held, pure=False)
+            return [submit([*map(bytes, value)], key=key) for key, value in by_key.items()]
 
     async def usage(self) -> dict[str, Any]:
         """Return the fields of `members.Usage` for each worker, by address. Raises OSError without a scheduler."""
@@ -213,19 +222,70 @@ class Connection:
 
     async def open_session(self, worker: str) -> tuple[str, str, bool]:
         """Begin the session on a worker. See `host.open_session`, whose packages this sends."""
-        function, archives = _InAgent("host.open_session"), dict[str, bytes]()
+        function = _InAgent("host.open_session")
         needs = await asyncio.to_thread(_needs)
-        while True:
-            machine, missing, problem, is_unguarded = await self._run(worker, function, self.session, needs, archives)
-            if not missing:
-                return machine, problem, is_unguarded
-            archives |= {name: await asyncio.to_thread(_archive_of, name) for name in missing}
+        machine, missing, problem, is_unguarded = await self._run(worker, function, self.session, [], needs, [])
+        names: list[str] = []
+        while missing:
+            names = sorted({*names, *missing})
+            contents: Contents = {}
+            for name in names:
+                _, found = self.uploads.take_from([await asyncio.to_thread(_archive_of, name)], 0)
+                self.uploads.keep_for(("package", name), found)
+                contents |= found
+            opened = await self._run_with(worker, host.open_session, contents, needs, names)
+            machine, missing, problem, is_unguarded = opened
+        return machine, problem, is_unguarded
 
     async def call(self, worker: str, verb: str, *args: Any) -> Any:
         """Await a method of the `Session` on a worker. Raises OSError if the worker cannot be reached."""
+        return await self._run_patiently(worker, host.call, self.session, verb, *args)
+
+    async def call_with(
+        self,
+        worker: str,
+        verb: str,
+        values: Sequence[Stored],
+        *args: Any,
+        owners: Collection[Hashable] = (),
+        limit_bytes: int | None = None,
+    ) -> Any:
+        """Like `call`, with packed values. The method first receives their large parts, and then the rest of each.
+
+        Args:
+            owners: See `Uploads.keep_for`.
+            limit_bytes: Parts above this size are large. None: as for arguments.
+        """
+        limit_bytes = limit_bytes or INLINE_BYTES
+        marked = []
+        contents: Contents = {}
+        for value in values:
+            rest, found = (value, {}) if self.is_near else self.uploads.take_from(value, limit_bytes)
+            marked.append([*map(bytes, rest)])
+            contents |= found
+        for owner in owners:
+            self.uploads.keep_for(owner, contents)
+        if not owners:
+            self.uploads.keep(contents, limit_bytes)
+        return await self._run_with(worker, host.call_with, contents, verb, marked, *args)
+
+    async def _run_with(self, worker: str, function: Any, contents: Contents, *args: Any) -> Any:
+        """Call a function of the host with uploads, which it fetches from the workers that have them."""
+        if not all(upload.is_stored for upload in contents):
+            # The first worker that answers receives them. All others would wait for a frozen one.
+            await self._run_patiently(worker, host.environment)
+            await self.uploads.send(contents, [worker])
+        keys = [upload.future.key for upload in contents]
+        answer = await self._run_patiently(worker, function, self.session, keys, *args)
+        if answer != host.UNAVAILABLE:
+            return answer
+        copies = [[*map(bytes, content)] for content in contents.values()]
+        return await self._run_patiently(worker, function, self.session, copies, *args)
+
+    async def _run_patiently(self, worker: str, function: Any, *args: Any) -> Any:
         while True:
             try:
-                return await self._run(worker, host.call, self.session, verb, *args)
+                return await self._run(worker, function, *args)
             except OSError as error:
                 # A task that holds the GIL keeps its worker from accepting connections. The order was not delivered.
                 if not str(error).startswith("Timed out"):
@@ -235,6 +295,16 @@ class Connection:
         """Return the part of a value that a view shows, as plain data. None: no worker has the value."""
         holders = (await self.client.scheduler.who_has(keys=[key])).get(key)
         return await self._run(holders[0], host.excerpt, self.session, key, rows) if holders else None
+
+    async def empty_copies(self, keys: Sequence[Any]) -> dict[Any, Stored]:
+        """Return the packed `empty_copy` of values that workers have, by key. Raises TimeoutError if one is busy."""
+        by_worker: dict[str, list[Any]] = {}
+        for key, holders in (await self.client.scheduler.who_has(keys=keys)).items() if keys else ():
+            if holders:
+                by_worker.setdefault(holders[0], []).append(key)
+        asked = [self._run(worker, host.empty_copies, self.session, own) for worker, own in by_worker.items()]
+        answers = await asyncio.wait_for(asyncio.gather(*asked), _CONNECT_S)
+        return {key: copy for answer in answers for key, copy in answer}
 
     async def _run(self, worker: str, function: Any, *args: Any) -> Any:
         return (await self.client.run(function, *args, workers=[worker]))[worker]

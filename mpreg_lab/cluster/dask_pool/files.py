@@ -14,6 +14,7 @@ from mpreg_lab.system.files import open_to_read
 from mpreg_lab.system.machine import is_in_memory, is_on_network
 from mpreg_lab.system.mappings import map_file
 from mpreg_lab.types import StepName
+from mpreg_lab.values.deferred import Deferred
 from mpreg_lab.values.mappings import Region
 from mpreg_lab.values.payload import Payload
 
@@ -84,7 +85,8 @@ class TaskValues(dict[StepName, Payload]):
         weakref.finalize(self, _remove, self._written.values())  # Those of cancelled steps.
 
     def __setitem__(self, step: StepName, result: Payload) -> None:
-        if result.packed_bytes >= FILE_BYTES and (passed := self._files.passed(result))[0]:
+        is_large = result.packed_bytes >= FILE_BYTES and type(result) is not Deferred
+        if is_large and (passed := self._files.passed(result))[0]:
             self._written[step] = passed
             result = payload_of(read(passed))  # The next step then needs no copy.
         super().__setitem__(step, result)

@@ -24,12 +24,13 @@ from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import ClusterError, MpregError
 from mpreg_lab.node.execution.journal import Crash
 from mpreg_lab.node.functions import describe
-from mpreg_lab.protocol.messages import FunctionInfo, Member
+from mpreg_lab.protocol.messages import FunctionInfo, Member, Recalled
 from mpreg_lab.support.deprecation import user_line
 from mpreg_lab.system.children import describe_end
+from mpreg_lab.system.environment import key_of
 from mpreg_lab.transport.base import Connection as NodeConnection
 from mpreg_lab.transport.peer import Peer
-from mpreg_lab.types import POOL, ClusterId, FunctionName, NodeName, StepName
+from mpreg_lab.types import POOL, ClusterId, FunctionName, NodeName, RunId, StepName
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Parts, variables_of
 from mpreg_lab.values.inspection.bytecode import mentions
@@ -43,8 +44,11 @@ from .local_workers import LocalWorkers
 from .members import BUILTIN_INFOS, WorkerHandle
 from .own_modules import Source, source_of
 from .pool import DaskPool
-from .router import PoolRouter
-from .wire import Frame
+from .router import SLOW_S, PoolRouter
+from .tickets import TICKET_BYTES
+from .unshared import Unshared
+from .wire import Frame, stored
+from .written_files import Written
 
 _CHECK_S = 0.01
 _MOST_ARGUMENTS = 20
@@ -61,12 +65,14 @@ class DaskLauncher(Launcher):
     Args:
         where: The address of the scheduler, or the workers to launch.
         entry: The specification of the entry node.
-        directory, in_worker: See `DaskCluster`.
+        directory, in_worker, environment: See `DaskCluster`.
+        is_adaptive: Returns whether the cluster is known to grow with its tasks.
 
     Attributes:
         registry: Must be set before `open`.
         all_workers: The present workers by address. `handles` has those that are ready.
         own: The launched workers. None: the cluster was started elsewhere.
+        is_far: Whether the workers may be on other machines.
         on_load: Called when workers, their functions or their numbers of steps have changed.
     """
 
@@ -84,6 +90,8 @@ class DaskLauncher(Launcher):
         security: Any,
         directory: str | None = None,
         in_worker: bool = False,
+        environment: Iterable[str] = (),
+        is_adaptive: Callable[[], bool] = lambda: False,
     ) -> None:
         self._directory = directory
         self.in_worker = in_worker
@@ -101,6 +109,10 @@ class DaskLauncher(Launcher):
         self.connection: Connection | None = None
         self._connecting = asyncio.Lock()
         self._start = Location.here()
+        self._start.environment.update(dict.fromkeys(map(key_of, environment)))  # So they always count as changed.
+        self._unshared = Unshared(self._start.environment, _warn_soon)
+        self.is_adaptive = is_adaptive
+        self.is_far = self.own is None and not self.by_reference
         self._left: dict[frozenset[str], Member] = {}
         """The last worker that has left with each set of resources."""
         self._retiring: dict[str, WorkerHandle] = {}
@@ -273,9 +285,32 @@ class DaskLauncher(Launcher):
 
     def _on_started(self, _: Connection, number: int, address: str) -> None:
         self.pool.started(number, address)
+        if self.is_adaptive():
+            asyncio.get_running_loop().call_later(SLOW_S, self._show_demand, number)
 
-    def _on_shrinks(self, _: Connection) -> None:
-        self.pool.leave_workers()
+    def _show_demand(self, number: int) -> None:
+        if (chain := self.pool.chain_of(number)) is not None:
+            cast(PoolRouter, self._node.router).takes_long(chain)
+
+    def _on_timed_out(self, _: Connection, _address: str, number: int, key: int, ran_s: float) -> None:
+        self.pool.timed_out(number, key, ran_s)
+
+    def _on_blocked(self, _: Connection, _address: str, number: int, journal: bytes) -> None:
+        self.pool.blocked(number, Crash(zlib.decompress(journal)))
+
+    def _on_silent(self, _: Connection, number: int) -> None:
+        self.pool.blocked(number, None)
+
+    def _on_wrote(self, _: Connection, address: str, run: RunId, files: Iterable[Any]) -> None:
+        if (worker := self.all_workers.get(address) or self._retiring.get(address)) is not None:
+            self._unshared.check_files(worker, run, map(Written._make, files))
+
+    def _on_read(self, connection: Connection, address: str, read: Iterable[Any]) -> None:
+        if (worker := self.all_workers.get(address) or self._retiring.get(address)) is not None:
+            self._unshared.check_variables(worker, connection.session, read)
+
+    def _on_shrinks(self, connection: Connection) -> None:
+        self.pool.leave_workers(connection)
 
     def _on_imports(self, _: Connection, address: str, number: int, module: str) -> None:
         async def answer(worker: WorkerHandle) -> None:
@@ -327,9 +362,35 @@ class DaskLauncher(Launcher):
         async def answer() -> None:
             with suppress(MpregError, KeyError):  # The worker has left, or calls the function after some time.
                 reply = await self._peer.request(message)
-                await self.all_workers[address].call("reply", message.u, connection.wire.dump(reply))
+                if isinstance(reply, Recalled) and self.is_far:
+                    await self._send_entries(self.all_workers[address], message.u, reply)
+                else:
+                    await self.all_workers[address].call("reply", message.u, connection.wire.dump(reply))
 
         self._node.background.spawn(answer())
+
+    async def _send_entries(self, worker: WorkerHandle, u: str, reply: Recalled) -> None:
+        entries = [[] if each is None else self.pool.tickets.issue(stored(each)) for each in (reply.value, *reply.more)]
+        results = [entry[:-1] for entry in entries if entry[1:]]
+        notes = [bytes(entry[-1]) if entry[1:] else None for entry in entries]
+        await worker.call_with("recalled", results, u, notes, limit_bytes=TICKET_BYTES)
+
+    def _on_needs(self, _: Connection, address: str, number: int, ticket: bytes) -> None:
+        """Send a cached result that a step loads."""
+
+        async def answer(worker: WorkerHandle) -> None:
+            with suppress(MpregError):
+                if (hit := self.pool.tickets.get(ticket)) is not None:
+                    await worker.call_with("hit", [stored(hit)], number, limit_bytes=TICKET_BYTES)
+                    return
+            with suppress(MpregError):  # The worker has left. Otherwise, its step must not wait forever.
+                await worker.call_with("hit", [], number)
+
+        if address in self.all_workers:
+            self._node.background.spawn(answer(self.all_workers[address]))
+
+    def _on_holds(self, connection: Connection, _: str, mark: bytes, size_bytes: int, key: Any) -> None:
+        connection.uploads.add(mark, size_bytes, connection.future(key))
 
     # --- workers ---
 
@@ -443,6 +504,8 @@ class DaskLauncher(Launcher):
             self._warn(worker, f"cannot run steps: {worker.problem}")
 
     async def _send_functions(self, worker: WorkerHandle) -> None:
+        if self.is_far and self.connection is not None:
+            await worker.call("remote", self.connection.session)
         if not self.by_reference:
             await worker.relocate(Location.here())
         given = await self.registry.register_matching(worker)
@@ -622,4 +685,5 @@ def _libraries_of(parts: Parts) -> set[str]:
     """Return the installed packages that a function uses, or imports when it is called."""
     imports = [mentions(each.__code__).imports for each in parts.references if type(each) is FunctionType]
     names = {name.partition(".")[0] for found in imports for level, name, _ in found if not level}
-    return parts.libraries | set(filter(would_be_library, names))
+    # In a notebook, `open` is a wrapper of IPython. Workers use their own.
+    return (parts.libraries - {"IPython"}) | set(filter(would_be_library, names))

@@ -23,8 +23,11 @@ from mpreg_lab.values.inspection.libraries import version_of
 from mpreg_lab.values.packing.module_state import Place
 from mpreg_lab.values.payload import Payload
 
+from .agent.pipe import Stored
 from .connection import Connection
 from .directories import ANYWHERE, mark_of
+from .packed_functions import forms_of
+from .wire import stored
 
 T = TypeVar("T")
 
@@ -148,6 +151,10 @@ class WorkerHandle(Handle):
         """
         return await self._unless_left(self._connection.call(self.address, verb, *args))
 
+    async def call_with(self, verb: str, values: Sequence[Stored], *args: Any, **options: Any) -> Any:
+        """Like `call`. See `Connection.call_with`."""
+        return await self._unless_left(self._connection.call_with(self.address, verb, values, *args, **options))
+
     async def _unless_left(self, order: Awaitable[T]) -> T:
         ordered = asyncio.ensure_future(order)
         try:
@@ -181,19 +188,30 @@ class WorkerHandle(Handle):
                     self._warn(self, f"cannot load the function {name!r}, and will not run it: {problem}")
 
     async def _load_functions(self, sent: SentFunctions) -> str:
-        problem, wire = "", self._connection.wire
-        for payload in (Payload(sent.functions),) if wire.by_reference else sent.payloads():
-            if not (problem := await self.call("register", wire.dump(Register("", payload)))):
+        if self._connection.wire.by_reference:
+            return await self._load_by_reference(Payload(sent.functions))
+        problem = ""
+        forms = ([stored(payload)] for payload in sent.payloads()) if self._connection.is_near else forms_of(sent)
+        for pieces in forms:
+            if not (problem := await self.call_with("load", pieces, owners=sent.functions)):
                 break
         return problem
 
+    async def _load_by_reference(self, values: Payload) -> str:
+        return str(await self.call("register", self._connection.wire.dump(Register("", values))))
+
     async def load(self, values: Payload) -> None:
-        if problem := await self.call("register", self._connection.wire.dump(Register("", values))):
+        if self._connection.wire.by_reference:
+            problem = await self._load_by_reference(values)
+        else:
+            problem = await self.call_with("load", [stored(values)])
+        if problem:
             raise FunctionError(f"a value cannot be loaded on {self}: {problem}")
 
     async def unregister(self, name: FunctionName) -> None:
         async with self._registering:
             self._infos.pop(name, None)
+            self._connection.uploads.keep_for(name, ())
             self.problems.pop(name, None)
             await self.call("unregister", name)
 

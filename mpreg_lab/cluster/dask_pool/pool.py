@@ -52,6 +52,7 @@ from mpreg_lab.protocol.messages import (
     Calls,
     CallStarted,
     CancelCalls,
+    Chain,
     Member,
     Outcome,
     RemoteResult,
@@ -66,10 +67,13 @@ from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.scheduling.failures import lost_in_progress
 
 from .connection import Connection, internals
+from .empty_copies import empty_copy
 from .in_worker import PREFIX
 from .members import BUILTIN_INFOS, WorkerHandle
-from .repeated import keep_a_while
+from .named_paths import named_paths
 from .tasks import Task, Value
+from .tickets import Tickets
+from .uploads import Contents, Upload, keep_a_while
 from .wire import Frame, payload_of, stored, with_calls
 
 _BATCH = 500
@@ -132,6 +136,7 @@ class DaskPool:
         self._is_saving = False
         self._is_sending = False
         self._numbers = count()
+        self.tickets = Tickets()
         self._connection: Connection | None = None
 
     @property
@@ -246,6 +251,23 @@ class DaskPool:
         value.fetched = weakref.ref(payload)
         return payload
 
+    async def empty_copies(self, run: RunId, steps: Sequence[StepName]) -> list[Any] | None:
+        """Return the `empty_copy` of each result. None: one has none, or nothing is gained by leaving them here."""
+        values = [value for step in steps if (value := self._values.get(run, {}).get(step)) is not None]
+        keys = [value.future.key for value in values if value.is_stored]
+        if self._connection is None or len(values) < len(steps) or not (keys or any(each.ticket for each in values)):
+            return None
+        with suppress(OSError, RuntimeError, KeyError, MpregError):  # Reading the results reports a loss.
+            there = await self._connection.empty_copies(keys)
+            copies = [
+                payload_of(there[value.future.key]).value()
+                if value.is_stored
+                else value.payload and empty_copy(payload_of(stored(value.payload)))
+                for value in values
+            ]
+            return None if any(copy is None for copy in copies) else copies
+        return None
+
     def discard(self, run: RunId) -> None:
         self._values.pop(run, None)
         self._handed_back.pop(run, None)
@@ -253,15 +275,27 @@ class DaskPool:
 
     # --- adaptive clusters ---
 
-    def leave_workers(self) -> None:
+    def chain_of(self, number: int) -> Chain | None:
+        """Return the chain of a task. None: it has ended."""
+        return self._submitted[number].chain if number in self._submitted else None
+
+    def leave_workers(self, connection: Connection) -> None:
         """Take all values from idle workers unless they are too large, because Dask keeps workers that have any."""
         if self._by_call or self._is_saving:
             return
+        self._release_uploads(connection)
         self._keep_workers = sum(value.size_bytes for value in self._only_there()) > _SAVED_BYTES
         self._members.on_load()
         if not self._keep_workers:
             self._is_saving = True
             self._node.background.spawn(self._save_all())
+
+    def _release_uploads(self, connection: Connection | None) -> None:
+        if connection is not None:
+            connection.uploads.release()
+        for values in self._values.values():
+            for value in values.values():
+                value.marked, value.uploads = None, ()
 
     async def _save_all(self) -> None:
         try:
@@ -282,6 +316,7 @@ class DaskPool:
             raise ClusterError("steps are running or waiting, and may need the results. Wait for them, or cancel them")
         for value in tuple(self._results):
             value.future = None
+        self._release_uploads(self._connection)
         self._report_lost_results()
         self._keep_workers = False
         self._members.on_load()
@@ -329,10 +364,12 @@ class DaskPool:
 
     async def _send(self, tasks: Sequence[Task]) -> None:
         connection = self._connection = await self._members.connected()
+        contents: Contents = {}
         for task in tasks:
             await self._inspect(task)
             if not connection.wire.by_reference:
-                await self._prepare(connection, task)
+                await self._prepare(connection, task, contents)
+        await connection.uploads.send(contents, connection.takers)
         graphs: dict[tuple[Any, ...], dict[Task, tuple[Frame, list[Any], str]]] = {}
         oldest = islice(self._submitted.values(), _OLDEST)
         has_backlog = any(not (task.worker or task.has_large_inputs) for task in oldest)
@@ -367,13 +404,21 @@ class DaskPool:
     def _arguments_for(self, connection: Connection, task: Task) -> tuple[Frame, list[Any], str] | None:
         """Return the arguments of `host.run`. None: the task cannot be sent, and has ended."""
         futures = {name: value.future for name, value in task.inputs.items() if value.is_stored}
-        values = {n: v.payload for n, v in task.inputs.items() if n not in futures and v.payload is not None}
+        values: dict[StepName, Payload] = {}
+        uploads: list[Upload] = []
+        for name, value in task.inputs.items():
+            if value.ticket and task.may_be_cached:
+                values[name] = Payload.packed(value.ticket)
+            elif value.payload is not None:
+                values[name] = value.marked or value.payload
+                uploads += value.uploads
         # Items are fetched just before the start. Dask would move a whole list, or keep its fan-out on one worker.
-        names = [name for name in task.chain.items if name in futures and task.inputs[name].payload is None]
+        names = [name for name in task.chain.items if name in futures]
         lists = [(futures.pop(name).key, task.chain.items[name]) for name in names]
         own = [task.marked.get(call.key, call) for call in task.sent_calls]
         own = [replace(c, function=FunctionName(PREFIX + c.function)) if c.key in task.in_worker else c for c in own]
-        parts = [part for call in own for part in task.parts.get(call.key, ())]
+        uploads += [part for call in own for part in task.parts.get(call.key, ())]
+        parts = [upload.future for upload in dict.fromkeys(uploads)]
         chains, held = (with_calls(task.chain, tuple(own)),), dict.fromkeys((*names, *futures), _HELD)
         calls = Calls(task.run, chains, values, held, number=task.as_code, settings=task.settings)
         try:
@@ -417,24 +462,48 @@ class DaskPool:
             found = (function := values.pop(0)) is not None and await self._members.inspect(function)
         return found or self._members.in_worker or self._members.need_worker(map(type, values))
 
-    async def _prepare(self, connection: Connection, task: Task) -> None:
-        """Give Dask the large values that a chain needs from this process."""
+    async def _prepare(self, connection: Connection, task: Task, contents: Contents) -> None:
+        """Add the large values that a chain needs from this process to those that Dask must have."""
         if task.as_code != len(unimportable):  # A worker has joined that lacks a module of the user.
             task.as_code = len(unimportable)
             for call in task.sent_calls:
                 force_setattr(call, "arguments", _packed_again(call.arguments))
         await self._members.compare_libraries_of(_arguments_of(task))
-        task.marked, task.parts = await connection.repeated.take_from(task.sent_calls)
-        for value in tuple(task.inputs.values()):
-            if value.payload is None:
-                continue
-            if value.as_code != len(unimportable):
-                value.payload, value.future, value.as_code = _packed_again(value.payload), None, len(unimportable)
+        if not connection.is_near:
+            placed = filter(None, map(self._members.functions.get, {call.function for call in task.sent_calls}))
+            paths = named_paths([*[each.function for each in placed], *_arguments_of(task)])
+            task.chain = replace(task.chain, paths=paths)
+        task.marked, task.parts = {}, {}
+        for call in task.sent_calls:
             with suppress(CannotTravelError):  # The frame reports it.
-                limit_bytes = _REPEATED_BYTES if value.uses > 1 else INLINE_BYTES
-                if not value.is_stored and value.payload.size_bytes > limit_bytes:
-                    await self._make_room_for(value.payload, task.run)
-                    value.future = await connection.store(stored(value.payload))
+                marked, found = connection.uploads.take_from(stored(call.arguments), INLINE_BYTES, if_repeated=True)
+                if found:
+                    task.marked[call.key] = replace(call, arguments=payload_of(marked))
+                    task.parts[call.key] = [*found]
+                    contents |= found
+                if call.loop is None:  # A stream of items would displace all else.
+                    connection.uploads.keep(found, INLINE_BYTES)
+        for value in tuple(task.inputs.values()):
+            if not (value.ticket and task.may_be_cached):
+                with suppress(CannotTravelError):
+                    await self._prepare_input(connection, value, contents)
+
+    async def _prepare_input(self, connection: Connection, value: Value, contents: Contents) -> None:
+        if value.payload is None:
+            return
+        if value.as_code != len(unimportable) and not value.ticket:
+            value.payload, value.as_code = _packed_again(value.payload), len(unimportable)
+            value.marked, value.uploads = None, ()
+        if value.uploads and all(upload.is_stored or upload in contents for upload in value.uploads):
+            return
+        limit_bytes = _REPEATED_BYTES if value.uses > 1 else INLINE_BYTES
+        if value.payload.size_bytes > limit_bytes:
+            await self._make_room_for(value.payload, value.run)
+            marked, found = connection.uploads.take_from(stored(value.payload), limit_bytes)
+            value.marked = payload_of([*map(bytes, marked)])  # Views would keep all of the value in memory.
+            value.uploads = tuple(found)
+            connection.uploads.keep(found, INLINE_BYTES)
+            contents |= found
 
     async def _make_room_for(self, payload: Payload, run: RunId) -> None:
         """Let a large value leave this process's memory before it is sent. It is only kept in case Dask loses it."""
@@ -574,9 +643,9 @@ class DaskPool:
             self._report(task, [CallStarted(call.key, call.attempt, task.queued_s, worker.spec.name)])
 
     def take_outcomes(self, connection: Connection, number: int, frame: Frame, keys: Iterable[Any]) -> None:
-        """Handle a report of a task, with the keys of the results that it has stored."""
+        """Handle a report of a task, with the keys of the results that it has stored, or the tickets of hits."""
         # Before anything else: Dask only releases a value when its future is released.
-        futures = {step: connection.future(key) for step, key in keys}
+        futures = {step: key if type(key) is bytes else connection.future(key) for step, key in keys}
         outcomes: Sequence[Outcome] = connection.wire.load(frame).outcomes
         if (task := self._submitted.get(number)) is not None:
             self._take(task, outcomes, futures)
@@ -625,17 +694,50 @@ class DaskPool:
             task.calls.clear()
         elif outcome.value is not None:
             values[step] = Value(task.run, step, outcome.value)
+        elif type(ticket := futures.get(step)) is bytes:
+            hit = self.tickets.take(ticket)
+            assert hit is not None
+            values[step] = Value(task.run, step, hit, ticket=ticket)
+            if task.calls:
+                task.hits += (hit,)
+            if hit.size_bytes <= INLINE_BYTES:
+                force_setattr(outcome, "value", hit)
         elif step in futures:
             size_bytes = 0 if outcome.usage is None else outcome.usage.out_bytes or 0
             values[step] = Value(task.run, step, None, futures[step], size_bytes)
             self._results.add(values[step])
+
+    def timed_out(self, number: int, key: int, ran_s: float) -> None:
+        """Give up a call that has exceeded its timeout. See `clock.py`."""
+        task = self._submitted.get(number)
+        if task is None or task.worker is None or self._by_call.get((task.run, key)) is not task:
+            return
+        attempt = task.calls[0].attempt if task.calls else 1
+        if key != task.chain.calls[0].key:
+            self._report(task, [CallStarted(key, attempt, task.queued_s, task.worker.spec.name)])
+        self.cancel_calls(POOL, CancelCalls(task.run, (key,)))
+        self._node.runs.time_out(task.run, key, attempt, ran_s)
+
+    def blocked(self, number: int, journal: Crash | None) -> None:
+        """Handle a task that has been silent beyond its timeout. Without a journal, any of its calls may be running."""
+        if (task := self._submitted.get(number)) is None or task.chain.timeout_s is None:
+            return
+        attempts = task.attempts
+        keys = [*attempts]
+        if journal is not None:
+            if task.items:
+                keys = [key for key in keys if journal.start_of(task.run, key, 1) is not None][-1:]
+            ended = {(outcome.key, outcome.attempt) for outcome in journal.outcomes(task.run, {*keys})}
+            keys = [key for key in keys if (key, attempts[key]) not in ended]
+        for key in keys:
+            self.timed_out(number, key, task.chain.timeout_s)
 
     def child_ended(self, worker: WorkerHandle, reason: str, crash: Crash, prepared_s: Mapping[int, float]) -> None:
         """Handle the end of the process in which a worker runs steps. Only those that were running there are lost."""
         for number in prepared_s.keys() & self._submitted.keys():
             self._submitted[number].ended_on = worker.address
         for task in [task for task in self._submitted.values() if task.worker is worker]:
-            attempts = dict.fromkeys(task.items, 1) | {call.key: call.attempt for call in task.calls}
+            attempts = task.attempts
             noted = [each for each in crash.outcomes(task.run, {*attempts}) if each.attempt == attempts[each.key]]
             since_s = prepared_s.get(task.key[2], -math.inf)
             self._take(task, noted, {})
@@ -716,7 +818,9 @@ class DaskPool:
         self._report(task, ())
         if task.parts:
             keep_a_while(task.parts)
-        task.inputs, task.marked, task.parts = {}, {}, {}
+        task.inputs, task.marked, task.parts, task.hits = {}, {}, {}, ()
+        if not self._by_call:
+            self.tickets.release_unreported()
         if task.worker is not None:
             task.worker.running -= 1
             task.worker = None

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager
 
 from mpreg_lab.errors import RoutingError
 from mpreg_lab.node.router import Router
-from mpreg_lab.protocol.messages import FunctionInfo, Member
+from mpreg_lab.protocol.messages import Chain, FunctionInfo, Member
 from mpreg_lab.types import POOL, FunctionName, NodeName, Resource
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import DEFINE
@@ -19,6 +19,9 @@ _AHEAD, _AHEAD_PER_SLOT, _AHEAD_PER_S = 32, 4, 100
 
 The others wait here, where they can become batches. An adaptive cluster grows with the work that Dask knows of.
 """
+_DEMAND = 1000
+"""Dask has this many while there are no workers, or while the steps of an adaptive cluster take longer than SLOW_S."""
+SLOW_S = 1.0
 
 _Kind = tuple[FunctionName, frozenset[Resource], NodeName | None]
 
@@ -37,6 +40,7 @@ class PoolRouter(Router):
         self._present: tuple[NodeName, ...] = ()
         self._turn = self._slots = 0
         self._sent = Counter[_Kind]()
+        self._slow: set[_Kind] = set()
         self._last_s: dict[FunctionName, float] = {}
         self.can_start: Callable[[NodeName, FunctionName], bool] = lambda *_: True
         """Returns whether a worker has neither a problem with a function nor a backlog."""
@@ -83,10 +87,20 @@ class PoolRouter(Router):
         self._accept(step)
         function, slots = step.function, self._slots
         most = _AHEAD + _AHEAD_PER_SLOT * slots + _AHEAD_PER_S * self._last_s.get(function, 0.0)
+        if not slots or self._first in self._slow:
+            most = max(most, _DEMAND)
         if self._sent[self._first] >= max(most, 3 * slots * self._batched.get(function, 0)) and self._may_batch(step):
             self._refused = True
             return None
         return POOL
+
+    def takes_long(self, chain: Chain) -> None:
+        """Let Dask see the steps that wait behind a slow one, without waiting for its end."""
+        kind = chain.calls[0].function, frozenset(chain.resources), chain.node
+        with self._lock:
+            if kind in self._sent:
+                self._slow.add(kind)
+                self._free()
 
     def _accept(self, step: Step) -> None:
         # A step that was accepted waits for a worker. `wait_for` limits that time if there are other workers.
@@ -96,8 +110,7 @@ class PoolRouter(Router):
 
     def _may_batch(self, step: Step) -> bool:
         info = self._functions.get(step.function)
-        # Without the journal of a worker, a step that blocks it could not be told from the others.
-        return (info is None or info.takes_slot) and can_be_batched(step) and step.timeout_s is None
+        return (info is None or info.takes_slot) and can_be_batched(step)
 
     def pin(
         self, step: Step, near: Mapping[NodeName, int], avoid: Collection[NodeName], is_full: Callable[[NodeName], bool]
@@ -150,6 +163,8 @@ class PoolRouter(Router):
         self._sent[kind] -= count
         if self._sent[kind] <= 0:
             del self._sent[kind]
+        if kind not in self._sent or (ran_s is not None and ran_s < SLOW_S):
+            self._slow.discard(kind)
         self._free()
 
     def overtaxed(self, node: NodeName) -> None:

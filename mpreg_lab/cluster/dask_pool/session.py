@@ -12,18 +12,20 @@ import importlib.util
 import inspect
 import sys
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from typing import Any, cast
 
 import msgspec
+from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.workers import WorkerThreads
-from mpreg_lab.engine.memory import Memory
-from mpreg_lab.errors import MpregError
+from mpreg_lab.engine.memory import SMALL_BYTES, Memory
+from mpreg_lab.errors import ConnectionLostError, MpregError
 from mpreg_lab.node.background import Background
 from mpreg_lab.node.cache.cache import Cache
 from mpreg_lab.node.execution.batches import BatchCalls, calls_of
@@ -43,21 +45,31 @@ from mpreg_lab.protocol.messages import (
     Calls,
     CallsDone,
     CallWaiting,
+    Chain,
+    Keep,
     Member,
     Message,
     Outcome,
+    Recalled,
+    Register,
 )
 from mpreg_lab.support.loop_thread import LoopThread, node_loops
 from mpreg_lab.types import NodeName, RunId, StepName
+from mpreg_lab.values.deferred import Deferred
 from mpreg_lab.values.inspection.libraries import version_of
-from mpreg_lab.values.payload import Payload
+from mpreg_lab.values.payload import Packed, Payload
 from mpreg_lab.workflow.model import Ref, follow
+from mpreg_lab.workflow.record import Usage
 
 from . import in_worker
-from .agent.pipe import Passed
+from .agent.pipe import Passed, Stored
+from .clock import STALL_S, Clock
+from .empty_copies import empty_copy
 from .files import Files, TaskValues, read
-from .repeated import put_back
-from .wire import Frame, Wire, calls_in, payload_of, with_calls
+from .marks import Groups, groups_of, mark_for, size_of
+from .packed_functions import joined
+from .tickets import TICKET_BYTES, payload_for
+from .wire import Frame, Wire, calls_in, payload_of, stored, with_calls
 
 Post = Callable[..., None]
 """Sends a message to the host: the number of a task or an order, a verb, and its arguments."""
@@ -83,11 +95,17 @@ class _Task:
 
     Attributes:
         left: The steps whose outcomes have not been reported, by their keys.
-        inputs: Those that the worker has lent, by their numbers.
+        inputs: Those that the worker has lent, by what identifies them.
+        timeout_s, intermediate, paths: See `Chain`.
+        timed_out: The keys of the calls whose timeouts have been reported.
         called: The outcomes of calls in the worker.
     """
 
-    def __init__(self, key: tuple[Any, ...], job: Job, inputs: dict[int, Payload]) -> None:
+    def __init__(self, key: tuple[Any, ...], job: Job, inputs: dict[Hashable, Payload], chain: Chain) -> None:
+        self.timeout_s = chain.timeout_s
+        self.intermediate = frozenset(chain.intermediate)
+        self.paths = chain.paths
+        self.timed_out: set[int] = set()
         self.key, self.job, self.inputs = key, job, inputs
         batch = job.calls.batch if isinstance(job.calls, BatchCalls) else None
         self.is_batch = batch is not None
@@ -106,14 +124,19 @@ class _Executor(Executor):
         """Return the rest of a slow batch to the program, because Dask decides what runs beside it."""
         self._outbox.extend([(job, CallHandedBack(key, 1, 0), 0.0) for key in calls.take_rest()])
 
+    def _put_small(self, job: Job, calls: BatchCalls, outcome: CallReturned | CallFailed) -> bool:
+        """Report a call singly if the link may have delayed it. In a batch, its duration would decide its timeout."""
+        return (outcome.ran_s or 0.0) < STALL_S and super()._put_small(job, calls, outcome)
+
 
 class _EntryNode:
     """The only peer of the cache on a worker. Has the methods of ClusterPeers that Cache uses."""
 
     own_members = (Member(_ENTRY),)
 
-    def __init__(self, send: Callable[[Message], None]) -> None:
+    def __init__(self, send: Callable[[Message], None], clock: Clock) -> None:
         self._send = send
+        self._clock = clock
         self.asked: dict[str, asyncio.Future[Message]] = {}
 
     def tell(self, _: NodeName, message: Message) -> None:
@@ -124,7 +147,8 @@ class _EntryNode:
         self.asked[message.u] = reply
         try:
             self._send(message)
-            return await reply
+            with self._clock.waiting():
+                return await reply
         finally:
             del self.asked[message.u]
 
@@ -147,7 +171,13 @@ class Session:
         self.loop = LoopThread("mpreg-dask-worker")
         self._post, self._wire, self._owns_process = post, wire or Wire(), wire is None
         self._functions = FunctionTable(BUILTINS, INTERNAL)
-        self._entry = _EntryNode(lambda message: self.send(("message", self._wire.dump(message))))
+        self._clock = Clock(self._check_timeouts)
+        self._entry = _EntryNode(self._send_message, self._clock)
+        self._asked: dict[int, Future[Any]] = {}
+        self._numbers = count()
+        self._remote_session = ""
+        """The id of the session, if the program may be on another machine."""
+        self._is_retiring = False
         self._tasks: dict[int, _Task] = {}
         self._as_code = 0
         """The number of modules that tasks must contain as code."""
@@ -155,7 +185,7 @@ class Session:
         self._refuses = False
         """Whether it lacks the directory in which steps must begin."""
         self._async_steps = 0
-        self._lists: deque[tuple[int, Payload]] = deque(maxlen=2)
+        self._lists: deque[tuple[Hashable, Payload]] = deque(maxlen=2)
         """The inputs that were loaded last. Otherwise, each item of a list would cost the whole of it."""
         self._variables = variables
         node_loops.add(self.loop.loop)
@@ -167,6 +197,34 @@ class Session:
     def send(self, event: tuple[Any, ...], values: Sequence[tuple[Any, Passed]] = ()) -> None:
         """Send an event to the program, and give the worker values by their keys. Can be called on any thread."""
         self._post(0, "event", event, values)
+
+    def _ask_program(self, verb: str, subject: Any) -> Any:
+        """Send an event, and block until an order answers it. None: the session has ended."""
+        number = next(self._numbers)
+        answer = self._asked[number] = Future()
+        self.send((verb, number, subject))
+        with self._clock.waiting():
+            return None if self.is_closed else answer.result()
+
+    def _answer(self, number: int, answer: Any) -> None:
+        if (asked := self._asked.pop(number, None)) is not None:
+            asked.set_result(answer)
+
+    def _fetch_hit(self, ticket: bytes) -> Packed:
+        if not (parts := self._ask_program("needs", ticket)):
+            raise ConnectionLostError("a cached result did not reach its Dask worker. Run the step again")
+        return payload_of(parts).pack()
+
+    def _send_message(self, message: Message) -> None:
+        """Send a message of the cache. Dask keeps a copy of new results, so the program need not send them back."""
+        self.send(("message", self._wire.dump(message)))
+        if not isinstance(message, Keep) or not self._remote_session:
+            return
+        for entry in (message.value, *message.more.values()):
+            for group in groups_of(stored(entry)[:-1]):
+                if (size_bytes := size_of(group)) > TICKET_BYTES:
+                    mark, key = mark_for(group), ("cached", self._remote_session, runtime.token_hex(8))
+                    self.send(("holds", mark, size_bytes, key), [(key, self._files.passed(payload_of([mark, *group])))])
 
     def _find(self, name: str) -> tuple[Function, bool] | None:
         if (found := self._functions.get(name)) is not None or not name.startswith(in_worker.PREFIX):
@@ -186,22 +244,30 @@ class Session:
             self._post(number, "refused")
         else:
             self._tasks[number] = task
-            self._post(number, "prepared", runtime.monotonic())
+            self._post(number, "prepared", runtime.monotonic(), task.timeout_s)
 
     def _task_of(self, key: tuple[Any, ...], frame: Frame, lent: Sequence[Lent]) -> _Task | None:
-        """Return None if a task cannot run here. Its inputs are lists, other results, and repeated parts."""
+        """Return None if a task cannot run here. Its inputs are lists, other results, and uploads."""
         calls: Calls | None = self._wire.load(frame, again=True)
         found = [] if calls is None else [self._find(call.function) for call in calls.chains[0].calls]
         if calls is None or calls.number < self._as_code or None in found or self.is_closed or self._refuses:
             return None
         chain, names = calls.chains[0], [*calls.held]
-        inputs = {each[0]: self._payload(each) for each in lent[: len(names)]}
-        if parts := [read(value) for _, value in lent[len(names) :]]:
-            chain = with_calls(chain, put_back(calls_in(chain), iter(parts)))
+        inputs: dict[Hashable, Payload] = {each[0]: self._payload(each) for each in lent[: len(names)]}
         given = calls.values | {name: inputs[each[0]] for name, each in zip(names, lent, strict=False)}
+        groups = Groups(value for _, value in lent[len(names) :])
+        if len(lent) > len(names):
+            whole = [replace(c, arguments=payload_of(groups.put_back(stored(c.arguments)))) for c in calls_in(chain)]
+            chain = with_calls(chain, tuple(whole))
+        for name, value in () if self._wire.by_reference else calls.values.items():
+            if any(map(groups.is_mark, parts := stored(value))):
+                identity = calls.run, name, mark_for(parts)
+                given[name] = inputs[identity] = self._recent(identity) or payload_of(groups.put_back(parts))
+            else:
+                given[name] = self._cache.payload_for(value.pack())
         values, pack = TaskValues(given, self._files), not self._wire.by_reference
         job = Job(calls.run, calls_of(chain), values, pack, _ENTRY, direct=lambda: True, settings=calls.settings)
-        task = _Task(key, job, inputs)
+        task = _Task(key, job, inputs, chain)
         task.is_async = not task.is_batch and all(each is not None and each[1] for each in found)
         task.in_worker = [
             (job.run, call.step, call.attempt) for call in chain.calls if call.function.startswith(in_worker.PREFIX)
@@ -225,6 +291,8 @@ class Session:
             if task.is_async:
                 self._leave_slot(task)
             task.job.report = partial(self._report, task)
+            if task.timeout_s is not None:
+                self._clock.start()
             self.executor.submit(task.job)
 
     def _on_drop(self, number: int, keys: Sequence[int]) -> None:
@@ -257,9 +325,12 @@ class Session:
     def _report(self, task: _Task, run: RunId, outcomes: list[Outcome]) -> None:
         """Send outcomes to the program, and give large results to Dask. The caller has the lock."""
         values = cast(TaskValues, task.job.values)
-        results: list[tuple[StepName, tuple[Any, ...]]] = []
+        results: list[tuple[StepName, tuple[Any, ...] | bytes]] = []
         data: list[tuple[tuple[Any, ...], Passed]] = []
-        for outcome in outcomes:
+        for position, outcome in enumerate(outcomes):
+            if task.timeout_s is not None and isinstance(outcome, CallReturned | CallFailed):
+                ended_s = runtime.monotonic() - outcome.idle_s
+                self._time(task, outcome.key, ended_s - (outcome.ran_s or 0.0), ended_s)
             if isinstance(outcome, BatchReturned):
                 for key in outcome.keys:
                     task.left.pop(key, None)
@@ -269,15 +340,29 @@ class Session:
                 task.left.clear()
             elif isinstance(outcome, CallReturned | CallFailed | CallHandedBack):
                 step = task.left.pop(outcome.key, None)
-                is_large = isinstance(outcome, CallReturned) and outcome.value is None
-                if is_large and step is not None and (value := values.for_worker(step)) is not None:
-                    results.append((step, (f"result-{task.key[0]}", *task.key[1:], outcome.key)))
-                    data.append((results[-1][1], value))
+                if isinstance(outcome, CallReturned) and step is not None and self._stays(task, outcome):
+                    if type(hit := values.get(step)) is Deferred:
+                        results.append((step, hit.ticket))
+                    elif (value := values.for_worker(step)) is not None:
+                        data.append(((f"result-{task.key[0]}", *task.key[1:], outcome.key), value))
+                        results.append((step, data[-1][0]))
+                        outcomes[position] = _without_value(outcome)
                 if task.last is not None:
                     values.pop(task.last, None)  # At most this call needed it.
                 task.last = step
+        self._report_unshared(task)
         self.send(("outcomes", task.key[2], self._wire.dump(CallsDone(run, tuple(outcomes))), tuple(results)), data)
         self._end_if_over(task)
+
+    def _stays(self, task: _Task, outcome: CallReturned) -> bool:
+        """Whether a result is not sent with its outcome."""
+        if outcome.value is None:
+            return True
+        may_stay = bool(self._remote_session) and not self._is_retiring and outcome.key in task.intermediate
+        return may_stay and outcome.value.size_bytes > SMALL_BYTES
+
+    def _report_unshared(self, task: _Task) -> None:
+        """Report the files and variables that steps have used. In the process of the program, they are its own."""
 
     def _end_if_over(self, task: _Task) -> None:
         async def end_later() -> None:
@@ -296,6 +381,7 @@ class Session:
 
     def _end(self, task: _Task) -> None:
         del self._tasks[task.key[2]]
+        self._report_unshared(task)  # Cancelled calls have no outcomes.
         self._async_steps -= task.is_async
         for step in task.in_worker:
             in_worker.ways.pop(step, None)
@@ -306,6 +392,7 @@ class Session:
     def _on_retire(self, number: int) -> None:
         """Return the calls of batches that have not begun."""
         with self._lock:
+            self._is_retiring = True
             for task in self._tasks.values():
                 if task.has_started and isinstance(task.job.calls, BatchCalls):
                     self.executor._split(task.job, task.job.calls)
@@ -318,17 +405,54 @@ class Session:
     def stop(self) -> None:
         """Cancel all steps, because the program or the worker has ended."""
         self.is_closed, self._lists = True, deque(maxlen=0)
+        for number in [*self._asked]:
+            self._answer(number, None)
         if hasattr(self, "executor"):
             self.executor.cancel_jobs(lambda _: True)
             self.executor.stop()
 
+    # --- timeouts ---
+
+    def _check_timeouts(self) -> bool:
+        """Give up the calls that are overdue. Return whether any task has a timeout."""
+        with self._lock:
+            timed = [(task, task.timeout_s) for task in self._tasks.values() if task.timeout_s is not None]
+            for task, timeout_s in timed:
+                ran_s = 0.0
+                if (running := task.job.current) is not None:
+                    call, began_s = running
+                    ran_s = self._time(task, call.key, began_s, runtime.monotonic())
+                    if ran_s > timeout_s and call.key in task.left:
+                        self._give_up(task, call.key)
+                # The next call of a batch can begin at any moment, and then has all of its time.
+                self._post(task.key[2], "due", max(0.0, timeout_s - ran_s) if len(task.left) == 1 else timeout_s)
+        return bool(timed) and not self.is_closed
+
+    def _time(self, task: _Task, key: int, began_s: float, ended_s: float) -> float:
+        """Return the time that counts for a call, and tell the program if it exceeds the timeout."""
+        ran_s = self._clock.counted_s(began_s, ended_s)
+        if task.timeout_s is not None and ran_s > task.timeout_s and key not in task.timed_out:
+            task.timed_out.add(key)
+            self.send(("timed_out", task.key[2], key, ran_s))
+        return ran_s
+
+    def _give_up(self, task: _Task, key: int) -> None:
+        if isinstance(calls := task.job.calls, BatchCalls):
+            self.executor._split(task.job, calls)
+            self.executor._take_done(task.job, calls)
+            self.executor.report_ended()
+        if self._owns_process:  # Otherwise, the program first reads where the call is.
+            self._on_drop(task.key[2], (key,))
+
     # --- lists, of which steps use items ---
 
     def _payload(self, lent: Lent) -> Payload:
-        known = next((payload for number, payload in tuple(self._lists) if number == lent[0]), None)
-        return known or payload_of(read(lent[1]))
+        return self._recent(lent[0]) or payload_of(read(lent[1]))
 
-    def _keep_lists(self, used: Iterable[tuple[int, Payload]]) -> None:
+    def _recent(self, identity: Hashable) -> Payload | None:
+        return next((payload for known, payload in tuple(self._lists) if known == identity), None)
+
+    def _keep_lists(self, used: Iterable[tuple[Hashable, Payload]]) -> None:
         for entry in used:
             if entry[1].is_loaded and entry not in tuple(self._lists) and not self.is_closed:
                 self._lists.append(entry)
@@ -372,6 +496,7 @@ class Session:
         node, dispatcher = NodeName(name), Dispatcher(WorkerThreads(), StateLock())
         cache = self._cache = Cache(node, cast(Any, self._entry), Background())
         cache.answer_s, cache.sends_at_once = _ANSWER_S, True
+        cache.payload_for = partial(payload_for, fetch=self._fetch_hit)
         memory = Memory(owns_process=self._owns_process, spills=False)
         self._lock, self._files = dispatcher.lock, Files(folder, reserve_bytes)
         self.executor = _Executor(
@@ -387,12 +512,23 @@ class Session:
         self._as_code = as_code
         self._cache.limit_bytes = max(self._cache.limit_bytes, min(store_bytes, _LARGEST_CACHED_BYTES))
 
+    def _order_remote(self, session: str) -> None:
+        """Note that the program may be on another machine."""
+        self._remote_session = session
+
     async def _order_register(self, frame: Frame) -> str:
+        return await self._load(self._wire.load(frame))
+
+    async def _order_load(self, lent: Sequence[Passed], pieces: Sequence[Stored]) -> str:
+        parts = joined([*map(Groups(lent).put_back, pieces)])
+        return await self._load(Register("", payload_of(parts)))
+
+    async def _load(self, message: Register) -> str:
         """Load functions, classes or variables. Return why that is not possible."""
         if self._owns_process:
             importlib.invalidate_caches()  # A library may have been installed since the last try.
         try:
-            functions, _ = await load_functions(self._wire.load(frame))
+            functions, _ = await load_functions(message)
         except MpregError as error:
             return str(error.__cause__ or error).removeprefix("the value cannot be loaded here: ")
         for name, function in functions.items():
@@ -419,6 +555,10 @@ class Session:
 
         return await asyncio.to_thread(excerpt)
 
+    async def _order_empty_copy(self, value: Passed) -> list[bytes]:
+        copy = await asyncio.to_thread(empty_copy, payload_of(read(value)))
+        return [*map(bytes, stored(Payload(copy)))]
+
     async def _order_versions(self, libraries: Sequence[str]) -> list[str | None]:
         """Return the version of each library. None: it is not installed."""
 
@@ -428,7 +568,22 @@ class Session:
         return await asyncio.to_thread(lambda: [version(name) for name in libraries])
 
     async def _order_reply(self, u: str, frame: Frame) -> None:
-        reply, asked = self._wire.load(frame), self._entry.asked.get(u)
+        self._take_reply(u, self._wire.load(frame))
+
+    async def _order_recalled(
+        self, lent: Sequence[Passed], results: Sequence[Stored], u: str, notes: Sequence[bytes | None]
+    ) -> None:
+        """Take entries of the cache. There is a result or a ticket for each note that is not None."""
+        found = map(Groups(lent).put_back, results)
+        first, *more = [None if note is None else payload_of([*next(found), note]) for note in notes]
+        self._take_reply(u, Recalled(u, first, more))
+
+    def _order_hit(self, lent: Sequence[Passed], results: Sequence[Stored], number: int) -> None:
+        """Take the result for a ticket, if there is one. Not on the loop, where an async step may be waiting for it."""
+        self._answer(number, Groups(lent).put_back(results[0]) if results else None)
+
+    def _take_reply(self, u: str, reply: Message) -> None:
+        asked = self._entry.asked.get(u)
         if asked is not None and not asked.done():
             asked.set_result(reply)
 
@@ -443,3 +598,9 @@ class Session:
     def _order_relocate(self, *changes: Any) -> tuple[bool, bool]:
         """See `WorkerHandle.relocate`. Return whether the working directory exists here, and is the program's."""
         return True, True
+
+
+def _without_value(outcome: CallReturned) -> CallReturned:
+    if outcome.value is None:
+        return outcome
+    return replace(outcome, value=None, usage=replace(outcome.usage or Usage(), out_bytes=outcome.value.size_bytes))

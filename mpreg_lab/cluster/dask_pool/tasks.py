@@ -15,6 +15,7 @@ from mpreg_lab.values.inspection.libraries import unimportable
 from mpreg_lab.values.payload import Payload
 
 from .members import WorkerHandle
+from .uploads import Upload
 from .wire import Frame, calls_in
 
 
@@ -24,11 +25,13 @@ class Value:
 
     Attributes:
         payload: The value, if this process has it.
-        future: The value, if Dask has it.
+        future: The result, if a worker has stored it.
         size_bytes: The size of a result that only Dask has.
         fetched: The copy of such a result, while this process has one.
         uses: The number of chains that have needed it.
         as_code: The number of modules that were sent as code when it was packed.
+        marked, uploads: The payload without its large parts, and these. None: tasks contain all of it.
+        ticket: That of a result from the cache. See `tickets.py`.
     """
 
     run: RunId
@@ -39,6 +42,9 @@ class Value:
     fetched: weakref.ref[Payload] | None = None
     uses: int = 0
     as_code: int = field(default_factory=lambda: len(unimportable))
+    marked: Payload | None = None
+    uploads: tuple[Upload, ...] = ()
+    ticket: bytes = b""
 
     @property
     def at_hand(self) -> Payload | None:
@@ -60,7 +66,8 @@ class Task:
         early: The outcome of the first call of a batch, until there are others. The run shows it as running.
         in_worker: The keys of the calls that use their worker. See `in_worker.py`.
         number: That of the message in which it has arrived.
-        marked, parts: See `RepeatedParts.take_from`.
+        marked, parts: The calls without the large parts of their arguments, and these. Both are by key.
+        hits: The cached results that it has reported. Its next calls can still ask for them.
         key: That of its present task in Dask. Empty: it has none.
         addresses: The workers that this task is restricted to. Empty: any.
         avoids: Whether it is restricted only because other workers could not run it.
@@ -82,7 +89,8 @@ class Task:
     early: list[Outcome] = field(default_factory=list)
     in_worker: frozenset[int] = frozenset()
     marked: dict[int, Call] = field(default_factory=dict)
-    parts: dict[int, list[Any]] = field(default_factory=dict)
+    parts: dict[int, list[Upload]] = field(default_factory=dict)
+    hits: tuple[Payload, ...] = ()
     avoids: bool = False
     key: tuple[Any, ...] = ()
     addresses: tuple[str, ...] = ()
@@ -104,6 +112,16 @@ class Task:
     def sent_calls(self) -> tuple[Call, ...]:
         """The calls in its frame. A batch keeps those that were cancelled."""
         return tuple(self.calls) if self.chain.batch is None else calls_in(self.chain)
+
+    @property
+    def attempts(self) -> dict[int, int]:
+        """The numbers of the attempts that have not ended, by their keys."""
+        return dict.fromkeys(self.items, 1) | {call.key: call.attempt for call in self.calls}
+
+    @property
+    def may_be_cached(self) -> bool:
+        """Whether it may get by with the tickets of its inputs."""
+        return any(call.caching is not None for call in self.chain.calls)
 
     @property
     def has_large_inputs(self) -> bool:

@@ -59,9 +59,11 @@ def calls_in(chain: Chain) -> tuple[Call, ...]:
 
 def with_calls(chain: Chain, calls: tuple[Call, ...]) -> Chain:
     """Return a chain or a batch with other calls in place of `calls_in`."""
-    if chain.batch is None:
-        return Chain(calls)
-    return Chain(calls[:1], batch=replace(chain.batch, calls=dict(zip(chain.batch.calls, calls, strict=True))))
+    batch = chain.batch
+    if batch is not None:
+        batch = replace(batch, calls=dict(zip(batch.calls, calls, strict=True)))
+        calls = calls[:1]
+    return Chain(calls, batch=batch, timeout_s=chain.timeout_s, intermediate=chain.intermediate, paths=chain.paths)
 
 
 def stored(payload: Payload) -> Stored:

@@ -152,6 +152,7 @@ class Cache:
         kept_by: The node that keeps all results if there is no folder, provided that it is a member. Otherwise, their
             keys spread them over the nodes.
         sends_at_once: Whether another node keeps all results, and worker threads can send them to it.
+        payload_for: Returns the payload of a result that was found. On Dask, it can be `Deferred`.
     """
 
     def __init__(
@@ -168,6 +169,7 @@ class Cache:
         self.serves_folder = self.sends_at_once = False
         self.limit_bytes = _LARGEST_BYTES if folder is None else max(_LARGEST_BYTES, folder.max_bytes)
         self.answer_s = ANSWER_S
+        self.payload_for: Callable[[Packed], Payload] = lambda packed: Payload.packed(*packed)
         self.kept_by: NodeName | None = None
         if folder is not None:
             keep_digests_in(folder.folder)

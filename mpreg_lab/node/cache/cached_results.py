@@ -14,6 +14,7 @@ from typing import Any
 from mpreg_lab.protocol.cache_entries import NUMBERED
 from mpreg_lab.values.comparing.fingerprint import LARGE, from_trailer, trailer_of
 from mpreg_lab.values.copies.handles import packing_for
+from mpreg_lab.values.deferred import Deferred
 from mpreg_lab.values.packing.code_pickling import code_pickler
 from mpreg_lab.values.packing.pickling import pack_by_value
 from mpreg_lab.values.payload import Packed, Payload
@@ -58,7 +59,7 @@ def loading_for(references: Sequence[Any]) -> Iterator[None]:
 
 def unpack_result(cached: Payload) -> Payload:
     """Return a cached result, within `loading_for`. Raises UnserialisableResultError if it cannot be loaded here."""
-    if cached.pack()[0][-len(NUMBERED) :] != NUMBERED:
+    if type(cached) is Deferred or cached.pack()[0][-len(NUMBERED) :] != NUMBERED:
         return cached
     value, found = cached.value()
     return Payload(value).with_fingerprint(found)

@@ -265,6 +265,12 @@ class ClientRuns:
         with self._lock:
             return any(served.run.is_running_on(node, journal) for served in self._served.values())
 
+    def time_out(self, run: RunId, key: int, attempt: int, ran_s: float) -> None:
+        """Give up an attempt that has exceeded its timeout on a worker of the POOL."""
+        with self._lock:
+            if (served := self._served.get(run)) is not None:
+                served.run.time_out(key, attempt, ran_s)
+
     def lose_results(self, places: Collection[tuple[RunId, StepName]]) -> None:
         """Handle the loss of results that the POOL had, given by their runs and steps. It reports its calls itself."""
         with self._lock:

@@ -63,6 +63,7 @@ from mpreg_lab.workflow.scheduling.events import (
     Returned,
     Stopped,
     Supplied,
+    TimedOut,
 )
 from mpreg_lab.workflow.scheduling.failures import failure_of, retry_advice
 from mpreg_lab.workflow.scheduling.ready import Demand
@@ -419,6 +420,11 @@ class EntryRun:
         now_s = self._driver.now_s
         origin_s = runtime.monotonic() - now_s
         return [Began(now_s, key, attempts.number[key], began_s - origin_s) for key, began_s in begun.items()]
+
+    def time_out(self, key: int, attempt: int, ran_s: float) -> None:
+        """See `ClientRuns.time_out`."""
+        now_s = self._driver.now_s
+        self._driver.feed([TimedOut(now_s, key, attempt, now_s - ran_s)])
 
     def lose_results(self, places: Collection[tuple[RunId, StepName]]) -> None:
         """See `ClientRuns.lose_results`."""

@@ -42,6 +42,7 @@ from mpreg_lab.step_context import release_slot
 from mpreg_lab.system.paths import is_never_data
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.comparing.http_clients import WITH_CERTIFICATES, counting_all_cookies, were_cookies_left_out
+from mpreg_lab.values.deferred import Deferred
 from mpreg_lab.values.inspection.lazy_attributes import keeping_lazy_attributes, were_left_out
 from mpreg_lab.values.inspection.libraries import version_of
 from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
@@ -389,10 +390,11 @@ class CachedCall:
             return None
         if self._lacks_files_of_items(about):
             return None
-        found = Payload.packed(head, tuple(buffers))
+        found = self._cache.payload_for((head, tuple(buffers)))
+        is_checked = found.size_bytes < _CHECKED_BYTES and type(found) is not Deferred
         try:
             with loading_for(self._key.references):
-                if found.size_bytes < _CHECKED_BYTES or any(version_of(n) != v for n, v in about.libraries.items()):
+                if is_checked or any(version_of(n) != v for n, v in about.libraries.items()):
                     found.value()
                 found = unpack_result(found)
                 if earlier is not None and earlier.has_other_seed and self._may_have_drawn(found):

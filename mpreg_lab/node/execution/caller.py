@@ -57,6 +57,7 @@ from mpreg_lab.protocol.messages import (
 )
 from mpreg_lab.step_context import enter_step
 from mpreg_lab.types import ATOMS, SCALARS, NodeName, RunId, StepName
+from mpreg_lab.values.deferred import Deferred
 from mpreg_lab.values.payload import CannotTravelError, Handed, Payload, check_serialisable
 from mpreg_lab.workflow.chunks import WithCaught
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
@@ -319,7 +320,7 @@ class Caller:
         job.handed = None
         job.values[call.step] = found
         self.memory.add(found, job.run)
-        large = job.pack and found.size_bytes > INLINE_BYTES
+        large = job.pack and (found.size_bytes > INLINE_BYTES or type(found) is Deferred)
         value, usage = (None, Usage(out_bytes=found.size_bytes)) if large else (found, None)
         waited_s, found_s = began_s - job.arrived_s, runtime.monotonic() - began_s
         return CallReturned(

@@ -4,8 +4,8 @@ A step is sent singly if its function is not brief, is async or has returned a l
 `rate`. `chunksize` overrides the duration and the size.
 
 A batch with a timeout has one timer. When that is due, the scheduler reads the node's journal, which tells a stuck item
-from those behind it even if it holds the GIL. Dask and nodes of other programs offer no journal, so they receive such
-steps singly.
+from those behind it even if it holds the GIL. Nodes of other programs offer no journal, so they receive such steps
+singly. The workers of Dask keep the clock themselves.
 """
 
 from __future__ import annotations

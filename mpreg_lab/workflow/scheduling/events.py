@@ -37,6 +37,14 @@ class Began(_Event, frozen=True):
     """The worker that the POOL has chosen for this step and the rest of its chain."""
 
 
+class TimedOut(_Event, frozen=True):
+    """A worker of the POOL has found that a call exceeds its timeout."""
+
+    key: int
+    attempt: int
+    started_s: float
+
+
 class Waiting(_Event, frozen=True):
     """A function has released its slot while it waits for other steps, or has resumed."""
 
@@ -213,6 +221,7 @@ class Closed(_Event, frozen=True):
 
 Event = (
     Began
+    | TimedOut
     | Waiting
     | Reported
     | HandedBack

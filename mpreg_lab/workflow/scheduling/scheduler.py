@@ -79,6 +79,7 @@ from .events import (
     Stopped,
     Supplied,
     Tick,
+    TimedOut,
     Waiting,
 )
 from .failures import FailureHistory, failure_of, lost_in_progress, never_reached, retry_advice
@@ -271,9 +272,6 @@ class RunScheduler:
             return
         if event.worker is not None and self.attempts.node[key] == POOL:
             self.attempts.taken_from_pool(key, event.worker)
-            # The timeout begins only now, because a pool queues any number of steps.
-            if (timeout_s := self._steps[key].timeout_s) is not None:
-                self._deadlines.time_out_at(key, event.attempt, event.started_s + timeout_s)
         if self.permits.held and (node := self.attempts.node[key]) is not None:
             self.permits.began(key, node, event.now_s)
         self._deadlines.hear(key, event.now_s)
@@ -283,6 +281,11 @@ class RunScheduler:
         self._table.started_s[key] = event.started_s
         self._table.status[key] = StepStatus.RUNNING
         self.record.changed(key, event.now_s)
+
+    def _timed_out(self, event: TimedOut) -> None:
+        if self.attempts.is_current(event.key, event.attempt):
+            self._table.started_s[event.key] = max(event.started_s, self._table.sent_s[event.key] or 0.0)
+            self._time_out(event.key, event.now_s)
 
     def _waiting(self, event: Waiting) -> None:
         if self.attempts.is_current(event.key, event.attempt):
@@ -917,9 +920,8 @@ class RunScheduler:
         self.record.changed(key, now_s)
         if beside:
             self.record.changed_many(beside, now_s)
-        if step.timeout_s is not None:
-            if node != POOL:  # There, the timer is set when the step begins.
-                self._deadlines.time_out_at(key, attempt, now_s + step.timeout_s)
+        if step.timeout_s is not None and node != POOL:  # Its workers keep the clock.
+            self._deadlines.time_out_at(key, attempt, now_s + step.timeout_s)
             if beside:
                 self._deadlines.time_batch(beside, now_s, step.timeout_s)
         self._todo.append(Execute(step, key, node, attempt, then, beside or ()))
@@ -1097,9 +1099,6 @@ class RunScheduler:
         """Let an attempt time out, unless its deadline has moved. The journal of each node is read at most once."""
         node, attempt = self.attempts.node[key], self.attempts.number[key]
         assert node is not None
-        has_started = self._table.started_s[key] is not None
-        if node == POOL and not has_started:
-            return  # The timer is that of an earlier stay in the pool.
         if node not in looked_at and self._deadlines.is_overdue(key, now_s):
             looked_at.add(node)
             # The step keeps a timer while the events of the journal are handled. It is due again in this tick.
@@ -1246,6 +1245,7 @@ class RunScheduler:
 
 _HANDLE: dict[type, Callable[[RunScheduler, Any], None]] = {
     Began: RunScheduler._began,
+    TimedOut: RunScheduler._timed_out,
     Waiting: RunScheduler._waiting,
     Reported: RunScheduler._reported,
     HandedBack: RunScheduler._handed_back,

@@ -134,13 +134,13 @@ def test_a_batch_that_is_claimed_after_a_crash_is_not_lost(cluster, client):
     def crash_before_next_claim(dask_worker):
         [host] = [plugin for name, plugin in dask_worker.plugins.items() if name.startswith("mpreg_agent")]
 
-        async def claim(key):
+        async def claim(key, timeout_s):
             del host.worker.claim
             guest = host.guest(key[1])
             guest.child.kill()
             await asyncio.to_thread(guest._reader.join)
             await asyncio.sleep(0.05)  # Lets the report overtake the claim. Either order must work.
-            return await host.worker.claim(key)
+            return await host.worker.claim(key, timeout_s)
 
         host.worker.claim = claim
 

@@ -106,6 +106,8 @@ def test_a_shared_argument_moves_once_to_each_worker(dask):
     before = sent_bytes(dask)
     with DaskCluster(dask) as cluster:
         assert list(cluster.map(np.take, [table] * 40, range(40))) == [*range(40)]
+        until(lambda: len(tasks(dask)) == 1)  # The table stays for later runs.
+        cluster.release_results()
         until(lambda: not tasks(dask))
     sent = [event for event in dask.scheduler.get_events("all") if event[1].get("action") == "scatter"]
     assert len([event for event in sent if event[1]["client"] == sent[-1][1]["client"]]) == 1

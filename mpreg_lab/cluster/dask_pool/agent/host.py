@@ -11,6 +11,7 @@ import hashlib
 import importlib.util
 import io
 import json
+import math
 import multiprocessing
 import os
 import queue
@@ -51,12 +52,16 @@ COPY = f"{PACKAGE}_copy_"
 """How the names begin under which a worker imports the versions of this package that programs have."""
 LIBRARIES = ("msgspec", "xxhash")
 """The libraries that a child needs besides those of Dask."""
+UNAVAILABLE = "mpreg_lab: an upload is unavailable"
+"""The answer to an order whose uploads cannot be fetched. The program then sends them with the order."""
 _START_S = 60.0
 """How long a child may take to start, unless the worker has the variable MPREG_START_TIMEOUT."""
 _READY_S = 5.0
 """How long a task waits until its guest is ready. It then returns without a claim, and is submitted again."""
 _STUCK_S = 1.0
 """How long a cancelled step may go on. Its child is then ended, as soon as no other step runs there."""
+_LATE_S = 0.5
+"""How long after a timeout a child that has not reported it counts as blocked."""
 _LEAVE_S = 3.0
 """How long a child may take to clean up."""
 RETIRE_S = 5.0
@@ -108,6 +113,10 @@ class Guest:
         self._cancelled_s: dict[int, float] = {}
         self._prepared_s: dict[int, float] = {}
         """For the tasks that may have started: on the clock of the child, which its journal uses."""
+        self._due_s: dict[int, float] = {}
+        """For tasks with a timeout: when the child must have spoken of them again."""
+        self._blocked_s: dict[int, float] = {}
+        """When it was found not to have done so."""
         self._is_over = False
         self._why = ""
         """Why the child ends."""
@@ -275,8 +284,16 @@ class Guest:
         if verb == "event":
             assert self.folder is not None
             self._worker.report(self._session, args[0], {key: self.folder.take(value) for key, value in args[1]})
+        elif verb == "due":
+            self._expect_within(number, args[0])
         elif (inbox := self._inboxes.get(number)) is not None:
             inbox((verb, *args))
+
+    def _expect_within(self, number: int, left_s: float | None) -> None:
+        with self._lock:
+            if left_s is not None and self.child is not None and number in self._prepared_s:
+                self._due_s[number] = time.monotonic() + left_s + _LATE_S
+                self._blocked_s.pop(number, None)
 
     def _tell(self, *message: Any) -> None:
         if self._send is not None:
@@ -355,13 +372,13 @@ class Guest:
         try:
             self._tell_surroundings()
             self._send(number, "prepare", key, frame, lent)
-            answer = self._next(inbox)
+            answer = self._next(number, inbox)
             with self._lock:
                 if is_prepared := answer[:1] == ("prepared",) and not self._why:
                     self._prepared_s[number] = answer[1]
                     self.has_run = True
             if is_prepared:
-                self._execute(key, inbox, self._send)
+                self._execute(key, inbox, self._send, answer[2])
             elif answer[:1] == ("failed",):  # The program gives up after some tries.
                 raise OSError(answer[1])
             elif not answer and self._why not in ("", _CANCELLED):
@@ -369,8 +386,8 @@ class Guest:
         finally:
             with self._lock:
                 del self._inboxes[number]
-                self._cancelled_s.pop(number, None)
-                self._prepared_s.pop(number, None)
+                for times_s in (self._cancelled_s, self._prepared_s, self._due_s, self._blocked_s):
+                    times_s.pop(number, None)
 
     def _fetch(self, task: Any, lists: list[tuple[Any, Any]]) -> list[Held] | None:
         """Return the items that a task uses of large lists. As its inputs, Dask would move the whole lists."""
@@ -386,15 +403,18 @@ class Guest:
                 return None
         return None if (found := fetching.result()) is None else [found[key] for key, _ in lists]
 
-    def _execute(self, key: Any, inbox: queue.SimpleQueue[tuple[Any, ...]], send: Callable[..., None]) -> None:
+    def _execute(
+        self, key: Any, inbox: queue.SimpleQueue[tuple[Any, ...]], send: Callable[..., None], timeout_s: float | None
+    ) -> None:
         answer = False
         try:
-            answer = asyncio.run_coroutine_threadsafe(self._worker.claim(key), self._worker.loop).result()
+            answer = asyncio.run_coroutine_threadsafe(self._worker.claim(key, timeout_s), self._worker.loop).result()
         finally:
             send(key[2], "start", None if isinstance(answer, bool) else answer)
         if answer is True:
             raise distributed.Reschedule
-        while (message := self._next(inbox))[:1] not in ((), ("end",)):
+        self._expect_within(key[2], timeout_s)
+        while (message := self._next(key[2], inbox))[:1] not in ((), ("end",)):
             if message[0] == "secede":
                 distributed.secede()  # type: ignore[no-untyped-call]  # it has no hints
             elif message[0] == "cancelled":  # Only such calls are left.
@@ -423,16 +443,32 @@ class Guest:
                     shutil.copytree(sent, target / library)
             sys.path.append(str(target))
 
-    def _next(self, inbox: queue.SimpleQueue[tuple[Any, ...]]) -> tuple[Any, ...]:
+    def _next(self, number: int, inbox: queue.SimpleQueue[tuple[Any, ...]]) -> tuple[Any, ...]:
         """Wait for a message, and watch the child meanwhile."""
         while True:
             with suppress(queue.Empty):
                 return inbox.get(timeout=_STUCK_S / 4)
             self._notice_end()
+            self._report_if_blocked(number)
             with self._lock:
                 due_s = time.monotonic() - _STUCK_S
-                if self._prepared_s and all(self._cancelled_s.get(each, due_s) < due_s for each in self._prepared_s):
+                given_up_s = self._blocked_s | self._cancelled_s
+                if self._prepared_s and all(given_up_s.get(each, due_s) < due_s for each in self._prepared_s):
                     self._end_child(_CANCELLED)
+
+    def _report_if_blocked(self, number: int) -> None:
+        """Send the journal of a child that cannot keep a timeout, because a call holds its GIL. It names the call."""
+        if self._due_s.get(number, math.inf) > time.monotonic() or number in self._cancelled_s:
+            return
+        journal = b""
+        with suppress(OSError):
+            journal = Path(self._journal).read_bytes()
+        with self._lock:
+            if self._due_s[number] > time.monotonic() or self._why:  # It has gone on meanwhile, or has ended.
+                return
+            del self._due_s[number]
+            self._blocked_s[number] = time.monotonic()
+            self._worker.report(self._session, ("blocked", number, zlib.compress(journal, 1)), {})
 
 
 def _private_bytes(process: Any) -> int:
@@ -558,7 +594,18 @@ class Host(distributed.WorkerPlugin):
         lists = [self.worker.get(key) for key, _ in wanted]
         if None in lists or (guest := self.guest(session)) is None:
             return None
-        return [*map(to_serialize, await guest.items(wanted, lists))]
+        are_whole = all(positions is None for _, positions in wanted)
+        return [*map(to_serialize, lists if are_whole else await guest.items(wanted, lists))]
+
+    async def uploads(self, session: str, given: Sequence[Any]) -> list[Held] | None:
+        """Return values that are given by their keys, or as lists of parts. None: they cannot be fetched now."""
+        if all(isinstance(each, list) for each in given):
+            return [*map(Held, given)]
+        try:
+            found = await self.worker.fetch(session, dict.fromkeys(given), is_patient=False)
+        except OSError:
+            return None
+        return None if found is None else [found[key] for key in given]
 
     def _busy_bytes(self) -> int:
         """Return the memory for which Dask spills and pauses. For an idle child, it would never resume."""
@@ -596,6 +643,17 @@ async def call(session: str, verb: str, *args: Any, dask_worker: Any) -> Any:
     return await guest.order(verb, *args)
 
 
+async def call_with(session: str, uploads: Sequence[Any], verb: str, *args: Any, dask_worker: Any) -> Any:
+    """Like `call`, with uploads as the first argument of the order. See `Host.uploads`."""
+    host = dask_worker.plugins[NAME]
+    if (guest := host.guest(session)) is None or guest.folder is None:
+        raise ConnectionError("the session has ended")
+    if (values := await host.uploads(session, uploads)) is None:
+        return UNAVAILABLE
+    lent = [await asyncio.to_thread(guest.folder.lend, value) for value in values]
+    return await guest.order(verb, lent, *args)
+
+
 async def excerpt(session: str, key: Any, rows: tuple[int, int, str], dask_worker: Any) -> Any:
     """Return the part of a value that a view shows. None: this worker does not have it, or its guest is not ready."""
     host = dask_worker.plugins[NAME]
@@ -605,12 +663,24 @@ async def excerpt(session: str, key: Any, rows: tuple[int, int, str], dask_worke
     return await guest.order("excerpt", (held.number, await asyncio.to_thread(guest.folder.lend, held)), *rows)
 
 
-async def open_session(session: str, needs: dict[str, str], archives: dict[str, bytes], dask_worker: Any) -> Any:
+async def empty_copies(session: str, keys: Sequence[Any], dask_worker: Any) -> list[tuple[Any, Any]]:
+    """Return the keys of those values that this worker has, each with its packed `empty_copy`."""
+    host = dask_worker.plugins[NAME]
+    guest, found = host.guest(session), []
+    for key in keys if guest is not None and guest.is_ready.is_set() else ():
+        if (held := host.worker.get(key)) is not None:
+            found.append((key, await guest.order("empty_copy", await asyncio.to_thread(guest.folder.lend, held))))
+    return found
+
+
+async def open_session(
+    session: str, uploads: Sequence[Any], needs: dict[str, str], names: list[str], dask_worker: Any
+) -> Any:
     """Begin a session on a worker.
 
     Args:
         needs: What `environment` returns in the program, and the digest of its package.
-        archives: Packages to unpack first, by name.
+        uploads, names: The archives of the packages to unpack first. See `Host.uploads`.
 
     Returns:
         The name of the machine, the packages that must be sent first, why the worker cannot run steps, and whether it
@@ -618,6 +688,9 @@ async def open_session(session: str, needs: dict[str, str], archives: dict[str, 
     """
     while (host := dask_worker.plugins.get(NAME)) is None:  # noqa: ASYNC110  # The worker is still joining.
         await asyncio.sleep(_LOOK_S)
+    if (values := await host.uploads(session, uploads)) is None:
+        return UNAVAILABLE
+    archives = {name: bytes(value.parts()[-1]) for name, value in zip(names, values, strict=True)}
     if (guest := await host.unused_guest(session)) is None:
         return socket.gethostname(), [], host.problem or "the session has ended", False
     try:

@@ -20,6 +20,8 @@ BATCH_S = 0.001
 """How long messages between a program and the scheduler wait for others. With Dask's 10 ms, limits are not used up."""
 _LOOK_S = 1.0
 """How often the scheduler is asked whether a worker that has not answered yet still has a value."""
+_SILENT_S = 3.0
+"""A worker that takes longer for a heartbeat or a greeting is frozen, or has a task that holds the GIL."""
 
 _RETIREMENTS = ("worker-close-gracefully", "retire-workers")
 """How the ids of the stimuli begin that remove a worker before it closes."""
@@ -31,7 +33,8 @@ _USED = {
     "scheduler": "client_comms client_send generation handle_worker_status_change handlers queued stream_comms "
     "stream_handlers tasks transitions unregister_worker_plugin update_data worker_send workers",
     "scheduler's task": "loose_restrictions metadata priority processing_on worker_restrictions",
-    "scheduler's worker": "address memory memory_limit metrics name nthreads processing resources status",
+    "scheduler's worker": "address host last_seen memory memory_limit metrics name nthreads processing resources "
+    "status",
     "worker": "batched_send data get_current_task handlers local_directory loop.asyncio_loop memory_manager.max_spill "
     "memory_manager.memory_limit metrics monitor.get_process_memory nanny rpc scheduler state.tasks stream_handlers "
     "update_data",
@@ -113,11 +116,14 @@ class Relay(distributed.SchedulerPlugin):
                 self._tell(worker, session, "close")
 
     def valid_workers_downscaling(self, scheduler: Any, workers: list[Any]) -> list[Any]:
-        """Keep workers with running steps when an adaptive cluster shrinks. Dask cannot repeat these steps."""
+        """Keep hosts with running steps when an adaptive cluster shrinks. Dask cannot repeat these steps."""
         if not any(worker.processing for worker in scheduler.workers.values()):
             for session in self._clients:
                 self._send(session, "shrinks")
-        return [worker for worker in workers if not any("worker" in _notes(task) for task in worker.processing)]
+        # Closing a worker ends its whole job in a queue. Plugins are not told the jobs, but a job has one host.
+        every = scheduler.workers.values()
+        busy = {worker.host for worker in every if any("worker" in _notes(task) for task in worker.processing)}
+        return [worker for worker in workers if worker.host not in busy]
 
     def _open(self, session: str, client: str) -> None:
         self._clients[session] = client
@@ -135,7 +141,7 @@ class Relay(distributed.SchedulerPlugin):
             found[address] = *process, max(0, used.managed - on_disk), used.spilled + on_disk
         return found
 
-    def _claim(self, key: Any, worker: str) -> list[int] | bool:
+    def _claim(self, key: Any, worker: str, timeout_s: float | None) -> list[int] | bool:
         """Return the cancelled calls of a task that may start, False if it must not, True if it must run elsewhere."""
         task = self._scheduler.tasks.get(key)
         on = None if task is None else task.processing_on
@@ -145,7 +151,21 @@ class Relay(distributed.SchedulerPlugin):
             return True
         task.metadata = {**(task.metadata or {}), NAME: {**_notes(task), "worker": worker}}
         self._send(key[1], "started", key[2], worker)
+        if timeout_s is not None:
+            asyncio.get_running_loop().call_later(timeout_s, self._watch, key, on.last_seen, 0.0)
         return list(_notes(task).get("dropped", ()))
+
+    def _watch(self, key: Any, seen_s: float, silent_s: float) -> None:
+        """Tell a program if the worker of a task falls silent, and so cannot report a timeout."""
+        task = self._scheduler.tasks.get(key)
+        if task is None or (on := task.processing_on) is None:
+            return
+        # The looks are counted, because the scheduler may have been frozen itself.
+        silent_s = silent_s + _LOOK_S if on.last_seen == seen_s else 0.0
+        if silent_s > _SILENT_S + len(self._scheduler.workers) / 25:  # Large clusters have fewer heartbeats.
+            self._send(key[1], "silent", key[2])
+        else:
+            asyncio.get_running_loop().call_later(_LOOK_S, self._watch, key, on.last_seen, silent_s)
 
     def _drop(self, client: str, tasks: Any) -> None:
         for key, calls, is_whole in tasks:
@@ -278,9 +298,9 @@ class Worker:
         """Return a value of this worker, or None. Must be called on the loop."""
         return self._worker.data.get(key)
 
-    async def claim(self, key: Any) -> Any:
+    async def claim(self, key: Any, timeout_s: float | None) -> Any:
         """See `Relay._claim`."""
-        return await getattr(self._worker.scheduler, CLAIM)(key=key, worker=self._worker.address)
+        return await getattr(self._worker.scheduler, CLAIM)(key=key, worker=self._worker.address, timeout_s=timeout_s)
 
     def report(self, session: str, event: tuple[Any, ...], data: dict[Any, Any]) -> None:
         """Send an event to a program, and give Dask values for it. It arrives before the end of the current tasks."""
@@ -293,11 +313,14 @@ class Worker:
 
         self._worker.loop.add_callback(send)
 
-    async def fetch(self, session: str, wanted: Mapping[Any, Any]) -> dict[Any, Any] | None:
+    async def fetch(self, session: str, wanted: Mapping[Any, Any], *, is_patient: bool = True) -> dict[Any, Any] | None:
         """Return values by key: those of this worker, or what the handler `items` of another one answers for them.
 
         Returns:
             None if one of them is being moved or was lost.
+
+        Raises:
+            TimeoutError: If another worker is silent, unless `is_patient`.
         """
         found = {key: value for key in wanted if (value := self.get(key)) is not None}
         asked: dict[str, list[Any]] = {}
@@ -309,6 +332,8 @@ class Worker:
                 asked.setdefault(holders[key][0], []).append(key)
         for address, keys in asked.items():
             send = getattr(self._worker.rpc(address), ITEMS)
+            if not is_patient:
+                await asyncio.wait_for(send(session=session, wanted=[]), _SILENT_S)
             values = await self._while_held(send(session=session, wanted=[(k, wanted[k]) for k in keys]), address, keys)
             if values is None:
                 return None
@@ -349,6 +374,11 @@ class LocalNanny(distributed.Nanny):
 
 
 # --- the client ---
+
+
+def is_adaptive(where: Any) -> bool:
+    """Return whether `adapt` was called for a cluster object, or for that of a client."""
+    return getattr(getattr(where, "cluster", where), "_adaptive", None) is not None
 
 
 def send_promptly(client: Any) -> None:
