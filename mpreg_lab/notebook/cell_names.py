@@ -28,6 +28,7 @@ from mpreg_lab.workflow.steps.blocks import Missing
 from .cell_findings import final_steps, observed_in, rest_after, say_lost_changes, say_overtaking
 from .cell_stages import kept_result
 from .earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
+from .remote_names import RemoteNames
 from .step_output import line_of
 
 _VARIABLE = "_mpreg_cell_names"
@@ -259,11 +260,12 @@ class CellNames:
 
     # --- in later cells ---
 
-    def values_for(self, mentioned: Mentioned, used: UsedResults) -> dict[str, Any]:
+    def values_for(self, mentioned: Mentioned, used: UsedResults, remote: RemoteNames) -> dict[str, Any]:
         """Return the values that a cell needs from earlier ones. A variable of the notebook takes precedence.
 
         Args:
             used: Receives the results.
+            remote: Has stand-ins for those that need not be fetched.
 
         Raises:
             MagicError: If an earlier cell has such a name, but no result for it.
@@ -277,7 +279,7 @@ class CellNames:
             if name in mentioned.called and source.is_named_like_function(name):
                 continue
             if name not in self._variables:
-                found |= self._value(name, source, used)
+                found |= self._value(name, source, used, remote)
                 continue
             is_older = id(self._variables[name]) == source.variables[name]
             if is_older and name not in assigned and self._has_other_value(name, source):
@@ -289,7 +291,7 @@ class CellNames:
         running = [each for each in self._running if name in each.cell.outcome.names]
         return running[-1] if running else self._unassigned.get(name)
 
-    def _value(self, name: str, source: _Source, used: UsedResults) -> dict[str, Any]:
+    def _value(self, name: str, source: _Source, used: UsedResults, remote: RemoteNames) -> dict[str, Any]:
         outcome = source.cell.outcome
         if name in outcome.values:
             return {name: outcome.values[name]}
@@ -297,8 +299,11 @@ class CellNames:
         if run is None or name not in outcome.results:
             return {}
         step = outcome.results[name][-1].step
+        place, *others = outcome.results[name]
         try:
-            run[outcome.results[name][0].step]
+            stand_in = None if others or place.path else remote.stand_in(name, run, step)
+            if stand_in is None:
+                run[place.step]
         except Exception as error:  # noqa: BLE001  # It can be the exception of the step.
             cause = line(f"{type(error).__name__}: {error}", 300)
             raise MagicError(f"{name!r} is a step of an earlier cell, but has no result. {cause}") from None
@@ -308,6 +313,8 @@ class CellNames:
                 f"{name!r} does not have the change in line {number} of its cell. To keep that change, add --assign "
                 "to that cell"
             )
+        if stand_in is not None:
+            return {name: stand_in}
         alone = Outcome(names=outcome.names, results={name: outcome.results[name]})
         return alone.variables(run.__getitem__)[0]
 

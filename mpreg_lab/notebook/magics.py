@@ -63,6 +63,7 @@ from .command_line import PARAMETERS, Command, Parameter, in_columns, signed, ty
 from .earlier_runs import UsedResults, hint_for, names_of_cell
 from .errors import displayed_as, error_lines, interrupt_lines
 from .parallel.magic import PARALLEL, run_as_magic
+from .remote_names import RemoteNames
 from .run_display import WorkflowPreview, importing_widgets, shown_if_slow, watch
 
 if TYPE_CHECKING:
@@ -250,8 +251,13 @@ class WorkflowCell:
         import_ahead(self._text, names)
         mentioned = names_of_cell(self._text, names)
         self._read = mentioned.read
-        self._earlier = cell_names(names).values_for(mentioned, self._used)
+        remote = RemoteNames(lambda: None if assign or self._on_threads else self._running_cluster(cluster))
+        self._earlier = cell_names(names).values_for(mentioned, self._used, remote)
         self._out_of_order = (mentioned.assigned & mentioned.read) - self._earlier.keys()
+        return remote.parse(lambda: self._draft(cluster, assign=assign), self._earlier)
+
+    def _draft(self, cluster: str | None, *, assign: bool) -> Draft:
+        names = self._notebook.names
         namespace = {**names, **self._earlier} if self._earlier else names
 
         def unsendable(value: object, is_argument: bool) -> bool:

@@ -52,6 +52,7 @@ from .export import GATE, described_cell
 from .export import to_notation as to_notation
 from .joined_items import joined_items
 from .outcome import Outcome
+from .passing import is_only_passed
 from .reused_items import warning_of_reuse
 from .statements import free_name, items_of
 from .syntax import INNER_STEP, ITEM, ITEMS, KNOWN, ONCE, PART, WITH_ITEMS, ZIP, Line, Source, show_source
@@ -175,6 +176,10 @@ class Draft:
     def has_only_steps(self) -> bool:
         """Whether each line is a step or a fan-out of the notation, and none is other Python."""
         return self._cell.flow is None or self._cell.only_waits
+
+    def only_passes(self, name: str, *, is_list: bool) -> bool:
+        """See `is_only_passed`."""
+        return is_only_passed(self._cell, name, is_list=is_list)
 
     def captions(self, script: Script, namespace: Mapping[str, object]) -> dict[str, CellLine]:
         """Return what each step and fan-out from `build` is in the text."""
