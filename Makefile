@@ -229,17 +229,18 @@ lite: $(READY) $(NODE_READY)
 # Measures mpreg_lab and other projects for about 40 minutes and writes the figures into docs/reference/measurements.md and the README.
 # Nothing else should run on the machine.
 # `make bench LOADS="shuffle pairs"` only measures these loads with large data, and prints their figures.
-# `make bench ONLY=unchanged` only runs one part: cells, everyday, loops, speed, memory or unchanged.
+# `make bench ONLY=unchanged` only runs one part: cells, everyday, loops, speed, memory, unchanged or link.
 # ROUNDS=1 shortens the parts cells, everyday and speed to one round.
-ONLY ?= $(if $(LOADS),memory,cells everyday loops speed memory unchanged)
+ONLY ?= $(if $(LOADS),memory,cells everyday loops speed memory unchanged link)
 bench: $(READY)
-	$(if $(filter-out cells everyday loops speed memory unchanged,$(ONLY)),$(error ONLY must be cells, everyday, loops, speed, memory or unchanged))
+	$(if $(filter-out cells everyday loops speed memory unchanged link,$(ONLY)),$(error ONLY must be cells, everyday, loops, speed, memory, unchanged or link))
 	$(if $(filter cells,$(ONLY)),$(RUN) benchmarks.cells $(if $(ROUNDS),--rounds $(ROUNDS)))
 	$(if $(filter everyday,$(ONLY)),$(RUN) benchmarks.everyday $(if $(ROUNDS),--rounds $(ROUNDS)))
 	$(if $(filter loops,$(ONLY)),$(RUN) benchmarks.loops)
 	$(if $(filter speed,$(ONLY)),$(RUN) benchmarks.speed $(if $(ROUNDS),--rounds $(ROUNDS)))
 	$(if $(filter memory,$(ONLY)),$(RUN) benchmarks.memory $(LOADS))
 	$(if $(filter unchanged,$(ONLY)),$(RUN) benchmarks.unchanged)
+	$(if $(filter link,$(ONLY)),$(RUN) benchmarks.slow_link $(if $(ROUNDS),--rounds $(ROUNDS)))
 
 demo: $(READY)
 	$(VENV)/bin/mpreg-lab demo
