@@ -70,6 +70,8 @@ MIGRATIONS = {
     """,
     # The tables are the same, but pickles name modules that earlier versions do not have.
     5: "",
+    # Pickled steps have the fields of `after`, and can name the functions of stages.
+    6: "",
 }
 """The statements that lead to each format from the previous one. A new one needs a fixture in tests/stored."""
 FORMAT = max(MIGRATIONS)

@@ -66,12 +66,13 @@ def test_modules_that_the_code_names_as_text_exist():
 
 
 def defined(path: Path) -> set[str]:
-    """Return the constants, classes and methods of a module, such as "Client" and "Client.submit"."""
+    """Return the constants, classes, fields and methods of a module, such as "Client" and "Client.submit"."""
     found = set()
     for node in parse_module(path.read_text(encoding="utf-8")).body:
         if isinstance(node, ast.ClassDef):
             methods = (inner.name for inner in node.body if isinstance(inner, ast.FunctionDef | ast.AsyncFunctionDef))
             found |= {node.name, *(f"{node.name}.{method}" for method in methods)}
+            found |= {f"{node.name}.{each.target.id}" for each in node.body if isinstance(each, ast.AnnAssign)}
         elif isinstance(node, ast.Assign):
             found |= {target.id for target in node.targets if isinstance(target, ast.Name)}
     return found
