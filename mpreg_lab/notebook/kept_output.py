@@ -20,6 +20,8 @@ from IPython.display import clear_output
 
 from mpreg_lab.support.patches import Patch, Patches
 
+from . import current_cell
+
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionInfo, ExecutionResult, InteractiveShell
 
@@ -35,11 +37,12 @@ class KeptOutput:
 
     Attributes:
         has_printed: Whether it has printed since `watch`.
+        is_inside_line: Whether its last print has no line end, so that an output would split that line.
         show_line: Displays its progress line again. None: it has none.
     """
 
     def __init__(self, *, can_repeat: bool = False) -> None:
-        self.has_printed = False
+        self.has_printed = self.is_inside_line = False
         self._can_repeat = can_repeat
         self.show_line: Callable[[], object] | None = None
         self._thread = threading.current_thread()
@@ -84,6 +87,8 @@ class KeptOutput:
         outputs = self.take_outputs()
         # Another thread would race with the prints of the cell.
         can_move = threading.current_thread() is self._thread and not self._is_cleared and not _is_captured()
+        # Front ends give their cells ids. Other clients, such as nbval, may ignore the clear and keep both copies.
+        can_move &= current_cell.cell_id is not None or self.is_inside_line
         if not (outputs and self.has_printed and can_move):
             show()
             return
@@ -206,6 +211,8 @@ def _announcing(original: Callable[..., Any], *, is_print: bool = False) -> Call
             if not options.get("update"):
                 kept.before_output()
             kept.note_output(partial(original, *args, **options), is_print=is_print)
+            if is_print and args and isinstance(args[0], str) and args[0]:
+                kept.is_inside_line = not args[0].endswith("\n")
         return original(*args, **options)
 
     return output

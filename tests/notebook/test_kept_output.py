@@ -11,6 +11,7 @@ SETUP = """
 %load_ext mpreg_lab
 %mpreg start 2 --processes
 import os, time
+from mpreg_lab.notebook import current_cell
 from IPython.display import clear_output
 os.environ["MPREG_PROGRESS"] = "on"
 def step(x):
@@ -24,7 +25,10 @@ CELLS = {
     "clear last": IN_ORDER + "    print(x)\n    clear_output(wait=True)",
     "clear all": IN_ORDER + "    clear_output()",
     "warning": IN_ORDER.replace("\n", " --retries 1\n", 1) + "    clear_output(wait=True)\n    print(x)",
-    "prints": PARALLEL + "    print(x)",
+    # nbclient sends no id of the cell, as JupyterLab does.
+    "prints": PARALLEL.replace("\n", "\ncurrent_cell.cell_id = 'a'\n", 1) + "    print(x)",
+    "no id": PARALLEL + "    print(x)",
+    "open line": PARALLEL.replace("'head'", "'head', end=' '") + "    print(x, end=' ')",
     "line": PARALLEL + "    print(x)\n    clear_output(wait=True)",
     "brief": "%%mpreg_parallel\nx = 1",
     "brief print": "%%mpreg_parallel\nprint(1)",
@@ -59,6 +63,11 @@ def test_the_progress_line_is_above_all_prints(shown):
 
     assert line.startswith("5 iterations")
     assert "".join(rest).startswith("head\n101\n102\n103\n104\n105\n")
+
+
+def test_other_clients_get_their_prints_again_only_to_keep_a_line_whole(shown):
+    assert shown["no id"][0].startswith("head\n")
+    assert "".join(shown["open line"][2:]).startswith("head 101 102 103 104 105 ")
 
 
 def test_the_progress_line_survives_a_clear_and_erases_nothing(shown):
