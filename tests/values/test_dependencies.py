@@ -1,6 +1,6 @@
 """The libraries whose settings can change the results of a package."""
 
-from mpreg_lab.values.inspection.dependencies import can_use
+from mpreg_lab.values.inspection.dependencies import _distributions, can_use
 
 
 def test_a_package_can_use_what_it_needs_and_its_own_optional_libraries():
@@ -22,3 +22,22 @@ def test_the_source_of_a_package_without_metadata_is_read(tmp_path, monkeypatch)
     monkeypatch.syspath_prepend(tmp_path)
 
     assert (can_use({"undeclared"}, "PIL"), can_use({"undeclared"}, "sklearn")) == (True, False)
+
+
+def test_an_undeclared_import_counts_and_so_does_an_extra_for_users(tmp_path, monkeypatch):
+    extras = {"pillow": "docx", "tqdm": "latest", "joblib": "docs"}
+    requirements = "".join(f'Requires-Dist: {name}; extra == "{extra}"\n' for name, extra in extras.items())
+    for name, text in {
+        "in_house-1.dist-info/METADATA": f"Name: in_house\n{requirements}",
+        "in_house-1.dist-info/RECORD": "in_house/__init__.py,,",
+        "in_house/__init__.py": "from .core import solve",
+        "in_house/core.py": "import scipy as sp",
+        "in_house/tests/test_core.py": "import pandas",
+    }.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    monkeypatch.syspath_prepend(tmp_path)
+    _distributions.cache_clear()
+
+    used = [name for name in ("scipy", "PIL", "tqdm", "joblib", "pandas") if can_use({"in_house"}, name)]
+    assert used == ["scipy", "PIL", "tqdm"]

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import functools
 import importlib.util
+import os
 import re
 import sys
 from collections import defaultdict
 from collections.abc import Collection
-from contextlib import suppress
+from importlib.machinery import ModuleSpec
 from pathlib import Path
 from typing import Any
 
 from .library_users import LEAD_EVERYWHERE, LOAD_ANYTHING, library_of
 
-_FOR_DEVELOPERS = re.compile(r"""extra *== *["'][\w-]*(test|dev|doc|lint|bench|example|build|typ)""")
+_FOR_DEVELOPERS = re.compile(
+    r"""extra *== *["']([\w-]*[-_])?(test|dev(?!ice)|doc(?!x|ker|uments?\b)|lint|bench|example|build|typ)"""
+)
 _IMPORT = re.compile(r"(?m)^[ \t]*(?:from +(\w+)[\w.]* +import|import +([\w., ]+))")
 _NOT_RUN_BY_IMPORT = re.compile(r'(?m)^(?:def|async|class|if __name__)\b.*\n(?:[ \t)#].*\n|\n)*|^r?"""[\s\S]*?"""')
 
@@ -29,7 +32,23 @@ def can_use(packages: Collection[str], library: str) -> bool:
         named = installed
     elif installed:  # They do not declare which of Python's modules they use.
         return True
-    return any(library in _reached_from(package) for package in named)
+    if any(library in _reached_from(package) for package in named):
+        return True
+    return any(_has_import(package, library) for package in installed)
+
+
+@functools.cache
+def _has_import(package: str, library: str) -> bool:
+    """Whether any module of a package imports a library at its top. Metadata can be incomplete."""
+    spec = _spec_of(package)
+    for root in (spec and spec.submodule_search_locations) or ():
+        for folder, inner, names in os.walk(root):
+            inner[:] = set(inner) - {"tests", "__pycache__"}
+            for file in [Path(folder, name) for name in names if name.endswith(".py")]:
+                text = _text_of(file)
+                if library in text and library in _imports_in(_NOT_RUN_BY_IMPORT.sub("", text)):
+                    return True
+    return False
 
 
 @functools.cache
@@ -56,10 +75,7 @@ def _declared_by(package: str, *, optional: bool) -> set[str]:
 
 def _imported_by(package: str) -> set[str]:
     """Read the imports in the source. If a package declares what it needs, only those at the top of its first file."""
-    try:
-        spec = importlib.util.find_spec(package)
-    except (ImportError, ValueError):
-        return set()
+    spec = _spec_of(package)
     if spec is None:
         return set()
     is_declared = bool(_distributions_of(package))
@@ -68,13 +84,31 @@ def _imported_by(package: str) -> set[str]:
         files.update(file for folder in spec.submodule_search_locations or () for file in Path(folder).rglob("*.py"))
     found: set[str] = set()
     for file in files:
-        with suppress(OSError):
-            text = file.read_text("utf-8", "replace")
-            if is_declared or package in sys.stdlib_module_names:
-                text = _NOT_RUN_BY_IMPORT.sub("", text)
-            for origin, names in _IMPORT.findall(text):
-                found.update(library_of(name.strip()) for name in (origin or names).split(","))
+        text = _text_of(file)
+        if is_declared or package in sys.stdlib_module_names:
+            text = _NOT_RUN_BY_IMPORT.sub("", text)
+        found |= _imports_in(text)
     return found
+
+
+def _spec_of(package: str) -> ModuleSpec | None:
+    try:
+        return importlib.util.find_spec(package)
+    except (ImportError, ValueError):
+        return None
+
+
+def _text_of(file: Path) -> str:
+    try:
+        return file.read_text("utf-8", "replace")
+    except OSError:
+        return ""
+
+
+def _imports_in(text: str) -> set[str]:
+    return {
+        library_of(name.strip()) for origin, names in _IMPORT.findall(text) for name in (origin or names).split(",")
+    }
 
 
 def _distributions_of(package: str) -> dict[str, Any]:
