@@ -70,7 +70,7 @@ class _Arrived:
             try:
                 self._pass_to(handler)
             except Exception:  # noqa: BLE001  # It is code of the user, and the call that has logged is over.
-                handler.handleError(self._record or logging.makeLogRecord({}))
+                handler.handleError(self._record or logging.LogRecord("", 0, "", 0, "", (), None))
 
     def _handlers(self, *, promptly: bool) -> Iterator[logging.Handler]:
         for name, address, is_prompt in self._addresses:

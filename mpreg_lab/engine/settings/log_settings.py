@@ -33,7 +33,7 @@ from .unfinished_imports import is_importing
 
 _UNUSED_LEVEL = -7
 _STYLES = {logging.StrFormatStyle: "{", logging.StringTemplateStyle: "$"}
-_OF_LOGGER = attrgetter("handlers", "filters", "propagate")
+_OF_LOGGER = attrgetter("handlers", "filters", "propagate", "disabled")
 _OF_HANDLER = attrgetter("level", "filters", "formatter")
 _OF_NODES = ("mpreg_lab", "websockets", "asyncio")
 """The loggers of a node itself."""
@@ -63,12 +63,15 @@ class _LoggerSettings(TypedDict):
 
     level: int
     propagates: bool
+    is_disabled: bool
     is_own: bool
     is_filtered: bool
     handlers: list[_HandlerSettings]
 
 
-_UNSET = _LoggerSettings(level=logging.NOTSET, propagates=True, is_own=False, is_filtered=False, handlers=[])
+_UNSET = _LoggerSettings(
+    level=logging.NOTSET, propagates=True, is_disabled=False, is_own=False, is_filtered=False, handlers=[]
+)
 
 
 class _Changes:
@@ -94,7 +97,7 @@ class _Changes:
             self._count += 1
             self._existing = existing
             self._watch_anew()
-        return self._count, warnings.showwarning, logging.getLogRecordFactory()
+        return self._count, warnings.showwarning, logging.getLogRecordFactory(), logging.getLevelNamesMapping()
 
     def _watched(self) -> list[tuple[Any, ...]]:
         return [*map(_OF_LOGGER, self._loggers), *map(_OF_HANDLER, self._handlers)]
@@ -102,7 +105,9 @@ class _Changes:
     def _watch_anew(self) -> None:
         loggers = _all_loggers().values()
         self._empty = [each for logger in loggers for each in (logger.handlers, logger.filters) if not each]
-        self._loggers = [logger for logger in loggers if logger is logging.root or logger.handlers or logger.filters]
+        self._loggers = [
+            each for each in loggers if each is logging.root or each.handlers or each.filters or _is_muted(each)
+        ]
         self._handlers = [each for logger in self._loggers for each in _handlers_of(logger)]
         self._copies = [tuple(part[:] if type(part) is list else part for part in row) for row in self._watched()]
 
@@ -123,10 +128,11 @@ def read() -> dict[str, Any]:
         # which adds no method, to all later loggers of the program.
         home = type(logger).__module__
         is_plain = home == "logging" or (is_own and home == "structlog.stdlib")
-        if is_plain and (logger.level or handlers):
+        if is_plain and (logger.level or handlers or _is_muted(logger)):
             loggers[name] = _LoggerSettings(
                 level=logger.level,
                 propagates=logger.propagate,
+                is_disabled=logger.disabled,
                 is_own=is_own,
                 is_filtered=bool(handlers) and logger in filtered,
                 handlers=handlers,
@@ -134,6 +140,7 @@ def read() -> dict[str, Any]:
     return {
         "loggers": loggers,
         "filters": {logger.name: list(map(name_of_filter, logger.filters)) for logger in with_filters},
+        "levels": [(level, logging.getLevelName(level)) for level in logging.getLevelNamesMapping().values()],
         "disabled": logging.root.manager.disable,
         "warnings": getattr(warnings.showwarning, "__module__", "") == "logging",
         "key": KEY,
@@ -149,6 +156,10 @@ def name_of_filter(log_filter: object) -> str:
 def _all_loggers() -> dict[str, logging.Logger]:
     found = {"": logging.root, **logging.root.manager.loggerDict}
     return {name: each for name, each in found.items() if isinstance(each, logging.Logger)}
+
+
+def _is_muted(logger: logging.Logger) -> bool:
+    return logger.disabled or not logger.propagate
 
 
 def _handlers_of(logger: logging.Logger) -> list[logging.Handler]:
@@ -225,6 +236,9 @@ def apply(before: dict[str, Any] | None, now: dict[str, Any]) -> None:
     outlet.key = now["key"]
     relays[outlet.key] = _relay
     logging.disable(now["disabled"])
+    if before is None or before["levels"] != now["levels"]:
+        for level, name in now["levels"]:
+            logging.addLevelName(level, name)
     old = {} if before is None else before["loggers"]
     for name in old.keys() | now["loggers"].keys():
         if (wanted := now["loggers"].get(name, _UNSET)) != (earlier := old.get(name, _UNSET)):
@@ -237,6 +251,9 @@ def apply(before: dict[str, Any] | None, now: dict[str, Any]) -> None:
 
 def _set_logger(logger: logging.Logger, earlier: _LoggerSettings, wanted: _LoggerSettings) -> None:
     logger.setLevel(wanted["level"])
+    logger.disabled = wanted["is_disabled"]
+    if wanted["propagates"] != earlier["propagates"]:
+        logger.propagate = wanted["propagates"]
     handlers = wanted["handlers"]
     if not handlers and not earlier["handlers"]:
         return

@@ -14,6 +14,10 @@ from .pickling import pack_value
 
 _OF_JSON = frozenset((type(None), bool, int, float, str))
 _CONTAINERS: dict[str, Any] = {"dict": dict, "list": list, "tuple": tuple}
+_FOR_FACTORY = ("name", "levelno", "pathname", "lineno", "msg", "args", "exc_info", "funcName", "stack_info")
+_TIMES = ("created", "msecs", "relativeCreated")
+_FACTORY = "the factory"
+"""An entry beside the fields: the name of what has created the record."""
 _DEEPEST = 4
 """Up to this depth, each item of a container is packed on its own, so that it cannot turn the others into text."""
 _LARGEST_BYTES = 64 << 10
@@ -24,6 +28,7 @@ def pack_record(record: logging.LogRecord) -> dict[str, Any]:
     """Return the fields of a record for JSON. Raises any exception if its message cannot be formatted."""
     fields = dict(vars(record))
     fields["exc_info"] = record.exc_info[1] if record.exc_info else None
+    fields[_FACTORY] = _name_of_factory()
     if isinstance(record.msg, dict) and not record.args:
         if wanted := record.msg.get("exc_info"):
             fields["msg"] = {**record.msg, "exc_info": _exception_for(wanted)}
@@ -39,7 +44,23 @@ def load_record(packed: dict[str, Any]) -> logging.LogRecord:
     fields = {name: _load(value) for name, value in packed.items()}
     error = fields["exc_info"]
     fields["exc_info"] = (type(error), error, error.__traceback__) if isinstance(error, BaseException) else None
-    return logging.makeLogRecord(fields)
+    has_passed_factory = fields.pop(_FACTORY) == _name_of_factory()
+    # Not `makeLogRecord`, which calls the factory without a name and a message.
+    arguments: list[Any] = [fields.get(name) for name in _FOR_FACTORY]
+    if isinstance(fields["args"], dict):
+        arguments[_FOR_FACTORY.index("args")] = (fields["args"],)
+    record = logging.getLogRecordFactory()(*arguments)
+    if not has_passed_factory:  # What the factory of the program changes must stay, such as a masked password.
+        for name, plain in vars(logging.LogRecord(*arguments)).copy().items():
+            if name not in _TIMES and getattr(record, name, plain) != plain:
+                fields.pop(name, None)
+    vars(record).update(fields)
+    return record
+
+
+def _name_of_factory() -> str:
+    factory = logging.getLogRecordFactory()
+    return f"{factory.__module__}.{getattr(factory, '__qualname__', '')}"
 
 
 def _exception_for(exc_info: object) -> object:

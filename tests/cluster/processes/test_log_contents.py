@@ -6,6 +6,7 @@ import decimal
 import importlib
 import json
 import logging
+import os
 import re
 import sys
 import threading
@@ -226,3 +227,43 @@ def test_a_store_keeps_nothing_that_a_filter_has_removed(logger, tmp_path, monke
     assert stream.getvalue().split() == [*"0101"]
     assert marks
     assert b"SECRET" not in stored + b"".join(map(base64.b64decode, marks))
+
+
+def test_the_factory_of_the_program_sees_and_changes_records(cluster, logger, monkeypatch):
+    def masking(*args, **kwargs):
+        record = logging.LogRecord(*args, **kwargs)
+        record.short = record.name.upper()
+        record.msg = record.getMessage().replace("secret", "***")
+        record.args = ()
+        return record
+
+    def work():
+        logger.info("a %s", "secret")
+        logger.info("a %(word)s", {"word": "secret"})
+        return os.getpid()
+
+    records = records_of(logger)
+    monkeypatch.setattr(logging, "_logRecordFactory", masking)
+    pid = cluster.submit(work).result()
+
+    assert [(each.short, each.getMessage(), each.process) for each in records] == [("A_JOB", "a ***", pid)] * 2
+
+
+def test_a_level_has_the_name_that_the_program_gave_it(cluster, logger, monkeypatch):
+    records = records_of(logger)
+    monkeypatch.setitem(logging._levelToName, 25, "SUCCESS")
+    monkeypatch.setitem(logging._nameToLevel, "SUCCESS", 25)
+    cluster.submit(lambda: logger.log(25, "done")).result()
+
+    assert [record.levelname for record in records] == ["SUCCESS"]
+
+
+@pytest.mark.parametrize(("switch", "muted"), [("disabled", True), ("propagate", False)])
+def test_a_muted_logger_writes_nothing(cluster, logger, tmp_path, switch, muted):
+    logger.addHandler(logging.FileHandler(tmp_path / "log"))
+    noisy = logger.getChild(switch)
+    for value, text in ((muted, "hidden"), (not muted, "shown")):
+        setattr(noisy, switch, value)
+        cluster.submit(lambda text: noisy.info(text), text).result()
+
+    assert (tmp_path / "log").read_text() == "shown\n"
