@@ -28,7 +28,7 @@ from mpreg_lab.values.packing.code_pickling import code_pickler
 from mpreg_lab.values.unpickling import load_with
 from mpreg_lab.workflow.steps.text import DISPLAY_KEY
 
-from . import log_settings, unfinished_imports
+from . import log_settings, structlog_settings, unfinished_imports
 from .assignments import assignments
 from .unfinished_imports import is_importing as is_importing
 
@@ -44,6 +44,7 @@ def read() -> str:
     matplotlib = imported("matplotlib")
     parameters = {} if matplotlib is None else adapter("matplotlib").parameters()
     of_logging = log_settings.sources()
+    of_structlog = structlog_settings.read()
     imports = assignments.texts, len(unfinished_imports.withheld)
     of_jax = {} if imported("jax") is None else adapter("jax").options()
     if not of_jax and imported("jax") is not None:
@@ -57,12 +58,14 @@ def read() -> str:
         imports,
         of_jax,
         float_format,
+        of_structlog,
     )
     formats = current_formats()
     region = regional.mark()
     if (sources, formats, region) != _last[0]:
         settings = {
             "logging": log_settings.read(),
+            "structlog": of_structlog and structlog_settings.pickled(of_structlog),
             "warnings": [_read_filter(*each) for each in sources[0]],
             "matplotlib": {} if matplotlib is None else adapter("matplotlib").changed_parameters(parameters),
             "jax": of_jax,
@@ -118,6 +121,7 @@ class Follower:
         # At once, because arrays lose their precision if they are unpickled before.
         after_import("jax", self._set_jax)
         after_import("pandas", self._set_float_format)
+        self._structlog = structlog_settings.StructlogFollower()
         _filters_of_imports.hold(self)
 
     def apply(self, text: str) -> None:
@@ -130,6 +134,7 @@ class Follower:
         for module, folders in now["withheld"].items():
             unfinished_imports.stand_in(module, folders)
         log_settings.apply(before.get("logging"), now["logging"])
+        self._structlog.apply(now.get("structlog"))
         if now["warnings"] != before.get("warnings"):
             _set_filters(now["warnings"])
         if now["matplotlib"] != before["matplotlib"] and self._matplotlib is not None:
