@@ -204,9 +204,13 @@ runs_program = _names(
     r"""subprocess\.(run|call|check_(call|output)|Popen|get(status)?output) asyncio\..*create_subprocess_.*
     (os|posix|nt)\.(system|popen|(posix_)?spawn.*) (sh|pexpect)\..*"""
 )
+has_subcommands = _names("git dvc dbt alembic docker kubectl terraform make cmake cargo npm pip uv conda")
 makes_folder = _names("mkdir makedirs")
 removes_files = _names("unlink rmdir rmtree removedirs")
 moves_files = _names(r"shutil\.move (os|posix|nt)\.(remove|renames?|replace)")
+copies_files = _names(r"shutil\.(copy.*|unpack_archive)")
+tests_path = _names("exists is_?dir")
+matches_files = _names("[ri]?glob")
 opens_database = _names(
     "connect open create_(async_)?engine create_pool from_url .*session(maker)? .*(Session|Client|Connection|Pool)"
     " .*(Redis|Valkey|Database|DB|Cache) driver"
@@ -219,6 +223,7 @@ manages_connection = _names(
     """connect (raw_)?connection cursor begin a?close dispose rollback fetch(one|many|all) mount client resource session
     register create_function raise_for_status append extend format debug info warning"""
 )
+configures_client = _names("headers cookies params proxies")
 runs_sql = _names("execute(many|script)? exec_driver_sql sql")
 may_run_sql = _names("query exec scalars? fetch(row|val)? run command")
 reads_sql = _names("read_(sql.*|database.*|gbq)")
@@ -233,7 +238,7 @@ changes_place = _names(
 """Methods of connections and clients that write, even if their result is used."""
 keeps_text = _names(
     """str Path text SQL dedent fspath [lr]?strip resolve bindparams where filter(_by)? (order|group)_by limit
-    select_from"""
+    select_from distinct having offset (outer)?join_from outerjoin"""
 )
 is_script = _names(r".*\.(py|sh|[Rr]|jl|js|pl|rb|sql|bat|ps1|exe|jar|ipynb)")
 names_other_files = _names(r".*\.(zip|tar|t?gz|bz2|xz|7z|ya?ml|toml|ini|cfg|conf)")

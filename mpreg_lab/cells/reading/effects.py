@@ -38,9 +38,9 @@ from .objects import (
     reach,
     union,
 )
-from .places import Access, accesses_of, accesses_of_code, accesses_of_function, describe_result
+from .places import Access, accesses_of, accesses_of_code, accesses_of_function, describe_result, paths_of
 from .scopes import IN_QUERY, Definition, identity_tests, outer_names
-from .texts import GAP, formatted, outlined, text_of
+from .texts import GAP, appended, formatted, outlined, text_of
 
 _IS_CODE = re.compile(r"\w.*~|\bselect\b.*\bfrom\b", re.I | re.S)
 _WORD = re.compile(r"[^\W\d]\w*")
@@ -72,6 +72,7 @@ class Effects:
         own_acts: What it does outside of functions.
         accesses: The databases, services and programs that it uses, also in functions.
         accesses_by_call: Those of each of its own calls, without those of the calls in the arguments.
+        paths: The files and folders that it is known to use, also in functions.
         outside: Its own calls and attributes that use one of these places, or a file.
         settings: The full names of the settings that it changes.
         seeds: The global generators whose own seeding functions it calls outside of functions.
@@ -100,6 +101,7 @@ class Effects:
     own_acts: set[Act] = field(default_factory=set)
     accesses: set[Access] = field(default_factory=set)
     accesses_by_call: dict[ast.Call, set[Access]] = field(default_factory=dict)
+    paths: set[Access] = field(default_factory=set)
     outside: set[ast.AST] = field(default_factory=set)
     settings: set[str] = field(default_factory=set)
     seeds: set[str] = field(default_factory=set)
@@ -246,6 +248,7 @@ class Reader:
                 self._effects.certain |= both
             case ast.For() | ast.AsyncFor() | ast.While():
                 source = self._value(node.test if isinstance(node, ast.While) else node.iter)
+                self._accesses_of_method(source, "__iter__", [], {})
                 with self._conditional():
                     # The second time, names have the values of the iteration before.
                     for _ in range(1 if self._calls else 2):
@@ -317,12 +320,14 @@ class Reader:
 
     def _augment(self, node: ast.AugAssign) -> None:
         old = self._value(node.target)
-        added = items(self._value(node.value))
+        operand = self._value(node.value)
+        added = items(operand)
         if isinstance(node.target, ast.Subscript) and is_table(self._value(node.target.value)):
             self._assign(node.target, NOTHING)
             return
         self._change(frozenset(each for each in old if not each.origin), added)
-        self._assign(node.target, old if is_table(old) else old | new())
+        made = outlined(new(), appended(old, operand)) if isinstance(node.op, ast.Add) else new()
+        self._assign(node.target, old if is_table(old) else old | made)
 
     def _assign_all(self, targets: Sequence[ast.expr], node: ast.expr) -> None:
         match targets, node:
@@ -495,6 +500,8 @@ class Reader:
                     self._compare(operands[left], operands[right])
                 return new()
         operands_in_order = [self._value(child) for child in ast.iter_child_nodes(node) if isinstance(child, ast.expr)]
+        if isinstance(node, ast.Compare) and isinstance(node.ops[-1], ast.In | ast.NotIn):
+            self._accesses_of_method(operands_in_order[-1], "__contains__", [], {})
         value = self._combined(node, union(operands_in_order))
         text = _joined_text(node, operands_in_order)
         return value if text == GAP else outlined(value, text)
@@ -586,7 +593,11 @@ class Reader:
         is_unused = node is self._unused
         with self._scope(names):
             for loop in node.generators:
-                item = part(self._value(loop.iter))
+                source, uses = self._value(loop.iter), self._uses
+                self._accesses_of_method(source, "__iter__", [], {})
+                if self._uses > uses and not self._calls:
+                    self._effects.outside.add(loop.iter)
+                item = part(source)
                 if not isinstance(loop.target, ast.Name):
                     item = frozenset(reach(item))
                 names.update({each.id: item for each in ast.walk(loop.target) if isinstance(each, ast.Name)})
@@ -618,6 +629,7 @@ class Reader:
             effects.texts |= found.texts
             effects.acts |= found.acts
             effects.accesses |= found.accesses
+            effects.paths |= found.paths
             effects.outside |= found.outside
             effects.accesses_by_call |= found.accesses_by_call
             effects.early |= found.changes | found.early
@@ -721,6 +733,9 @@ class Reader:
             self._act(act)
         self._library_changes(call, has_purpose=bool(acts - {Act.DRAWS}))
         self._access(accesses_of(call))
+        self._effects.paths.update(paths_of(call, acts))
+        if call.origin.startswith("builtins.") and call.args:
+            self._accesses_of_method(call.args[0], "__len__" if call.name == "len" else "__iter__", [], {})
         self._effects.is_opaque |= not acts & FILE_ACTS and call.is_opaque()
         result = call.result(plots=Act.PLOTS in acts)
         describe_result(call, result)

@@ -18,6 +18,7 @@ from mpreg_lab.workflow.steps.attributes import attribute_of
 
 from . import conventions
 from .objects import NOTHING, Object, Trait, Value, constant, has, is_table, items, new, part, reach, union
+from .texts import files_in, text_of
 
 
 class Act(Enum):
@@ -144,7 +145,7 @@ class LibraryCall:
             yield Act.DRAWS
         if self._writes_file():
             yield Act.WRITES_FILE
-            if conventions.moves_files(origin) or name == "rename":
+            if conventions.moves_files(origin) or self.moves_path():
                 yield Act.REMOVES_FILE
         if conventions.of_clock(origin) or conventions.sets_context(origin):
             yield Act.RUNS_ALONE
@@ -161,7 +162,7 @@ class LibraryCall:
         name, origin = self.name, self.origin
         edits_figure = has(self.owner, Trait.FIGURE) and not name.startswith(("save", "get_"))
         edits_figure |= has(self.keywords.get("ax", ()), Trait.FIGURE)
-        if conventions.of_pyplot(origin) or self._accessor == "plot" or edits_figure or self._takes("ax"):
+        if conventions.of_pyplot(origin) or self.accessor == "plot" or edits_figure or self._takes("ax"):
             yield Act.PLOTS
             if name == "figure" and (self.args or "num" in self.keywords):
                 yield Act.SELECTS_FIGURE
@@ -171,13 +172,13 @@ class LibraryCall:
                 yield Act.CLOSES_FIGURE
 
     @property
-    def _accessor(self) -> str:
+    def accessor(self) -> str:
         """The attribute that has the method, such as "plot" for `table.plot.bar()`."""
         return getattr(getattr(self.node.func, "value", None), "attr", "")
 
     def plots_columns(self) -> bool:
         """Whether it draws columns of a table. pandas opens a figure for that, unless it is given the axes."""
-        is_plot = not self.origin and "plot" in (self.name, self._accessor) and not has(self.owner, Trait.FIGURE)
+        is_plot = not self.origin and "plot" in (self.name, self.accessor) and not has(self.owner, Trait.FIGURE)
         return is_plot and "ax" not in self.keywords and ("x" in self.keywords or "y" in self.keywords)
 
     def _writes_file(self) -> bool:
@@ -185,8 +186,13 @@ class LibraryCall:
         has_mode = any(re.fullmatch("[wax][bt+]*", each.text) for each in self.given)
         if conventions.of_file_system(self.origin) or (has_mode and conventions.reads_file(name)):
             return True
-        moves_file = name == "rename" and self.is_unused and not self.keywords
-        return bool(self.args) and bool(conventions.writes_given_file(name) or moves_file)
+        return bool(self.args) and bool(conventions.writes_given_file(name) or self.moves_path())
+
+    def moves_path(self) -> bool:
+        """Whether it is `rename` or `replace` of a path. Strings and tables have methods with these names too."""
+        if self.keywords or not (self.name == "rename" or (self.name == "replace" and len(self.args) == 1)):
+            return False
+        return (self.is_unused and self.name == "rename") or bool(files_in([text_of(self.owner)]))
 
     def _makes_widget(self) -> bool:
         return bool(conventions.of_widgets(self.origin)) or self.is_on("display_id") or has(self.owner, Trait.WIDGET)

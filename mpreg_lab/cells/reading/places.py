@@ -7,13 +7,14 @@ In doubt, it may write, and its address is unknown. That only orders lines which
 from __future__ import annotations
 
 import ast
+import posixpath
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from types import CodeType
 from typing import NamedTuple
 
 from . import conventions
-from .library_calls import LibraryCall
+from .library_calls import FILE_ACTS, Act, LibraryCall
 from .objects import NOTHING, Handle, Place, Value, items, place_of, reach, union
 from .texts import GAP, files_in, formatted, outlined, text_of, words_in
 
@@ -88,6 +89,12 @@ def _text_of_result(call: LibraryCall) -> str:
     name = call.name
     if place_of(call.origin) is Place.DATABASE and name in ("select", "insert", "update", "delete"):
         return name
+    if name == "select" and not call.args:  # Of a table of SQLAlchemy.
+        return name
+    if name == "join" and text_of(call.owner) == "select":
+        return "select"
+    if call.origin.endswith("path.join"):
+        return "/".join(map(text_of, call.args))
     if name == "Request":
         return f"{_method(call) or GAP} {_url(call)}"
     if name == "format":
@@ -121,6 +128,28 @@ def _argument(call: LibraryCall, position: int, *keywords: str) -> Value:
     return union([*call.args[position : position + 1], *(call.keywords.get(each, NOTHING) for each in keywords)])
 
 
+# --- files ---
+
+
+def paths_of(call: LibraryCall, acts: Collection[Act]) -> Iterator[Access]:
+    """Yield the files, folders and patterns that a call is known to use. It may use others."""
+    if FILE_ACTS.isdisjoint(acts) or Act.MAKES_FOLDER in acts or conventions.runs_program(call.origin):
+        return
+    first = _argument(call, 0, "path", "src")
+    if conventions.copies_files(call.origin):
+        uses = [(text_of(first), False), (text_of(_argument(call, 1, "dst", "extract_dir")), True)]
+    elif call.name == "make_archive":
+        uses = [(text_of(_argument(call, 2, "root_dir")), False)]
+    elif conventions.matches_files(call.name) and call.owner:
+        uses = [(f"{text_of(call.owner)}/{text_of(first)}", False)]
+    else:
+        texts = map(text_of, (call.owner, first, _argument(call, 1)))
+        uses = [(next((text for text in texts if text != GAP), GAP), Act.WRITES_FILE in acts)]
+    for text, writes in uses:
+        if text.strip(f"{GAP}/"):
+            yield Access(Place.FILES, writes, posixpath.normpath(text.replace("\\", "/")), call.name)
+
+
 # --- programs ---
 
 
@@ -128,7 +157,8 @@ def _of_program(call: LibraryCall) -> Iterator[Access]:
     command = text_of(_argument(call, 0, "args"))
     # Numbers and files are what differs between like calls.
     words = [word for word in words_in([command]) if word.isalpha() or conventions.is_script(word)]
-    verb = " ".join([*words[:1], *filter(conventions.is_script, words[1:])])
+    count = 2 if words and conventions.has_subcommands(words[0]) else 1
+    verb = " ".join([*words[:count], *filter(conventions.is_script, words[count:]), *re.findall(">>", command)])
     files = [file for file in files_in([command]) if not file.endswith(".log")]
     if (
         _OPEN_ENDED.search(command)
@@ -166,7 +196,8 @@ def _of_database(call: LibraryCall) -> Iterator[Access]:
         return
     own = {each.address for each in _handles(call.owner) if each.place is Place.DATABASE}
     given = {each.address for each in _handles(call.given) if each.place is Place.DATABASE}
-    query = text_of(_argument(call, 0, "sql", "query", "statement"))
+    queries = {text_of(frozenset([each])) for each in _argument(call, 0, "sql", "query", "statement")}
+    query = "\n;".join(sorted(queries)) or GAP
     verbs = _verbs(query) if conventions.runs_sql(name) or conventions.may_run_sql(name) else []
     is_sql = any(conventions.sql_reads(verb) or conventions.sql_writes(verb) for verb in verbs)
     if conventions.reads_sql(name):
@@ -221,6 +252,8 @@ def _files_of_query(query: str, verbs: list[str]) -> Iterator[Access]:
 
 def _of_service(call: LibraryCall) -> Iterator[Access]:
     name = call.name
+    if conventions.configures_client(call.accessor):
+        return
     has_client = any(each.place is Place.SERVICE for each in _handles(call.owner))
     is_of_package = place_of(call.origin) is Place.SERVICE
     if conventions.requests(name):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from os.path import commonprefix
 
 from .objects import Value
 
@@ -28,6 +29,12 @@ def outlined(made: Value, text: str) -> Value:
     for each in made:
         each.outline = text
     return made
+
+
+def appended(old: Value, added: Value) -> str:
+    """Return the result of `+=`. It begins as all strings that the variable may have had."""
+    start = commonprefix([text_of(frozenset([each])) for each in old])  # noqa: RUF071  # They are no paths.
+    return f"{start}{GAP}{text_of(added)}" if start.strip(GAP) else GAP
 
 
 def formatted(template: str) -> str:

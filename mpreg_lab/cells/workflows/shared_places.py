@@ -9,10 +9,12 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Collection, Iterable
+from fnmatch import fnmatchcase
 from functools import cached_property
 from itertools import combinations, product
 
 from mpreg_lab.cells.reading import conventions
+from mpreg_lab.cells.reading.effects import Effects
 from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
 from mpreg_lab.cells.reading.objects import Place
 from mpreg_lab.cells.reading.places import Access
@@ -23,6 +25,8 @@ from .rewriting import call_place
 from .syntax import Wait
 
 _PATH = re.compile(r"\S*\.[A-Za-z]\w*")
+_SQL_COMMENT = re.compile("--.*")
+_VALUES = re.compile(r"\bvalues\b[^;]*")
 _READS = frozenset((Act.READS_FILE, Act.LISTS_FILES))
 
 
@@ -67,7 +71,7 @@ class Footprint:
             return [Access(Place.FILES, True, path) for path in files_in(paths)]
         if self.accesses and Act.REMOVES_FILE not in acts:  # `connect` and `response.read` have the names of such acts.
             return [Access(Place.FILES, Act.WRITES_FILE in acts, path) for path in paths]
-        return [Access(Place.FILES, Act.WRITES_FILE in acts, path) for path in paths or [""]]
+        return [Access(Place.FILES, Act.WRITES_FILE in acts, path) for path in paths or ["", *self.paths]]
 
     @cached_property
     def shape(self) -> object:
@@ -76,7 +80,16 @@ class Footprint:
         if not effects.called or not isinstance(self.statement.node, ast.Assign | ast.Expr):
             return None
         functions = {ast.unparse(call.func).rpartition(".")[2] for call in effects.accesses_by_call}
-        return functions, self.is_bare, {each._replace(address="") for each in effects.accesses}
+        return functions, self.is_bare, {each._replace(address="") for each in effects.accesses}, self.changes
+
+    @cached_property
+    def changes(self) -> set[str]:
+        """Its SQL scripts, and its statements that write, without their values. They are code, and not data."""
+        if not any(each.writes and each.place is not Place.SERVICE for each in self.effects.accesses):
+            return set()
+        texts = [" ".join(_SQL_COMMENT.sub("", text[:2000]).lower().split()) for text in self.effects.texts]
+        writing = [text for text in texts if " " in text and conventions.sql_writes(text.partition(" ")[0])]
+        return {_VALUES.sub("", text) for text in writing} | {text for text in texts if text.endswith(".sql")}
 
     @cached_property
     def arguments(self) -> list[str]:
@@ -163,6 +176,9 @@ def _may_share_file(earlier: Footprint, later: Footprint) -> bool:
         return False
     if Act.MAKES_FOLDER in first.acts - second.acts and Act.WRITES_FILE in second.acts:
         return True
+    are_like = bool(first.called) and first.called == second.called
+    if not are_like and (_covers_path(first, second) or _covers_path(second, first)):
+        return True
     are_named = bool(earlier.paths and later.paths)
     may_name_one = not are_named or _overlap(earlier.paths, later.paths)
     if (first.own_acts | second.own_acts) & FILE_ACTS:
@@ -177,6 +193,19 @@ def _may_share_file(earlier: Footprint, later: Footprint) -> bool:
     # Functions that only write need an order if they replace the same file.
     is_log = "a" in first.texts & second.texts
     return not is_log and any(not path.startswith((".", "_")) for path in {*earlier.paths} & {*later.paths})
+
+
+def _covers_path(user: Effects, other: Effects) -> bool:
+    """Whether a file, folder or pattern of one statement includes a path of another, and one of them changes it."""
+    for whole, path in product(user.paths, other.paths):
+        writes = whole.writes or Act.REMOVES_FILE in user.acts
+        is_inside = path.address.startswith(f"{whole.address}/") and not conventions.tests_path(whole.verb)
+        is_matched = conventions.matches_files(whole.verb) and fnmatchcase(path.address, whole.address)
+        if (is_inside or is_matched) and (writes or path.writes):
+            return True
+        if whole.address == path.address and whole.writes != path.writes:
+            return True
+    return False
 
 
 def _overlap(paths: Iterable[str], others: Collection[str]) -> bool:

@@ -72,6 +72,42 @@ def clean_up(folder):
     shutil.rmtree(folder)
 
 
+def sweep(folder):
+    for path in Path(folder).glob("*.txt"):
+        path.unlink()
+
+
+def pack(folder):
+    return shutil.make_archive("all", "zip", folder)
+
+
+def unpack(folder):
+    shutil.unpack_archive("all.zip", folder)
+
+
+def publish(path):
+    Path(path).replace("final.txt")
+
+
+def migrate(path):
+    sql(read(path))
+
+
+def search(least, most):
+    query = "select n from t where 1"
+    if least:
+        query += f" and n >= {least}"
+    if most:
+        query += f" and n <= {most}"
+    return sql(query)
+
+
+def get_as(user):
+    session = requests.Session()
+    session.headers.update(user=user)
+    return session.get(A)
+
+
 def same(*values):
     return values
 
@@ -86,6 +122,15 @@ class Shop:
     @property
     def rows(self):
         return amounts()
+
+    def __len__(self):
+        return len(amounts())
+
+    def __iter__(self):
+        return iter(amounts())
+
+    def __contains__(self, n):
+        return n in amounts()
 
 
 shop = Shop()
@@ -111,10 +156,27 @@ ORDERED = {
     "a = read('a.txt')\nwrite('a.txt')": "reads a file",
     "prepare('out')\nwrite('out/a.txt')": "may write a file",
     "write('out/a.txt')\nclean_up('out')": "may write a file",
+    "write('out/a.txt')\nsweep('out')": "may write a file",
+    "write('out/a.txt')\nb = pack('out')": "may write a file",
+    "unpack('out')\nb = read('out/a.txt')": "may write a file",
+    "publish('a.txt')\nb = read('final.txt')": "may write a file",
+    "migrate('tables.sql')\nmigrate('views.sql')": "may write a database",
+    "sql('create table u(n)')\nsql('create table v as select n from u')": "may write a database",
+    "sql('update t set n = n + 1')\nsql('update t set n = n * 2')": "may write a database",
+    "insert(1)\nb = os.path.getsize('shop.db')": "may write a database",
+    "insert(1)\nb = 1 in shop": "may write a database",
+    "shell('git add .')\nshell('git commit')": "runs a program",
+    "shell('date > a.txt')\nshell('date >> a.txt')": "runs a program",
     "a = same()\nb = same() | after(a) | retries(1)": "after(a)",
     "a = same()\nafter = same() | after(a)": "after(a)",
 }
 PARALLEL = [
+    "a = search(1, 2)\nb = amounts()",
+    "a = get_as('me')\nb = get(A)",
+    "sql('insert into t values (1)')\nsql('insert into t values (2)')",
+    "shell('git clone one')\nshell('git clone two')",
+    "write('out/a.txt')\nsweep('old')",
+    "write('out/a.txt')\nb = pack('old')",
     "a = amounts()\nb = sql('select 1')",
     "a = insert(1)\nb = insert(2)",
     "insert(1)\ninsert(2)",
@@ -154,6 +216,8 @@ def cluster(tmp_path, monkeypatch):
 
 
 RESULTS = {
+    "insert(1)\nfound = same(len(shop))": (1,),
+    "insert(1)\nfound = [same(n) for n in shop]": [(1,)],
     "insert(1)\nfound = amounts()": [1],
     "insert(1)\nfound = same(amounts())": ([1],),
     "insert(1)\nfound = same(shop.rows)": ([1],),
