@@ -308,6 +308,8 @@ class Flow:
             return False
         if effects.settings:
             return not hasattr(node, "body") and not any(map(self._affects_steps, effects.settings))
+        if effects.accesses_by_call and any(each.effects.accesses for each in self.steps):
+            return False  # A default value or the body of a class must see what these have written.
         if self._takes_view(statement):
             self._views.append((statement, union(self._reader.variables[name] for name in effects.assigns)))
             return True

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
+from mpreg_lab.cells.reading.objects import Place
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.types import StepName
 
@@ -82,9 +83,13 @@ def _follow_places(flow: Flow) -> None:
         if each.stated != ():
             others = users[:position] if writes else writers
             found = {other.statement: wait for other in others if (wait := wait_between(other, user))}
-            sources = sources_of(each) if found else ()
+            sources = sources_of(each) if found else set()
+            # An item usually has its own file or URL, but a query sees the rows of all items.
+            queries = any(access.place is Place.DATABASE for access in user.accesses)
+            ended = sources_of(each, by_item=False) if found and queries else sources
             for other, wait in found.items():
-                if other not in sources and not (other in each.waits and each.waits[other].outdates):
+                is_implied = other in (ended if wait.outdates else sources)
+                if not is_implied and not (other in each.waits and each.waits[other].outdates):
                     each.waits[other] = wait
             each.is_ordered |= bool(found)
             each.is_block |= not each.written.is_fan_out and has_ordered_calls(each)
@@ -92,18 +97,42 @@ def _follow_places(flow: Flow) -> None:
             writers.append(user)
 
 
-def sources_of(statement: Statement) -> set[Statement]:
-    """Return the statements whose whole results a statement needs, directly or not."""
+def sources_of(statement: Statement, *, by_item: bool = True) -> set[Statement]:
+    """Return the statements whose whole results a statement needs, directly or not.
+
+    Args:
+        by_item: Whether a fan-out counts for another one, although each item may need only one of its steps.
+    """
     found: set[Statement] = set()
-    todo = [statement]
+    todo = [] if _is_side_by_side(statement) else [statement]
     for each in todo:
         # `parts[0]` needs only one step of a fan-out.
-        indexed = {getattr(node.value, "id", "") for node in ast.walk(each.node) if isinstance(node, ast.Subscript)}
-        versions = filter(None, each.inputs.values())
-        makers = {one.maker for one in versions if not (one.name in indexed and one.maker.written.is_fan_out)}
+        partly = {getattr(node.value, "id", "") for node in ast.walk(each.node) if isinstance(node, ast.Subscript)}
+        versions = list(filter(None, each.inputs.values()))
+        if each is statement and each.written.is_fan_out:
+            in_loops = [node for loop in _loops_of(each) for node in ast.walk(loop)]
+            listed = {node.id for node in in_loops if isinstance(node, ast.Name)}
+            if not each.effects.outside.isdisjoint(in_loops):  # Listing the items does not wait for their arguments.
+                versions = [one for one in versions if one.name in listed]
+            if not by_item:
+                partly |= listed
+        makers = {one.maker for one in versions if not (one.name in partly and one.maker.written.is_fan_out)}
+        makers = {maker for maker in makers if not _is_side_by_side(maker)}
         todo += makers - found
         found |= makers
     return found
+
+
+def _is_side_by_side(statement: Statement) -> bool:
+    """Whether a statement is like `a, b = f(), g()`, whose calls are independent steps."""
+    match statement.node:
+        case ast.Assign(targets=[ast.Tuple() | ast.List()], value=ast.Tuple() | ast.List()):
+            return not statement.is_block
+    return False
+
+
+def _loops_of(statement: Statement) -> Sequence[ast.comprehension]:
+    return getattr(getattr(statement.node, "value", None), "generators", ())
 
 
 def waits_of(
@@ -133,8 +162,7 @@ def _direct_waits(statement: Statement) -> list[Statement]:
 
 def lists_late(statement: Statement) -> bool:
     """Whether the items of a fan-out are only right after its wait, as in `[load(id) for id in new_ids()]`."""
-    loops = getattr(getattr(statement.node, "value", None), "generators", ())
-    return any(too_early(statement, loops))
+    return any(too_early(statement, _loops_of(statement)))
 
 
 def too_early(statement: Statement, parts: Iterable[ast.AST]) -> Iterator[ast.AST]:

@@ -164,6 +164,8 @@ ORDERED = {
     "sql('create table u(n)')\nsql('create table v as select n from u')": "may write a database",
     "sql('update t set n = n + 1')\nsql('update t set n = n * 2')": "may write a database",
     "insert(1)\nb = os.path.getsize('shop.db')": "may write a database",
+    "a = [insert(n) for n in (1, 2)]\nb = [amounts(n) for n in a]": "may write a database",
+    "insert(1)\nclass Known:\n    rows = amounts()": "may write a database",
     "insert(1)\nb = 1 in shop": "may write a database",
     "shell('git add .')\nshell('git commit')": "runs a program",
     "shell('date > a.txt')\nshell('date >> a.txt')": "runs a program",
@@ -171,6 +173,7 @@ ORDERED = {
     "a = same()\nafter = same() | after(a)": "after(a)",
 }
 PARALLEL = [
+    "a = [write(name) for name in 'xy']\nb = [read(path) for path in a]",
     "a = search(1, 2)\nb = amounts()",
     "a = get_as('me')\nb = get(A)",
     "sql('insert into t values (1)')\nsql('insert into t values (2)')",
@@ -216,6 +219,10 @@ def cluster(tmp_path, monkeypatch):
 
 
 RESULTS = {
+    "n = insert(1)\nfound = [same(n, k) for k in amounts()]": [(1, 1)],
+    "n = insert(1)\nm, found = same(n), amounts()": [1],
+    "m, n = same(), insert(1)\nfound = amounts(m)": [1],
+    "ks = same(1, 2)\nns = {k: insert(k) for k in ks}\nfound = amounts()": [1, 2],
     "insert(1)\nfound = same(len(shop))": (1,),
     "insert(1)\nfound = [same(n) for n in shop]": [(1,)],
     "insert(1)\nfound = amounts()": [1],
