@@ -109,18 +109,34 @@ def sources_of(statement: Statement, *, by_item: bool = True) -> set[Statement]:
         # `parts[0]` needs only one step of a fan-out.
         partly = {getattr(node.value, "id", "") for node in ast.walk(each.node) if isinstance(node, ast.Subscript)}
         versions = list(filter(None, each.inputs.values()))
-        if each is statement and each.written.is_fan_out:
-            in_loops = [node for loop in _loops_of(each) for node in ast.walk(loop)]
-            listed = {node.id for node in in_loops if isinstance(node, ast.Name)}
-            if not each.effects.outside.isdisjoint(in_loops):  # Listing the items does not wait for their arguments.
-                versions = [one for one in versions if one.name in listed]
+        if each is statement:
+            needed = _inputs_of_each_access(each)
+            versions = [one for one in versions if one.name in needed]
             if not by_item:
-                partly |= listed
+                partly |= _names_in(_loops_of(each))
         makers = {one.maker for one in versions if not (one.name in partly and one.maker.written.is_fan_out)}
         makers = {maker for maker in makers if not _is_side_by_side(maker)}
         todo += makers - found
         found |= makers
     return found
+
+
+def _inputs_of_each_access(statement: Statement) -> set[str]:
+    """Return the inputs that each use of a place waits for. In `f(a, query(b))`, the step of the query needs no `a`."""
+    needed = set(statement.inputs)
+    if statement.is_block or not isinstance(statement.node, ast.Assign | ast.Expr):
+        return needed
+    loops = _loops_of(statement)
+    in_loops = {node for loop in loops for node in ast.walk(loop)}
+    for node in statement.effects.outside:
+        names = _names_in([node, *loops])
+        if node in in_loops or any(map(statement.inputs.get, names)):
+            needed &= names
+    return needed
+
+
+def _names_in(parts: Iterable[ast.AST]) -> set[str]:
+    return {node.id for part in parts for node in ast.walk(part) if isinstance(node, ast.Name)}
 
 
 def _is_side_by_side(statement: Statement) -> bool:

@@ -219,6 +219,7 @@ def cluster(tmp_path, monkeypatch):
 
 
 RESULTS = {
+    "k = same()\nn = insert(1)\nfound = same(n, amounts(k))": (1, [1]),
     "n = insert(1)\nfound = [same(n, k) for k in amounts()]": [(1, 1)],
     "n = insert(1)\nm, found = same(n), amounts()": [1],
     "m, n = same(), insert(1)\nfound = amounts(m)": [1],
