@@ -254,7 +254,9 @@ class WorkflowCell:
         remote = RemoteNames(lambda: None if assign or self._on_threads else self._running_cluster(cluster))
         self._earlier = cell_names(names).values_for(mentioned, self._used, remote)
         self._out_of_order = (mentioned.assigned & mentioned.read) - self._earlier.keys()
-        return remote.parse(lambda: self._draft(cluster, assign=assign), self._earlier)
+        return remote.parse(
+            lambda: self._draft(cluster, assign=assign), self._earlier, lambda name: self._splitter.reads(name)
+        )
 
     def _draft(self, cluster: str | None, *, assign: bool) -> Draft:
         names = self._notebook.names

@@ -41,14 +41,18 @@ class RemoteNames:
         self._results[name] = run, step
         return copies[0] if run.record.group(step) is None else copies
 
-    def parse(self, parse: Callable[[], Draft], values: dict[str, Any]) -> Draft:
-        """Return the draft of a cell, and replace the stand-ins among the values with which it is read."""
+    def parse(self, parse: Callable[[], Draft], values: dict[str, Any], is_read: Callable[[str], bool]) -> Draft:
+        """Return the draft of a cell, and replace the stand-ins among the values with which it is read.
+
+        Args:
+            is_read: Returns whether the stages of the latest draft need a variable in the notebook.
+        """
         while True:
             draft = parse()
             needed = [
                 name
                 for name, (run, step) in self._results.items()
-                if not draft.only_passes(name, is_list=run.record.group(step) is not None)
+                if is_read(name) or not draft.only_passes(name, is_list=run.record.group(step) is not None)
             ]
             if not needed:
                 values.update({name: run.ref(step) for name, (run, step) in self._results.items()})

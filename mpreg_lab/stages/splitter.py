@@ -91,6 +91,14 @@ class Splitter:
         self.doubts = [doubt for doubt in draft.doubts if not doubt.startswith(divided)]
         """Those of the draft, except the reasons for which items that have stages would be one step."""
 
+    def reads(self, name: str) -> bool:
+        """Return whether the items of a loop, or the options of its stages, need a variable in the notebook."""
+        divisions = [loop.division for found in self._candidates.values() for each in found for loop in each.loops]
+        if any(name in shared_names(division.listing) for division in divisions):
+            return True
+        operands = [operand for division in divisions for stage in division.stages for _, operand in stage.options]
+        return any(each.id == name for operand in operands for each in free_names(operand))
+
     def prepare(self, line: Line, variables: Callable[[], dict[str, Any]], *, keep: Keep) -> Mapping[str, object]:
         """See `notation.Prepare`."""
         plans = []

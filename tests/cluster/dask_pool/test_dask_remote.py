@@ -353,6 +353,29 @@ def test_a_name_of_an_earlier_cell_stays_on_the_workers_unless_the_notebook_need
     assert (sum(moved.values()) < MB) is stays
 
 
+@pytest.mark.parametrize(
+    ("head", "option", "stays"),
+    [
+        ("range(3)", "", True),
+        ("range(3)", " | retry(len(rows))", False),
+        ("range(len(rows))", " | retry(1)", False),
+        ("[n for n, text in enumerate(texts) if text]", "", False),
+        ("map(bool, texts)", "", True),  # The notebook does not list these items.
+    ],
+)
+def test_the_items_and_options_of_stages_come_from_the_values_of_an_earlier_cell(remote, cell, head, option, stays):
+    cell("def score(n, rows):\n    time.sleep(0.01)\n    return n + float(rows.sum())")
+    cell("def table():\n    return load(34, 2_400_000).reshape(3, -1)\ndef text_of(n):\n    return os.urandom(n)")
+    first = "rows = table()\ntexts = [text_of(n) for n in (0, 2_000_000)]\n"
+    first += "a = total(rows)\nb = [len(text) for text in texts]\n"
+    later = f"out = 0\nfor n in {head}:\n    x = score(n, rows){option}\n    out = out / 2 + x"
+    cell("%%mpreg_workflow\n" + first)
+    with remote.link.counting() as moved:
+        found = cell("%%mpreg_workflow -o run\n" + later, "run['out']")
+    assert found == cell(first + later.replace(option, ""), "out")
+    assert (sum(moved.values()) < MB) is stays
+
+
 def test_a_final_result_comes_to_the_notebook_and_is_not_sent_back_for_a_later_cell(remote, cell):
     with remote.link.counting() as moved:
         cell("%%mpreg_workflow\none = load(33, 2_000_000)")
