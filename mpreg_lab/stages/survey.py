@@ -26,12 +26,14 @@ from mpreg_lab.cells.reading.objects import (
     union,
 )
 from mpreg_lab.values.comparing.snapshots import CONSTANTS
+from mpreg_lab.values.inspection.identity_tests import IDENTITY_FUNCTIONS
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
 
 from . import names
 
 FILES, ANYTHING = "files", "anything"
 """Keys of `Facts.side_effects`. The others are the values of `Place`."""
+_COMPARES = "it compares objects with `is`"
 _LOOPS = (ast.For, ast.While, ast.comprehension, ast.MatMult)
 
 
@@ -203,6 +205,12 @@ class Surveyor(Reader):
             _hold_only_constants(value)
         return value
 
+    def _compare(self, left: Value, right: Value) -> None:
+        # Classes and the objects of libraries are the same in each step. Even texts and numbers are copies.
+        if not any(all(each.origin or each.code for each in side) for side in (left, right)):
+            self._facts.carries = _COMPARES
+        super()._compare(left, right)
+
     def _name(self, name: str, node: ast.AST) -> Value:
         value = super()._name(name, node)
         for each in reach(value) & self._notebook.foreign.keys() if self._notebook.foreign else ():
@@ -231,6 +239,8 @@ class Surveyor(Reader):
             if not names.only_computes(origin):
                 self._doubt(origin)
                 self._notebook.foreign.update({each: origin for each in result if Trait.UNFAMILIAR in each.traits})
+        if call.origin and call.name in IDENTITY_FUNCTIONS:
+            facts.carries = _COMPARES
         if call.owner and conventions.sends(call.name):
             facts.side_effects.setdefault(ANYTHING, f"{call.name}() may have side effects")
         if call.is_setting() and not call.origin.lstrip("_py").startswith("warnings"):
