@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
+import signal
 import time
 from contextlib import ExitStack, contextmanager
 
 import distributed
 import pytest
-from dask_jobqueue import SLURMCluster
 
 from mpreg_lab import DaskCluster
 from tests.cluster.dask_clusters import dask_cluster, tasks
@@ -24,6 +24,11 @@ def job_queue(folder):
     for command in ("sbatch", "scancel"):
         (folder / command).write_text(f'#!/bin/sh\necho $$ >> "$0.calls"\necho {command} job $$\n')
         (folder / command).chmod(0o700)
+    # Its import makes Ctrl-C exit the process, which would fail all later tests of interrupts.
+    on_interrupt = signal.getsignal(signal.SIGINT)
+    from dask_jobqueue import SLURMCluster
+
+    signal.signal(signal.SIGINT, on_interrupt)
     scheduler = {"host": "127.0.0.1", "dashboard": False, "dashboard_address": "127.0.0.1:0"}
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", str(folder), prepend=os.pathsep)
