@@ -116,7 +116,8 @@ def sources_of(statement: Statement, *, by_item: bool = True) -> set[Statement]:
                 partly |= _names_in(_loops_of(each))
         makers = {one.maker for one in versions if not (one.name in partly and one.maker.written.is_fan_out)}
         makers = {maker for maker in makers if not _is_side_by_side(maker)}
-        todo += makers - found
+        # A fan-out can be empty, and then needs nothing.
+        todo += [maker for maker in makers - found if by_item or not maker.written.is_fan_out]
         found |= makers
     return found
 

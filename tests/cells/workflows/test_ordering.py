@@ -281,3 +281,9 @@ def test_mistakes_in_after_are_refused_at_their_position(assigns):
         with pytest.raises(NotationError, match=words) as raised:
             parse(text, assigns=assigns)
         assert (raised.value.line, raised.value.column) == (line, 16), text
+
+
+def test_a_query_waits_for_an_insert_that_only_an_empty_fan_out_links_it_with():
+    text = "a = insert(1)\nb = [max(a, k) for k in ()]\nc = amounts(b)"
+
+    assert parse_workflow(text, globals()).workflow.step("c").after == ("a",)
