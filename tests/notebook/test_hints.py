@@ -67,7 +67,7 @@ def shift_tab(kernel: BlockingKernelClient, marked: str) -> str:
         ('%%mpreg_workflow -o run\na = parse(text) @ "csv" | on("w‸")', ["work"]),
         (
             "%%mpreg_workflow\na = parse(text) | ‸",
-            [*STEP_OPTIONS],
+            [*STEP_OPTIONS, "after"],
         ),
         ("%%mpreg_workflow\n# pa‸", []),
         ('%%mpreg_workflow\na = parse("pars‸")', []),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from os.path import commonprefix
+from itertools import takewhile
 
 from .objects import Value
 
@@ -33,7 +33,8 @@ def outlined(made: Value, text: str) -> Value:
 
 def appended(old: Value, added: Value) -> str:
     """Return the result of `+=`. It begins as all strings that the variable may have had."""
-    start = commonprefix([text_of(frozenset([each])) for each in old])  # noqa: RUF071  # They are no paths.
+    columns = zip(*[text_of(frozenset([each])) for each in old], strict=False)
+    start = "".join(letters[0] for letters in takewhile(lambda letters: len(set(letters)) == 1, columns))
     return f"{start}{GAP}{text_of(added)}" if start.strip(GAP) else GAP
 
 

@@ -7,7 +7,7 @@ import pytest
 from tests.notebook.parallel.comparing import open_notebook
 
 SETUP = """
-import collections, itertools, json, sqlite3, time
+import collections, contextlib, itertools, json, sqlite3, time
 from pathlib import Path
 months = [1, 2, 3]
 def load(n):

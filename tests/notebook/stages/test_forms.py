@@ -84,7 +84,8 @@ def of_global():
 def saved(n):
     return Path("last.txt").write_text(str(n))
 def queried(n):
-    return sqlite3.connect("shop.db").execute("select ?", [n]).fetchall()
+    with contextlib.closing(sqlite3.connect("shop.db")) as db:
+        return db.execute("select ?", [n]).fetchall()
 def of_system(n):
     import platform
     return platform.system() * n
