@@ -5,10 +5,11 @@ from __future__ import annotations
 import math
 import operator
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal
+from functools import partial
 from numbers import Real
-from typing import Any
+from typing import Any, NamedTuple
 
 from .spreads import float_text
 
@@ -28,6 +29,18 @@ ABSENT = _Absent()
 """The cell of a dict that lacks a key of other rows."""
 
 
+class Condition(NamedTuple):
+    """A test that one of some cells of a row must pass.
+
+    Attributes:
+        skips_numbers: Whether no number can pass. Writing a million of them as texts takes a second.
+    """
+
+    columns: Sequence[int]
+    accepts: Callable[[Any], bool]
+    skips_numbers: bool
+
+
 def matching_rows(
     words: str, headings: Sequence[str], column: Callable[[int], Sequence[Any]], count: int
 ) -> Sequence[int]:
@@ -39,21 +52,27 @@ def matching_rows(
         column: Returns the cells below the heading at a position.
     """
     rows: Sequence[int] = range(count)
+    for columns, accepts, skips_numbers in conditions_in(words, headings):
+        found: set[int] = set()
+        for cells in map(column, columns):
+            if not (skips_numbers and set(map(type, cells)) <= {int, float}):
+                found.update(row for row in rows if accepts(cells[row]))
+        rows = sorted(found)
+    return rows
+
+
+def conditions_in(words: str, headings: Sequence[str]) -> Iterator[Condition]:
+    """Yield the condition for each word of a filter."""
     positions = {heading.lower(): at for at, heading in enumerate(headings)}
     positions |= {heading: at for at, heading in enumerate(headings)}
     for quoted in _WORD.findall(_SPACED_SIGN.sub(r"\1\2", words)):
         word = quoted.replace('"', "")
         condition = _CONDITION.fullmatch(word)
         if condition and (at := positions.get(condition[1], positions.get(condition[1].lower()))) is not None:
-            accepts = _test(condition[2], condition[3].lower())
-            cells = column(at)
-            rows = [row for row in rows if accepts(cells[row])]
+            yield Condition([at], _test(condition[2], condition[3].lower()), skips_numbers=False)
         else:
-            found: set[int] = set()
-            for at in range(len(headings)):
-                found.update(_containing(word.lower(), column(at), rows))
-            rows = sorted(found)
-    return rows
+            word = word.lower()
+            yield Condition(range(len(headings)), partial(_contains, word), not _IN_NUMBER.fullmatch(word))
 
 
 def sorted_rows(rows: Sequence[int], cells: Sequence[Any], *, descending: bool) -> list[int]:
@@ -87,10 +106,8 @@ def _text(cell: object) -> str:
     return float_text(cell) if isinstance(cell, float) else str(cell).lower()
 
 
-def _containing(word: str, cells: Sequence[Any], rows: Sequence[int]) -> list[int]:
-    if not _IN_NUMBER.fullmatch(word) and set(map(type, cells)) <= {int, float}:
-        return []  # Writing a million numbers takes a second.
-    return [row for row in rows if cells[row] is not None and word in _text(cells[row])]
+def _contains(word: str, cell: object) -> bool:
+    return cell is not None and word in _text(cell)
 
 
 def _test(sign: str, wanted: str) -> Callable[[Any], bool]:

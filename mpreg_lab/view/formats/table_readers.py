@@ -7,7 +7,7 @@ from contextlib import suppress
 from itertools import chain
 from typing import Any
 
-from .row_queries import ABSENT, matching_rows, sorted_rows
+from .row_queries import ABSENT, Condition, conditions_in, matching_rows, sorted_rows
 
 _ROWS_AT_ONCE = 10_000
 
@@ -38,13 +38,13 @@ class TableReader:
 
     def select(self, words: str, order: int | None, *, descending: bool) -> Sequence[int]:
         """Return the rows that match a filter, sorted by the column at a position."""
-        rows = matching_rows(words, self.headings, self._searched, self.count)
+        rows = self._matching(words)
         if order is None or order >= len(self.headings):
             return rows
         return self._sorted(order, rows, descending=descending)
 
-    def _searched(self, at: int) -> Sequence[Any]:
-        return self.cells(at, range(self.count))
+    def _matching(self, words: str) -> Sequence[int]:
+        return matching_rows(words, self.headings, lambda at: self.cells(at, range(self.count)), self.count)
 
     def _sorted(self, at: int, rows: Sequence[int], *, descending: bool) -> Sequence[int]:
         return sorted_rows(rows, self.cells(at, range(self.count)), descending=descending)
@@ -93,11 +93,31 @@ class _Pandas(TableReader):
     def cells(self, at: int, rows: Sequence[int]) -> Sequence[Any]:
         return list(self._series(at, rows).tolist())
 
-    def _searched(self, at: int) -> Sequence[Any]:
-        series = self._series(at, range(self.count))
-        if series.dtype.kind == "M":  # A Timestamp for each row would take seconds.
+    def _matching(self, words: str) -> Sequence[int]:
+        import numpy as np
+
+        rows: Any = range(self.count)
+        for condition in conditions_in(words, self.headings):
+            found = np.zeros(len(rows), bool)
+            for at in condition.columns:
+                found |= self._accepted(self._series(at, rows), condition)
+            rows = np.flatnonzero(found) if isinstance(rows, range) else rows[found]
+        return rows if isinstance(rows, range) else list(rows.tolist())
+
+    @staticmethod
+    def _accepted(series: Any, condition: Condition) -> Any:
+        """Test each different value once. A Python object for each of a million cells takes seconds."""
+        import numpy as np
+
+        if condition.skips_numbers and isinstance(series.dtype, np.dtype) and series.dtype.kind in "iuf":
+            return False
+        if series.dtype.kind == "M":
             series = series.astype(str).where(series.notna())
-        return list(series.tolist())
+        positions = slice(None)
+        if series.dtype != object:  # Objects can be equal and have different texts, as 1 and True have.
+            with suppress(TypeError, NotImplementedError):  # Its cells are lists.
+                positions, series = series.factorize(use_na_sentinel=False)
+        return np.fromiter(map(condition.accepts, series.tolist()), bool)[positions]
 
     def _sorted(self, at: int, rows: Sequence[int], *, descending: bool) -> Sequence[int]:
         series = self._series(at, rows).set_axis(rows)
