@@ -1,6 +1,7 @@
 """The tab Results has each variable of a workflow cell, and leaves large values on their nodes."""
 
 import re
+import threading
 
 import numpy as np
 import pytest
@@ -289,3 +290,29 @@ def test_a_download_says_if_it_lacks_large_results(cell):  # noqa: F811
 
     assert page_of(ran, key="small", target="file").export.note == "Downloaded 2 rows."
     assert "missing. For whole ones: run.frame('large')" in page_of(ran, key="large", target="file").export.note
+
+
+def test_a_page_that_takes_long_is_made_once_although_its_request_is_repeated(monkeypatch):
+    requests, made = [], []
+    is_repeated = threading.Event()
+    on_fetch, excerpt = client_runs.ClientRuns._on_fetch, client_runs._excerpt
+
+    def counting(self, peer, message):
+        on_fetch(self, peer, message)
+        requests.append(message.u)
+        if len(requests) == 3:
+            is_repeated.set()
+
+    def slow(value, *rows):
+        made.append(is_repeated.is_set())
+        assert is_repeated.wait(30)
+        return excerpt(value, *rows)
+
+    monkeypatch.setattr(client_runs.ClientRuns, "_on_fetch", counting)
+    monkeypatch.setattr(client_runs, "_excerpt", slow)
+    monkeypatch.setattr("mpreg_lab.transport.peer._REPEAT_S", 0.05)
+    with LocalCluster(1) as cluster:
+        ran = cluster.run(Workflow([Step("rows", "echo", ([1, 2],))]))
+        ran._owner.fetch(ran.id, "rows", (0, 10, "")).result()
+
+    assert False not in made[1:]  # A further request can still arrive after the page is made.

@@ -116,6 +116,8 @@ class ClientRuns:
     ) -> None:
         self._sender = sender
         self._calls = calls
+        self._excerpts: set[tuple[Peer, str]] = set()
+        """The requests for parts of results that are being answered."""
         self._peers = peers
         self._background = background
         self._memory = memory
@@ -403,7 +405,18 @@ class ClientRuns:
             self._single.cancel(message.run)
 
     def _on_fetch(self, peer: Peer, message: Fetch) -> None:
-        self._background.reply(peer, message.u, self._fetched(peer, message))
+        if message.excerpt is None:
+            self._background.reply(peer, message.u, self._fetched(peer, message))
+        # A peer repeats its request until it has the reply. Each would sort or write a large table once more.
+        elif (peer, message.u) not in self._excerpts:
+            self._excerpts.add((peer, message.u))
+            self._background.reply(peer, message.u, self._fetched_excerpt(peer, message))
+
+    async def _fetched_excerpt(self, peer: Peer, message: Fetch) -> Fetched:
+        try:
+            return await self._fetched(peer, message)
+        finally:
+            self._excerpts.discard((peer, message.u))
 
     async def _fetched(self, peer: Peer, message: Fetch) -> Fetched:
         served = self._of(peer, message.run)
