@@ -95,7 +95,7 @@ def test_views_are_as_high_as_their_graphs_and_a_fan_out_is_a_grid(lab: Lab):
     expect(large.locator(".mpreg-node")).to_have_count(4)
 
 
-def test_an_error_comes_first_and_turns_grey_after_a_successful_run(lab: Lab):
+def test_an_error_comes_first_and_is_removed_after_a_successful_run(lab: Lab):
     lab.open("design_error.ipynb", notebook_of([SETUP, FAILING, "def parse(rows): return 2"]))
     lab.run_cell(0)
     assert not lab.run_cell(1)
@@ -123,7 +123,7 @@ def test_an_error_comes_first_and_turns_grey_after_a_successful_run(lab: Lab):
     assert lab.run_cell(2)
     panel.get_by_role("button", name="Re-run from here").click()
     expect(view.locator(".mpreg-headline")).to_contain_text("3 steps: 2 done, 1 reused")
-    expect(traceback).to_have_css("opacity", "0.5")
+    expect(traceback).to_have_count(0)
     lab.screenshot("design_error", lab.output(1))
 
 
