@@ -145,12 +145,28 @@ def rest_code(loop: Loop, number: int) -> ast.AST:
     enters = ast.Call(replay("enter"), [*map(_read, division.variables)], [])
     if not isinstance(loop.node, ast.For):
         comprehension = copied_tree(loop.node, replaced)
+        if isinstance(loop.written, ast.Call) and isinstance(comprehension, ast.GeneratorExp):
+            return _as_map(comprehension, enters)
         comprehension.generators[-1].ifs.append(at(comprehension, enters))
         return comprehension
     assert division.first is not None
     line = copied_tree(division.first, replaced)
     replaced[division.first] = at(line, ast.If(enters, [line], [ast.Continue()]))
     return copied_tree(loop.node, replaced)
+
+
+def _as_map(generator: ast.GeneratorExp, enters: ast.expr) -> ast.expr:
+    """Turn the generator that stands for a `map` back into one, because StopIteration is an error in a generator."""
+    (level,) = generator.generators
+    parameters = [ast.arg(node.id) for node in ast.walk(level.target) if isinstance(node, ast.Name)]
+    iterables = [level.iter]
+    if len(parameters) > 1:
+        assert isinstance(level.iter, ast.Call)  # It is `zip`.
+        iterables = level.iter.args
+    # Only an option leaves out items, and a `map` has none. So `enters` is true.
+    body = ast.BoolOp(ast.And(), [enters, generator.elt])
+    function = ast.Lambda(ast.arguments([], parameters, None, [], [], None, []), body)
+    return at(generator, ast.Call(_read("map"), [function, *iterables], []))
 
 
 def _read(name: str) -> ast.expr:

@@ -30,7 +30,7 @@ from .copies import why_no_copy
 from .items import NoItems
 
 LINKED_STAGES = "<linked stages>"
-"""The same as STAGES, if the results may share objects with variables. Nodes report where the rest puts these."""
+"""The keyword that replaces STAGES if the results may share objects with variables, which nodes then report."""
 LEFT_OUT = "<left out>"
 """The fallback of a stage with `on_error("skip")`. A gap in the list of results would move the later ones."""
 MOST_WAITING_BYTES = 300_000_000
@@ -110,7 +110,11 @@ def run_stage(body: FunctionType, output: str, /, **inputs: Any) -> Any:
     values = {name: value for name, value in (body.__globals__ | inputs).items() if _can_change(value)}
     values = {name: value for name, value in values.items() if name not in terms.unchecked}
     check = ChangeCheck(values, process=False, is_strict=True)
-    result = run_block(body, output, **inputs)
+    try:
+        result = run_block(body, output, **inputs)
+    except StopIteration:  # It ends a `map`, and is an error in other loops. The rest does either.
+        progress.declined = Declined("a call has raised StopIteration", affects_later=True)
+        return progress.declined
     if changes := check.changes():
         progress.declined = Declined(f"a call has changed {changes[0].name.strip('<>')!r}", affects_later=True)
         return progress.declined

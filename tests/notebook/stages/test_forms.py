@@ -199,3 +199,18 @@ def test_stages_wait_for_the_line_that_writes_their_files(notebook):  # noqa: F8
         run = compare(notebook, f"out = write()\nfor path in {items}:\n out += read(path)", setup)
 
         assert fan_outs(run) == {"read(path)": 3}
+
+
+@pytest.mark.parametrize(("iterables", "expected"), [("months", [2]), ("months, months[::-1]", [4])])
+def test_stop_iteration_in_a_function_ends_its_map(notebook, iterables, expected):  # noqa: F811
+    setup = """
+    def until_two(a, b=1):
+        if a == 2:
+            raise StopIteration
+        slow(a)
+        return a + b
+    """
+    run = compare(notebook, f"out = list(map(until_two, {iterables}))", setup)
+
+    assert list(fan_outs(run).values()) == [3]
+    assert notebook.shell.user_ns["out"] == expected
