@@ -39,7 +39,7 @@ _numbers = count(1)
 _WITHOUT_WORKERS = 16
 """The number of calls that libraries submit at once before there are workers. With one, joblib would call it itself."""
 _BEFORE_ADAPTING = 500
-"""The same for an adaptive cluster, which asks for workers by the calls that it sees: two for each of these."""
+"""The number of workers that libraries assume for an adaptive cluster, which grows by the calls that they submit."""
 
 
 class DaskCluster(BaseCluster):

@@ -49,7 +49,7 @@ _ANY = "*"
 _MOST_VISITS = 4
 """How often the calls of one function inside other functions are followed for a statement."""
 _MOST_VISITS_WITH_ACCESS = 40
-"""The same for a function such as `run(sql)`, whose last call may be the one that writes."""
+"""How often the calls of a function such as `run(sql)` are followed. Its last call may be the one that writes."""
 _MOST_FUNCTIONS = 100
 """Beyond so many for one statement, those of modules are not read. A large package would take minutes."""
 _DEEPEST = 8
@@ -71,7 +71,7 @@ class Effects:
         acts: What it does, also in functions.
         own_acts: What it does outside of functions.
         accesses: The databases, services and programs that it uses, also in functions.
-        accesses_by_call: Those of each of its own calls, without those of the calls in the arguments.
+        accesses_by_call: The accesses of each of its own calls, without those of the calls in the arguments.
         paths: The files and folders that it is known to use, also in functions.
         outside: Its own calls and attributes that use one of these places, or a file.
         settings: The full names of the settings that it changes.

@@ -80,7 +80,7 @@ class SavedRun:
     _has_output = False
     """Whether the current cell has the output of the steps and the last value, which its view then leaves out."""
     _earlier_output: Mapping[StepName, str] = {}
-    """That of the run which this one repeats."""
+    """The output of each step in the run which this one repeats."""
     _is_folded = False
     """Whether a notebook shows only the first line of its view, if it has succeeded."""
 

@@ -58,7 +58,7 @@ _MOST_UNMAPPED_BYTES = 1_000_000
 _SAVING_S, _REPORTING_S = 0.2, 5.0
 """How long the end of a cell, and a report, wait for types. What is not there by then is left out."""
 _PLOTTING_S = 3.0
-"""The same for the results of a chart. Only a node that does not answer takes so long."""
+"""How long a chart waits for its results. Only a node that does not answer takes so long."""
 _MOST_SAVING_BYTES = 16_000_000
 """At the end of a cell, types are only requested for results of this total size. Their nodes may unpickle them."""
 _MOST_PLOTTED, _MOST_FETCHED = 2000, 500

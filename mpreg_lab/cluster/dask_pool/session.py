@@ -95,7 +95,7 @@ class _Task:
 
     Attributes:
         left: The steps whose outcomes have not been reported, by their keys.
-        inputs: Those that the worker has lent, by what identifies them.
+        inputs: The inputs that the worker has lent, by what identifies them.
         timeout_s, intermediate, paths: See `Chain`.
         timed_out: The keys of the calls whose timeouts have been reported.
         called: The outcomes of calls in the worker.

@@ -31,7 +31,7 @@ class Value:
         uses: The number of chains that have needed it.
         as_code: The number of modules that were sent as code when it was packed.
         marked, uploads: The payload without its large parts, and these. None: tasks contain all of it.
-        ticket: That of a result from the cache. See `tickets.py`.
+        ticket: The ticket of a result from the cache. See `tickets.py`.
     """
 
     run: RunId

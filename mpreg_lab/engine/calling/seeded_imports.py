@@ -46,7 +46,7 @@ class _Seeded(NamedTuple):
 _seeded: dict[str, _Seeded] = {}
 """The generators that have the seed of an import, as that import has left them."""
 _reseeded: dict[str, _Seeded] = {}
-"""Those that a step has seeded since, as it has found them. It may restore that state."""
+"""The generators that a step has seeded after an import did, as the step found them. It may restore that state."""
 _calls = Counter[str]()
 _of_import: ContextVar[dict[str, _Seeded] | None] = ContextVar("mpreg_seeds_of_import", default=None)
 """The generators that the running import has set, with their states before."""

@@ -152,7 +152,7 @@ class CallerContext:
 
     @property
     def settings(self) -> str:
-        """The same with the attributes, and with the packages that have imported their libraries."""
+        """The changed options and attributes of libraries, and the packages that have imported these libraries."""
         sent = self._sent
         if self._settings[0] is not sent:
             text = self.options

@@ -141,7 +141,7 @@ class _SharedDigests:
         return self._key_from(self._pieces.copy(), arguments)
 
     def earlier_key_for(self, arguments: Mapping[str, Fingerprint]) -> str:
-        """The same with the settings that counted for 1.0.0. Empty: that makes no difference."""
+        """Return the key of a call with the settings that counted for 1.0.0. Empty: it equals today's key."""
         return self._key_from(self._earlier_pieces.copy(), arguments) if self._earlier_pieces else ""
 
     def _key_from(self, pieces: list[bytes], arguments: Mapping[str, Fingerprint]) -> str:
