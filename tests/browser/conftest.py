@@ -19,6 +19,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TextIO
 
@@ -40,32 +41,38 @@ CHROMIUM_OPTIONS = [
 # The machine may be busy with other tests.
 expect.set_options(timeout=30_000)
 
-SETTINGS = {
-    # JupyterLab drops completions after a second. In any cell, the first one that asks Jedi can take longer.
-    "completer-extension/manager": {"providerTimeout": 30_000},
-    "apputils-extension/notification": {"fetchNews": "false", "checkForUpdates": False, "doNotDisturbMode": True},
-    "notebook-extension/tracker": {"windowingMode": "none", "scrollPastEnd": False, "autoStartDefaultKernel": True},
-    "docmanager-extension/plugin": {"autosave": False},
-}
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    here = Path(__file__).parent
-    for item in items:
-        if here in item.path.parents:
-            item.add_marker(pytest.mark.browser)
-            item.add_marker(pytest.mark.slow)
+OFFLINE = {"apputils-extension/notification": {"fetchNews": "false", "checkForUpdates": False}}
+"""The answer to the question of JupyterLab's first start. All other settings keep their defaults."""
 
 
 @pytest.fixture(scope="session")
 def lab_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LabServer]:
+    """JupyterLab as users have it."""
+    with _started_server(tmp_path_factory, OFFLINE) as server:
+        yield server
+
+
+@pytest.fixture
+def unlimited_lab(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
+    """A page with a JupyterLab of its own, which drops neither completions after a second nor outputs above 1 MB/s."""
+    settings = OFFLINE | {"completer-extension/manager": {"providerTimeout": 30_000}}
+    with _started_server(tmp_path_factory, settings, "--ZMQChannelsWebsocketConnection.limit_rate=False") as server:
+        opened = Lab(browser.new_page(viewport={"width": 1280, "height": 900}), server)
+        opened.start()
+        yield opened
+        opened.close()
+        opened.page.close()
+
+
+@contextmanager
+def _started_server(tmp_path_factory: pytest.TempPathFactory, changed: dict, *options: str) -> Iterator[LabServer]:
     """Start JupyterLab with its own port, token, settings and directories. It does not use the user's files."""
     home, folder, token = (
         tmp_path_factory.mktemp("jupyter"),
         tmp_path_factory.mktemp("notebooks"),
         secrets.token_hex(16),
     )
-    for name, settings in SETTINGS.items():
+    for name, settings in changed.items():
         path = home / "settings" / "@jupyterlab" / f"{name}.jupyterlab-settings"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(json.dumps(settings))
@@ -77,8 +84,7 @@ def lab_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LabServer]:
             *("--ServerApp.ip=127.0.0.1", "--ServerApp.port=0", f"--ServerApp.root_dir={folder}"),
             *("--LabApp.expose_app_in_browser=True", "--LabApp.extension_manager=readonly"),
             "--JupyterNotebookApp.expose_app_in_browser=True",
-            # Otherwise, the server drops messages above 1 MB/s, which the long outputs of test_hostile.py can exceed.
-            "--ZMQChannelsWebsocketConnection.limit_rate=False",
+            *options,
         ],
         cwd=folder,
         env=os.environ | _places(home) | {"JUPYTER_TOKEN": token},

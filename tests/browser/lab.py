@@ -6,8 +6,8 @@ Tests wait for conditions instead of sleeping:
   promise of `notebook:run-all-cells` resolves when all cells have run, with the value false if a cell raised an error.
 - Outputs and widgets may appear shortly after a cell has finished. Check them with Playwright's `expect` and with
   locators, which wait for them.
-- JupyterLab usually removes cells from the page when they are scrolled out of view. The setting `windowingMode` in
-  conftest.py prevents this.
+- The browser does not lay out cells that are scrolled out of view. Scroll to a cell before you measure it, or read its
+  `inner_text`.
 """
 
 from __future__ import annotations

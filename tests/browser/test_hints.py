@@ -19,7 +19,8 @@ def parse_csv(text: str, sep: str = ",") -> list:
 ]
 
 
-def test_tab_offers_functions_keywords_and_resources_and_shift_tab_describes_them(lab: Lab):
+def test_tab_offers_functions_keywords_and_resources_and_shift_tab_describes_them(unlimited_lab: Lab):
+    lab = unlimited_lab  # In any cell, the first completion that asks Jedi can take over a second.
     lab.open("hints.ipynb", notebook_of(CELLS))
     assert lab.run_cell(0)
     assert lab.run_cell(1)

@@ -61,7 +61,8 @@ OPEN_ALL = """async (view) => {
 
 
 @pytest.mark.timeout(600)
-def test_hostile_strings_are_only_text_live_and_saved(lab: Lab):
+def test_hostile_strings_are_only_text_live_and_saved(unlimited_lab: Lab):
+    lab = unlimited_lab
     dialogs: list[str] = []
     outside: list[str] = []
 
