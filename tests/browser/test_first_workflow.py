@@ -64,6 +64,18 @@ def test_the_sweep_of_the_readme_has_a_heat_map_and_a_histogram(lab: Lab):
     lab.screenshot("readme_latency", view)
 
 
+def test_the_loop_of_the_readme_has_two_stages(lab: Lab):
+    start, first, _, loop, *_ = (block.text for block in blocks(ROOT / "README.md") if block.language == "python")
+    lab.open("readme_stages.ipynb", notebook_of([start, first, loop]))
+    assert lab.run_all()
+    view = lab.output(2).locator(".mpreg-run")
+
+    expect(view.locator(".mpreg-headline")).to_contain_text("7 steps: 7 done")
+    for step in ("predicted[2]", "wrong[2]"):
+        expect(view.get_by_role("button", name=step).first).to_be_visible()
+    lab.screenshot("readme_stages", view)
+
+
 def test_the_slow_cell_of_the_readme_ends_with_its_line(lab: Lab):
     start, *others = (block.text for block in blocks(ROOT / "README.md"))
     cell = next(text for text in others if text.startswith("%%mpreg_parallel"))

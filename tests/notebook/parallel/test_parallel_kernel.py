@@ -166,7 +166,7 @@ def test_a_notebook_with_the_magic_passes_nbval(tmp_path):
 
 def test_the_first_cells_of_the_readme_give_what_it_says(kernel):
     _, client = kernel
-    start, workflow, _, slow, *_ = [block.text for block in blocks(ROOT / "README.md") if block.language == "python"]
+    start, workflow, _, _, slow, *_ = [block.text for block in blocks(ROOT / "README.md") if block.language == "python"]
     magic, _, plain = slow.partition("\n")
     report = "\nprint(accuracy, top, winner, round(run['best'], 2))"
     assert magic == "%%mpreg_parallel"

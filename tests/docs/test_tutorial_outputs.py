@@ -1,0 +1,32 @@
+"""The tutorials under nbval. The first one is among the journeys."""
+
+import os
+import subprocess
+import sys
+
+import nbformat
+import pytest
+
+from tests.environments import ROOT
+
+FOLDER = ROOT / "notebooks"
+LATER = sorted(path.name for path in FOLDER.glob("*.ipynb") if not path.name.startswith("01_"))
+
+
+def assert_passes_nbval(name, environment):
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "tests.kernel_ports"]
+    command += ["--nbval", "--nbval-sanitize-with", FOLDER / "nbval_sanitize.cfg", FOLDER / name]
+    cells = [cell for cell in nbformat.read(FOLDER / name, 4).cells if cell.cell_type == "code"]
+
+    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
+
+    assert done.returncode == 0, done.stdout[-5000:] + done.stderr[-1000:]
+    assert f"\n{len(cells)} passed" in done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", LATER)
+def test_a_tutorial_has_its_saved_outputs(name):
+    environment = {key: value for key, value in os.environ.items() if not key.startswith(("MPREG_", "PYTEST_"))}
+
+    assert_passes_nbval(name, environment)

@@ -1,0 +1,105 @@
+"""The cells of the README in a real kernel, compared with plain Python."""
+
+import ast
+import re
+from contextlib import redirect_stdout
+from io import StringIO
+
+import pytest
+from jupyter_client.manager import run_kernel
+
+from tests.docs.pages import ROOT, blocks
+
+CELLS = [block.text for block in blocks(ROOT / "README.md") if block.language == "python" and block.mark is None]
+START, FIRST, SWEEP, STAGES, SLOW, CLUSTER, ROUTED, _ = CELLS
+
+
+class Notebook:
+    """A kernel, and the variables that its cells have in plain Python."""
+
+    def __init__(self, kernel):
+        self.kernel = kernel
+        self.plain = {}
+        self.messages = []
+
+    def run(self, cell):
+        """Run a cell, and return what it has printed."""
+        self.messages = []
+        reply = self.kernel.execute_interactive(cell, timeout=200, output_hook=self.messages.append)["content"]
+        assert reply["status"] == "ok", "\n".join(reply["traceback"])
+        contents = [message["content"] for message in self.messages]
+        return "".join(content["text"] for content in contents if content.get("name") == "stdout")
+
+    def run_plainly(self, cell):
+        """Run a cell without its magic in this process, and return what it has printed."""
+        with redirect_stdout(StringIO()) as printed:
+            exec(cell.partition("\n")[2], self.plain)
+        return printed.getvalue()
+
+    def value(self, expression):
+        return ast.literal_eval(self.run(f"print(repr({expression}))"))
+
+    def shown(self, kind):
+        """Return the outputs of the last cell that have this MIME type."""
+        displays = [
+            each["content"]["data"]
+            for each in self.messages
+            if not each["msg_type"].startswith("comm") and "data" in each["content"]
+        ]
+        return [forms[kind] for forms in displays if kind in forms]
+
+
+@pytest.fixture(scope="module")
+def notebook(environment_of_user, tmp_path_factory):
+    with run_kernel(cwd=tmp_path_factory.mktemp("readme"), env=environment_of_user) as kernel:
+        opened = Notebook(kernel)
+        for cell in (START, FIRST):
+            opened.run(cell)
+            opened.run_plainly(cell)
+        opened.run("import os, mpreg_lab\n[cluster] = mpreg_lab.running_clusters()\nfirst_run = run")
+        yield opened
+
+
+def test_the_first_workflow_starts_processes_and_has_a_step_for_each_score(notebook):
+    assert notebook.value("float(first_run['best'])") == notebook.plain["best"]
+    assert notebook.value("len(first_run.frame('scores'))") == 3
+    assert notebook.value("cluster.submit(os.getpid).result()") != notebook.value("os.getpid()")
+
+
+def test_a_sweep_has_a_live_view_and_saves_its_graph_and_chart(notebook):
+    notebook.run_plainly(SWEEP)
+
+    notebook.run(SWEEP)
+
+    assert notebook.shown("application/vnd.jupyter.widget-view+json")
+    pictures = re.findall(r'alt="([^"]*)"', "".join(notebook.shown("text/html")))
+    assert any(text.startswith("Dependency graph") for text in pictures), pictures
+    assert any("gamma" in text for text in pictures), pictures
+    found = notebook.value("[folds.tolist() for folds in cluster.runs[-1]['grid']]")
+    assert found == [folds.tolist() for folds in notebook.plain["grid"]]
+
+
+def test_a_loop_has_stages_and_the_output_of_plain_python(notebook):
+    assert notebook.run(STAGES) == notebook.run_plainly(STAGES)
+
+    assert notebook.value("cluster.runs[-1]['errors']") == notebook.plain["errors"]
+    assert notebook.value("[len(cluster.runs[-1].frame(stage)) for stage in ('predicted', 'wrong')]") == [3, 3]
+
+
+def test_a_slow_cell_has_the_output_and_the_variables_of_plain_python(notebook):
+    printed = notebook.run(SLOW)
+
+    printed = re.sub(r"(?m)^line \d+: .*\n", "", printed)  # On a busy machine, the loop may say that it gains nothing.
+    assert printed == notebook.run_plainly(SLOW)
+    variables = "str([accuracy, top, winner])"
+    assert notebook.value(variables) == eval(variables, notebook.plain)
+
+
+def test_a_step_runs_on_the_node_that_has_its_resource(environment_of_user, tmp_path):
+    with run_kernel(cwd=tmp_path, env=environment_of_user) as kernel:
+        notebook = Notebook(kernel)
+
+        for cell in ("%load_ext mpreg_lab", CLUSTER, ROUTED):
+            notebook.run(cell)
+
+        assert notebook.value("[run['total'], run.frame().loc['sales', 'node']]") == [6, "reader"]
