@@ -19,7 +19,7 @@ from pathlib import Path
 __all__ = ["main"]
 
 ROOT = Path(__file__).resolve().parents[1]
-_PYTEST = ("pytest", "-q", "-p", "tests.no_skips", "-p", "no:cacheprovider")
+_PYTEST = ("pytest", "-q", "--runweekly", "-p", "tests.no_skips", "-p", "no:cacheprovider")
 _NBVAL = ("-p", "tests.kernel_ports", "--nbval", "--nbval-sanitize-with", "notebooks/nbval_sanitize.cfg")
 _TUTORIALS = ("notebooks/01_first_workflow.ipynb", "notebooks/07_processes_and_big_data.ipynb")
 

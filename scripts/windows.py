@@ -1,6 +1,6 @@
 """Run CPython for Windows on Linux, with Wine.
 
-    python scripts/windows.py check [PART ...]                       scripts/portable.py, as `make windows` does
+    python scripts/windows.py check [PART ...]                       scripts/portable.py
     python scripts/windows.py python -m pytest tests/test_cli.py     any command line of Python
     python scripts/windows.py stop                                   end all of its processes
 

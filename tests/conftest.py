@@ -10,14 +10,20 @@ from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 
 import pytest
-from filelock import FileLock
-from hypothesis import HealthCheck, settings
 
-import tests.kernel_ports  # noqa: F401  # sets the ports of the kernels that tests start
-from tests.other_ways import mark_other_ways
 from tests.platforms import is_excluded
 
-# The number of random inputs that a test tries: by default, and in `make check-slow`. An input has no time limit,
+try:
+    from filelock import FileLock
+    from hypothesis import HealthCheck, settings
+
+    import tests.kernel_ports  # noqa: F401  # sets the ports of the kernels that tests start
+except ModuleNotFoundError:
+    sys.exit(f'The tests need more libraries: {sys.executable} -m pip install -c constraints.txt -e ".[dev]"')
+
+pytest_plugins = ["tests.tiers", "tests.idle_modules"]
+
+# The number of random inputs that a test tries: by default, and in `.ci/run all`. An input has no time limit,
 # because the machine may be busy with other tests.
 _QUICK = settings(max_examples=30, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("quick", _QUICK)
@@ -27,6 +33,7 @@ settings.register_profile("new", _QUICK, max_examples=1000, derandomize=False)
 settings.load_profile("quick")
 
 # Progress, and the advice after a slow run, would make tests depend on the load. Kernels inherit this.
+# `tests/journeys` runs without these three variables.
 os.environ["MPREG_PROGRESS"] = "off"
 # Hundreds of tests load the extension, and few start node processes. `tests/notebook/test_preparation.py` turns it on.
 os.environ["MPREG_PREPARE"] = "off"
@@ -35,8 +42,7 @@ os.environ["DASK_DISTRIBUTED__WORKER__PROFILE__ENABLED"] = "False"
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the marks, and make sure that Python handles interrupts."""
-    config.addinivalue_line("markers", "other_way: runs in `make check-slow`, see tests/other_ways.py")
+    """Register a mark, and make sure that Python handles interrupts."""
     config.addinivalue_line("markers", "python(major, minor, only=False): is left out on earlier or all other versions")
     # A shell ignores SIGINT in processes that it starts in the background, and Python inherits that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -67,11 +73,10 @@ def pytest_make_collect_report(
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out the tests that cannot run on this system or Python, and mark those that `make check` leaves out."""
+    """Leave out the tests that cannot run on this system or Python."""
     if excluded := [item for item in items if not _can_run(item)]:
         items[:] = filter(_can_run, items)
         config.hook.pytest_deselected(items=excluded)
-    mark_other_ways(items)
 
 
 def _can_run(item: pytest.Item) -> bool:

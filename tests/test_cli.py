@@ -17,6 +17,8 @@ from mpreg_lab.examples import EXAMPLES
 from mpreg_lab.transport.tls import Tls
 from mpreg_lab.types import Secret
 
+pytestmark = pytest.mark.slow
+
 
 def command(*words: str, folder: Path | None = None, **environment: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(

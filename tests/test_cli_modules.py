@@ -11,6 +11,8 @@ from mpreg_lab.cli import main
 from mpreg_lab.cli.functions import load_offered
 from tests.test_cli import command
 
+pytestmark = pytest.mark.slow
+
 CALLABLES = """
 import functools, threading
 

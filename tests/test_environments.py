@@ -1,11 +1,10 @@
-"""The package with each Python of this machine, on Binder, and with old libraries."""
+"""The package with other Pythons, on Binder, and with old libraries."""
 
 from __future__ import annotations
 
 import json
 import os
 import subprocess
-import sys
 import tomllib
 from pathlib import Path
 
@@ -17,7 +16,7 @@ from scripts import binder, kernels
 from tests.environments import ROOT, UV, environment
 from tests.limited_service import LimitedService
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]  # They install libraries.
+pytestmark = [pytest.mark.weekly, pytest.mark.timeout(900)]  # They install libraries.
 
 COLAB = (
     *("ipykernel==6.17.1", "ipython==7.34.0", "ipywidgets==7.7.1"),
@@ -32,21 +31,19 @@ TESTED = (
 )
 
 
-def other_pythons() -> dict[int, str]:
-    """Return the paths of the installed versions of Python 3 that the package supports, including those of pyenv.
-
-    The one that runs this test is left out, because it runs all other tests too.
-    """
+def installed_pythons() -> dict[int, str]:
+    """Return the paths of the installed versions of Python 3 that the package supports, including those of pyenv."""
     places = [*map(str, Path.home().glob(".pyenv/versions/*/bin")), os.environ["PATH"]]
     command = [*UV, "python", "list", "--only-installed", "--output-format", "json", ">=3.11"]
     inside = os.environ | {"PATH": os.pathsep.join(places)}
     found = json.loads(subprocess.run(command, env=inside, capture_output=True, check=True).stdout)
     # Those in PATH come last, because pyenv has commands there that fail.
-    pythons = {each["version_parts"]["minor"]: each["path"] for each in found[::-1] if each["variant"] == "default"}
-    return {minor: path for minor, path in pythons.items() if minor != sys.version_info.minor}
+    return {each["version_parts"]["minor"]: each["path"] for each in found[::-1] if each["variant"] == "default"}
 
 
-def test_clusters_work_with_each_python(tmp_path: Path):
+# CI runs the other tests on 3.11, and `.ci/run conda` has the newest Python.
+@pytest.mark.parametrize("minor", [12, 13, 14])
+def test_clusters_work_with_each_python(minor: int, tmp_path: Path):
     needed = (
         "anyio[trio]",
         "filelock",
@@ -58,17 +55,16 @@ def test_clusters_work_with_each_python(tmp_path: Path):
         "pydantic",
     )
     constraints = f"--constraint={ROOT / 'constraints.txt'}"
-    # `make check-long` adds libraries that are compiled for this Python.
+    # `.ci/run weekly` adds libraries that are compiled for this Python.
     inside = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
-    failed = {}
-    for minor, python in other_pythons().items():
-        home = environment(tmp_path / f"3.{minor}", "notebook", "pytest-asyncio", *needed, constraints, python=python)
-        tests = [str(home / "python"), "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not slow", *TESTED]
-        done = subprocess.run(tests, cwd=ROOT, env=inside, capture_output=True, text=True, check=False)
-        if done.returncode:
-            failed[f"3.{minor}"] = done.stdout[-3000:] + done.stderr[-1000:]
+    python = installed_pythons().get(minor)
+    assert python, f"Python 3.{minor} is not on PATH. `.ci/run weekly` installs it"
+    home = environment(tmp_path / "venv", "notebook", "pytest-asyncio", *needed, constraints, python=python)
+    tests = [home / "python", "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not slow", *TESTED]
 
-    assert not failed, "\n".join(f"Python {version}:\n{text}" for version, text in failed.items())
+    done = subprocess.run(tests, cwd=ROOT, env=inside, capture_output=True, text=True, check=False)
+
+    assert done.returncode == 0, done.stdout[-3000:] + done.stderr[-1000:]
 
 
 def test_dask_clusters_work_with_the_lowest_version_of_distributed(tmp_path: Path):

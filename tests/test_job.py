@@ -16,6 +16,8 @@ from mpreg_lab import LocalCluster, Run
 from mpreg_lab.cli import main
 from mpreg_lab.engine.settings.assignments import AssignmentError, value_of
 
+pytestmark = pytest.mark.slow
+
 STEPS = """
 import math, os, random, time
 

@@ -10,6 +10,8 @@ import pytest
 
 from tests.environments import ROOT
 
+pytestmark = pytest.mark.slow
+
 LOGGING = """
 import os
 LIMIT = 0

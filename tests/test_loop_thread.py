@@ -3,6 +3,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 PROGRAM = """
 import asyncio, threading
 from mpreg_lab import LocalCluster, Step, Workflow
@@ -24,6 +26,7 @@ begun.wait()
 """
 
 
+@pytest.mark.slow
 def test_the_end_does_not_wait_for_a_step_that_ignores_its_cancellation():
     for end in ("cluster.stop()", ""):  # An empty one: the program ends by itself.
         done = subprocess.run(

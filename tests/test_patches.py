@@ -12,6 +12,8 @@ import pytest
 
 from mpreg_lab.support.patches import Patch, Patches
 
+pytestmark = pytest.mark.slow
+
 BEFORE_AND_AFTER = """
 import concurrent.futures.process, concurrent.futures.thread, io, logging, random, ssl, sys, threading
 import duckdb, joblib, matplotlib._pylab_helpers, numpy.random, pyarrow, tqdm.notebook, typing_extensions

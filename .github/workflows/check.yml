@@ -25,30 +25,31 @@ jobs:
     timeout-minutes: ${{ github.event_name == 'schedule' && 240 || 90 }}
     steps:
       - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0 # Without a saved turn, the number of commits selects the share.
       # The checkout belongs to another user than that of the container, and tests call git.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # It installs actionlint, the newest Python, and Python for Windows, which runs in Wine.
+      # It installs actionlint, other Pythons, and Python for Windows, which runs in Wine.
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      # The share of the tests whose turn it is. One that has failed keeps its turn.
-      - uses: actions/cache/restore@v4
-        with:
-          path: build/ci-state
-          key: share-${{ github.run_id }}-${{ github.run_attempt }}
-          restore-keys: share-
       - name: The commands of the README, and the slow checks
         run: .ci/run ${{ github.event_name == 'schedule' && 'all' || '' }}
-        env:
-          CI_STATE: build/ci-state
-      - uses: actions/cache/save@v4
-        if: always()
+
+  python:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.12", "3.13", "3.14", "3.15"] # The job above has 3.11.
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
         with:
-          path: build/ci-state
-          key: share-${{ github.run_id }}-${{ github.run_attempt }}
+          python-version: ${{ matrix.python }}
+      - run: make test
+        env:
+          PYTEST_ADDOPTS: -p tests.no_skips
 
   windows:
     runs-on: windows-latest

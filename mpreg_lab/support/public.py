@@ -1,7 +1,7 @@
 """The public names: what Tab offers, the reference shows, and the snapshot of a release freezes.
 
 A name is public only if it is listed here, or in `__all__` of `mpreg_lab` or `mpreg_lab.testing`. Other names without
-an underscore are plumbing between modules of this package. CONTRIBUTING.md says how to add either kind.
+an underscore are plumbing between modules of this package. RELEASING.md says how to add either kind.
 """
 
 from __future__ import annotations

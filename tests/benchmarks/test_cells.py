@@ -7,7 +7,7 @@ import pytest
 
 from benchmarks import cells
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.weekly, pytest.mark.timeout(300)]
 
 
 def test_a_row_has_the_times_of_all_tools():

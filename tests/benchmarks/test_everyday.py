@@ -11,7 +11,7 @@ from benchmarks.everyday.page import check, tables, write
 from tests.environments import ROOT
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 def test_every_job_gives_the_results_of_the_loop():
     measured = measure(("loop", "Pool", "joblib", "Dask", "mpreg_lab"), 0.002)
 

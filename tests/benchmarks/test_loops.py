@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 def test_a_small_run_has_a_figure_for_each_tool():
     command = [sys.executable, "-m", "benchmarks.loops", "--count", "12", "--scale", "0.02"]
 

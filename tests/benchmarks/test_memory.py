@@ -22,7 +22,7 @@ def test_every_load_gives_the_result_of_the_loop():
             assert load.run(engines[load.form], SMALL) == pytest.approx(load.run(Engine(), SMALL)), name
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 def test_a_measurement_finds_the_memory_of_the_workers_and_reports_a_failure():
     size = SMALL._replace(table=50_000_000 // 8)
 

@@ -7,7 +7,7 @@ import pytest
 from benchmarks.unchanged import CONTENDERS, measure, table
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 def test_an_unchanged_pipeline_does_not_read_its_files_after_a_restart():
     figures = measure(list(CONTENDERS), steps=7, megabytes=40, rounds=1)
 

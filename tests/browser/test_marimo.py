@@ -13,6 +13,8 @@ from playwright.sync_api import Browser, expect
 from tests.environments import environment
 from tests.ports import free_port
 
+pytestmark = pytest.mark.weekly
+
 APP = """
 import marimo
 

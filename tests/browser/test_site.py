@@ -19,7 +19,10 @@ from tests.browser import test_cluster_view as cluster_view
 from tests.browser.lab import ROOT, Lab, LabServer, notebook_of
 from tests.browser.test_cancel import AFTER, SETUP, WHAT_IS_LEFT, WORKFLOW, headline
 
-pytestmark = pytest.mark.timeout(900)  # It builds the site, and a tab needs a minute to start Python.
+pytestmark = [
+    pytest.mark.weekly,
+    pytest.mark.timeout(900),
+]  # It builds the site, and a tab needs a minute to start Python.
 FIRST = "notebooks/00_five_nodes.ipynb"
 LIBRARIES = "https://cdn.jsdelivr.net/pyodide/"
 

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.weekly
+
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 NODE = Path(sys.executable).with_name("node")
@@ -20,7 +22,6 @@ def libraries(tmp_path: Path) -> Path:
     return tmp_path
 
 
-@pytest.mark.slow
 def test_a_cluster_works_in_a_browser_tab(libraries: Path):
     command = [str(NODE), "--experimental-wasm-jspi", "run.mjs", "cluster.py", str(ROOT), str(libraries)]
 

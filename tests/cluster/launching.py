@@ -8,12 +8,14 @@ import pytest
 
 from mpreg_lab import DaskCluster, LocalCluster
 
-__all__ = ["ON_DASK", "WAYS", "WAYS_TO_START_OFTEN", "launched"]
+__all__ = ["ON_DASK", "ON_WEBSOCKETS", "WAYS", "WAYS_TO_START_OFTEN", "launched"]
 
-WAYS = ["memory", "ws", "processes"]
-WAYS_TO_START_OFTEN = ["memory", "ws", pytest.param("processes", marks=pytest.mark.slow)]
+ON_WEBSOCKETS = pytest.param("ws", marks=pytest.mark.weekly)
+"""Nodes in processes use websockets too, so each commit tests those."""
+WAYS = ["memory", ON_WEBSOCKETS, "processes"]
+WAYS_TO_START_OFTEN = ["memory", ON_WEBSOCKETS, pytest.param("processes", marks=pytest.mark.slow)]
 """For tests that start a cluster each: three processes need a second of processor time."""
-ON_DASK = pytest.param("dask-processes", marks=[pytest.mark.dask, pytest.mark.slow])
+ON_DASK = pytest.param("dask-processes", marks=[pytest.mark.dask, pytest.mark.weekly])
 """Add it to the ways of a fixture that the tests of a module share. Each worker needs a second of processor time."""
 
 

@@ -138,6 +138,7 @@ def test_every_kind_of_run_shows_at_most_60_names(runs):
         assert len(shown(run)) <= 60
 
 
+@pytest.mark.slow
 def test_tab_offers_the_public_names(cluster, runs):
     with Client(cluster.url) as client:
         others = [cluster, client, cluster.submit(abs, 1), cluster.map(abs, [1]), cluster.runs, runs[0].record]

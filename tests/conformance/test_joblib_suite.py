@@ -12,7 +12,7 @@ import pytest
 from tests.environments import ROOT
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 def test_the_tests_of_the_installed_joblib_pass_on_node_processes():
     command = [sys.executable, "-m", "tests.conformance.joblib_plugin", "--nodes", "processes"]
     # Which tests joblib skips depends on its version and on the platform.

@@ -16,7 +16,7 @@ def load():
 """The task with fewer pictures and trees, which takes a tenth of the time."""
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 @pytest.mark.parametrize("version", VERSIONS)
 def test_all_versions_of_a_task_give_the_same_result(version: str):
     assert measure(version, SMALLER)[2] == "('components', 'svm')"

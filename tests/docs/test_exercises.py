@@ -28,7 +28,7 @@ NOT_NEEDED = {
 """Sections of each tutorial that take long and that the exercises do not need. Nbval runs them."""
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 @pytest.mark.parametrize("path", TUTORIALS, ids=lambda path: path.stem)
 def test_the_solutions_do_what_they_say(path):
     ran = run(path, NOT_NEEDED.get(path.stem[3:], ()))

@@ -71,4 +71,4 @@ def test_each_saved_edge_joins_two_boxes_and_each_saved_chart_has_a_caption():
 def test_a_tutorial_is_saved_with_the_edges_and_charts_that_it_draws(name):
     saved = read(FOLDER / f"{name}.ipynb")
 
-    assert pictures_of(execute(saved, FOLDER)) == pictures_of(saved), "run `make execute`"
+    assert pictures_of(execute(saved, FOLDER)) == pictures_of(saved), "run `python scripts/notebooks.py --execute`"

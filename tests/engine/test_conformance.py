@@ -65,6 +65,7 @@ def dask_cluster() -> Iterator[DaskCluster]:
 
 
 @pytest.mark.dask
+@pytest.mark.slow
 class TestDask(_OnCluster):
     soon_s = 0.5
 

@@ -7,10 +7,13 @@ import subprocess
 import sys
 import threading
 
+import pytest
 from tqdm import tqdm
 
 from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.types import StepName
+
+pytestmark = pytest.mark.slow
 
 FIRST_IMPORT = """
 import sys, threading

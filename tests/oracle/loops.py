@@ -1,4 +1,4 @@
-"""Draws cells with loops, and compares a magic with plain Python: `make oracle LOOPS=1`, or `LOOPS=workflow`.
+"""Draws cells with loops, and compares a magic with plain Python: `python -m tests.oracle.loops [--workflow]`.
 
 The bodies mix independent lines with accumulators, failures, aliases, files, random draws and hidden state, also
 in modules, classes and the code that makes the items.

@@ -1,10 +1,10 @@
-"""Searches for programs whose results on a cluster differ from those of plain Python: `make oracle`.
+"""Searches for programs whose results differ from those of plain Python: `python -m tests.oracle.search`.
 
-make oracle SEEDS=5000            tests new seeds on all processors, and prints those that failed
-make oracle SEEDS=5000 FIRST=100  tests the seeds from 100 on
-make oracle SEEDS=5000 CELLS=1    tests only ordinary cells
-make oracle SEED=123              prints the program of one seed, and the difference
-make oracle SEED=123 SHRINK=1     keeps only the thresholds that cause the difference
+--seeds 5000               tests new seeds on all processors, and prints those that failed
+--seeds 5000 --first 100   tests the seeds from 100 on
+--seeds 5000 --cells       tests only ordinary cells
+--seed 123                 prints the program of one seed, and the difference
+--seed 123 --shrink        keeps only the thresholds that cause the difference
 
 To test another version of mpreg_lab, put its folder on PYTHONPATH.
 """
@@ -203,7 +203,7 @@ def main() -> int:
                 print(f"seed {seed}: {generate(seed).summary}", *shown, sep="\n")
             print(f"... {len(total.differences)} seeds with {findings.package}, {len(total.failed)} failed", flush=True)
     if failed := total.failed:
-        print(f"\n{len(failed)} of {options.seeds} seeds failed. The program of one: make oracle SEED={min(failed)}")
+        print(f"\n{len(failed)} of {options.seeds} seeds failed. For the program of one, use --seed {min(failed)}")
     else:
         print(f"{options.seeds} seeds, the same results as plain Python")
     return bool(failed)

@@ -1,4 +1,4 @@
-"""Generated programs give the same results on a cluster as in plain Python. `make oracle` tries more of them."""
+"""Generated programs give the same results on a cluster as in plain Python. search.py tries more of them."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -24,30 +24,32 @@ def check(programs: list[Program]) -> None:
         assert Path(findings.package) == Path(mpreg_lab.__file__).resolve().parent
         assert findings.differences.keys() == {program.seed for program in batch}
         failed |= findings.failed
-    assert not failed, "\n".join(f"make oracle SEED={seed}\n{text}" for seed, text in failed.items())
+    assert not failed, "\n".join(
+        f"python -m tests.oracle.search --seed {seed}\n{text}" for seed, text in failed.items()
+    )
 
 
 @pytest.mark.timeout(600)  # A hundred programs compute for minutes on a busy machine.
-@pytest.mark.parametrize("half", [0, pytest.param(1, marks=pytest.mark.other_way)])
+@pytest.mark.parametrize("half", [0, pytest.param(1, marks=pytest.mark.weekly)])
 def test_programs_give_the_results_of_plain_python(half):
     programs = [generate(seed) for seed in SEEDS if seed // 120 == half]
     check([program for program in programs if not starts_slowly(program)])
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 def test_programs_that_have_found_rare_faults_give_the_results_of_plain_python():
     seeds = (1222, 101449, 102583, 103248, 104991, 302320, 302700, 400338)
     check([replace(generate(seed), thresholds={}) for seed in seeds])
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 @pytest.mark.timeout(1200)  # Hundreds of programs, which take nine minutes on a busy machine.
 def test_further_programs_give_the_results_of_plain_python():
     seeds = [seed for seed in range(600) if seed < 300 or not is_pipeline(seed)]
     check([program for program in map(generate, seeds) if program.seed not in SEEDS or starts_slowly(program)])
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 @pytest.mark.dask
 @pytest.mark.timeout(900)  # They take six minutes on a busy machine.
 def test_the_same_programs_give_these_results_on_dask():

@@ -142,9 +142,9 @@ def promise(*, without=None, clusters=CLUSTERS, slow=False, in_shell=False, may_
     Args:
         without: The entrances for which released behaviour forbids this promise, each with that behaviour.
             Not those that break it.
-        clusters: The kinds of cluster for which the manual makes it.
-        slow: Whether each cell waits for seconds or restarts a node. Otherwise, one cell for each entrance
-            is fast: that on processes, which loops use by default.
+        clusters: The kinds of cluster for which the manual makes it. Each entrance has one cell on the first kind,
+            and its other cells are weekly.
+        slow: Whether each cell waits for seconds or restarts a node.
         in_shell: Whether all entrances are used in an IPython shell. The magics always are.
         may_stay: See `Loop`.
     """
@@ -155,7 +155,9 @@ def promise(*, without=None, clusters=CLUSTERS, slow=False, in_shell=False, may_
         name = check.__name__.removeprefix("test_")
         repeats = dict(cells(without, clusters))
         PROMISES[name] = list(repeats)
-        parameters = [_parameter(cell, slow or is_repeat) for cell, is_repeat in repeats.items()]
+        parameters = [
+            _parameter(cell, slow, is_repeat or cell.cluster != clusters[0]) for cell, is_repeat in repeats.items()
+        ]
 
         @pytest.mark.parametrize("cell", parameters)
         def test(cell, cluster_of_kind, tmp_path, capsys):
@@ -181,11 +183,13 @@ def promise(*, without=None, clusters=CLUSTERS, slow=False, in_shell=False, may_
     return decorate
 
 
-def _parameter(cell, is_slow):
+def _parameter(cell, is_slow, is_repeat):
     marks = []
     if cell.cluster == "dask":
         marks.append(pytest.mark.dask)
-    if cell.cluster != "processes" or is_slow:
+    if is_repeat:
+        marks.append(pytest.mark.weekly)
+    if is_slow:
         marks.append(pytest.mark.slow)
     return pytest.param(cell, marks=marks, id="-".join(cell))
 

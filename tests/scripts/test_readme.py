@@ -29,7 +29,7 @@ def test_the_github_workflow_runs_the_commands_of_the_readme_for_windows():
 
 def test_every_make_target_in_the_texts_exists():
     targets = set(re.findall(r"^(\w+):", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE))
-    texts = README + (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
+    texts = README + "".join((ROOT / name).read_text(encoding="utf-8") for name in ("CONTRIBUTING.md", "RELEASING.md"))
 
     assert set(re.findall(r"\bmake (\w+)`", texts)) | {commands()["check"].removeprefix("make ")} <= targets
 

@@ -46,7 +46,7 @@ def said(*command: object, cwd: Path) -> str:
     return done.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 @pytest.mark.timeout(600)  # The test downloads and installs all dependencies.
 def test_the_wheel_works_in_a_fresh_environment(tmp_path: Path):
     dist, home, project = tmp_path / "dist", tmp_path / "env", tmp_path / "project"

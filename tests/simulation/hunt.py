@@ -1,9 +1,9 @@
-"""Searches for scenarios that violate a guarantee: `make hunt`.
+"""Searches for scenarios that violate a guarantee: `python -m tests.simulation.hunt`.
 
-make hunt SEEDS=20000       tests new seeds on all processors, and prints those that failed
-make hunt SEED=123          prints the history of one seed
-make hunt SEED=123 SHRINK=1 keeps only the thresholds, faults and instructions that cause the violation
-make hunt SEED=123 FRAMES=1 prints every message as well
+--seeds 20000              tests new seeds on all processors, and prints those that failed
+--seed 123                 prints the history of one seed
+--seed 123 --shrink        keeps only the thresholds, faults and instructions that cause the violation
+--seed 123 --frames        prints every message as well
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ def main() -> int:
     failed = hunt(range(first, first + options.seeds), options.processes)
     if failed:
         print(f"\n{len(failed)} of {options.seeds} seeds failed: {' '.join(map(str, sorted(failed)))}")
-        print(f"The history of one: make hunt SEED={min(failed)}")
+        print(f"The history of one: python -m tests.simulation.hunt --seed {min(failed)}")
     else:
         print(f"{options.seeds} seeds, no broken promise")
     return bool(failed)

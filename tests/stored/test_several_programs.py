@@ -81,7 +81,7 @@ def test_programs_write_read_and_die_at_the_same_time(tmp_path):
     stress(Store(tmp_path / "store"), 0, ["write", "write_in_threads"], deaths=1, count=20)
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 @pytest.mark.parametrize("seed", [1, 2])
 def test_many_programs_write_read_and_die_at_the_same_time(seed, tmp_path):
     stress(Store(tmp_path / "store"), seed, ["write", "write", "write_in_threads"], deaths=8, count=150)
@@ -371,7 +371,7 @@ def test_loaded_results_keep_no_files_open(store):
     assert not [each.path for each in psutil.Process().memory_maps() if str(store.folder) in each.path]
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 @pytest.mark.parametrize(("processes", "count", "size"), [(False, 3000, 70_000), (True, 140, CHUNK_BYTES + 1)])
 def test_many_large_results_are_saved_and_loaded_with_few_open_files(processes, count, size, store, caplog):
     workflow = Workflow([Step(f"part {i}", "part", (i,)) for i in range(count)])

@@ -12,6 +12,8 @@ import pytest
 from mpreg_lab import LocalCluster
 from mpreg_lab.system import forks
 
+pytestmark = pytest.mark.slow
+
 COUNTING = "import pathlib\nwith pathlib.Path(__file__).with_name('starts').open('a') as file:\n    file.write('x')\n"
 THREAD = "import threading\nthreading.Thread(target=threading.Event().wait, daemon=True).start()\n"
 

@@ -14,6 +14,7 @@ OURS = ("run by", "tests/testing/test_docs.py")
 EXAMPLES = [b.text for page in PAGES for b in blocks(page) if b.language == "python" and b.mark == OURS]
 
 
+@pytest.mark.slow
 def test_every_example_runs(tmp_path: Path):
     (tmp_path / "pytest.ini").write_text("[pytest]\n")
     for number, example in enumerate(EXAMPLES):

@@ -122,6 +122,7 @@ def test_a_loop_on_the_cluster_of_an_earlier_test(no_leaks):
 """
 
 
+@pytest.mark.slow
 def test_the_cluster_of_parallel_map_is_no_leak(tmp_path: Path):
     outcome = run(tmp_path, LOOPS)
 

@@ -106,6 +106,7 @@ async def test_one_long_header_is_rejected():
             assert response.startswith(b"HTTP/1.1 431 ")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encrypted", [False, True])
 async def test_half_open_connections_do_not_block_other_clients(tmp_path, encrypted):
     options: dict[str, Any] = {"url": "wss://localhost:0", "tls": certificates(tmp_path)} if encrypted else {}

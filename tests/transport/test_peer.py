@@ -418,6 +418,7 @@ async def test_closing_with_pending_chunks_does_not_wait_for_a_peer_that_does_no
     assert stuck.closed == [stuck.peer]
 
 
+@pytest.mark.slow
 async def test_closing_does_not_wait_for_a_peer_that_does_not_read(stuck, monkeypatch):
     monkeypatch.setattr(websocket, "_CLOSE_TIMEOUT_S", 0.01)
     await stuck.peer.close()

@@ -59,7 +59,9 @@ stream = numbers()
 """
 
 
-@pytest.fixture(scope="module", params=[False, True], ids=["threads", "processes"])
+@pytest.fixture(
+    scope="module", params=[False, pytest.param(True, marks=pytest.mark.slow)], ids=["threads", "processes"]
+)
 def cluster(request):
     with LocalCluster(2, processes=request.param) as cluster:
         yield cluster
@@ -590,6 +592,7 @@ def test_a_ufunc_changes_its_positional_output(cluster, notebook, call, total):
     assert run["x"] == total
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "items", ["large", "range(len(large))", "range(1, 2 * 10**5 + 1)", "zip(large)", "range(0, 10**6, 200_000)"]
 )
@@ -845,6 +848,7 @@ def test_a_seed_counts_in_a_cell_that_is_not_plain_python(cluster, notebook, ear
     assert cluster.run(script.workflow)["x"] == np.random.RandomState(3).rand()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "lines",
     [

@@ -18,7 +18,7 @@ from mpreg_lab.client.calls.growing_run import GrowingRun
 from mpreg_lab.errors import RunCancelledError, RunTimeoutError, UnknownFunctionError, UnknownStepError
 from mpreg_lab.workflow.notation import parse_workflow
 from mpreg_lab.workflow.record import RunStatus, StepStatus
-from tests.cluster.launching import ON_DASK, launched
+from tests.cluster.launching import ON_DASK, ON_WEBSOCKETS, launched
 from tests.cluster.ledger import until
 
 
@@ -52,7 +52,7 @@ def wait_for(path: str, _: object = None) -> str:
     return path
 
 
-@pytest.fixture(scope="module", params=["memory", "processes", "ws", ON_DASK])
+@pytest.fixture(scope="module", params=["memory", "processes", ON_WEBSOCKETS, ON_DASK])
 def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     with launched({"a": ["gpu"], "b": []}, request.param) as cluster:
         for function in (split, count, wait_for, sum):

@@ -1,4 +1,4 @@
-"""Steps compute with the precision that their caller has chosen. `make check-long` installs JAX."""
+"""Steps compute with the precision that their caller has chosen. `.ci/run weekly` installs JAX."""
 
 import uuid
 
@@ -7,7 +7,7 @@ import pytest
 from mpreg_lab import LocalCluster
 from mpreg_lab.engine.settings.caller_context import CallerContext
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.weekly
 
 
 @pytest.mark.parametrize("processes", [False, True])

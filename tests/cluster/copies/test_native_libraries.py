@@ -1,10 +1,10 @@
-"""Parallel loops with PyTorch, mpmath, RDKit and OpenCV. `make check-long` installs the libraries."""
+"""Parallel loops with PyTorch, mpmath, RDKit and OpenCV. `.ci/run weekly` installs the libraries."""
 
 import pytest
 
 from tests.notebook.parallel.comparing import open_notebook
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.weekly
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""Loops that call Numba's functions are parallel. `make check-long` installs the library."""
+"""Loops that call Numba's functions are parallel. `.ci/run weekly` installs the library."""
 
 import subprocess
 import sys
@@ -7,7 +7,7 @@ import pytest
 
 from tests.notebook.parallel.comparing import open_notebook
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.weekly
 
 LOOP = "%%mpreg_parallel --always\nout = [compiled(i) + 0 * slow(i) for i in range(4)]"
 

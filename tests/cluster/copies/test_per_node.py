@@ -27,7 +27,7 @@ def model():
 
 
 @pytest.fixture(
-    scope="module", params=["threads", "processes", "dask", pytest.param("dask-processes", marks=pytest.mark.slow)]
+    scope="module", params=["threads", "processes", "dask", pytest.param("dask-processes", marks=pytest.mark.weekly)]
 )
 def cluster(request: pytest.FixtureRequest) -> Iterator[Any]:
     kind = DaskCluster if "dask" in request.param else LocalCluster

@@ -1,4 +1,4 @@
-"""Tensors, models and quantities behave in steps as in plain Python. `make check-long` installs the libraries."""
+"""Tensors, models and quantities behave in steps as in plain Python. `.ci/run weekly` installs the libraries."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.payload import Payload
 from tests.notebook.parallel.comparing import open_notebook
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.weekly
 
 
 @pytest.fixture(scope="module")

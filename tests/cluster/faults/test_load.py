@@ -47,7 +47,7 @@ class Gate:
         return "waited"
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 async def test_of_10_000_calls_at_once_none_is_lost_swapped_or_doubled(cluster):
     started: Counter[int] = Counter()
 
@@ -95,7 +95,7 @@ async def test_big_values_of_many_calls_are_not_swapped(cluster):
     assert all(map(np.array_equal, back, arrays))
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 async def test_a_client_that_does_not_read_is_disconnected_and_others_are_not_affected(cluster, monkeypatch):
     monkeypatch.setattr(peer, "_STALLED_BYTES", 1_000_000)
     monkeypatch.setattr(peer, "_STALLED_S", 0.2)
@@ -180,7 +180,7 @@ def test_a_step_waits_for_a_connection_that_a_busy_machine_opens_too_late(monkey
     assert len(late) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 def test_nodes_of_one_process_do_not_suspect_each_other_while_their_loop_is_busy():
     with LocalCluster(5, transport="ws") as cluster:
         ended = threading.Event()

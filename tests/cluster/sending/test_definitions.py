@@ -31,7 +31,7 @@ from tests.cluster.launching import WAYS, launched
 WORK = FunctionName("work")
 
 
-@pytest.fixture(scope="module", params=[*WAYS, "dask", pytest.param("dask-processes", marks=pytest.mark.slow)])
+@pytest.fixture(scope="module", params=[*WAYS, "dask", pytest.param("dask-processes", marks=pytest.mark.weekly)])
 def cluster(request: pytest.FixtureRequest) -> Iterator[Any]:
     way = request.param
     nodes: dict[str, list[str]] = {"a": [], "b": []}

@@ -424,7 +424,7 @@ def test_a_last_value_that_cannot_be_sent_is_named(notebook):
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
-    "seeds", [range(25), pytest.param(range(25, 300), marks=pytest.mark.slow)], ids=["few", "more"]
+    "seeds", [range(25), pytest.param(range(25, 300), marks=pytest.mark.weekly)], ids=["few", "more"]
 )
 def test_drawn_loops_give_the_result_of_python(notebook, seeds):
     outcomes = list(loops.outcomes(notebook, seeds))
@@ -435,7 +435,7 @@ def test_drawn_loops_give_the_result_of_python(notebook, seeds):
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
-    "seeds", [range(25), pytest.param(range(25, 300), marks=pytest.mark.slow)], ids=["few", "more"]
+    "seeds", [range(25), pytest.param(range(25, 300), marks=pytest.mark.weekly)], ids=["few", "more"]
 )
 def test_drawn_loops_give_the_result_of_python_in_a_workflow_cell(notebook, seeds):
     outcomes = list(loops.workflow_outcomes(notebook, seeds))

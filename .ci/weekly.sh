@@ -1,0 +1,81 @@
+# The parts that `.ci/run all` adds. Each keeps its environment in build/.
+
+# The version is pinned like those of libraries, so that a new release cannot make a fresh clone fail.
+newest_python=3.15
+
+# The tests with the mark "weekly", and more random inputs for hypothesis. With PyTorch, the oracle also draws tensors.
+part_weekly() {
+  from_debian chromium fonts-dejavu-core
+  make install
+  for version in 3.12 3.13 3.14; do
+    from_conda_forge "python-$version" "python=$version"
+    PATH+=":$PWD/build/python-$version/bin"
+  done
+  local libraries=$PWD/build/long/site-packages
+  if [[ constraints.txt -nt build/long/installed ]]; then
+    .venv/bin/pip install --quiet --upgrade --target "$libraries" --constraint constraints.txt \
+      torch==2.13.0 jax pint numba mpmath rdkit opencv-python-headless
+    touch build/long/installed
+  fi
+  PYTHONPATH=$libraries .venv/bin/pytest --runweekly -m "weekly or hypothesis" --hypothesis-profile thorough --durations 20
+}
+
+# conda-forge's newest Python: the first tier, and the integration tests that depend on bytecode.
+part_conda() {
+  from_conda_forge "python-$newest_python" "python=$newest_python"
+  local venv=build/venv-$newest_python
+  make PYTHON="build/python-$newest_python/bin/python" VENV="$venv" test
+  "$venv/bin/pytest" --runslow -m "not slow" -n auto tests/cluster/sending tests/notebook/parallel tests/stored/test_other_pythons.py
+}
+
+# The lowest versions that pyproject.toml allows, as far as they have wheels for this Python. They come first on the
+# import path, and hide those of .venv.
+part_oldest() {
+  make install
+  local folder=$PWD/build/oldest uv=(.venv/bin/python -m uv pip --quiet)
+  rm -rf "$folder"
+  mkdir -p "$folder"
+  # The libraries that have adapters are only in the extra "dev".
+  grep -oE '\b(numpy|polars|pyarrow|pydantic)>=[0-9.]+' pyproject.toml |
+    "${uv[@]}" compile --no-deps --resolution lowest-direct --only-binary :all: \
+      --extra notebook --extra dask --extra examples pyproject.toml - --output-file "$folder/lowest.txt"
+  # What these libraries need keeps its version of constraints.txt, if that fits.
+  cp constraints.txt "$folder/all.txt"
+  echo "dask[dataframe]" | "${uv[@]}" compile --no-annotate --no-header "$folder/lowest.txt" - --output-file "$folder/all.txt"
+  grep -vxFf constraints.txt "$folder/all.txt" | "${uv[@]}" install --no-deps --target "$folder/site-packages" --requirement -
+  # IPython 7 adds its extensions to the import path, where this package would hide our tests from node processes.
+  rm -rf "$folder/site-packages/IPython/extensions/tests"
+  # Old libraries use what newer ones have deprecated.
+  test_with "$folder/site-packages" -W ignore::pyparsing.PyparsingDeprecationWarning -W "ignore:Deprecated in traitlets 4.1" \
+    tests/{values,view,protocol,transport,oracle/test_apply.py,client/loop/test_apply.py,engine/tracking/test_tracking.py} \
+    tests/notebook/{widgets,parallel/test_older_libraries.py} \
+    tests/cluster/{dask_pool,cache/test_file_inputs.py,memory/test_large_values.py} \
+    tests/cluster/loops/test_{one_line,joblib}.py tests/cluster/copies/test_{values,copies,caller_context}.py
+}
+
+part_windows() {
+  from_debian binutils wine wine64
+  make install
+  # No test limits the time of a Wine that hangs.
+  timeout 40m .venv/bin/python scripts/windows.py check quick
+}
+
+# The newest releases of libraries, as far as constraints.txt has older ones. Repair a failure before the next `make lock`.
+part_newest() {
+  local folder=$PWD/build/newest
+  rm -rf "$folder"
+  mkdir -p "$folder"
+  make lock LOCKED="$folder/all.txt"
+  if ! grep -vxFf constraints.txt "$folder/all.txt" | tee "$folder/newer.txt"; then
+    echo "constraints.txt has the newest versions: there is nothing more to test"
+    return
+  fi
+  .venv/bin/python -m uv pip install --quiet --no-deps --target "$folder/site-packages" --requirement "$folder/newer.txt"
+  test_with "$folder/site-packages" tests/{protocol,transport,view,engine,notebook,testing} \
+    tests/cluster/dask_pool/test_dask{,_data,_elsewhere}.py tests/cluster/{loops/test_joblib.py,futures/test_libraries.py}
+}
+
+# Runs pytest with the libraries of the folder $1.
+test_with() {
+  PYTHONPATH=$1 .venv/bin/pytest --runslow -m "not (slow or weekly)" -n 3 "${@:2}"
+}

@@ -1,0 +1,114 @@
+"""`.ci/run` with stand-ins for the programs that it calls, and the tiers of pytest."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from tests.environments import ROOT
+from tests.tiers import INTEGRATION
+
+TESTS = """
+import pytest
+def test_plain(): ...
+@pytest.mark.slow
+def test_slow(): ...
+@pytest.mark.weekly
+def test_weekly(): ...
+"""
+
+
+def run_pytest(folder, *arguments):
+    (folder / "pytest.ini").write_text("[pytest]\nmarkers =\n integration\n slow\n weekly")
+    for name in ("unit", "cluster"):
+        (folder / "tests" / name).mkdir(parents=True)
+        (folder / "tests" / name / f"test_{name}.py").write_text(TESTS)
+    environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
+    command = [sys.executable, "-m", "pytest", "-p", "tests.tiers", "-rp", *arguments]
+    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "unit", "cluster"),
+    [
+        ([], "plain", ""),
+        (["--runslow"], "plain slow", "plain slow"),
+        (["--runslow", "-m", "integration or slow"], "slow", "plain slow"),
+        (["--runweekly", "-m", "weekly"], "weekly", "weekly"),
+        (["--runweekly"], "plain slow weekly", "plain slow weekly"),
+        (["tests/cluster/test_cluster.py", "tests/unit"], "plain", "plain slow weekly"),
+        (["tests/cluster/test_cluster.py::test_weekly"], "", "weekly"),
+    ],
+)
+def test_a_tier_has_the_tests_of_its_folders_and_marks(arguments, unit, cluster, tmp_path):
+    done = run_pytest(tmp_path, *arguments)
+
+    assert done.returncode == 0, done.stdout
+    assert re.findall(r"PASSED \S+unit.py::test_(\w+)", done.stdout) == unit.split()
+    assert re.findall(r"PASSED \S+cluster.py::test_(\w+)", done.stdout) == cluster.split()
+
+
+def test_a_folder_of_a_later_tier_names_the_flag(tmp_path):
+    done = run_pytest(tmp_path, "tests/cluster")
+
+    assert done.returncode == pytest.ExitCode.NO_TESTS_COLLECTED
+    assert "--runslow" in done.stdout
+
+
+def test_the_folders_of_integration_tests_exist():
+    assert [name for name in INTEGRATION if not (ROOT / "tests" / name).is_dir()] == []
+
+
+def test_pytest_says_in_one_line_what_to_install():
+    program = "import sys, pytest; sys.modules['filelock'] = None; sys.exit(pytest.main(['--collect-only']))"
+
+    done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False)
+
+    [line] = (done.stdout + done.stderr).splitlines()
+    assert done.returncode == 1
+    assert 'pip install -c constraints.txt -e ".[dev]"' in line
+
+
+def run_ci(folder, failing, *arguments):
+    """The program that fails is the one whose name and arguments match the pattern `failing`."""
+    shutil.copytree(ROOT / ".ci", folder / ".ci")
+    commands = {"first": "true", "check": "make check"}
+    readme = "".join(f"<!-- command: {name} -->\n```sh\n{line}\n```\n" for name, line in commands.items())
+    (folder / "README.md").write_text(readme)
+    for name in ("bin/dpkg", "bin/micromamba", "bin/make", "build/actionlint/bin/actionlint", ".venv/bin/pytest"):
+        program = folder / name
+        program.parent.mkdir(parents=True, exist_ok=True)
+        program.write_text(f'#!/bin/sh\n! echo "{program.name} $*" | grep -qe "{failing}"\n')
+        program.chmod(0o755)
+    environment = os.environ | {"PATH": f"{folder / 'bin'}{os.pathsep}{os.environ['PATH']}"}
+    command = ["bash", ".ci/run", *arguments]
+    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize(
+    ("failing", "parts"),
+    [
+        ("nothing", []),
+        ("micromamba", ["workflow"]),
+        ("make check", ["check"]),
+        ("--ignore", ["slow"]),
+        ("pytest", ["slow", "browser"]),
+    ],
+)
+def test_a_run_goes_on_after_a_failed_part_and_fails_at_the_end(failing, parts, tmp_path):
+    done = run_ci(tmp_path, failing)
+
+    assert done.returncode == bool(parts)
+    assert re.findall(r"(?m)^=== (\w+)", done.stdout) == ["workflow", "demo", "check", "slow", "browser"]
+    assert re.findall(r"(\w+)  FAILED", done.stdout) == parts
+
+
+def test_an_unknown_part_is_refused_before_anything_runs(tmp_path):
+    done = run_ci(tmp_path, "nothing", "check", "brwoser")
+
+    assert (done.returncode, done.stdout) == (2, "")
+    assert "brwoser" in done.stderr
+    assert "browser" in done.stderr

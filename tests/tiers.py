@@ -1,0 +1,87 @@
+"""Pytest plugin: the three tiers of tests, which folders and marks select.
+
+    pytest                the unit tests, and the journeys through the README
+    pytest --runslow      also the folders of integration tests, and the tests with the mark `slow`
+    pytest --runweekly    also the tests with the mark `weekly`
+
+A file that is named on the command line runs whole.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+INTEGRATION = (
+    *("benchmarks", "browser", "browser_tab", "client", "cluster", "conformance", "docs", "examples", "mpreg"),
+    *("notebook", "oracle", "promises", "scripts", "simulation", "stored"),
+)
+"""The folders in `tests` whose tests get the mark `integration`. They start clusters, kernels or other programs."""
+_MOST_WORKERS = 8
+"""Each worker imports all libraries, and starts nodes of its own."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--runslow", action="store_true", help="also run the integration tests and the slow tests")
+    parser.addoption("--runweekly", action="store_true", help="run all tests, also the weekly ones")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_cmdline_main(config: pytest.Config) -> None:
+    """Run a whole tier in parallel, unless `-n` is given. In `addopts`, that would need xdist for users' tests too."""
+    option = config.option
+    if not config.pluginmanager.hasplugin("xdist") or hasattr(config, "workerinput"):
+        return
+    if option.numprocesses is None and not option.file_or_dir:
+        option.numprocesses = "auto"
+        option.maxprocesses = option.maxprocesses or _MOST_WORKERS
+    if option.numprocesses and option.dist == "no":
+        # The tests of a file share their clusters, and consecutive files share a browser.
+        option.dist = "loadfile"
+        option.loadscopereorder = False
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not even import the integration tests, which would take longer than many unit tests."""
+    if "integration" in _marks_left_out(config) and _is_integration(collection_path, config):
+        return True
+    return None
+
+
+@pytest.hookimpl(tryfirst=True)  # Before `-m` reads the marks.
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    named = {(config.invocation_params.dir / argument.partition("::")[0]).resolve() for argument in config.args}
+    paths = {item.path for item in items}
+    whole = {path for path in paths if path.resolve() in named}
+    integration = {path for path in paths if _is_integration(path, config)}
+    marks = _marks_left_out(config)
+    chosen, left_out = [], []
+    for item in items:
+        if item.path in integration:
+            item.add_marker("integration")
+        if item.path in whole or not any(map(item.get_closest_marker, marks)):
+            chosen.append(item)
+        else:
+            left_out.append(item)
+    items[:] = chosen
+    config.hook.pytest_deselected(items=left_out)
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int, config: pytest.Config) -> None:
+    marks = _marks_left_out(config)
+    if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and marks:
+        flag = "--runslow" if "slow" in marks else "--runweekly"
+        terminalreporter.write_line(f"This tier has no such test. Add {flag} for the next one.")
+
+
+def _marks_left_out(config: pytest.Config) -> tuple[str, ...]:
+    if config.getoption("runweekly", False):
+        return ()
+    if config.getoption("runslow", False):
+        return ("weekly",)
+    return ("integration", "slow", "weekly")
+
+
+def _is_integration(path: Path, config: pytest.Config) -> bool:
+    return any(path.is_relative_to(config.rootpath / "tests" / folder) for folder in INTEGRATION)
