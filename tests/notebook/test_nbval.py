@@ -65,4 +65,4 @@ def test_a_notebook_passes_whether_this_release_or_an_earlier_one_has_saved_it(t
 
     for new in ("figures are missing here", "move its import", "had no effect", "mpreg-added"):
         assert new in text
-    assert "20 passed" in ran.stdout, ran.stdout
+    assert "28 passed" in ran.stdout, ran.stdout
