@@ -21,7 +21,7 @@ from mpreg_lab.cluster.base_cluster import status_text
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.cluster.spec import default_slots, memory_limit_bytes, resource_names
 from mpreg_lab.cluster.standalone import StandaloneNode, run_node
-from mpreg_lab.engine.calling.usage import measure_process
+from mpreg_lab.engine.calling.usage import measure_process, stop_measuring_process
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MpregError, require
 from mpreg_lab.examples import EXAMPLES, load, offer
@@ -33,7 +33,6 @@ from mpreg_lab.system.processes import is_root
 from mpreg_lab.transport.tls import Tls
 from mpreg_lab.transport.websocket import url_of
 from mpreg_lab.types import Secret
-from mpreg_lab.values.copies import differences
 from mpreg_lab.workflow.plan import DEFINE
 from mpreg_lab.workflow.steps.text import plain as plain_text
 
@@ -114,7 +113,6 @@ def _node(options: argparse.Namespace) -> int:
         tls=tls,
         memory_limit_bytes=memory_limit_bytes(options.memory_limit),
     )
-    measure_process()
     tune_memory_for_steps()
     loops.run(_until_interrupted(wanted))
     return 0
@@ -123,12 +121,14 @@ def _node(options: argparse.Namespace) -> int:
 async def _until_interrupted(wanted: StandaloneNode) -> None:
     leave = asyncio.Event()
     loops.on_request_to_end(leave.set)
-    program.is_here = differences.has_program = False
+    program.is_here = False
+    measure_process()
     try:
         await run_node(wanted, lambda line: print(plain_text(line), flush=True), leave)
     finally:
         # A program that has called `main` goes on, and needs its warnings about shared values.
-        program.is_here = differences.has_program = True
+        program.is_here = True
+        stop_measuring_process()
 
 
 def _status(options: argparse.Namespace) -> int:

@@ -45,8 +45,13 @@ _imports = _Imports()
 
 
 def measure_imports() -> None:
-    """Measure from now on, until the process ends."""
+    """Measure from now on."""
     _PATCHES.hold(_imports)
+
+
+def stop_measuring_imports() -> None:
+    """Undo `measure_imports`."""
+    _PATCHES.release(_imports)
 
 
 def take_import_s(since_s: float) -> float:

@@ -11,7 +11,7 @@ from mpreg_lab.system.machine import PeakMemory
 from mpreg_lab.values.copies import differences
 from mpreg_lab.workflow.record import MEASURED_S, Usage
 
-from .import_times import measure_imports
+from .import_times import measure_imports, stop_measuring_imports
 
 LARGE_BYTES = 20_000_000
 """An item of a batch reports its memory if it has used this much. Others have no outcome of their own."""
@@ -113,3 +113,11 @@ def measure_process() -> None:
         _process = _Process()
         differences.has_program = False
         measure_imports()
+
+
+def stop_measuring_process() -> None:
+    """Undo `measure_process`, for a program that goes on after its node has ended."""
+    global _process
+    _process = None
+    differences.has_program = True
+    stop_measuring_imports()

@@ -1,5 +1,6 @@
 """Any iterable is an input of `map`, and each call gets its item as it was when the iterable yielded it."""
 
+import importlib
 import io
 import itertools
 from types import SimpleNamespace
@@ -104,10 +105,19 @@ def test_node_processes_get_the_content_that_a_view_had_when_it_was_yielded():
             assert list(cluster.map(lambda record: bytes(record.parts[0]), records, **sizes)) == expected
 
 
+def test_a_program_that_has_run_the_node_command_is_not_watched_like_a_node():
+    lock_of_imports = importlib._bootstrap._ModuleLockManager
+
+    assert main(["node", "--join", "an address without a scheme"]) != 0
+
+    # A seed in a later import would otherwise get the warning that each node repeats its draws.
+    assert importlib._bootstrap._ModuleLockManager is lock_of_imports
+    assert not usage.has_own_process()
+
+
 @pytest.mark.parametrize("was_node", [False, True])
-def test_steps_on_threads_write_through_a_view_and_are_told_that_they_share_it(cluster, was_node, monkeypatch):
+def test_steps_on_threads_write_through_a_view_and_are_told_that_they_share_it(cluster, was_node):
     if was_node:
-        monkeypatch.setattr(usage, "_process", None)  # Later tests must not measure this process as a node.
         assert main(["node", "--join", "an address without a scheme"]) != 0
 
     def fill(view):
