@@ -8,7 +8,14 @@ from mpreg_lab import DebugError, LocalCluster, Run
 from mpreg_lab.values.payload import Payload, loaded_error
 from tests.stored.copies import FIXTURES, PYTHON, continued, copy_of_store
 
-LOOPS_OF_RELEASES = ["66c23634-loops", "8728cc5a-loops", "1be54e67-loops", "ef127d35-loops", "1.0.0-loops", "1.1.0-loops"]
+LOOPS_OF_RELEASES = [
+    "66c23634-loops",
+    "8728cc5a-loops",
+    "1be54e67-loops",
+    "ef127d35-loops",
+    "1.0.0-loops",
+    "1.1.0-loops",
+]
 FIXTURE = "3793f42e-loops"
 HAS_THIS_PYTHON = PYTHON == "3.11"
 FAILED = "ZeroDivisionError"
