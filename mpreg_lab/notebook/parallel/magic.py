@@ -180,6 +180,8 @@ class Transformers(ast.NodeTransformer):
         kept_output.install(shell, undo)  # After the last words of a cell.
 
     def _remove(self) -> None:
+        if self._report is not None:  # Its cell unloads the extension, so `_after_cell` is not called.
+            self._report.sampler.stop()
         if self in self._shell.ast_transformers:  # Another extension may have replaced the list.
             self._shell.ast_transformers.remove(self)
 

@@ -67,14 +67,28 @@ def said(notebook, monkeypatch):
         clock.busy = busy
         notebook.begin(SETUP)
         notebook.shell.user_ns["_take_a_second"] = take_a_second
+        earlier = threading.enumerate()
         seen = notebook.run(f"%%mpreg_parallel\n{cell}")
-        for thread in threading.enumerate():
+        for thread in set(threading.enumerate()).difference(earlier):
             if thread.name == "mpreg-sampler":
                 thread.join(60)
         assert seen.error is None
         return seen.said
 
     return said
+
+
+def test_sampling_ends_if_the_cell_reloads_the_extension(notebook):
+    earlier = threading.enumerate()
+
+    seen = notebook.run("%%mpreg_parallel\nimport threading\nduring = threading.enumerate()\n%reload_ext mpreg_lab")
+
+    assert seen.error is None
+    [sampler] = [
+        each for each in notebook.shell.user_ns["during"] if each.name == "mpreg-sampler" and each not in earlier
+    ]
+    sampler.join(10)
+    assert not sampler.is_alive()
 
 
 def test_a_brief_cell_says_nothing(said):
