@@ -71,8 +71,11 @@ ONLY ?= cells everyday loops speed memory unchanged slow_link comparison
 bench: $(READY)
 	for part in $(ONLY); do $(RUN) benchmarks.$$part || exit; done
 
-demo lab: $(READY)
-	$(VENV)/bin/mpreg-lab $@
+demo: $(READY)
+	$(VENV)/bin/mpreg-lab demo
+
+lab: $(READY)
+	$(VENV)/bin/mpreg-lab lab
 
 clean:
 	rm -rf build dist .mypy_cache .pytest_cache .ruff_cache .hypothesis

@@ -515,6 +515,7 @@ def bare_shell() -> Iterator[InteractiveShell]:
     shell = InteractiveShell()
     shell.run_cell("%load_ext mpreg_lab")
     yield shell
+    shell.run_cell("%unload_ext mpreg_lab")
     assert shell.history_manager is not None
     shell.history_manager.end_session()
     InteractiveShell.clear_instance()

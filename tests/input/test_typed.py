@@ -21,6 +21,7 @@ def shell():
     shell = InteractiveShell()
     shell.run_cell("%load_ext mpreg_lab")
     yield shell
+    shell.run_cell("%unload_ext mpreg_lab")
     for cluster in running_clusters():
         cluster.stop()
     shell.history_manager.end_session()

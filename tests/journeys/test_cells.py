@@ -62,6 +62,7 @@ def notebook(environment_of_user, tmp_path_factory):
 
 def test_the_first_workflow_starts_processes_and_has_a_step_for_each_score(notebook):
     assert notebook.value("float(first_run['best'])") == notebook.plain["best"]
+    assert round(notebook.plain["best"], 2) == 0.98
     assert notebook.value("len(first_run.frame('scores'))") == 3
     assert notebook.value("cluster.submit(os.getpid).result()") != notebook.value("os.getpid()")
 
@@ -87,6 +88,8 @@ def test_a_loop_has_stages_and_the_output_of_plain_python(notebook):
 
 
 def test_a_slow_cell_has_the_output_and_the_variables_of_plain_python(notebook):
+    assert SLOW.startswith("%%mpreg_parallel\n")
+
     printed = notebook.run(SLOW)
 
     printed = re.sub(r"(?m)^line \d+: .*\n", "", printed)  # On a busy machine, the loop may say that it gains nothing.

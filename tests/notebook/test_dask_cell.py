@@ -32,4 +32,5 @@ def test_the_same_cell_runs_locally_and_on_dask():
             shell.run_cell(f"%%mpreg_workflow --cluster there -o run\n{cell}").raise_error()
             run = shell.user_ns["run"]
             results.append((run.results, run.record.steps["n"].node, repr(run)))
+    shell.run_line_magic("unload_ext", "mpreg_lab")
     assert results[0] == results[1] == ({"total": 10}, "a", "Run(2 steps: 2 done)")

@@ -19,8 +19,9 @@ def hunt(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, check=False, env=environment, timeout=PATIENCE_S)
 
 
-def test_a_hundred_seeds_violate_no_guarantee():
-    found = hunt("--first", "0", "--seeds", "100", "--processes", "1")
+@pytest.mark.parametrize(("first", "count"), [("0", "30"), pytest.param("30", "70", marks=pytest.mark.weekly)])
+def test_a_hundred_seeds_violate_no_guarantee(first, count):
+    found = hunt("--first", first, "--seeds", count, "--processes", "1")
 
     assert found.returncode == 0, found.stdout + found.stderr
 

@@ -9,8 +9,9 @@ import pytest
 from mpreg_lab.engine.tracking.outside import Outside
 from mpreg_lab.parallel_loops.worker.results import FORMAT, BatchResult
 from mpreg_lab.parallel_loops.worker.trace import Event
-from tests.stored.hits import FOLDERS, WAYS, answers_in, fixture_of, run_in
+from tests.stored.hits import FOLDERS, answers_in, fixture_of, run_in
 
+WAYS = ["processes", pytest.param("threads", marks=pytest.mark.weekly)]
 RELEASES = ["66c23634", "8728cc5a", "1be54e67", "ef127d35", "1.0.0", "1.1.0"]
 WITH_ITERATIONS = ["1be54e67", "format-2", "ef127d35", "format-3", "1.0.0", "1.1.0"]
 """A fixture for each release and each format of cached iterations."""

@@ -293,13 +293,14 @@ def locked(store):
 
 @contextmanager
 def open_files(limit):
+    """Allow this many files in addition to those that the libraries of earlier tests keep open."""
     if sys.platform == "win32":  # Its limit is fixed.
         yield
         return
     import resource
 
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, before[1]))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (psutil.Process().num_fds() + limit, before[1]))
     try:
         yield
     finally:

@@ -13,6 +13,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
+import psutil
 import pytest
 
 from mpreg_lab.engine.disk import Disk
@@ -134,14 +135,15 @@ def test_many_frames_need_few_files(monkeypatch):
 
 def test_frames_leave_most_files_to_others_if_the_limit_is_low():
     limits, before = resource.getrlimit(resource.RLIMIT_NOFILE), files()
-    resource.setrlimit(resource.RLIMIT_NOFILE, (256, limits[1]))
+    limit = 256 + psutil.Process().num_fds()  # The libraries of earlier tests keep files open.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limits[1]))
     try:
-        frames = [passed(b"%d" % i) for i in range(200)]
+        frames = [passed(b"%d" % i) for i in range(limit)]
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)
 
-    assert list(map(bytes, frames)) == [b"%d" % i for i in range(200)]
-    assert files() <= before + 64
+    assert list(map(bytes, frames)) == [b"%d" % i for i in range(limit)]
+    assert files() <= before + limit // 4
 
 
 def test_memory_is_released_if_it_is_not_enough(monkeypatch):

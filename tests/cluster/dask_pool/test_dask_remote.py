@@ -77,7 +77,8 @@ def cell(cluster, tmp_path, monkeypatch):
         return shell.ev(expression)
 
     run("%load_ext mpreg_lab" + FUNCTIONS)
-    return run
+    yield run
+    run("%unload_ext mpreg_lab")
 
 
 @pytest.fixture
@@ -106,6 +107,7 @@ def warnings_of(cluster):
     texts += [str(each.message) for each in caught if each.category is RuntimeWarning]
 
 
+@pytest.mark.weekly
 def test_the_cells_of_the_readme_give_the_values_of_plain_python(cluster, cell):
     texts = [block.text for block in blocks(ROOT / "README.md") if block.language == "python"]
     # The cluster of this test takes the place of the one that the README starts.

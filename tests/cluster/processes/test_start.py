@@ -100,7 +100,7 @@ assert "pydevd" in str(command)
 """
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 def test_the_debugger_of_a_kernel_enters_the_subprocesses_of_the_user_but_no_nodes(tmp_path):
     with run_kernel(cwd=tmp_path, env=os.environ | {"IPYTHONDIR": str(tmp_path)}) as kernel:
         for number, command in enumerate(("initialize", "attach", "configurationDone")):

@@ -12,8 +12,6 @@ import pytest
 from jupyter_client.manager import start_new_kernel
 from nbformat.v4 import new_code_cell, new_notebook, new_output
 
-from tests.docs.pages import blocks
-
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[3]
@@ -162,19 +160,3 @@ def test_a_notebook_with_the_magic_passes_nbval(tmp_path):
     ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
 
     assert "2 passed" in ran.stdout, ran.stdout
-
-
-def test_the_first_cells_of_the_readme_give_what_it_says(kernel):
-    _, client = kernel
-    start, workflow, _, _, slow, *_ = [block.text for block in blocks(ROOT / "README.md") if block.language == "python"]
-    magic, _, plain = slow.partition("\n")
-    report = "\nprint(accuracy, top, winner, round(run['best'], 2))"
-    assert magic == "%%mpreg_parallel"
-    outputs_of(client, start)
-    outputs_of(client, workflow)
-
-    printed = "".join(each for each in outputs_of(client, slow + report) if isinstance(each, str))
-
-    printed = re.sub(r"(?m)^line \d+: .*\n", "", printed)  # On a busy machine, the loop may say that it gains nothing.
-    assert [printed] == outputs_of(client, plain + report)
-    assert printed.endswith(" 0.98\n")
