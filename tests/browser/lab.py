@@ -175,8 +175,9 @@ class Lab:
         """Save a picture of an element, or of the complete current notebook, as build/screenshots/NAME.png."""
         _SCREENSHOTS.mkdir(parents=True, exist_ok=True)
         path = _SCREENSHOTS / f"{name}.png"
-        self._show_whole_notebook()
-        (of or self.notebook.locator(".jp-Notebook")).screenshot(path=path)
+        element = of or self.notebook.locator(".jp-WindowedPanel-viewport")
+        self._make_room_for(element)
+        element.screenshot(path=path)
         return path
 
     def record(self, name: str, of: Locator, until: Locator) -> Path:
@@ -226,11 +227,13 @@ class Lab:
         else:
             nbformat.write(notebook, self.folder / name)
 
-    def _show_whole_notebook(self) -> None:
-        """Make the page high enough for the complete notebook, because screenshots contain only the visible part."""
-        missing = self.page.evaluate(
-            """() => Math.max(0, ...[...document.querySelectorAll('.jp-WindowedPanel-outer')]
-                                      .map(e => e.scrollHeight - e.clientHeight))"""
+    def _make_room_for(self, element: Locator) -> None:
+        """Make the page high enough for an element, because screenshots contain only the visible part."""
+        missing = element.evaluate(
+            """(element) => {
+                 const panel = element.closest('.jp-WindowedPanel-outer');
+                 return panel ? Math.max(0, element.getBoundingClientRect().height + 20 - panel.clientHeight) | 0 : 0;
+               }"""
         )
         size = self.page.viewport_size
         if missing and size is not None:
