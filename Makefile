@@ -1,4 +1,4 @@
-# CONTRIBUTING.md describes these targets. The first one that needs the virtual environment creates it:
+# CONTRIBUTING.md has the common commands. The first target that needs the virtual environment creates it:
 # PYTHON is the interpreter for that, and VENV is its folder.
 
 PYTHON ?= python3
@@ -67,6 +67,7 @@ docs: install
 lite: install
 	$(RUN) scripts.lite build/lite
 
+# Measures for about 40 minutes, and writes the figures into the README and the manual. Nothing else should run.
 ONLY ?= cells everyday loops speed memory unchanged slow_link comparison
 bench: $(READY)
 	for part in $(ONLY); do $(RUN) benchmarks.$$part || exit; done

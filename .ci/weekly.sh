@@ -20,12 +20,13 @@ part_weekly() {
   PYTHONPATH=$libraries .venv/bin/pytest --runweekly -m "weekly or hypothesis" --hypothesis-profile thorough --durations 20
 }
 
-# conda-forge's newest Python: the first tier, and the integration tests that depend on bytecode.
+# conda-forge's newest Python: the first tier, and the tests of code that reads or stores bytecode.
 part_conda() {
   from_conda_forge "python-$newest_python" "python=$newest_python"
   local venv=build/venv-$newest_python
   make PYTHON="build/python-$newest_python/bin/python" VENV="$venv" test
-  "$venv/bin/pytest" --runslow -m "not slow" -n auto tests/cluster/sending tests/notebook/parallel tests/stored/test_other_pythons.py
+  "$venv/bin/pytest" -m "not (slow or weekly)" -n auto tests/cluster/{cache,copies,sending} tests/notebook/{parallel,stages} \
+    tests/stored/test_{other_pythons,earlier_*}.py
 }
 
 # The lowest versions that pyproject.toml allows, as far as they have wheels for this Python. They come first on the
@@ -77,5 +78,5 @@ part_newest() {
 
 # Runs pytest with the libraries of the folder $1.
 test_with() {
-  PYTHONPATH=$1 .venv/bin/pytest --runslow -m "not (slow or weekly)" -n 3 "${@:2}"
+  PYTHONPATH=$1 .venv/bin/pytest --runslow -m "not (weekly or integration and slow)" -n 3 "${@:2}"
 }

@@ -4,7 +4,8 @@
     pytest --runslow      also the folders of integration tests, and the tests with the mark `slow`
     pytest --runweekly    also the tests with the mark `weekly`
 
-A file that is named on the command line runs whole.
+A file that is named on the command line runs whole. A named folder of integration tests needs no flag either, except
+for its slow and weekly tests.
 """
 
 from __future__ import annotations
@@ -33,7 +34,9 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
     option = config.option
     if not config.pluginmanager.hasplugin("xdist") or hasattr(config, "workerinput"):
         return
-    if option.numprocesses is None and not option.file_or_dir:
+    # Workers can neither print to the terminal nor stop at a breakpoint.
+    is_debugging = option.keyword or option.trace or option.capture == "no"
+    if option.numprocesses is None and not option.file_or_dir and not is_debugging:
         option.numprocesses = "auto"
         option.maxprocesses = option.maxprocesses or _MOST_WORKERS
     if option.numprocesses and option.dist == "no":
@@ -44,7 +47,9 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Do not even import the integration tests, which would take longer than many unit tests."""
-    if "integration" in _marks_left_out(config) and _is_integration(collection_path, config):
+    # pytest does not ask about the paths of the command line, or about their parents.
+    is_first_tier = "slow" in _marks_left_out(config)
+    if is_first_tier and collection_path.name in INTEGRATION and collection_path.parent == config.rootpath / "tests":
         return True
     return None
 
@@ -70,9 +75,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int, config: pytest.Config) -> None:
     marks = _marks_left_out(config)
-    if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and marks:
+    if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and marks and not config.option.markexpr:
         flag = "--runslow" if "slow" in marks else "--runweekly"
-        terminalreporter.write_line(f"This tier has no such test. Add {flag} for the next one.")
+        terminalreporter.write_line(f"No test was selected. {flag} adds those of the next tier.")
 
 
 def _marks_left_out(config: pytest.Config) -> tuple[str, ...]:
@@ -80,7 +85,7 @@ def _marks_left_out(config: pytest.Config) -> tuple[str, ...]:
         return ()
     if config.getoption("runslow", False):
         return ("weekly",)
-    return ("integration", "slow", "weekly")
+    return ("slow", "weekly")
 
 
 def _is_integration(path: Path, config: pytest.Config) -> bool:

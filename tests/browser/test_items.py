@@ -79,6 +79,7 @@ def press_tools(view: Locator) -> None:
     expect(view.locator(".mpreg-kernel-note")).to_be_hidden()
 
 
+@pytest.mark.timeout(600)
 @WAYS
 def test_a_parallel_cell_says_what_it_has_gained_and_shows_its_iterations(lab: Lab, tmp_path: Path, gate, theme, flags):
     cached = [CACHED.format(items) for items in ((1, 2, 3), (1, 2, 3, 4))]

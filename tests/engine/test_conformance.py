@@ -65,7 +65,6 @@ def dask_cluster() -> Iterator[DaskCluster]:
 
 
 @pytest.mark.dask
-@pytest.mark.slow
 class TestDask(_OnCluster):
     soon_s = 0.5
 

@@ -40,6 +40,8 @@ def run_pytest(folder, *arguments):
         (["--runweekly", "-m", "weekly"], "weekly", "weekly"),
         (["--runweekly"], "plain slow weekly", "plain slow weekly"),
         (["tests/cluster/test_cluster.py", "tests/unit"], "plain", "plain slow weekly"),
+        (["tests"], "plain", ""),
+        (["tests/cluster", "tests/unit"], "plain", "plain"),
         (["tests/cluster/test_cluster.py::test_weekly"], "", "weekly"),
     ],
 )
@@ -51,11 +53,19 @@ def test_a_tier_has_the_tests_of_its_folders_and_marks(arguments, unit, cluster,
     assert re.findall(r"PASSED \S+cluster.py::test_(\w+)", done.stdout) == cluster.split()
 
 
-def test_a_folder_of_a_later_tier_names_the_flag(tmp_path):
-    done = run_pytest(tmp_path, "tests/cluster")
+def test_a_test_of_a_later_tier_names_the_flag(tmp_path):
+    done = run_pytest(tmp_path, "-k", "test_cluster")
 
     assert done.returncode == pytest.ExitCode.NO_TESTS_COLLECTED
     assert "--runslow" in done.stdout
+
+
+@pytest.mark.parametrize(("arguments", "is_parallel"), [([], True), (["-s"], False), (["-k", "plain"], False)])
+def test_a_tier_runs_in_parallel_unless_it_is_debugged(arguments, is_parallel, tmp_path):
+    done = run_pytest(tmp_path, "-p", "xdist", *arguments)
+
+    assert " 1 passed" in done.stdout
+    assert ("created: " in done.stdout) == is_parallel
 
 
 def test_the_folders_of_integration_tests_exist():

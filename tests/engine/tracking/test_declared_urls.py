@@ -49,7 +49,7 @@ def test_a_chain_of_file_systems_is_not_cached():
         assert f"{url} cannot be checked" in observe(abs, 1, declared=[url]).problem
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 def test_folders_and_patterns_over_http_are_compared_by_the_etags_of_their_files(tmp_path):
     downloads = []
 
