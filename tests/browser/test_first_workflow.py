@@ -102,6 +102,7 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
     expect(view.locator(".mpreg-headline")).to_contain_text("8 steps: 8 done")
     for step in ("records", "table", "scores[0]", "masses", "ranking"):
         expect(view.get_by_role("button", name=step).first).to_be_visible()
+    view.get_by_role("tab", name="Graph").click()  # Until the cell is in view, its height is an estimate.
     lab.screenshot("first_workflow", lab.cell(WORKFLOW))
 
     view.get_by_role("tab", name="Results").click()
