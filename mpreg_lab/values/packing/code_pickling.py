@@ -11,7 +11,7 @@ from collections import ChainMap
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar
-from enum import Enum
+from enum import Enum, EnumType
 from itertools import count
 from types import CodeType, FunctionType, MappingProxyType, ModuleType, SimpleNamespace
 from typing import Any, ClassVar, ForwardRef
@@ -153,7 +153,12 @@ def code_pickler() -> Any:
                         return getattr, (mpmath, variable)
                 reducer = reducer_of(kind)
                 return NotImplemented if reducer is None else reducer(obj)
-            reduced = super().reducer_override(obj)
+            try:
+                reduced = super().reducer_override(obj)
+            except KeyError:
+                if not isinstance(obj, EnumType):
+                    raise
+                reduced = _reduce_enum_with_hidden_member(obj)
             if type(reduced) is not tuple or len(reduced) < 6:
                 return reduced
             if kind is not FunctionType:
@@ -210,6 +215,19 @@ _class_versions: WeakKeyDictionary[type, float] = WeakKeyDictionary()
 _own_class_tables = nullcontext(), WeakValueDictionary[str, type](), WeakKeyDictionary[type, str]()
 _sent_classes = count(1)
 _received_names: WeakKeyDictionary[type, set[str]] = WeakKeyDictionary()
+
+
+def _reduce_enum_with_hidden_member(kind: type) -> tuple[Any, ...]:
+    """Return what cloudpickle would for an enum with a member called `name` or `value`.
+
+    It expects each member among the attributes of the class. In Python 3.11.2, as on Debian 12, these two are not.
+    """
+    from cloudpickle import cloudpickle
+
+    attributes, slots = cloudpickle._class_getstate(kind)
+    for name in ("_generate_next_value_", "_member_names_", "_member_map_", "_member_type_", "_value2member_map_"):
+        attributes.pop(name, None)  # The metaclass creates it.
+    return None, cloudpickle._enum_getnewargs(kind), (attributes, slots), None, None, cloudpickle._class_setstate
 
 
 def _reduce_class(kind: type, reduced: tuple[Any, ...], quoted: dict[str, Any]) -> tuple[Any, ...]:
