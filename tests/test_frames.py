@@ -1,4 +1,4 @@
-"""Looking at other threads does not freeze the process."""
+"""Looking at other threads neither freezes nor crashes the process."""
 
 import subprocess
 import sys
@@ -29,3 +29,42 @@ def test_garbage_with_data_of_threads_does_not_freeze_the_process():
     output = subprocess.check_output([sys.executable, "-c", PROGRAM], cwd=Path(__file__).parents[1], timeout=120)
 
     assert output.split() == [b"True", b"False"]
+
+
+ENDING_THREAD = """
+import gc, threading
+from mpreg_lab.support.frames import current_frames
+
+arrived, leave = threading.Event(), threading.Event()
+
+def descend(depth):
+    if depth:
+        return descend(depth - 1)
+    arrived.set()
+    leave.wait()
+
+def let_it_end(phase, info):  # Any finalizer can let other threads run.
+    leave.set()
+    thread.join()
+
+thread = threading.Thread(target=descend, args=(500,))
+thread.start()
+arrived.wait()
+frame = current_frames()[thread.ident]
+gc.collect()
+gc.callbacks.append(let_it_end)
+gc.set_threshold(100)
+count = 0
+while frame is not None:
+    count += frame.f_code.co_name == "descend"
+    frame = frame.f_back
+gc.callbacks.clear()
+leave.set()
+print(count)
+"""
+
+
+def test_a_stack_can_be_read_although_a_collection_would_let_its_thread_end():
+    output = subprocess.check_output([sys.executable, "-c", ENDING_THREAD], cwd=Path(__file__).parents[1], timeout=120)
+
+    assert int(output) == 501

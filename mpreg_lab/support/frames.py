@@ -17,7 +17,21 @@ def is_top_level(code: CodeType) -> bool:
 def current_frames() -> dict[int, FrameType]:
     """Same as `sys._current_frames`. In Python 3.11, a garbage collection within that can freeze the process."""
     with without_collections():
-        return sys._current_frames()  # noqa: TID251  # CPython's issue 106883
+        # No variable holds the result: it contains this frame, and that cycle would keep all stacks alive.
+        return _with_callers(sys._current_frames())  # noqa: TID251  # CPython's issue 106883
+
+
+def _with_callers(frames: dict[int, FrameType]) -> dict[int, FrameType]:
+    """Create the objects for the callers of these frames, which Python otherwise does when `f_back` is first read.
+
+    In Python 3.11, that allocation can start a garbage collection, during which the other thread can leave the frame.
+    The process then crashes.
+    """
+    frame: FrameType | None
+    for frame in frames.values():
+        while frame is not None:
+            frame = frame.f_back
+    return frames
 
 
 @contextmanager
