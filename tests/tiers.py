@@ -10,6 +10,7 @@ for its slow and weekly tests.
 
 from __future__ import annotations
 
+from collections.abc import Generator
 from pathlib import Path
 
 import pytest
@@ -28,8 +29,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--runweekly", action="store_true", help="run all tests, also the weekly ones")
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_cmdline_main(config: pytest.Config) -> None:
+@pytest.hookimpl(wrapper=True)  # Before xdist reads its options.
+def pytest_cmdline_main(config: pytest.Config) -> Generator[None, int, int]:
+    _choose_workers(config)
+    return (yield)
+
+
+def _choose_workers(config: pytest.Config) -> None:
     """Run a whole tier in parallel, unless `-n` is given. In `addopts`, that would need xdist for users' tests too."""
     option = config.option
     if not config.pluginmanager.hasplugin("xdist") or hasattr(config, "workerinput"):
