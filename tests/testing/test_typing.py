@@ -57,6 +57,7 @@ def test_time(virtual_clock: VirtualClock) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)  # Without a cache, mypy reads all libraries, which takes minutes on a busy machine.
 def test_a_project_that_uses_the_plugin_is_checked_strictly(tmp_path: Path):
     (tmp_path / "test_typed.py").write_text(PROJECT)
     command = [sys.executable, "-m", "mypy", "--strict", "--no-error-summary", "test_typed.py"]
