@@ -91,13 +91,16 @@ def assigned_places() -> Places:
     history = namespace.get("In") if shell else None
     # It also has the cells without history, such as those of `%%capture` and of `%run other.ipynb`.
     compiler = getattr(shell, "compile", None)
-    compiled = getattr(compiler, "_filename_map", ())
+    table = getattr(compiler, "_filename_map", None)
+    if table is None and compiler is not None:
+        table = getattr(linecache, "_ipython_cache", None)  # IPython 7, as on Colab
+    compiled = table or ()
     state = len(sys.modules), id(main), len(history) if type(history) is list else 0, len(compiled)
     latest = _latest
     if latest.state == state and latest.kinds == [type(namespace.get(name)) for name in latest.names]:
         return latest.places
 
-    if compiler is not None and not (hasattr(compiler, "_filename_map") and hasattr(shell, "_main_mod_cache")):
+    if compiler is not None and (table is None or not hasattr(shell, "_main_mod_cache")):
         warn_of_missing("IPython", "its tables of executed code", "nodes can lack what `%run` assigns to a library")
     cells = [*map(str, history)] if type(history) is list else []
     if cells:
