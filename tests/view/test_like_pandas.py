@@ -83,7 +83,8 @@ def test_copied_and_downloaded_rows_are_those_of_pandas():
         for value, labels in ((frame, 1), (records, 0), (pl.DataFrame(records), 0), (pa.Table.from_pylist(records), 0)):
             found.append(exported(value, target, words=words, order=labels + at, descending=descending))
         for each in found:
-            read = pd.read_csv(io.StringIO(each.text), sep=separator)[list(frame)]
+            # The default parser of pandas 2 can be wrong in the last digit.
+            read = pd.read_csv(io.BytesIO(each.text.encode()), sep=separator, engine="pyarrow")[list(frame)]
             pd.testing.assert_frame_equal(read, expected, check_exact=True, check_dtype=False, obj=f"seed {seed}")
             assert f" {len(expected)} row" in each.note
 
