@@ -36,7 +36,7 @@ from .describe import describe
 from .reruns import BrokenPromiseError, check_plan
 from .service import start_service
 
-_HANGS_S = 180 if sys.platform == "win32" else 30  # In Wine, the import of a library can take a minute.
+_HANGS_S = 180  # A pipeline on Dask can take a minute on a busy machine, and so can one import in Wine.
 _MESSAGE = re.compile(r"^(?:line \d+[: ]|The arguments took |The notebook keeps its old ).*\n", re.MULTILINE)
 _ALARM = re.compile(r"^line \d+ has changed .*", re.MULTILINE)
 

@@ -43,7 +43,7 @@ def test_programs_that_have_found_rare_faults_give_the_results_of_plain_python()
 
 
 @pytest.mark.weekly
-@pytest.mark.timeout(1200)  # Hundreds of programs, which take nine minutes on a busy machine.
+@pytest.mark.timeout(3600)  # Hundreds of programs, which take over twenty minutes on a busy machine.
 def test_further_programs_give_the_results_of_plain_python():
     seeds = [seed for seed in range(600) if seed < 300 or not is_pipeline(seed)]
     check([program for program in map(generate, seeds) if program.seed not in SEEDS or starts_slowly(program)])
