@@ -15,7 +15,10 @@ def output_of(environment_of_user, tmp_path):
     def run(*arguments):
         command = [sys.executable, "-m", *arguments]
         done = subprocess.run(command, cwd=tmp_path, env=environment_of_user, capture_output=True, text=True)
-        assert (done.returncode, done.stderr) == (0, ""), done.stdout
+        assert done.returncode == 0, done.stdout + done.stderr
+        # Advice on the speed of a run depends on the clock. tests/examples turns it off, and expects no text at all.
+        assert "Warning" not in done.stderr
+        assert "Traceback" not in done.stderr
         return done.stdout
 
     return run
