@@ -103,6 +103,19 @@ def _hide_survivors() -> Iterator[None]:
     gc.freeze()
 
 
+@pytest.fixture(autouse=True, scope="module")
+def _no_extension_left() -> Iterator[None]:
+    """Fail a file that leaves the extension loaded. Its hooks and builtins would fail whichever file runs later."""
+    yield
+    extension = sys.modules.get("mpreg_lab.notebook.extension")
+    if extension is None:
+        return
+    shells = list(extension._installed)
+    for shell in shells:
+        extension.unload(shell)
+    assert not shells, "a test of this file has not run %unload_ext mpreg_lab"
+
+
 @pytest.fixture(autouse=True)
 def _no_seed_left() -> Iterator[None]:
     """Give the generators that a test has seeded new entropy. The cell magics of later tests would follow the seed."""

@@ -28,6 +28,7 @@ def shell() -> Iterator[InteractiveShell]:
     shell.run_cell("%load_ext mpreg_lab")
     earlier_cells.forget()  # The cells and modules of earlier tests would count as seeds of this notebook.
     yield shell
+    shell.run_line_magic("unload_ext", "mpreg_lab")
     for cluster in running_clusters():
         cluster.stop()
     reset()
