@@ -11,6 +11,7 @@ It needs scikit-learn: `pip install ".[examples]"` in a clone of the repository.
 from __future__ import annotations
 
 import math
+import threading
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
@@ -34,6 +35,10 @@ NAMES = (*MEASURES, *(f"is_{species.lower()}" for species in SPECIES))
 """The features of a penguin, in order."""
 
 SHUFFLES = 10
+
+_SKLEARN_LOCK = threading.Lock()
+"""scikit-learn replaces the filters of warnings while it works. Two threads that do so can lose them, and get false
+warnings. The threads of a process therefore take turns, as they do for the GIL anyway."""
 
 
 @dataclass(frozen=True)
@@ -125,35 +130,41 @@ def normalise(parts: Split) -> Split:
 
 def train_linear(parts: Split) -> Model:
     """Train a logistic regression."""
-    return Model("linear", LogisticRegression().fit(parts.train, parts.train_female))
+    with _SKLEARN_LOCK:
+        return Model("linear", LogisticRegression().fit(parts.train, parts.train_female))
 
 
 def train_forest(parts: Split, *, seed: int) -> Model:
     """Train a random forest of 200 decision trees."""
-    return Model("forest", RandomForestClassifier(200, random_state=seed).fit(parts.train, parts.train_female))
+    with _SKLEARN_LOCK:
+        return Model("forest", RandomForestClassifier(200, random_state=seed).fit(parts.train, parts.train_female))
 
 
 def train_neighbours(parts: Split) -> Model:
     """Train a nearest-neighbour model with nine neighbours."""
-    return Model("neighbours", KNeighborsClassifier(9).fit(parts.train, parts.train_female))
+    with _SKLEARN_LOCK:
+        return Model("neighbours", KNeighborsClassifier(9).fit(parts.train, parts.train_female))
 
 
 def predict(model: Model, parts: Split) -> Forecast:
     """Predict the test data with a model."""
-    return _forecast(model.name, model.classifier.predict_proba(parts.test)[:, 1], parts)
+    with _SKLEARN_LOCK:
+        return _forecast(model.name, model.classifier.predict_proba(parts.test)[:, 1], parts)
 
 
 def importance(model: Model, parts: Split, *, seed: int) -> dict[str, float]:
     """Return the loss of accuracy when each feature is shuffled, as the mean of ten shuffles."""
-    found = permutation_importance(
-        model.classifier, parts.test, parts.test_female, n_repeats=SHUFFLES, random_state=seed
-    )
+    with _SKLEARN_LOCK:
+        found = permutation_importance(
+            model.classifier, parts.test, parts.test_female, n_repeats=SHUFFLES, random_state=seed
+        )
     return dict(zip(NAMES, map(float, found.importances_mean), strict=True))
 
 
 def evidence(model: Model, parts: Split) -> Evidence:
     """Explain the prediction that a linear model is least certain about."""
-    probabilities = model.classifier.predict_proba(parts.test)[:, 1]
+    with _SKLEARN_LOCK:
+        probabilities = model.classifier.predict_proba(parts.test)[:, 1]
     row = int(np.argmin(abs(probabilities - 0.5)))
     contributions = model.classifier.coef_[0] * parts.test[row]
     return Evidence(
@@ -167,7 +178,8 @@ def evidence(model: Model, parts: Split) -> Evidence:
 
 def ensemble(forecasts: Sequence[Forecast], parts: Split) -> Forecast:
     """Average the probabilities of several models."""
-    return _forecast("ensemble", np.mean([forecast.female for forecast in forecasts], axis=0), parts)
+    with _SKLEARN_LOCK:
+        return _forecast("ensemble", np.mean([forecast.female for forecast in forecasts], axis=0), parts)
 
 
 def mean_importance(found: Sequence[Mapping[str, float]]) -> list[tuple[str, float]]:

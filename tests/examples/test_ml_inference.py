@@ -1,6 +1,8 @@
 """The results of the example, compared with a scikit-learn pipeline that uses the same data."""
 
 import io
+import sys
+import warnings
 
 import numpy as np
 import pandas as pd
@@ -111,6 +113,20 @@ def test_the_same_seed_gives_the_same_report_in_processes_too(run: Run):
     where = {"data": ["penguins", "ensemble"], "models": ["linear-model", "forest-model", "neighbour-model"]}
 
     assert run_it(where=where, processes=True)["report"] == run["report"]
+
+
+def test_steps_on_threads_do_not_race_for_the_filters_of_warnings():
+    interval_s = sys.getswitchinterval()
+    sys.setswitchinterval(1e-5)  # The race then happens in nearly every run.
+    try:
+        with warnings.catch_warnings(record=True, action="always", category=UserWarning) as warned:
+            filters = list(warnings.filters)
+            run_it()
+
+            assert warnings.filters == filters
+    finally:
+        sys.setswitchinterval(interval_s)
+    assert [str(each.message) for each in warned] == []
 
 
 def test_another_seed_gives_another_split(run: Run):
