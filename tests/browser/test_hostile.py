@@ -50,9 +50,10 @@ FAILED = 'failed = show([Step(f"{n} {t}", "fail", (t,)) for n, t in enumerate(te
 AFTER = "display(failed.compare(given), cluster.runs, given.frame(), failed.events())\ncluster"
 # Each click waits for the kernel. Otherwise, large answers queue up in front of the pings of the server, which then
 # closes the connection and discards them.
-OPEN_ALL = """async (view) => {
+OPEN_PANELS = """async (view, stride) => {
   const kernel = jupyterapp.shell.currentWidget.sessionContext.session.kernel;
-  for (const box of view.querySelectorAll('.mpreg-node')) {
+  const boxes = [...view.querySelectorAll('.mpreg-node')];
+  for (const box of boxes.filter((_, index) => index % stride === 0)) {
     box.dispatchEvent(new MouseEvent('click', {bubbles: true}));
     await kernel.requestCommInfo({target_name: 'none'});
     await new Promise(requestAnimationFrame);
@@ -61,7 +62,9 @@ OPEN_ALL = """async (view) => {
 
 
 @pytest.mark.timeout(600)
-def test_hostile_strings_are_only_text_live_and_saved(unlimited_lab: Lab):
+@pytest.mark.parametrize("stride", [5, pytest.param(1, marks=pytest.mark.weekly)])
+def test_hostile_strings_are_only_text_live_and_saved(unlimited_lab: Lab, stride):
+    """The views always have all strings. `stride` selects the steps whose panel is opened too."""
     lab = unlimited_lab
     dialogs: list[str] = []
     outside: list[str] = []
@@ -82,7 +85,7 @@ def test_hostile_strings_are_only_text_live_and_saved(unlimited_lab: Lab):
     lab.page.on("dialog", dismiss)
     lab.page.on("request", note)
     (lab.folder / "hostile.json").write_text(json.dumps(HOSTILE))
-    lab.open("hostile.ipynb", notebook_of([SETUP, GIVEN, FAILED, AFTER]))
+    lab.open(f"hostile_{stride}.ipynb", notebook_of([SETUP, GIVEN, FAILED, AFTER]))
     assert lab.run_all()
 
     for cell, ended in ((1, "201 done"), (2, "200 failed")):
@@ -91,18 +94,18 @@ def test_hostile_strings_are_only_text_live_and_saved(unlimited_lab: Lab):
         for tab in view.get_by_role("tab").all():
             tab.click()
         view.get_by_role("tab").first.click()
-        view.evaluate(OPEN_ALL)
+        view.evaluate(OPEN_PANELS, stride)
     view = lab.output(1).locator(".mpreg-run")
     view.locator(".mpreg-panel").get_by_role("button", name="Show", exact=True).click()
     expect(view.frame_locator("iframe.mpreg-shown").get_by_text("its own")).to_be_visible()
-    lab.output(3).locator(".mpreg-cluster").evaluate(OPEN_ALL)
+    lab.output(3).locator(".mpreg-cluster").evaluate(OPEN_PANELS, 1)
     lab.screenshot("hostile_live")
     assert_nothing_happened()
 
     saved = lab.save()
     for how in ("untrusted", "trusted"):
         saved.metadata["opened"] = how  # The signature in the trust database does not match the changed notebook.
-        lab.read(f"hostile_{how}.ipynb", saved)
+        lab.read(f"hostile_{stride}_{how}.ipynb", saved)
         if how == "trusted":
             lab.trust()
         shown = lab.notebook.locator(".mpreg-run-static")

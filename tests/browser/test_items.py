@@ -45,7 +45,11 @@ fits = [cross_validate_with_a_long_name(depth) for depth in {}]
 count = len(fits)
 """
 INTERNALS = re.compile(r"loop\[|for \w+\[|[Bb]atch|Packe[dt]|<task>|\bsteps?\b|Waiting for the kernel")
-WAYS = pytest.mark.parametrize(("theme", "flags"), [("Light", ""), ("Dark", "--store runs")], ids=["light", "dark"])
+WAYS = pytest.mark.parametrize(
+    ("theme", "flags"),
+    [("Light", ""), pytest.param("Dark", "--store runs", marks=pytest.mark.weekly)],
+    ids=["light", "dark"],
+)
 
 
 def open_tab(view: Locator, name: str) -> Locator:

@@ -67,7 +67,9 @@ def test_each_saved_edge_joins_two_boxes_and_each_saved_chart_has_a_caption():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["01_first_workflow", "03_dependencies_and_references"])
+@pytest.mark.parametrize(
+    "name", [pytest.param("01_first_workflow", marks=pytest.mark.weekly), "03_dependencies_and_references"]
+)
 def test_a_tutorial_is_saved_with_the_edges_and_charts_that_it_draws(name):
     saved = read(FOLDER / f"{name}.ipynb")
 

@@ -13,7 +13,7 @@ from mpreg_lab.client.stored_runs import saving
 ROWS = 400
 
 
-@pytest.fixture(scope="module", params=["threads", "processes"])
+@pytest.fixture(scope="module", params=[pytest.param("threads", marks=pytest.mark.weekly), "processes"])
 def cluster(request):
     with LocalCluster(2, processes=request.param == "processes") as found:
         yield found

@@ -158,7 +158,9 @@ def test_cancelling_a_run_takes_little_memory_for_each_step():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", [{}, {"transport": "ws"}], ids=["memory", "ws"])
+@pytest.mark.parametrize(
+    "options", [{}, pytest.param({"transport": "ws"}, marks=pytest.mark.weekly)], ids=["memory", "ws"]
+)
 def test_a_thousand_runs_leave_no_objects_behind(options):
     workflow = Workflow(fan_out("echo", 5))
 
