@@ -39,7 +39,9 @@ def without_collections() -> Iterator[None]:
     """Keep the garbage collector from running."""
     was_enabled = gc.isenabled()
     try:
-        gc.disable()
+        # Otherwise, another thread may just have ended its own pause, and nobody would end this one.
+        if was_enabled:
+            gc.disable()
         yield
     finally:
         if was_enabled:
