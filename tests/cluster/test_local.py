@@ -5,6 +5,7 @@ import asyncio
 import gc
 import signal
 import threading
+import time
 import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -833,6 +834,7 @@ def test_a_small_run_gets_its_turn_while_a_large_one_continues():
         def work(_: int) -> None:
             begun.release()
             gate.acquire(timeout=30)
+            time.sleep(0.04)  # Briefer steps take their turns in batches, whose sizes depend on the clock.
 
         cluster.register(work)
         large = cluster.submit(Workflow([Step(f"s{i}", "work", (i,)) for i in range(100)]))
@@ -845,4 +847,24 @@ def test_a_small_run_gets_its_turn_while_a_large_one_continues():
 
         assert large.record.count(StepStatus.DONE) <= 20
         gate.release(100)
+        large.wait()
+
+
+def test_a_small_run_gets_its_turn_between_the_batches_of_a_large_one():
+    gate, begun = threading.Event(), []
+    with LocalCluster(1, slots=1) as cluster:
+
+        def work(number):
+            begun.append(number)
+            gate.wait(30)
+
+        cluster.register(work)
+        cluster.register(lambda: len(begun), name="count")
+        large = cluster.submit(Workflow([Step(f"s{i}", "work", (i,)) for i in range(5000)]))
+        until(lambda: begun)
+        small = cluster.submit(Workflow([Step("x", "count")]))
+        until(lambda: small.record.count(StepStatus.QUEUED) == 1)
+        gate.set()
+
+        assert 1 <= small.wait(30)["x"] < 2500
         large.wait()
