@@ -54,6 +54,30 @@ def reload(lab: Lab, before_opening: str = "") -> None:
     lab.page.evaluate("(path) => void jupyterapp.commands.execute('docmanager:open', { path })", path)
 
 
+def reload_with_late_poll(lab: Lab) -> None:
+    """Reload the page so that JupyterLab misses the widget of the second cell.
+
+    `LATE_POLL` has no effect if the models arrive before the output asks for them. The view must appear then too.
+    """
+    headline = lab.output(1).locator(".mpreg-headline")
+    expect(headline).to_be_visible()
+    said = []
+
+    def note(message):
+        said.append(message.text)
+
+    lab.page.on("console", note)
+    try:
+        for _ in range(3):
+            reload(lab, before_opening=LATE_POLL)
+            expect(headline).to_be_visible(timeout=lab.wait_ms)
+            if any("widget model not found" in text for text in said):
+                return
+    finally:
+        lab.page.remove_listener("console", note)
+    raise AssertionError("JupyterLab has found the widget each time")
+
+
 def saved_text(lab: Lab, cell: int) -> str:
     return "".join(output.get("data", {}).get("text/plain", "") for output in lab.save().cells[cell].outputs)
 
@@ -125,8 +149,7 @@ def test_a_view_appears_if_it_is_restored_just_as_jupyterlab_stops_waiting_for_i
     lab.start_all()
     expect(lab.output(1).locator(".mpreg-saved-note")).to_be_attached()
 
-    with lab.page.expect_console_message(lambda message: "widget model not found" in message.text):
-        reload(lab, before_opening=LATE_POLL)
+    reload_with_late_poll(lab)
 
     expect(lab.output(1).locator(".mpreg-headline")).to_contain_text("1 of 2 done, 1 running")
     expect(lab.output(1).locator(".mpreg-saved-note")).to_be_hidden()
@@ -139,8 +162,7 @@ def test_a_progress_line_appears_if_it_is_restored_just_as_jupyterlab_stops_wait
     lab.start_all()
     expect(lab.output(1).locator(".mpreg-saved-note")).to_be_attached()
 
-    with lab.page.expect_console_message(lambda message: "widget model not found" in message.text):
-        reload(lab, before_opening=LATE_POLL)
+    reload_with_late_poll(lab)
 
     expect(lab.output(1).locator(".mpreg-headline")).to_contain_text("1 of 2 done")
     lab.output(1).get_by_role("button", name="Cancel").click()
