@@ -116,6 +116,14 @@ def _no_extension_left() -> Iterator[None]:
     assert not shells, "a test of this file has not run %unload_ext mpreg_lab"
 
 
+@pytest.fixture(autouse=True, scope="module")
+def _same_main_module() -> Iterator[None]:
+    """Put `__main__` back, which each new IPython shell replaces. Clusters look for functions there."""
+    main = sys.modules["__main__"]
+    yield
+    sys.modules["__main__"] = main
+
+
 @pytest.fixture(autouse=True)
 def _no_seed_left() -> Iterator[None]:
     """Give the generators that a test has seeded new entropy. The cell magics of later tests would follow the seed."""
