@@ -41,7 +41,7 @@ def pyright(folder):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("checker", [mypy, pyright])
+@pytest.mark.parametrize("checker", [pyright, pytest.param(mypy, marks=pytest.mark.weekly)])
 @pytest.mark.timeout(900)  # Without a cache, mypy reads all libraries, which takes minutes on a busy machine.
 def test_a_type_checker_rejects_exactly_the_wrong_lines(checker, tmp_path):
     (tmp_path / "program.py").write_text(PROGRAM, encoding="utf-8")

@@ -30,9 +30,13 @@ def check(programs: list[Program]) -> None:
 
 
 @pytest.mark.timeout(600)  # A hundred programs compute for minutes on a busy machine.
-@pytest.mark.parametrize("half", [0, pytest.param(1, marks=pytest.mark.weekly)])
-def test_programs_give_the_results_of_plain_python(half):
-    programs = [generate(seed) for seed in SEEDS if seed // 120 == half]
+@pytest.mark.parametrize(
+    "seeds",
+    [range(48), *(pytest.param(each, marks=pytest.mark.weekly) for each in (range(48, 120), range(120, 240)))],
+    ids=str,
+)
+def test_programs_give_the_results_of_plain_python(seeds):
+    programs = [generate(seed) for seed in SEEDS if seed in seeds]
     check([program for program in programs if not starts_slowly(program)])
 
 

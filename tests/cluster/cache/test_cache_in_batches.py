@@ -17,7 +17,9 @@ from mpreg_lab.workflow.record import StepStatus
 ITEMS = 300
 
 
-@pytest.fixture(scope="module", params=["threads", "processes", "processes with a store"])
+@pytest.fixture(
+    scope="module", params=[pytest.param("threads", marks=pytest.mark.weekly), "processes", "processes with a store"]
+)
 def cluster(request, tmp_path_factory):
     store = tmp_path_factory.mktemp("store") if "store" in request.param else None
     with LocalCluster(2, processes="processes" in request.param, store=store) as cluster:

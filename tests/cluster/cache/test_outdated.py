@@ -105,7 +105,7 @@ def reasons(run):
     return {name: step.cache.why for name, step in run.record.steps.items() if step.status == "done"}
 
 
-@pytest.fixture(scope="module", params=["threads", "processes", ON_DASK])
+@pytest.fixture(scope="module", params=[pytest.param("threads", marks=pytest.mark.weekly), "processes", ON_DASK])
 def shared_cluster(request):
     kind = DaskCluster if request.param.startswith("dask") else LocalCluster
     with kind(2, processes=request.param != "threads", slots=2, cache=True) as cluster:

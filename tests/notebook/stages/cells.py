@@ -29,7 +29,7 @@ def pair(n):
 """
 
 
-@pytest.fixture(scope="module", params=["threads", "processes"])
+@pytest.fixture(scope="module", params=[pytest.param("threads", marks=pytest.mark.weekly), "processes"])
 def notebook(request, tmp_path_factory):
     start = "%mpreg start 2" + (" --processes" if request.param == "processes" else "")
     with open_notebook(tmp_path_factory.mktemp("stages"), start) as opened:
