@@ -259,7 +259,8 @@ class StagedScript:
         )
 
     def _note(self, plan: Plan, name: StepName, line: CellLine, steps: Sequence[Step]) -> None:
-        self._lines[name] = replace(line, waits=plan.line.waits) if steps[0].after else line
+        reasons = tuple([wait.reason for wait in plan.line.waits])
+        self._lines[name] = replace(line, waits=reasons) if steps[0].after else line
         number = self._numbers[self._owner(plan).name]
         self._numbers |= dict.fromkeys([step.name for step in steps], number)
         if plan.line.group is not None:

@@ -45,6 +45,8 @@ from .items import (
     options_need_stages,
 )
 
+IS_ENABLED = True
+"""False: only loops with options get stages. The tests compare each split statement with the whole one."""
 _CALL = "<call>"
 _FEW, _FEW_SLOW = 8, 32
 """So many items get their stages without a step that first looks at the size of the results that they share."""
@@ -106,6 +108,8 @@ class Splitter:
             is_shown = Act.PRINTS in candidate.statement.effects.acts and not candidate.statement.written.inner_options
             if keep == "returned" and is_shown and candidate.loops:  # See `failures`, which needs the results.
                 candidate.reason = "with --keep returned, a failed item would lose its output"
+                continue
+            if not IS_ENABLED and not candidate.statement.written.inner_options:
                 continue
             known = variables()
             for loop in candidate.loops:
