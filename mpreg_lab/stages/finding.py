@@ -225,6 +225,8 @@ class _Finder:
             raise StaysWhole(min(facts.side_effects.values()))
         if facts.carries:
             raise StaysWhole(facts.carries)
+        if facts.pauses and not has_options:
+            raise StaysWhole("it pauses between its calls")
         acts = facts.effects.acts
         if Act.SEEDS in acts or (Act.DRAWS in acts and self._is_seeded):
             raise StaysWhole("it uses a global random generator with a seed")

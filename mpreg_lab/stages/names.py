@@ -24,6 +24,12 @@ takes_long = name_patterns(
     minimize.* curve_fit least_squares differential_evolution solve(_ivp)? odeint (dbl|n)?quad svd eig(h|s|vals.*)?"""
 )
 
+may_write = name_patterns("(open_)?memmap (sym|hard)link_to chmod")
+"""Calls of these packages that change files, unless they are given the mode "r"."""
+
+may_set = name_patterns("set[A-Z_].* use[A-Z_].* register.* (en|dis)able.*")
+"""Functions of these packages that may change their process, if their result is not used."""
+
 reads_clock = name_patterns("(utc)?now today (time|perf_counter|monotonic|(process|thread)_time)(_ns)? default_timer")
 
 describes_model = name_patterns(r"sklearn\..*\.([A-Z]\w*|make_pipeline)")

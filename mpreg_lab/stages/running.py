@@ -17,13 +17,14 @@ from typing import Any, NamedTuple
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.output import current_output
+from mpreg_lab.errors import MpregError
 from mpreg_lab.step_context import current_step, is_in_step
 from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, fingerprint
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.stage_output import turn_mark
-from mpreg_lab.workflow.steps.blocks import STAGES, Missing, run_block, runs_block
+from mpreg_lab.workflow.steps.blocks import STAGES, WHOLE, Missing, run_block, runs_block
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 
 from .copies import why_no_copy
@@ -47,6 +48,7 @@ class Terms(NamedTuple):
         is_first: Whether it needs no other stage.
         is_counted: See MOST_WAITING_BYTES.
         can_decline: False: it has options, which the rest would not follow, or there is no rest.
+        is_moved: Whether the notebook would make its calls, with the original objects, if the statement were whole.
     """
 
     loop: str
@@ -54,6 +56,7 @@ class Terms(NamedTuple):
     is_first: bool
     is_counted: bool
     can_decline: bool
+    is_moved: bool = False
 
 
 @dataclass
@@ -73,6 +76,10 @@ class Declined:
 
     reason: str
     affects_later: bool = False
+
+
+class NeedsNotebookError(MpregError):
+    """The calls of a stage must be made one after another, with the objects of the notebook."""
 
 
 class Stop(BaseException):
@@ -100,10 +107,27 @@ def run_stage(body: FunctionType, output: str, /, **inputs: Any) -> Any:
         if type(value) is Declined or _is_left_out(value):
             return value
     if not terms.can_decline or not is_in_step():
-        result = run_block(body, output, **inputs)
-        if type(result) is Missing:
-            result.refuse("the result")
-        return result
+        return _run_in_any_case(body, output, terms, inputs)
+    result = _run_or_decline(body, output, terms, inputs)
+    if terms.is_moved and type(result) is Declined and result.affects_later:
+        raise NeedsNotebookError(result.reason)
+    return result
+
+
+def _run_in_any_case(body: FunctionType, output: str, terms: Terms, inputs: dict[str, Any]) -> Any:
+    check = None
+    if terms.is_moved and is_in_step():
+        values = {name: value for name, value in (body.__globals__ | inputs).items() if _can_change(value)}
+        check = ChangeCheck(values, process=False, is_strict=True)
+    result = run_block(body, output, **inputs)
+    if check is not None and (changes := check.changes()):
+        raise NeedsNotebookError(f"a call has changed {changes[0].name!r}")
+    if type(result) is Missing:
+        result.refuse("the result")
+    return result
+
+
+def _run_or_decline(body: FunctionType, output: str, terms: Terms, inputs: dict[str, Any]) -> Any:
     progress = _progress_of(current_step().run, terms.loop)
     if terms.is_first and progress.declined is not None:
         return progress.declined
@@ -134,6 +158,11 @@ def _can_change(value: object) -> bool:
     return type(value) not in CONSTANTS and value is not vars(builtins)
 
 
+def computed(value: object, /, **_inputs: object) -> object:
+    """Return a value that the notebook has computed in place of a step."""
+    return value
+
+
 def replay_name(number: int) -> str:
     """Return the variable in which the code of a rest finds the `Replay` of one of its loops."""
     return f"<replay {number}>"
@@ -142,6 +171,7 @@ def replay_name(number: int) -> str:
 @runs_block
 def run_rest(body: FunctionType, outputs: str | tuple[str, ...], /, **inputs: Any) -> Any:
     """Run statements whose loops have stages."""
+    inputs.pop(WHOLE, None)
     loops = inputs.pop(STAGES, None) or inputs.pop(LINKED_STAGES)
     replays = {replay_name(number): Replay(number, **loop) for number, loop in enumerate(loops)}
     began_s = runtime.monotonic()

@@ -48,6 +48,8 @@ class Facts:
         is_repeatable: See `names.is_repeatable`.
         is_slow: Whether it makes a call that usually takes long.
         may_be_slow: Whether it has a loop or a recursion, or calls something of a library that may take long.
+        pauses: Whether it calls `sleep` itself, and not in a function.
+        logs: Whether it uses `logging`.
     """
 
     effects: Effects = field(default_factory=Effects)
@@ -57,6 +59,8 @@ class Facts:
     is_repeatable: bool = True
     is_slow: bool = False
     may_be_slow: bool = False
+    pauses: bool = False
+    logs: bool = False
 
     @property
     def reads(self) -> set[str]:
@@ -84,6 +88,17 @@ def _hold_only_constants(containers: Iterable[Object]) -> None:
     for container in containers:
         container.traits.add(Trait.CONTAINER)
         container.parts = {each for each in container.parts if Trait.CONSTANT in each.traits} | constant()
+
+
+def _may_write(call: LibraryCall) -> bool:
+    """Whether a call may change a file in a way that `cells.reading` does not take for a write."""
+    if any(each.text in ("r+", "w+", "rb+", "r+b") for each in call.given):
+        return True
+    if call.name in ("replace", "rename"):  # Those of texts and tables take more arguments, or keywords.
+        return len(call.args) == 1 and not call.keywords and call.is_unused
+    if call.name == "extract":  # Not that of `column.str`, of NumPy, or of a tag.
+        return bool(call.args or call.keywords) and call.accessor != "str" and not call.origin.startswith("numpy.")
+    return bool(names.may_write(call.name)) and not any(each.text == "r" for each in call.given)
 
 
 def _has_log_file() -> bool:
@@ -245,6 +260,12 @@ class Surveyor(Reader):
             facts.side_effects.setdefault(ANYTHING, f"{call.name}() may have side effects")
         if call.is_setting() and not call.origin.lstrip("_py").startswith("warnings"):
             facts.carries = "it changes a setting"
+        if call.origin and call.is_unused and names.may_set(call.name) and not conventions.of_pyplot(call.origin):
+            facts.carries = "it changes a setting"
+        if _may_write(call):
+            facts.side_effects[FILES] = "it writes files"
+        facts.pauses |= call.name == "sleep" and not self._calls
+        facts.logs |= call.origin.startswith("logging.")
         facts.is_slow |= bool(names.takes_long(call.name))
         is_clock = bool(call.origin and names.reads_clock(call.name))
         if is_clock:

@@ -27,6 +27,7 @@ from mpreg_lab.workflow.steps.blocks import (
     GENERATORS,
     STAGES,
     UNLESS_SEEDED,
+    WHOLE,
     UNPACKS,
     generator_states,
     set_generators,
@@ -38,7 +39,7 @@ from .change_check import Change, ChangeCheck
 from .guards import Copies, Guards
 from .seed_watch import SeedWatch
 
-_OWN_KEYWORDS = (ALIASES, GENERATORS, STAGES, UNLESS_SEEDED)
+_OWN_KEYWORDS = (ALIASES, GENERATORS, STAGES, UNLESS_SEEDED, WHOLE)
 _MOST_LINKS = 1000
 """Beyond so many in one argument, a step only reports that there are links."""
 
