@@ -46,6 +46,7 @@ MAY_NAME = {
     *(
         "node.loops.sent_function",
         "protocol.codec",
+        "values.comparing.arrays",
         "values.comparing.fingerprint",
         "values.mappings",
         "workflow.parameters",

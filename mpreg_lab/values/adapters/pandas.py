@@ -8,6 +8,7 @@ import sys
 import weakref
 from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Iterator
+from contextlib import suppress
 from typing import Any
 
 from mpreg_lab.values.comparing.snapshots import LEAVES
@@ -194,8 +195,7 @@ def _size(value: Any, of_items: Callable[[Collection[Any]], int]) -> int:
 def _contents(value: Any) -> tuple[Any, ...] | None:
     pandas, kind = sys.modules["pandas"], type(value)
     if kind is pandas.DataFrame:
-        columns = [_values(column) for _, column in value.items()]
-        return value.columns, value.index, value.attrs, value.flags.allows_duplicate_labels, *columns
+        return value.columns, value.index, value.attrs, value.flags.allows_duplicate_labels, *_columns_of(value)
     if kind is pandas.Series:
         return value.name, value.index, value.attrs, value.flags.allows_duplicate_labels, _values(value)
     if not issubclass(kind, pandas.api.extensions.ExtensionArray):
@@ -212,6 +212,17 @@ def _contents(value: Any) -> tuple[Any, ...] | None:
     if issubclass(kind, arrays.StringArray):
         return repr(dtype.na_value), value.to_numpy(object, na_value=None)
     return None
+
+
+def _columns_of(table: Any) -> list[Any]:
+    """Return the values of each column. Making a Series takes longer than to read a thousand numbers."""
+    ndarray = sys.modules["numpy"].ndarray
+    columns: dict[int, Any] = {}
+    with suppress(AttributeError):  # The blocks of pandas are not public, and may change.
+        for block in table._mgr.blocks:
+            if type(block.values) is ndarray:
+                columns.update(zip(block.mgr_locs.as_array.tolist(), block.values, strict=True))
+    return [columns[at] if at in columns else _values(table.iloc[:, at]) for at in range(table.shape[1])]
 
 
 def _values(column: Any) -> Any:

@@ -61,7 +61,10 @@ from mpreg_lab.values.inspection.lazy_imports import LAZY_IMPORT
 from mpreg_lab.values.inspection.libraries import is_library, is_of_library, module_of
 from mpreg_lab.values.stand_in import StandIn
 
+from . import arrays
+from .hashing import combined as combined
 from .hashing import digest_of, new_hash
+from .hashing import pieces_of as pieces_of
 from .http_clients import without_traffic
 from .snapshots import CONSTANTS as CONSTANTS
 from .snapshots import CONTAINERS, LEAVES, Snapshots, addresses_of, shared_walks_for
@@ -81,7 +84,6 @@ _SKIPPED_DEPTH = 12
 _MANY = 16
 _OBJECT_EFFORT, _ITEM_EFFORT, _PICKLED_BYTE_EFFORT = 50_000, 5_000, 50
 _TRAILER = b"digest 1"
-_CHUNK_BYTES = 1 << 22
 _OUTSIDE = ("mpreg_lab.client.", "mpreg_lab.cluster.local", "mpreg_lab.cluster.dask", "multiprocessing.")
 """Objects of these modules stand for something in other processes."""
 _LIVE = frozenset(
@@ -184,17 +186,6 @@ class ReadOnce:
         return found
 
 
-def combined(*digests: bytes | str) -> bytes:
-    """Return one digest for a sequence of digests and words."""
-    return digest_of(b"".join(pieces_of(*digests)))
-
-
-def pieces_of(*digests: bytes | str) -> list[bytes]:
-    """Return the bytes that `combined` reads for each digest or word."""
-    data = [item if isinstance(item, bytes) else item.encode("utf-8", "surrogatepass") for item in digests]
-    return [b"%d:%b" % (len(item), item) for item in data]
-
-
 def trailer_of(found: Fingerprint) -> bytes:
     """Return a fingerprint as bytes that can follow a pickle. Empty if it has a meaning only in this process."""
     if found.references or found.unknown or found.has_files:
@@ -263,7 +254,7 @@ class _Reader:
         if (known := self._seen.get(id(value))) is not None:
             return _joined(b"again", known[0]) if _is_mutable(kind) else known[0]
         self._effort += _OBJECT_EFFORT
-        self._seen[id(value)] = _joined(b"cycle %d" % len(self._seen)), value
+        self._seen[id(value)] = digest_of(b"cycle %d" % len(self._seen)), value
         if self._snapshots is not None and kind in CONTAINERS and (plain := self._snapshots.read(value, fingerprint)):
             digest = plain.digest
             self._size_bytes += plain.size_bytes
@@ -326,11 +317,29 @@ class _Reader:
             if (reduced := self._reduced(items, kind)) is not None:
                 self._temporary.append(reduced)
                 return _joined(b"many objects", self._of(kind), self._of_group(reduced))
-        addresses = list(map(id, items))
         if _is_mutable(kind):
             return _joined(b"group", *map(self._of, items))
-        digests = {address: self._of(item) for address, item in dict(zip(addresses, items, strict=True)).items()}
+        addresses = addresses_of(tuple(items))
+        distinct = dict(zip(addresses, items, strict=True))
+        digests = self._of_arrays(distinct) if self._reads_data and _is_array(kind) else None
+        digests = digests or {address: self._of(item) for address, item in distinct.items()}
         return _joined(b"group", *map(digests.__getitem__, addresses))
+
+    def _of_arrays(self, distinct: dict[int, Any]) -> dict[int, bytes] | None:
+        """Like `_of` for each array, by their addresses. None: they must be read one by one."""
+        numpy = sys.modules["numpy"]
+        known = {address: self._seen[address][0] for address in distinct.keys() & self._seen.keys()}
+        new = {address: each for address, each in distinct.items() if address not in known} if known else distinct
+        found = list(new.values())
+        digests = arrays.digests_of_many(numpy, found, _of_name("numpy:ndarray", 0), _of_constant(None))
+        if digests is None:
+            return None
+        self._of(numpy.ndarray)
+        self._seen.update(zip(new, zip(digests, found, strict=True), strict=True))
+        self._has_files |= numpy.memmap in set(map(type, map(operator.attrgetter("base"), found)))
+        self._size_bytes += sum(map(operator.attrgetter("nbytes"), found))
+        self._effort += _OBJECT_EFFORT * len(found)
+        return known | dict(zip(new, digests, strict=True))
 
     def _are_new(self, objects: list[Any]) -> bool:
         """Whether none of these objects occurs twice in the value so far. If so, they are noted."""
@@ -411,20 +420,13 @@ class _Reader:
     def _of_array(self, numpy: Any, array: Any) -> bytes:
         dtype = array.dtype
         # NumPy 1 gives an unpickled dtype of times empty metadata in place of None.
-        described = combined(repr(dtype), str(array.shape), self._of(dtype.metadata or None))
+        described = arrays.description(arrays.name_of_dtype(dtype), array.shape, self._of(dtype.metadata or None))
         if dtype.names:  # Field by field, because the bytes between fields are arbitrary.
             return combined(described, *[self._of_array(numpy, array[name]) for name in dtype.names])
-        if dtype.hasobject or dtype.kind not in "biufcmMSUV":
+        if not arrays.is_bytes(dtype):
             return combined(described, self._of(array.ravel().tolist()))
         self._size_bytes += array.nbytes
-        found = new_hash()
-        if self._reads_data and array.nbytes:
-            rows = len(array) if array.ndim else 1
-            step = rows if array.flags.c_contiguous else max(1, _CHUNK_BYTES * rows // array.nbytes)
-            for start in range(0, rows, step):
-                chunk = numpy.ascontiguousarray(array[start : start + step] if array.ndim else array)
-                found.update(chunk.reshape(-1).view("u1"))
-        return combined(described, found.digest())
+        return combined(described, arrays.digest_of_bytes(numpy, array) if self._reads_data else digest_of(b""))
 
 
 class _GeneratorFinder(_Reader):
@@ -504,6 +506,10 @@ def _mutable_in(container: Any, depth: int) -> list[Any] | None:
             inner = tuple(dict(zip(addresses, inner, strict=True)).values())
         items = gc.get_referents(*inner)
     return None
+
+
+def _is_array(kind: type) -> bool:
+    return kind is getattr(sys.modules.get("numpy"), "ndarray", None)
 
 
 def _is_mutable(kind: type) -> bool:

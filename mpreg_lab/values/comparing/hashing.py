@@ -22,3 +22,14 @@ try:
 except ImportError:
     new_hash = functools.partial(hashlib.blake2b, digest_size=16)
     digest_of = lambda data: new_hash(data).digest()  # noqa: E731
+
+
+def combined(*digests: bytes | str) -> bytes:
+    """Return one digest for a sequence of digests and words."""
+    return digest_of(b"".join(pieces_of(*digests)))
+
+
+def pieces_of(*digests: bytes | str) -> list[bytes]:
+    """Return the bytes that `combined` reads for each digest or word."""
+    data = [item if isinstance(item, bytes) else item.encode("utf-8", "surrogatepass") for item in digests]
+    return [b"%d:%b" % (len(item), item) for item in data]

@@ -45,6 +45,11 @@ def counting_all_cookies() -> Iterator[None]:
         _counts_all.reset(token)
 
 
+def may_have_traffic(names: set[Any]) -> bool:
+    """Whether `without_traffic` can leave out anything of objects that have only these attributes."""
+    return not names.isdisjoint(("_now", "_transport", "cookies", "_client", "_ssl_context"))
+
+
 def without_traffic(kind: type, state: dict[str, Any]) -> dict[str, Any]:
     """Return the attributes of an object, except those that a request changes without an effect on later answers."""
     if "_now" in state and _inherits(kind, "http.cookiejar"):

@@ -9,21 +9,30 @@ Many objects fill caches or count calls when they are only read. These fingerpri
 
 from __future__ import annotations
 
+import copyreg
 import functools
 import operator
 import sys
+from collections import Counter, defaultdict
 from collections.abc import Iterable
-from itertools import chain
+from itertools import chain, compress, repeat
 from typing import Any
 from weakref import WeakKeyDictionary
 
 from mpreg_lab.values.copies.class_rules import rules_of
+from mpreg_lab.values.copies.reducers import PICKLING
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 
 from .fingerprint import CONSTANTS, Fingerprint, _contents, _Reader, _reduced_items, fingerprint
-from .http_clients import without_traffic
+from .http_clients import may_have_traffic, without_traffic
 from .sharing import attached_to
+from .snapshots import addresses_of
 
+_NONE = frozenset[str]()
+_NUMBERS = frozenset(
+    ("bool", "bool_", "float32", "float64", "complex128", "int8", "int16", "int32", "int64", "uint8", "uint64")
+)
+"""Scalars of NumPy that an array holds without loss or padding."""
 _lazy_names: WeakKeyDictionary[type, frozenset[str]] = WeakKeyDictionary()
 
 
@@ -67,11 +76,7 @@ class LastingFingerprints:
         if type(state) is not dict:
             return state
         kind = type(value)
-        private = {name for name in state if type(name) is str and name.startswith("_")}
-        if self._is_strict and not is_library(module_of(kind)):
-            private = set()
-        elif self._is_strict and hasattr(kind, "fit") and hasattr(kind, "get_params"):
-            private = {name for name in private if _is_cache(kind, name)}
+        private = self._private_among(kind, state)
         first = self._private.get(id(value))
         if first is None:
             first = frozenset(name for name in private if state[name] is not None and not _is_cache(kind, name))
@@ -85,16 +90,41 @@ class LastingFingerprints:
             state = {name: item for name, item in state.items() if name not in overlooked}
         return without_traffic(kind, state)
 
-    def are_all_public(self, values: list[Any], states: list[Any]) -> bool:
-        """Whether `state_of` would leave out nothing of objects of one class. If so, this counts as their reading."""
-        if set(map(type, states)) != {dict} or _lazy_names_of(type(values[0])):
-            return False
-        if any(type(name) is not str or name.startswith("_") for name in set(chain.from_iterable(states))):
-            return False
-        if new := set(map(id, values)) - self._private.keys():
-            self._private.update(dict.fromkeys(new, frozenset()))
+    def states_of(self, values: list[Any], states: list[Any]) -> list[Any]:
+        """Like `state_of`, for many objects of one class. It usually needs no call in Python for each."""
+        kind = type(values[0])
+        names = set(chain.from_iterable(states)) if set(map(type, states)) == {dict} else None
+        if names is None or may_have_traffic(names) or not names.isdisjoint(_lazy_names_of(kind)):
+            return list(map(self.state_of, values, states))
+        private = self._private_among(kind, names)
+        firsts = self._firsts_of(values, states, [name for name in private if not _is_cache(kind, name)])
+        distinct = set(firsts)
+        overlooked = {name for first in distinct for name in private - first}
+        states = list(map(dict.copy, states)) if overlooked else states
+        for name in overlooked:
+            without = {first for first in distinct if name not in first}
+            for state in compress(states, map(without.__contains__, firsts)):
+                state.pop(name, None)
+        return states
+
+    def _firsts_of(self, values: list[Any], states: list[Any], names: list[str]) -> list[frozenset[str]]:
+        """Return which of some private attributes each object had at its first reading, which may be this one."""
+        addresses = addresses_of(tuple(values))
+        if not all(map(self._private.__contains__, addresses)):
+            columns = [map(operator.is_not, map(dict.get, states, repeat(name)), repeat(None)) for name in names]
+            present = functools.cache(lambda *are_set: frozenset(compress(names, are_set)))
             self._objects.append(values)
-        return True
+            return list(map(self._private.setdefault, addresses, map(present, *columns) if names else repeat(_NONE)))
+        return list(map(self._private.__getitem__, addresses))
+
+    def _private_among(self, kind: type, names: Iterable[Any]) -> set[str]:
+        """Return the attributes that count only if they had a value at the first reading."""
+        if self._is_strict and not is_library(module_of(kind)):
+            return set()
+        private = {name for name in names if type(name) is str and name.startswith("_")}
+        if self._is_strict and hasattr(kind, "fit") and hasattr(kind, "get_params"):
+            return {name for name in private if _is_cache(kind, name)}
+        return private
 
 
 class _LastingReader(_Reader):
@@ -108,18 +138,24 @@ class _LastingReader(_Reader):
         return _contents(value, kind, with_lazy=True, state_of=self._fingerprints.state_of)
 
     def _reduced(self, items: list[Any], kind: type) -> list[Any] | None:
-        reduced = _reduced_items(items, kind) if rules_of(kind).lasting is None else None
+        if rules_of(kind).lasting is not None:
+            return None
+        if kind in (Counter, defaultdict):
+            others = map(vars if kind is Counter else operator.attrgetter("default_factory"), items)
+            return list(zip(map(dict, items), others, strict=True))
+        if _is_only_attributes(kind) and _reduced_items(items[:1], kind) is not None:
+            return self._fingerprints.states_of(items, list(map(object.__getstate__, items)))
+        reduced = _reduced_items(items, kind)
         if reduced is None or max(map(len, reduced)) < 3:
             return reduced
-        reduced = [(*parts, None)[:3] for parts in reduced]
-        states = list(map(operator.itemgetter(2), reduced))
-        if self._fingerprints.are_all_public(items, states):
-            return reduced
-        state_of = self._fingerprints.state_of
-        return [(make, args, state_of(item, state)) for item, (make, args, state) in zip(items, reduced, strict=True)]
+        states = self._fingerprints.states_of(items, [parts[2] if len(parts) > 2 else None for parts in reduced])
+        return [(parts[0], parts[1], state) for parts, state in zip(reduced, states, strict=True)]
 
     def _of_group(self, items: list[Any]) -> bytes:
-        self._fingerprints.has_sets |= type(items[0]) in (set, frozenset)
+        kind = type(items[0])
+        self._fingerprints.has_sets |= kind in (set, frozenset)
+        if module_of(kind) == "numpy" and kind.__name__ in _NUMBERS:
+            return self._of(sys.modules["numpy"].array(items, kind))
         return super()._of_group(items)
 
     def _of_object(self, value: Any, kind: type) -> bytes:
@@ -132,6 +168,13 @@ class _LastingReader(_Reader):
             # All processes share its file, which can be larger than the memory.
             return self._of((str(value.filename), value.shape))
         return super()._of_object(value, kind)
+
+
+def _is_only_attributes(kind: Any) -> bool:
+    """Whether a class leaves all of its pickling to `object`, so that its objects differ only in their states."""
+    if issubclass(kind, list | dict) or kind in copyreg.dispatch_table or "__slots__" in vars(kind):
+        return False
+    return all(getattr(kind, name, None) is getattr(object, name, None) for name in PICKLING if name != "__setstate__")
 
 
 def _is_cache(kind: type, name: str) -> bool:
