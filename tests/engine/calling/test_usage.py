@@ -110,11 +110,15 @@ def test_a_node_with_its_own_process_knows_threads_memory_and_sizes():
         for function in FUNCTIONS:
             cluster.register(function)
         a, b = NodeName("a"), NodeName("b")
+        # These come first. A node keeps freed memory, so two earlier arrays of 20 MB would make room for one of 40 MB.
+        filled = cluster.run(Workflow([Step("memory", "use_memory", (40 * MB,), node=a)]))
+        with pytest.raises(ValueError, match="2500000"):
+            cluster.run(Workflow([Step("fail", "fail", (20 * MB,), node=b)]))
+        failed = cluster.runs[-1]
         run = cluster.run(
             Workflow(
                 [
                     Step("threads", "compute_in_threads", (0.05,), node=a),
-                    Step("memory", "use_memory", (40 * MB,), node=a),  # A smaller block may be one that was freed.
                     Step("array", "array", (20 * MB,), node=a),
                     Step("here", "total", (Ref("array"),), node=a),
                     Step("there", "total", (Ref("array"),), node=b),
@@ -122,13 +126,10 @@ def test_a_node_with_its_own_process_knows_threads_memory_and_sizes():
                 ]
             )
         )
-        with pytest.raises(ValueError, match="2500000"):
-            cluster.run(Workflow([Step("fail", "fail", (20 * MB,))]))
-        failed = cluster.runs[-1]
 
     assert (usage(run, "threads").cpu_s or 0) >= 0.1
-    assert (usage(run, "memory").memory_bytes or 0) >= 39 * MB
-    assert sizes(run, "memory") == (0, 0)
+    assert (usage(filled, "memory").memory_bytes or 0) >= 39 * MB
+    assert sizes(filled, "memory") == (0, 0)
     assert sizes(run, "array") == (0, 20)
     assert sizes(run, "here") == (0, 0)
     assert sizes(run, "there") == (20, 0)
