@@ -21,7 +21,7 @@ from mpreg_lab.view.summaries.progress import ProgressLine
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.text import plain
 
-from . import kept_output
+from . import current_cell, kept_output
 from .current_cell import release_with_cell
 from .parallel.details import LoopDetails
 from .run_display import CellOutput, RunDisplay, in_progress
@@ -45,6 +45,8 @@ _said: set[str] = set()
 def show_progress(progress: Progress, shell: InteractiveShell) -> None:
     """Show some progress in the line of the current cell, until its calls have ended."""
     if not _current:
+        if progress.loop is not None and _would_split_prints(shell):
+            return  # `conclude` shows it below them.
         shown = ProgressDisplay(progress)
 
         def end(_: object) -> None:
@@ -57,6 +59,15 @@ def show_progress(progress: Progress, shell: InteractiveShell) -> None:
         release_with_cell(shown.release)
         _display_in_cell(shown)
     _current[0].follow(progress)
+
+
+def _would_split_prints(shell: InteractiveShell) -> bool:
+    """Whether the cell has printed for a program such as nbclient, which shows nothing until the cell has ended."""
+    kept = kept_output.current
+    if kept is None or not kept.has_printed or current_cell.cell_id is not None:
+        return False
+    request = shell.kernel.get_parent()  # type: ignore[attr-defined]  # Only a kernel keeps output.
+    return not request.get("content", {}).get("allow_stdin", True)
 
 
 def conclude(verdict: Verdict, loops: Mapping[str, Progress]) -> None:

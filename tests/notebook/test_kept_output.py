@@ -65,9 +65,12 @@ def test_the_progress_line_is_above_all_prints(shown):
     assert "".join(rest).startswith("head\n101\n102\n103\n104\n105\n")
 
 
-def test_other_clients_get_their_prints_again_only_to_keep_a_line_whole(shown):
-    assert shown["no id"][0].startswith("head\n")
-    assert "".join(shown["open line"][2:]).startswith("head 101 102 103 104 105 ")
+@pytest.mark.parametrize(("name", "end"), [("no id", "\n"), ("open line", " ")])
+def test_a_program_that_executes_the_notebook_gets_the_line_below_all_prints(shown, name, end):
+    widget = shown[name].index("")
+
+    assert "".join(shown[name][:widget]).startswith(end.join(["head", "101", "102", "103", "104", "105", ""]))
+    assert shown[name][widget + 1].startswith("5 iterations")
 
 
 def test_the_progress_line_survives_a_clear_and_erases_nothing(shown):
