@@ -255,10 +255,10 @@ def _journal_in(path: str) -> journal.Journal:
 
 
 def _without_log_files(text: str) -> str:
-    """Return settings by which all records go to the program. A log file of the same path can be another one here."""
+    """Return settings by which only the program writes log files. A file of the same path can be another one here."""
     settings = json.loads(text)
     for logger in settings["logging"]["loggers"].values():
         for handler in logger["handlers"]:
-            if handler["copy"] is not None:
+            if handler["copy"] is not None and handler["copy"][0] not in ("stdout", "stderr"):
                 handler.update(copy=None, is_prompt=False)
     return json.dumps(settings)

@@ -24,7 +24,7 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.workers import WorkerThreads
-from mpreg_lab.engine.memory import SMALL_BYTES, Memory
+from mpreg_lab.engine.memory import Memory
 from mpreg_lab.errors import ConnectionLostError, MpregError
 from mpreg_lab.node.background import Background
 from mpreg_lab.node.cache.cache import Cache
@@ -59,7 +59,6 @@ from mpreg_lab.values.deferred import Deferred
 from mpreg_lab.values.inspection.libraries import version_of
 from mpreg_lab.values.payload import Packed, Payload
 from mpreg_lab.workflow.model import Ref, follow
-from mpreg_lab.workflow.record import Usage
 
 from . import in_worker
 from .agent.pipe import Passed, Stored
@@ -96,14 +95,13 @@ class _Task:
     Attributes:
         left: The steps whose outcomes have not been reported, by their keys.
         inputs: The inputs that the worker has lent, by what identifies them.
-        timeout_s, intermediate, paths: See `Chain`.
+        timeout_s, paths: See `Chain`.
         timed_out: The keys of the calls whose timeouts have been reported.
         called: The outcomes of calls in the worker.
     """
 
     def __init__(self, key: tuple[Any, ...], job: Job, inputs: dict[Hashable, Payload], chain: Chain) -> None:
         self.timeout_s = chain.timeout_s
-        self.intermediate = frozenset(chain.intermediate)
         self.paths = chain.paths
         self.timed_out: set[int] = set()
         self.key, self.job, self.inputs = key, job, inputs
@@ -177,7 +175,6 @@ class Session:
         self._numbers = count()
         self._remote_session = ""
         """The id of the session, if the program may be on another machine."""
-        self._is_retiring = False
         self._tasks: dict[int, _Task] = {}
         self._as_code = 0
         """The number of modules that tasks must contain as code."""
@@ -327,7 +324,7 @@ class Session:
         values = cast(TaskValues, task.job.values)
         results: list[tuple[StepName, tuple[Any, ...] | bytes]] = []
         data: list[tuple[tuple[Any, ...], Passed]] = []
-        for position, outcome in enumerate(outcomes):
+        for outcome in outcomes:
             if task.timeout_s is not None and isinstance(outcome, CallReturned | CallFailed):
                 ended_s = runtime.monotonic() - outcome.idle_s
                 self._time(task, outcome.key, ended_s - (outcome.ran_s or 0.0), ended_s)
@@ -340,26 +337,18 @@ class Session:
                 task.left.clear()
             elif isinstance(outcome, CallReturned | CallFailed | CallHandedBack):
                 step = task.left.pop(outcome.key, None)
-                if isinstance(outcome, CallReturned) and step is not None and self._stays(task, outcome):
+                if isinstance(outcome, CallReturned) and step is not None and outcome.value is None:
                     if type(hit := values.get(step)) is Deferred:
                         results.append((step, hit.ticket))
                     elif (value := values.for_worker(step)) is not None:
                         data.append(((f"result-{task.key[0]}", *task.key[1:], outcome.key), value))
                         results.append((step, data[-1][0]))
-                        outcomes[position] = _without_value(outcome)
                 if task.last is not None:
                     values.pop(task.last, None)  # At most this call needed it.
                 task.last = step
         self._report_unshared(task)
         self.send(("outcomes", task.key[2], self._wire.dump(CallsDone(run, tuple(outcomes))), tuple(results)), data)
         self._end_if_over(task)
-
-    def _stays(self, task: _Task, outcome: CallReturned) -> bool:
-        """Whether a result is not sent with its outcome."""
-        if outcome.value is None:
-            return True
-        may_stay = bool(self._remote_session) and not self._is_retiring and outcome.key in task.intermediate
-        return may_stay and outcome.value.size_bytes > SMALL_BYTES
 
     def _report_unshared(self, task: _Task) -> None:
         """Report the files and variables that steps have used. In the process of the program, they are its own."""
@@ -392,7 +381,6 @@ class Session:
     def _on_retire(self, number: int) -> None:
         """Return the calls of batches that have not begun."""
         with self._lock:
-            self._is_retiring = True
             for task in self._tasks.values():
                 if task.has_started and isinstance(task.job.calls, BatchCalls):
                     self.executor._split(task.job, task.job.calls)
@@ -598,9 +586,3 @@ class Session:
     def _order_relocate(self, *changes: Any) -> tuple[bool, bool]:
         """See `WorkerHandle.relocate`. Return whether the working directory exists here, and is the program's."""
         return True, True
-
-
-def _without_value(outcome: CallReturned) -> CallReturned:
-    if outcome.value is None:
-        return outcome
-    return replace(outcome, value=None, usage=replace(outcome.usage or Usage(), out_bytes=outcome.value.size_bytes))

@@ -63,7 +63,7 @@ def with_calls(chain: Chain, calls: tuple[Call, ...]) -> Chain:
     if batch is not None:
         batch = replace(batch, calls=dict(zip(batch.calls, calls, strict=True)))
         calls = calls[:1]
-    return Chain(calls, batch=batch, timeout_s=chain.timeout_s, intermediate=chain.intermediate, paths=chain.paths)
+    return Chain(calls, batch=batch, timeout_s=chain.timeout_s, paths=chain.paths)
 
 
 def stored(payload: Payload) -> Stored:

@@ -314,7 +314,6 @@ class RunCalls:
         ]
         names += [shared.name for call in calls for shared in self._results.shared_with(call.key)]
         inputs = tuple(dict.fromkeys(names))
-        every_key = keys if chain.batch is None or not chain.batch.names else chain.batch.keys
         return replace(
             chain,
             inputs=inputs,
@@ -322,12 +321,7 @@ class RunCalls:
             node=first.node,
             items=self._items(keys),
             timeout_s=first.timeout_s,
-            intermediate=tuple(filter(self._is_intermediate, every_key)),
         )
-
-    def _is_intermediate(self, key: int) -> bool:
-        """Whether only a few steps need a result. For many steps, this node takes their items out of it."""
-        return 0 < len(self._rows.dependents[key]) < _MANY_USERS and not self._results.is_wanted(key)
 
     def _items(self, keys: Collection[int]) -> dict[StepName, tuple[int, ...]]:
         """Return the items that a chain uses of large results with many dependents, unless it uses more of them."""

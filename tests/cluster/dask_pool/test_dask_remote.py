@@ -300,13 +300,36 @@ def pipeline(count, size_bytes):
     )
 
 
-@pytest.mark.parametrize(("size_bytes", "stay"), [(15_000, False), (17_000, True), (50_000, True)])
-def test_intermediate_results_stay_on_the_workers(remote, cell, size_bytes, stay):
+@pytest.mark.parametrize(("size_bytes", "stay"), [(50_000, False), (70_000, True)])
+def test_large_intermediate_results_stay_on_the_workers(remote, cell, size_bytes, stay):
     with remote.link.counting() as moved:
         found = cell("%%mpreg_workflow -o run\n" + pipeline(40, size_bytes), "run['out']")
     assert (sum(moved.values()) < 40 * size_bytes) is stay
     assert found == cell(pipeline(40, size_bytes), "out")
     assert cell("", "np.array_equal(run['doubled'], doubled)")
+
+
+def test_a_small_intermediate_result_does_not_need_its_worker(cluster, cell):
+    cell("%%mpreg_workflow -o run\npart = load(1, 60_000)\nout = total(part)")
+
+    cluster.release_results()
+
+    assert cell("", "np.array_equal(run['part'], load(1, 60_000))")
+
+
+def test_a_cached_step_shows_the_lines_that_it_has_logged(cell, capsys):
+    cell(
+        "import sys\n"
+        "log = logging.getLogger('far')\n"
+        "log.handlers = [logging.StreamHandler(sys.stdout)]\n"
+        "def fit(n):\n    log.warning('fitted %d', n)\n    return n"
+    )
+    try:
+        for attempts in (1, 0):
+            assert cell("%%mpreg_workflow --cache -o run\nx = fit(3)", "run.record.steps['x'].attempts") == attempts
+            assert capsys.readouterr().out.splitlines().count("fitted 3") == 1
+    finally:
+        cell("log.handlers = []")
 
 
 @pytest.mark.parametrize("size_bytes", [50_000, 2 * MB])
