@@ -25,6 +25,7 @@ SETTINGS = {
     ),
     "variable": Parameter("run", "the variable for runs of cells without -o", read=identifier),
     "assign": Parameter("on", "whether cells have --assign: on or off", choices=("on", "off"), default="off"),
+    "mask": Parameter("off", "whether views and reports hide secrets: on or off", choices=("on", "off"), default="on"),
     "prepare": Parameter(
         "off", "whether the first nodes are prepared in the background: on or off", choices=("on", "off"), default="on"
     ),
@@ -43,13 +44,21 @@ def change(key: str, word: str) -> None:
     except argparse.ArgumentTypeError as exc:
         example = f"%mpreg config {key} {setting.placeholder}"
         raise MagicError(f"%mpreg config {key}: {exc}. Write, for example: {example}") from exc
-    setattr(current, key, value)
+    _set(key, value)
 
 
 def reset(key: str | None = None) -> None:
     """Reset one setting, or all, to the default."""
     for name in SETTINGS if key is None else (key,):
-        setattr(current, name, setting_of(name).default)
+        _set(name, setting_of(name).default)
+
+
+def _set(key: str, value: object) -> None:
+    if key == "mask" and value != current.mask:
+        from mpreg_lab.workflow.steps import masking  # `%load_ext` needs no workflows.
+
+        masking.is_on = value == "on"
+    setattr(current, key, value)
 
 
 def setting_of(key: str) -> Parameter:

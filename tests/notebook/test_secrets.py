@@ -4,10 +4,12 @@ import base64
 import json
 import re
 
+import pandas as pd
 import pytest
 
 from mpreg_lab.client.runs.failed_items import item_note
 from mpreg_lab.notebook.run_display import RunDisplay
+from mpreg_lab.view.formats.values import result_preview
 from mpreg_lab.workflow.model import SENT_FUNCTION, Step
 from mpreg_lab.workflow.steps.masking import Mask
 from tests.notebook.test_cell_variables import page_of, saved_html
@@ -96,6 +98,56 @@ def test_ordinary_values_stay(monkeypatch):
     }
 
     assert Mask().columns(columns) == columns
+
+
+HASHES = ["0f3a9c1d5e7b2468ace013579bdf2468", "9b8c7d6e5f4a3b2c1d0e9f8a7b6c5d4e"]
+DATA = {
+    "token": ["long-term", "NASA", "eBay", "O'Brien", "SARS-2", "#go_2", "gpt-4o", "misunderstandings", "U.K."],
+    "credential": ["Ph.D.", "RN", "FNP-BC"],
+    "payment_authorization": ["approved", "declined"],
+    "account_key": ["AC-77012", "AC-77013"],
+    "patient_key": HASHES,
+    "order_key": ["3f2b8c1a-9d4e-4f6a-8b7c-1a2b3c4d5e6f", "4a2b8c1a-9d4e-4f6a-8b7c-2a2b3c4d5e6f"],
+}
+
+
+@pytest.mark.filterwarnings("error:.*secret")
+def test_words_and_ids_in_results_are_shown_and_give_no_warning(cell, shell, monkeypatch):  # noqa: F811
+    run(shell, SETUP + "def same(value): return value")
+    monkeypatch.setattr("__main__.token", "long-term", raising=False)  # The variable of an earlier loop.
+    results = [{"password": 48211, "the": 990001, "secret": 7}, {"secret": "ADJ", "stop_token": "END_OF_TURN"}]
+    for name, column in DATA.items():
+        results += [pd.DataFrame({name: column}), [{name: each} for each in column]]
+    results.append({"tokens": 5 * DATA["token"]})
+
+    for result in results:
+        shell.user_ns["data"] = result
+        ran = cell("y = same(data)", "")
+        ran.to_json()
+        assert not re.search(r"•••|\$token", str(result_preview(result)))
+
+
+def test_secrets_are_masked_also_among_words_and_in_results():
+    secrets = ["hush-42", "my-secret-token", "qWkZpLxRtVbNmJhG", "abcd-efgh-ijkl-mnop", "0x" + 2 * HASHES[0], *HASHES]
+    for name in ("token", "slack_token", "credentials", "Authorization", "account_key"):
+        assert all(Mask()(secret, name) == "•••" for secret in secrets), name
+    assert Mask()("swordfish", "credentials") == Mask()("swordfish", "secret") == "•••"
+    assert Mask().column(["one", "two", HASHES[0]], "token", are_results=True) == ["one", "two", "•••"]
+    for name in ("key", "api_key", "encryption_key", "token"):
+        assert Mask().column(HASHES, name, are_results=True) == ["•••", "•••2"], name
+    assert Mask().columns({"weather_key": HASHES}) == {"weather_key": ("•••", "•••2")}
+    assert "4711" not in str(result_preview({"user": "me", "port": 5432, "password": 4711}))
+
+
+def test_masking_can_be_turned_off(cell, shell):  # noqa: F811
+    run(shell, SETUP)
+
+    run(shell, "%mpreg config mask off")
+    shown = cell("y = table()", "").to_html()
+    run(shell, "%mpreg config --reset")
+
+    assert "hush-42" in shown
+    assert "hush-42" not in cell("y = table()", "").to_html()
 
 
 def test_the_note_on_a_failed_item_lacks_its_password():

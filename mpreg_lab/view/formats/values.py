@@ -17,7 +17,7 @@ import msgspec
 
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step
-from mpreg_lab.workflow.steps.masking import Mask, may_name_secret
+from mpreg_lab.workflow.steps.masking import Mask, are_word_counts, may_name_secret
 from mpreg_lab.workflow.steps.text import plain, whole
 
 from .spreads import float_text
@@ -116,13 +116,14 @@ def masked_columns(
 ) -> list[Sequence[Any]]:
     """Return columns without secrets. The name of a cell is its heading, its key, or that of the variable."""
     pairs = zip(headings, columns, strict=False)
-    found = [mask.column(cells, name if heading == "result" else heading) for heading, cells in pairs]
+    found = [mask.column(cells, name if heading == "result" else heading, are_results=True) for heading, cells in pairs]
     if len(found) < 2 or headings[0]:
         return found
-    if any(map(may_name_secret, columns[0])):
-        found[1:] = [list(map(mask, cells, columns[0])) for cells in found[1:]]
+    keys = columns[0]
+    if any(map(may_name_secret, keys)):
+        found[1:] = [cells if are_word_counts(cells, keys) else list(map(mask, cells, keys)) for cells in found[1:]]
     if len(found) == 2:  # A dict or a Series.
-        found[1] = mask.column(found[1], name)
+        found[1] = mask.column(found[1], name, are_results=True)
     return found
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Literal
 
 import msgspec
@@ -26,7 +26,7 @@ from mpreg_lab.workflow.record import (
     StepStatus,
     StepTable,
 )
-from mpreg_lab.workflow.steps.masking import Mask
+from mpreg_lab.workflow.steps.masking import Mask, are_word_counts
 from mpreg_lab.workflow.steps.text import plain
 
 _DEEPEST = 50
@@ -98,22 +98,28 @@ def secrets_in(record: RunRecord, results: Mapping[str, object]) -> list[str]:
         mask.columns(group.parameters)
     for name, value in results.items():
         if _is_json(value):
-            _visit(mask, name, value)
+            _visit(mask, name, [value])
         else:
             masked(rounded_preview(value, _SHOWN), name, mask)
     return sorted(mask.names)
 
 
-def _visit(mask: Mask, name: str, value: object) -> None:
-    if type(value) is dict:
-        for key, item in value.items():
-            mask(item, name)
-            _visit(mask, key, item)
-    elif type(value) is list:
-        for item in value:
-            _visit(mask, name, item)
-    else:
-        mask(value, name)
+def _visit(mask: Mask, name: str, values: Sequence[Any]) -> None:
+    """Mask the values that have one name. Those of a key in several dicts are a column, as in their table."""
+    plain: list[object] = []
+    inner: dict[str, list[object]] = {}
+    for value in values:
+        if type(value) is list:
+            _visit(mask, name, value)
+        elif type(value) is not dict:
+            plain.append(value)
+        elif not are_word_counts(list(value.values()), list(value)):
+            plain += value.values()
+            for key, item in value.items():
+                inner.setdefault(key, []).append(item)
+    mask.column(plain, name, are_results=True)
+    for key, items in inner.items():
+        _visit(mask, key, items)
 
 
 def _awaited(table: StepTable, key: int) -> tuple[StepName, ...]:

@@ -203,7 +203,8 @@ def columns_of(items: Sequence[Item], variable: str = "", mask: Mask | None = No
     columns |= {name: cells for name, cells in own.items() if cells.count(None) < len(cells)}
     for name, cells in columns.items():
         if name not in ("#", TIME):
-            columns[name] = list(mask.column(cells, variable if name == "result" else name))
+            heading = variable if name == "result" else name
+            columns[name] = list(mask.column(cells, heading, are_results=name in results))
     return Columns(items, columns, variables, results)
 
 

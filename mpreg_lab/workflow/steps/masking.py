@@ -1,7 +1,8 @@
 """Keeps secrets out of labels, tables, the state of widgets and reports, which users save and share.
 
 A secret is known by its name: that of its parameter, key or column, of its part of a URL, or of the variable of the
-notebook or the environment that holds it. `key` and `token` also name ordinary things, so their values decide.
+notebook or the environment that holds it. `key`, `token` and `credential` also name ordinary things, so their values
+decide. A column tells more than one value: among words, `GPT-4o` is a word too.
 """
 
 from __future__ import annotations
@@ -9,9 +10,12 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cached_property, lru_cache
 from typing import Any, Literal
+
+is_on = True
+"""False after `%mpreg config mask off`."""
 
 _HIDDEN = "•••"
 _SHORTEST = 8
@@ -20,17 +24,29 @@ _MOST_SETTINGS = 30
 """A longer list or dict of the notebook is data, which would take too long to search for each label."""
 
 _WORDS = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
-_NAMES: dict[Literal["password", "secret", "token", "key"], re.Pattern[str]] = {
+_NAMES: dict[Literal["password", "secret", "credential", "token", "key"], re.Pattern[str]] = {
     "password": re.compile(r"(pass(word|wd|phrase)s?|_pwd|(db|smtp|user)_pass)$"),
     "secret": re.compile(
-        r"(secret|credential|authorization|(api|access|secret|private|license|subscription|account|signing)_?key"
+        r"(secret|(api|access|secret|private|license|subscription|signing)_?key"
         r"|(api|access|auth|bearer|refresh|session|secret|bot|hf|github)_?token)s?$"
     ),
+    "credential": re.compile(r"(credential|authorization|account_?key)s?$"),
     "token": re.compile(r"(^|_)(tokens?|auth|cookie|pwd)$"),
     "key": re.compile(r"(^|_)(keys?|sig|signature)$"),
 }
-_ORDINARY = re.compile(r"\W*[^\W\d]?[^\W\dA-Z_]{0,14}('[a-z]+)?\W*|.{0,5}|[-+.,\d]+|[<\[].*[>\]]|/.*", re.DOTALL)
+_ALWAYS_SECRET = ("password", "secret", "credential")
+"""The kinds of names under which even a plain word can be a secret."""
+_ORDINARY = re.compile(r"\W*[^\W\d]?[^\W\dA-Z_]{0,14}('[a-z]+)?\W*|.{0,5}|[-+.,\d]+|[<\[].*[>\]…]|/.*", re.DOTALL)
 """A word, a number, a list, a path, or a token of a language model."""
+_TERM = re.compile(r"[A-Z]{1,6}[- ]?\d{1,6}|0x[\da-fA-F]{40}")
+"""An abbreviation with a number, such as COVID-19 or A-1001, or the public address of a coin."""
+_TAG = re.compile(r"[A-Za-z]{1,5}")
+_PLACEHOLDER = re.compile(r"(?i)secret|token|passw|key")
+_CONSONANTS = re.compile(r"(?i)[b-df-hj-np-tv-xz]{5}")
+_DIGEST = re.compile(r"(?i)[\da-f]{12,}…?|[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}")
+_OF_SERVICE = re.compile(
+    r"(^|_)(ai|openai|app|auth|client|consumer|service|master|(en|de)crypt(ion)?|crypto|cipher|aes|hmac|ssh)_keys?$"
+)
 _MEASURED = re.compile(r"-?\d+\.\d+|-?\d(\.\d+)?e[-+]\d+|\d{1,3}|nan")
 """A result such as `cost_per_token`, or the count of the word "password" in a text."""
 _FILE = re.compile(r"[^?]*\.[a-z][a-z\d]{1,6}")
@@ -63,6 +79,8 @@ class Mask:
 
     def __call__(self, value: Any, name: object = "") -> Any:
         """Return a value as it may be shown under this name. Objects are unchanged: mask their texts."""
+        if not is_on:
+            return value
         if not isinstance(value, str):
             return self._other(value, name) if may_name_secret(name) else value
         if isinstance(name, str) and _is_secret(name, value):
@@ -77,23 +95,28 @@ class Mask:
                 value = pattern.sub(self._hide_part, value)
         return value
 
-    def column(self, cells: Sequence[Any], name: str) -> Sequence[Any]:
-        """Do the same for many values, of which each text is only searched once."""
+    def column(self, cells: Sequence[Any], name: str, *, are_results: bool = False) -> Sequence[Any]:
+        """Do the same for many values, of which each text is only searched once.
+
+        Args:
+            are_results: Whether steps have returned them. A step is given the keys of services, and returns ids.
+        """
         if _kind(name) == "password":
             return [self(cell, name) for cell in cells]
         texts = dict.fromkeys([cell for cell in cells if isinstance(cell, str)])
-        changed = {text: shown for text in texts if (shown := self(text, name)) != text}
+        data = _data_among(texts, name, are_results=are_results)
+        changed = {text: shown for text in texts if (shown := self(text, "" if text in data else name)) != text}
         return [changed.get(cell, cell) if isinstance(cell, str) else cell for cell in cells] if changed else cells
 
     def columns(self, columns: Mapping[str, Sequence[Any]]) -> dict[str, tuple[Any, ...]]:
-        """Do the same for columns by their names."""
+        """Do the same for the parameters of items, by their names."""
         return {name: tuple(self.column(column, name)) for name, column in columns.items()}
 
     def _other(self, value: Any, name: Any) -> Any:
         kind = type(value)
         if kind is tuple and len(value) == 2 and name == "auth" and type(value[1]) is str:
             return value[0], self._hide(value[1], name)  # A user and a password.
-        if kind in (list, tuple) and _kind(name) in ("password", "secret"):
+        if kind in (list, tuple) and _kind(name) in _ALWAYS_SECRET:
             return kind(self.column(value, name))
         if kind is bytes and _is_secret(name, value[:200].decode("latin-1")):
             return self._hide(value, name)
@@ -157,8 +180,8 @@ def _in_settings(settings: Any, path: str, depth: int) -> Iterator[tuple[str, st
             continue
         if type(value) is str:
             # Lists named `keys` and `tokens` are mostly data.
-            is_secret = _kind(name) in ("password", "secret") or (_kind(name) == "token" and _looks_random(value))
-            if is_secret and _is_distinctive(value):
+            is_named = _kind(name) in _ALWAYS_SECRET or (_kind(name) == "token" and _looks_random(value))
+            if is_named and _is_secret(name, value) and _is_distinctive(value):
                 yield value, f"{path}.{key}"
         elif depth > 1 and type(value) in (dict, list, tuple):
             yield from _in_settings(value, f"{path}.{key}", depth - 1)
@@ -167,10 +190,14 @@ def _in_settings(settings: Any, path: str, depth: int) -> Iterator[tuple[str, st
 @lru_cache(maxsize=2048)
 def _kind(name: str) -> str | None:
     """Classify a name by its last words. `password_file` and `tokenizer` name no secrets."""
-    words = "_".join(_WORDS.findall(name[-80:])).lower()
+    words = _words_of(name)
     if words.startswith(("n_", "num_", "has_", "is_", "use_")):
         return None
     return next((kind for kind, pattern in _NAMES.items() if pattern.search(words)), None)
+
+
+def _words_of(name: str) -> str:
+    return "_".join(_WORDS.findall(name[-80:])).lower()
 
 
 def _is_secret(name: str, text: str) -> bool:
@@ -179,9 +206,61 @@ def _is_secret(name: str, text: str) -> bool:
         return False
     if kind == "key":
         return _looks_random(text) and not _FILE.fullmatch(text)  # The files of a bucket have keys.
-    if kind != "token" or _looks_random(text):
+    if kind == "token":
+        return not _is_language(text)
+    if kind == "credential":  # "M.D." and "Required", but not "swordfish".
+        return not (_TAG.fullmatch(text) or (text[0].isupper() and _is_language(text)))
+    return not (name == "secret" and _TAG.fullmatch(text))  # {"secret": "NOUN"}
+
+
+def _is_language(text: str) -> bool:
+    """Whether a text consists of words and terms, as a token of a tokenizer does."""
+    if _TERM.fullmatch(text):
         return True
-    return not (_ORDINARY.fullmatch(text) or all(map(_ORDINARY.fullmatch, text.split())))
+    if _looks_random(text):
+        return False
+    return bool(_ORDINARY.fullmatch(text)) or all(map(_is_word, text.split()))
+
+
+def _is_word(text: str) -> bool:
+    """Whether a text without spaces is a word or a compound, such as `iPhone`, `U.S.A.` or `state-of-the-art`."""
+    if _ORDINARY.fullmatch(text) or _TERM.fullmatch(text):
+        return True
+    if any(map(str.isdigit, text)) or _PLACEHOLDER.search(text) or _CONSONANTS.search(text):
+        return False
+    letters = "".join(filter(str.isalpha, text)).lower()
+    parts = _WORDS.findall(text)
+    if len(letters) <= 10:
+        return len(parts) <= 3
+    # Random letters have fewer vowels, and change their case more often.
+    vowels = sum(letter in "aeiouy" for letter in letters)
+    return 3 * max(len(parts), 1) <= len(letters) <= min(3 * vowels, 30)
+
+
+def _may_be_word(text: str) -> bool:
+    """A weaker test than `_is_language`, for a text among words."""
+    is_brief = len(text) < 16 and not _looks_random(text)
+    is_long_word = text.isalpha() and text[1:].islower() and not _CONSONANTS.search(text)
+    return is_brief or is_long_word or _is_language(text)
+
+
+def _data_among(texts: Collection[str], name: str, *, are_results: bool) -> Collection[str]:
+    """Return the texts of a column that its name could make secrets, but that its other texts show to be data."""
+    kind = _kind(name)
+    if len(texts) < 2:
+        return ()
+    if kind in ("token", "credential") and 2 * sum(map(_is_language, texts)) > len(texts):
+        return set(filter(_may_be_word, texts))
+    words = _words_of(name) if are_results and kind in ("key", "credential") else ""
+    names_id = words.endswith("_key") and not _OF_SERVICE.search(words)  # `customer_key`, but not `key`.
+    return texts if names_id and all(map(_DIGEST.fullmatch, texts)) else ()
+
+
+def are_word_counts(values: Sequence[Any], keys: Sequence[Any]) -> bool:
+    """Whether a dict counts words, of which one can be "password". Settings also have texts."""
+    if len(values) < 3 or not all(type(each) in (int, str) and str(each).isdecimal() for each in values):
+        return False
+    return all(key.isalpha() and key.islower() for key in filter(may_name_secret, keys))
 
 
 def _looks_random(text: str) -> bool:
