@@ -12,14 +12,14 @@ shell = test_magics.shell
 
 # The reader of cells cannot see what `getattr` returns.
 NOTEBOOK = """
-import contextlib, pathlib, sqlite3, time
+import contextlib, pathlib, sqlite3, subprocess, sys, time
 def sql(text):
     with contextlib.closing(sqlite3.connect("shop.db")) as db, db:
         return db.execute(text).fetchall()
 def insert(n): sql(f"insert into t values ({n})")
 def total(*_): return sql("select sum(n) from t")[0][0]
 def hidden_sql(text):
-    with contextlib.closing(getattr(sqlite3, "conn" + "ect")("shop.db")) as db, db:
+    with contextlib.closing(getattr(__import__("sqlite3"), "conn" + "ect")("shop.db")) as db, db:
         getattr(db, "exec" + "ute")(text)
 def hidden_open(mode): getattr(pathlib.Path("a.txt"), "op" + "en")(mode).close()
 def meet(function, name, *args):
@@ -29,6 +29,10 @@ def meet(function, name, *args):
     time.sleep(0.1)
     return function(*args)
 def same(value): return value
+def tool(): return subprocess.check_output([sys.executable, "-V"])
+def size(path): return len(pathlib.Path(path).read_text())
+def numbers(): return [n for n, in connection.execute("select 1 union select 2")]
+connection = sqlite3.connect(":memory:")
 sql("create table t(n)")
 hidden_open("w")
 """
@@ -72,6 +76,28 @@ def test_a_cached_line_runs_again_only_after_the_line_that_it_waits_for(notebook
             steps = notebook.user_ns["run"].record.steps
             found += {step.status for name, step in steps.items() if name.startswith("b")}
         assert found == ["done", "cached", "done", "cached"], text
+
+
+def test_a_line_stays_cached_below_a_program_and_a_write_that_it_only_waits_for(notebook):
+    text = "a = same(1)\nprint(tool())\ninsert(1)\nb = size('a.txt') | after(a)\nc = total()"
+    for expected in ("done", "cached"):
+        said(notebook, text, "--cache -o run")
+        steps = notebook.user_ns["run"].record.steps
+        assert steps["b"].status == expected
+
+    assert notebook.user_ns["run"]["c"] == 2
+
+
+def test_calls_that_cannot_wait_on_a_node_stay_in_the_notebook_with_a_warning(notebook):
+    for line, expected in {
+        "[same(n) for n in numbers()]": [1, 2],
+        "same(numbers())": [1, 2],
+        "[same(n) | timeout(60 + n) for n in range(size('a.txt') + 1)]": [0],
+    }.items():
+        (warning,) = said(notebook, f"used = tool()\nfound = {line}", "-o run")
+
+        assert notebook.user_ns["run"]["found"] == expected
+        assert "runs before the lines above it" in warning
 
 
 def test_the_graph_tells_waits_from_values_also_between_fan_outs(notebook):

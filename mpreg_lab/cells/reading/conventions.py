@@ -75,7 +75,8 @@ makes_table = _names(
 makes_mask = _names("(is|not)(na|null) isnan isfinite isin between duplicated contains argsort")
 keeps_items = _names("list tuple set sorted copy deque dict sample")
 keeps_arguments = _names(
-    "(?!.*CV$)[A-Z].* make_(pipeline|union) partial dict defaultdict groupby rolling keys values items"
+    """(?!.*CV$)[A-Z].* make_(pipeline|union) partial dict defaultdict groupby rolling keys values items
+    per_(node|thread) cache"""
 )
 is_iterator = _names(
     """iter zip map filter enumerate reversed StringIO BytesIO default_rng RandomState Random Generator Faker
@@ -190,11 +191,38 @@ returns_settings = _names(r"decimal\.getcontext logging\.getLogger")
 of_database = _names(
     r"""_?(sqlite3|duckdb|dbm|gdbm)(\..*)? (sqlalchemy|sqlmodel|psycopg.*|pg8000|asyncpg|aiosqlite|apsw|shelve)(\..*)?
     (pymysql|MySQLdb|mysql|mariadb|pyodbc|pymssql|oracledb|snowflake|clickhouse.*|adbc_.*|peewee|ibis)(\..*)?
-    (pymongo|redis|valkey|tinydb|lmdb|diskcache|neo4j|cassandra|chromadb|lancedb)(\..*)?"""
+    (pymongo|redis|valkey|tinydb|lmdb|diskcache|neo4j|cassandra|chromadb|lancedb)(\..*)? playhouse\..*"""
 )
 of_database_file = _names(r"_?(sqlite3|duckdb|dbm|shelve|aiosqlite)\..*")
 opens_duckdb = _names(r"_?duckdb\.(.*\.)?connect")
 is_scheme_of_file = _names("(sqlite|duckdb).*")
+of_sessions = _names(r"sql(alchemy|model)\.(.*\.)?(.*Session|.*sessionmaker|.*scoped_session)")
+"""The sessions of an ORM, which write the changes of their objects when they commit."""
+of_records = _names(r"peewee\.Model django\.db\.models\.(base\.)?Model")
+"""The bases of classes whose methods use their database."""
+_SYSTEMS = {
+    "sqlite": _names("_?sqlite3? aiosqlite apsw"),
+    "duckdb": _names("_?duckdb"),
+    "postgres": _names("postgres(ql)? psycopg.* pg8000 asyncpg psql pg_restore"),
+    "mysql": _names("(py)?mysql MySQLdb mariadb"),
+    "mongo": _names("pymongo mongo(db|sh|import)"),
+    "redis": _names("(redis|valkey)(-cli)?"),
+    "shelf": _names("shelve _?g?dbm diskcache"),
+    "model": _names("openai anthropic ollama"),
+    "mail": _names("smtplib slack_sdk"),
+}
+has_keys = _names("redis shelf")
+"""The systems whose clients work like dicts."""
+is_compared = _names("sqlite duckdb")
+"""The systems whose files the cache compares."""
+
+
+def system_of(name: str) -> str:
+    """Return the kind of database or service that a full name, a URL or a program is for. Empty: it can be any."""
+    start = re.split(r"[.:+]", name, maxsplit=1)[0]
+    return next((system for system, matches in _SYSTEMS.items() if matches(start)), "")
+
+
 of_service = _names(
     r"""(requests|httpx2?|urllib3|aiohttp|urllib\.request|(http|xmlrpc)\.client|smtplib|ftplib|paramiko|grpc)(\..*)?
     (boto3|botocore|minio|s3fs|google\.cloud|azure|elasticsearch|openai|anthropic|ollama|slack_sdk)(\..*)?
@@ -204,7 +232,9 @@ runs_program = _names(
     r"""subprocess\.(run|call|check_(call|output)|Popen|get(status)?output) asyncio\..*create_subprocess_.*
     (os|posix|nt)\.(system|popen|(posix_)?spawn.*) (sh|pexpect)\..*"""
 )
-has_subcommands = _names("git dvc dbt alembic docker kubectl terraform make cmake cargo npm pip uv conda")
+returns_output = _names("check_output get(status)?output popen")
+is_switch = _names("-[uvqyBI]+ --(verbose|quiet|debug|force|yes|no-.*)")
+"""Options of programs that take no value."""
 makes_folder = _names("mkdir makedirs")
 removes_files = _names("unlink rmdir rmtree removedirs")
 moves_files = _names(r"shutil\.move (os|posix|nt)\.(remove|renames?|replace)")
@@ -221,25 +251,40 @@ derives_handle = _names(
 )
 manages_connection = _names(
     """connect (raw_)?connection cursor begin a?close dispose rollback fetch(one|many|all) mount client resource session
-    register create_function raise_for_status append extend format debug info warning"""
+    register create_function raise_for_status extend format debug info warning"""
 )
 configures_client = _names("headers cookies params proxies")
 runs_sql = _names("execute(many|script)? exec_driver_sql sql")
 may_run_sql = _names("query exec scalars? fetch(row|val)? run command")
+sets_connection = _names(
+    """busy_timeout cache_size case_sensitive_like enable_.* foreign_keys journal_mode locking_mode memory_limit
+    mmap_size query_only synchronous temp_.* threads"""
+)
+"""Pragmas that change no data."""
 reads_sql = _names("read_(sql.*|database.*|gbq)")
 writes_sql = _names("to_(sql|gbq|postgis) write_database commit (create|drop)_all (insert|update|delete)_(one|many)")
 sql_reads = _names("select with from values show describe explain summarize pragma set begin install load")
-sql_writes = _names("insert update delete merge replace create drop alter truncate copy")
+sql_writes = _names("insert update delete merge replace create drop alter truncate copy call exec(ute)? refresh")
 requests = _names("get head options post put patch delete request stream urlopen urlretrieve")
 changes_place = _names(
     """(.*_)?(add|insert|upsert|update|delete|remove|replace|drop|create|put|post|upload|write|save|copy)(_.*)?
-    [a-z]?(set|add|push|pop|del|rem|incr|decr)(ex|nx|by)? (send|publish|invoke|flush|bulk|stor).* merge index open"""
+    [a-z]?(set|add|push|pop|del|rem|incr|decr)(ex|nx|by)? (send|publish|invoke|flush|bulk|stor).* merge index open
+    clear mkdir rename touch unlink"""
 )
 """Methods of connections and clients that write, even if their result is used."""
-keeps_text = _names(
-    """str Path text SQL dedent fspath [lr]?strip resolve bindparams where filter(_by)? (order|group)_by limit
-    select_from distinct having offset (outer)?join_from outerjoin"""
+reads_place = _names(
+    """(.*_)?(get|list|describe|find|search|query|select|count|exists|head|download|read|scan|fetch)(_.*)? fetch.*
+    [hm]?get(all|range|bit)? hmget h(keys|vals) [hlx]len strlen [hsz]scan(_iter)? hexists [lxz](rev)?range(by.*)? lindex
+    s(is)?members? [sz]card z(score|count|(rev)?rank) s(inter|union|diff) p?ttl type ping dbsize retrieve paginate
+    scalars?(_one.*)? one(_or_none)? first mappings partitions where filter(_by)? (order|group)_by having limit offset
+    distinct options table collection bucket blob aggregate project order sort asc desc in_ dicts tuples _asdict
+    df pl arrow json isoformat strftime pipeline execution_options acquire (get|put)conn release"""
 )
+"""Those that only read, besides `only_reads` and `asks`. Any other method may write."""
+asks = _names("chat complete converse embed.* generate parse predict")
+creates_reply = _names("post create invoke.* send_.* sendmail")
+"""Requests that change nothing which other such requests read, if their replies are kept."""
+keeps_text = _names("str Path text SQL dedent fspath [lr]?strip resolve bindparams which quote")
 is_script = _names(r".*\.(py|sh|[Rr]|jl|js|pl|rb|sql|bat|ps1|exe|jar|ipynb)")
 names_other_files = _names(r".*\.(zip|tar|t?gz|bz2|xz|7z|ya?ml|toml|ini|cfg|conf)")
 """Files that make a program use further ones."""

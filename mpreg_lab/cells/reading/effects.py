@@ -38,9 +38,19 @@ from .objects import (
     reach,
     union,
 )
-from .places import Access, accesses_of, accesses_of_code, accesses_of_function, describe_result, paths_of
+from .places import (
+    Access,
+    accesses_of,
+    accesses_of_code,
+    accesses_of_function,
+    accesses_of_item,
+    chosen_by,
+    client_in,
+    describe_result,
+    paths_of,
+)
 from .scopes import IN_QUERY, Definition, identity_tests, outer_names
-from .texts import GAP, appended, formatted, outlined, text_of
+from .texts import GAP, appended, formatted, outlined, separator, text_of
 
 _IS_CODE = re.compile(r"\w.*~|\bselect\b.*\bfrom\b", re.I | re.S)
 _WORD = re.compile(r"[^\W\d]\w*")
@@ -156,7 +166,12 @@ class Reader:
         self._visits = Counter[Code]()
         self._own_call: ast.Call | None = None
         """The innermost call of the statement itself that is being read."""
+        self._chosen: frozenset[str] = frozenset()
+        self._choices = 0
+        """How many conditions are around what is being read."""
         self._with_access: set[Code] = set()
+        self._clients: dict[str, Value] = {}
+        """The connections and clients that functions have assigned to global variables."""
         self._replaced: dict[str, Value] = {}
         self._unused: ast.AST | None = None
         self._shows_changes = True
@@ -238,7 +253,10 @@ class Reader:
                 self._act(Act.ASSERTS)
                 self._children(node)
             case _:
+                is_choice = isinstance(node, ast.If | ast.Match)
+                self._choices += is_choice
                 self._compound(node)
+                self._choices -= is_choice
 
     def _compound(self, node: ast.stmt) -> None:
         match node:
@@ -365,6 +383,8 @@ class Reader:
     def _bind(self, name: str, value: Value) -> None:
         frame = self._frame
         self._writes += name in frame.shared
+        if name in frame.shared and (client := client_in(value)):
+            self._clients[name] = client
         if frame.is_local and name not in frame.shared:
             frame.names[name] = value | frame.names.get(name, NOTHING) if frame.is_conditional else value
         elif not self._calls or (frame.module is None and (name in self._mentioned or self._assigns_globals)):
@@ -402,7 +422,7 @@ class Reader:
             self._effects.own_acts.add(act)
 
     def _access(self, accesses: Iterable[Access]) -> None:
-        for access in accesses:
+        for access in [each._replace(is_optional=True) for each in accesses] if self._choices else accesses:
             self._effects.accesses.add(access)
             self._with_access.update(self._calls)
             self._uses += 1
@@ -415,7 +435,7 @@ class Reader:
         effects, self._effects = self._effects, Effects()
         self._own_method(owner, name, args, keywords)
         self._effects, found = effects, self._effects
-        self._access(found.accesses)
+        self._access([*found.accesses, *accesses_of_item(owner, name)])
 
     # --- definitions ---
 
@@ -465,7 +485,8 @@ class Reader:
             case None | ast.Constant():
                 return NOTHING
             case ast.Name():
-                return self._name(node.id, node)
+                value = self._name(node.id, node)
+                return value | self._clients[node.id] if node.id in self._clients else value
             case ast.Attribute():
                 owner, uses = self._value(node.value), self._uses
                 value = self._attribute(owner, node.attr)
@@ -475,7 +496,10 @@ class Reader:
             case ast.Subscript():
                 whole = self._value(node.value)
                 self._value(node.slice)
+                uses = self._uses
                 self._accesses_of_method(whole, "__getitem__", [], {})
+                if self._uses > uses and not self._calls:
+                    self._effects.outside.add(node)
                 self._change(frozenset(each for each in whole if Trait.GROWS in each.traits), is_hidden=True)
                 if isinstance(node.slice, ast.Slice):
                     views = [each for each in whole if Trait.CONTAINER not in each.traits]
@@ -499,7 +523,10 @@ class Reader:
                 for left, right in identity_tests(node):
                     self._compare(operands[left], operands[right])
                 return new()
+        is_choice = isinstance(node, ast.IfExp | ast.BoolOp)
+        self._choices += is_choice
         operands_in_order = [self._value(child) for child in ast.iter_child_nodes(node) if isinstance(child, ast.expr)]
+        self._choices -= is_choice
         if isinstance(node, ast.Compare) and isinstance(node.ops[-1], ast.In | ast.NotIn):
             self._accesses_of_method(operands_in_order[-1], "__contains__", [], {})
         value = self._combined(node, union(operands_in_order))
@@ -655,27 +682,32 @@ class Reader:
                 if each.method:
                     owner, name = frozenset(each.parts), each.method
         args, keywords = self._arguments(node)
+        given = union([*args, *keywords.values()])
+        if not self._calls:
+            self._chosen = chosen_by(node, given)
         self._call_attribute(owner, name, args, keywords)
 
         if results := self._follow_own_code(node, function, owner, name, args, keywords):
             return union(results) or new()
 
-        given = union([*args, *keywords.values()])
         writes = self._writes
-        self._call_back(given, list(map(part, args[1:])) if name == "map" else [], {})
+        returned = self._call_back(given, list(map(part, args[1:])) if name == "map" else [], {})
         if owner and conventions.registers_callback(name) and not self._calls:
             self._own_method(given, "__call__", [], {})
             self._call_back(items(given) - given, [], {})
             self._effects.registers_callback |= self._writes > writes
         # A wrapper such as `partial` passes on its own arguments and these.
         wrapped = items(function) - function
-        self._call_back(wrapped, [], keywords | {_ANY: given.union(each for each in wrapped if not each.code)})
+        passed = given.union(each for each in wrapped if not each.code)
+        returned |= self._call_back(wrapped, [], keywords | {_ANY: passed})
         origin = min((each.origin for each in function if each.origin), default="")
         if not (owner or function or name == "display"):
             self._effects.is_opaque = True
             return new()  # Only the cluster knows this function.
         name = origin.rpartition(".")[2] or name
-        call = LibraryCall(node, name, origin, owner, args, keywords, given, is_unused, function)
+        call = LibraryCall(
+            node, name, origin, owner, args, keywords, given, is_unused, function, returned, self._chosen
+        )
         if of_module:  # As in `shop.store.save(rows)`.
             self._accesses_of_method(of_module, name, args, keywords)
             self._access(accesses_of(replace(call, owner=of_module)))
@@ -739,6 +771,8 @@ class Reader:
         self._effects.is_opaque |= not acts & FILE_ACTS and call.is_opaque()
         result = call.result(plots=Act.PLOTS in acts)
         describe_result(call, result)
+        if client_in(result):
+            self._with_access.update(self._calls)
         return result
 
     def _arguments(self, node: ast.Call) -> tuple[list[Value], dict[str, Value]]:
@@ -762,11 +796,12 @@ class Reader:
                 keywords[_ANY] = keywords.get(_ANY, NOTHING) | items(value)
         return args, keywords
 
-    def _call_back(self, value: Value, args: list[Value], keywords: dict[str, Value]) -> None:
-        """A library may call the functions and methods that it receives."""
+    def _call_back(self, value: Value, args: list[Value], keywords: dict[str, Value]) -> Value:
+        """A library may call the functions and methods that it receives. Return the results of the functions."""
+        returned = NOTHING
         for each in value:
             if each.code is not None and each.code.methods is None:
-                self._follow(each, args, keywords)
+                returned |= self._follow(each, args, keywords)
             elif conventions.stores_arguments(each.method):
                 self._change(frozenset(each.parts))
             elif conventions.of_pyplot(each.origin):
@@ -779,6 +814,7 @@ class Reader:
                 owner = frozenset(each.parts)
                 if not self._own_method(owner, each.method, args, keywords) and conventions.fits(each.method):
                     self._change(owner, is_hidden=True)
+        return returned
 
     def _library_changes(self, call: LibraryCall, *, has_purpose: bool) -> None:
         name = call.name
@@ -927,7 +963,7 @@ def _joined_text(node: ast.expr, operands: list[Value]) -> str:
     """Return the string, path or command that an expression makes of its operands."""
     match node:
         case ast.JoinedStr() | ast.FormattedValue(format_spec=None) | ast.BinOp(op=ast.Add()):
-            return "".join(map(text_of, operands))
+            return separator(union(operands)).join(map(text_of, operands))
         case ast.BinOp(op=ast.Div()):
             return "/".join(map(text_of, operands))
         case ast.BinOp(op=ast.Mod()):

@@ -69,6 +69,8 @@ class LibraryCall:
         given: All arguments.
         is_unused: Whether its result is discarded, so that it is there for its effect.
         callee: The object that is called, unless it is a method.
+        returned: What the functions of the user that it wraps or receives have returned.
+        chosen: See `places.chosen_by`. It is that of the statement's own call which has led to this one.
     """
 
     node: ast.Call
@@ -80,6 +82,8 @@ class LibraryCall:
     given: Value
     is_unused: bool
     callee: Value = NOTHING
+    returned: Value = NOTHING
+    chosen: frozenset[str] = frozenset()
 
     @cached_property
     def _function(self) -> Any:

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from enum import Enum, IntEnum, auto
 from itertools import combinations
 from pathlib import PurePath
-from types import CodeType, FunctionType, MethodType, ModuleType
+from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 
 from mpreg_lab.support.parsing import parse_module
@@ -35,6 +35,8 @@ from .scopes import Definition, global_names
 _EMPTY = ()
 _MOST_PARTS = 100
 """Of a longer container, only the first items are described. Nodes notice the changes that this misses."""
+_MOST_WORDS = 30
+"""A longer list of strings is no command."""
 
 
 class Trait(IntEnum):
@@ -66,10 +68,20 @@ class Place(Enum):
 
 
 class Handle(NamedTuple):
-    """What a connection or a client is connected to. An empty address is unknown."""
+    """What a connection or a client is connected to.
+
+    Attributes:
+        address: Empty: unknown.
+        system: See `conventions.system_of`.
+        is_session: Whether it is the session of an ORM, or makes such sessions.
+        is_record: Whether it is a model of an ORM that has methods such as `save`, or one of its rows.
+    """
 
     place: Place
     address: str = ""
+    system: str = ""
+    is_session: bool = False
+    is_record: bool = False
 
 
 def place_of(origin: str) -> Place | None:
@@ -77,6 +89,14 @@ def place_of(origin: str) -> Place | None:
     if conventions.of_database(origin):
         return Place.DATABASE
     return Place.SERVICE if conventions.of_service(origin) else None
+
+
+def handle_of(origin: str) -> Handle | None:
+    """Return what the objects of a class are connected to, given its full name or that of a function for them."""
+    if conventions.of_records(origin):
+        return Handle(Place.DATABASE, is_record=True)
+    place = place_of(origin)
+    return place and Handle(place, "", conventions.system_of(origin), bool(conventions.of_sessions(origin)))
 
 
 @dataclass(eq=False)
@@ -295,6 +315,10 @@ class Existing:
             # Functions of modules name no variable of the notebook, and calls find them by name. As parts, all methods
             # of a large class would be possible values of each attribute.
             made.parts |= {each for each in union(inside.values()) if _leads_to_notebook(each)}
+            if kind is not FunctionType:
+                made.handles = frozenset(each for each in _handles_of_class(real) if each.is_record)
+        elif kind is FunctionType and type(wrapped := attribute_of(real, "__wrapped__")) is functools.partial:
+            self._describe_data(wrapped, made)  # As `per_thread(partial(connect, path))`, which has no name.
         elif origin := self._origin(real):
             made.traits.add(Trait.CONSTANT)
             made.origin = origin
@@ -320,11 +344,16 @@ class Existing:
         package = kind.__module__.partition(".")[0]
         made.parts.add(Object())
         made.handles = _handles_in(real)
+        made.outline = _outline_of(real)
+        if kind is functools.partial and place_of(self._origin(real.func)):
+            made.parts |= self.value(real.func)
         if _is_own(kind):
             made.parts |= self.value(kind)
         if _is_own(kind) or defines(kind, "fit") or defines(kind, "get_n_splits") or package == "torch":
             made.traits.add(Trait.INSTANCE)
-        if defines(kind, "__next__") or conventions.is_iterator(kind.__name__):
+        # The clients of MongoDB have `__next__` only to refuse it.
+        has_next = defines(kind, "__next__") and attribute_of(kind, "__iter__", default=True) is not None
+        if has_next or conventions.is_iterator(kind.__name__):
             made.traits.add(Trait.ITERATOR)
             if _is_log_stream(real):
                 made.traits.add(Trait.LOG)
@@ -404,13 +433,33 @@ class Existing:
 
 def _handles_in(real: object, depth: int = 2) -> frozenset[Handle]:
     kind = type(real)
-    if place := place_of(f"{attribute_of(kind, '__module__')}.{attribute_of(kind, '__name__')}"):
-        return frozenset([Handle(place)])
-    if not depth or not (kind is dict or _is_own(kind)):
+    if handles := _handles_of_class(kind):
+        return handles
+    if not depth or not (kind in (dict, SimpleNamespace) or _is_own(kind)):
         return frozenset()
     # One of each class is enough, and a large dict has few.
     parts = {id(type(inner)): inner for inner in parts_in(real)}
     return frozenset(handle for inner in parts.values() for handle in _handles_in(inner, depth - 1))
+
+
+def _handles_of_class(kind: type) -> frozenset[Handle]:
+    """Return the handle of a library's client, or of a subclass. A declarative model of SQLAlchemy is none."""
+    for base in kind.__mro__:
+        handle = handle_of(f"{attribute_of(base, '__module__')}.{attribute_of(base, '__name__')}")
+        if handle and (base is kind or handle.system or handle.is_record or handle.place is Place.SERVICE):
+            return frozenset([handle])
+    return frozenset()
+
+
+def _outline_of(real: Any) -> str:
+    """Return the text of a command that is a list, or of a statement of SQLAlchemy."""
+    kind = type(real)
+    if kind is list:
+        is_command = len(real) <= _MOST_WORDS and all(issubclass(type(each), str | PurePath) for each in real)
+        return " ".join(map(str, real)) if is_command else ""
+    if not str(kind.__module__).startswith("sqlalchemy.sql."):
+        return ""
+    return "select" if kind.__name__.endswith("Select") else str(attribute_of(real, "text", ""))
 
 
 def _is_log_stream(real: object) -> bool:

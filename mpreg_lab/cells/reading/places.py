@@ -9,14 +9,15 @@ from __future__ import annotations
 import ast
 import posixpath
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from types import CodeType
 from typing import NamedTuple
 
 from . import conventions
+from .commands import program_of
 from .library_calls import FILE_ACTS, Act, LibraryCall
-from .objects import NOTHING, Handle, Place, Value, items, place_of, reach, union
-from .texts import GAP, files_in, formatted, outlined, text_of, words_in
+from .objects import NOTHING, Handle, Object, Place, Trait, Value, handle_of, has, items, place_of, reach, union
+from .texts import GAP, beginning_of, files_in, formatted, outlined, text_of, words_in
 
 _IN_MEMORY = ":memory:"
 _HOST = re.compile(r"(?:https?|wss?|s?ftp|s3|gs)://(?:[^/@]*@)?([^/?#]*)", re.I)
@@ -24,10 +25,19 @@ _LOOPBACK = re.compile(r"^(127\.0\.0\.1|\[::1\])")
 _NOT_CODE = re.compile(r"'[^']*'|--[^\n]*|/\*.*?\*/", re.S)
 _QUOTED = re.compile(r"""'[^']*'|"[^"]*\"""")
 _SCANS = re.compile(r"""\b(from|join)\s+'|\b(read_\w+|\w+_scan)\s*\(""", re.I)
+_NAMES_SOURCE = re.compile(rf"""\b(from|join)\s+"?[^\s",()]*{GAP}""", re.I)
+_DATA_FILE = re.compile(r"""[^\s"',()]*\.(?:[ct]sv|parquet|(?:nd)?jsonl?|xlsx)(?:\.gz|\.zst)?\b""", re.I)
+_PRAGMA = re.compile(r"\s*pragma\s+(?:\w+\.)?(\w+)\s*=")
+_CALLS_FUNCTION = re.compile(r"(?!.*\bfrom\b)\s*select\s+[\w.]+\(", re.I | re.S)
+_DATABASE_URL = re.compile(r"[\w+]+://")
 _CHANGES_ROWS = re.compile(r"\b(insert|update|delete|merge|into|nextval|setval)\b")
 _OPEN_ENDED = re.compile(rf"[{GAP}*$]|^\./|\s-m\s")
 """Parts of a command that can stand for any file."""
 _SAFE_METHODS = ("get", "head", "options")
+_STATEMENTS = ("select", "insert", "update", "delete")
+_ANY_CODE = "<code>"
+LOCKS, COMMITS = "connect", "commit"
+"""The verbs of accesses that count as writes, but change nothing by themselves."""
 
 
 class Access(NamedTuple):
@@ -37,12 +47,32 @@ class Access(NamedTuple):
         writes: Whether it may change the place.
         address: The name of the file or the host. Empty: unknown.
         verb: What it does, such as "insert", "post" or the name of a program. Empty: unknown.
+        system: See `conventions.system_of`.
+        is_fixed: Whether the verb is known, and no argument of the statement has chosen it.
+        is_optional: Whether it depends on a condition.
+        only_reports: Whether it is a program without inputs that is run for its output, such as `gcc --version`.
     """
 
     place: Place
     writes: bool
     address: str = ""
     verb: str = ""
+    system: str = ""
+    is_fixed: bool = False
+    is_optional: bool = False
+    only_reports: bool = False
+
+
+def chosen_by(node: ast.Call, given: Value) -> frozenset[str]:
+    """Return the texts in the arguments of a call. A `GAP` stands for an item or attribute, which can be any text."""
+    objects = reach(given)
+    texts = {each.text or each.outline for each in objects} - {"", GAP}
+    arguments = [part for each in (*node.args, *node.keywords) for part in ast.walk(each)]
+    if any(isinstance(each, ast.Subscript | ast.Attribute | ast.Starred) for each in arguments):
+        texts.add(GAP)
+    if any(each.code is not None or place_of(each.origin) for each in given):
+        texts.add(_ANY_CODE)
+    return frozenset(texts)
 
 
 def accesses_of(call: LibraryCall) -> Iterator[Access]:
@@ -52,6 +82,14 @@ def accesses_of(call: LibraryCall) -> Iterator[Access]:
     elif not conventions.of_cheap(call.origin):
         yield from _of_database(call)
         yield from _of_service(call)
+        yield from _of_unknown_callee(call)
+
+
+def accesses_of_item(owner: Value, method: str) -> Iterator[Access]:
+    """Yield what a method such as `__setitem__` uses, if its object is a client that works like a dict."""
+    for handle in _handles(owner):
+        if conventions.has_keys(handle.system):
+            yield Access(handle.place, method == "__setitem__", handle.address, method, handle.system)
 
 
 def accesses_of_function(origin: str) -> Iterator[Access]:
@@ -62,7 +100,7 @@ def accesses_of_function(origin: str) -> Iterator[Access]:
     elif conventions.reads_sql(name):
         yield Access(Place.DATABASE, writes=False)
     elif (place := place_of(origin)) and (conventions.requests(name) or conventions.runs_sql(name)):
-        yield Access(place, writes=name not in _SAFE_METHODS)
+        yield Access(place, name not in _SAFE_METHODS, "", name, conventions.system_of(origin), is_fixed=True)
 
 
 def accesses_of_code(code: CodeType) -> Iterator[Access]:
@@ -83,16 +121,30 @@ def describe_result(call: LibraryCall, result: Value) -> None:
     if handles or text != GAP:
         for each in outlined(result - reach(call.owner | call.given), text):
             each.handles |= handles
+    if call.name in ("append", "extend", "insert") and call.args:  # Of a command that is a list.
+        for each in call.owner:
+            if Trait.CONTAINER in each.traits and each.outline:
+                each.outline += f" {text_of(call.args[-1])}"
+
+
+def client_in(value: Value) -> Value:
+    """Return an object that only stands for the connections and clients of a value. Empty: it has none."""
+    handles = _handles(value)
+    return frozenset([Object(handles=handles)]) if handles else NOTHING
 
 
 def _text_of_result(call: LibraryCall) -> str:
     name = call.name
-    if place_of(call.origin) is Place.DATABASE and name in ("select", "insert", "update", "delete"):
+    if place_of(call.origin) is Place.DATABASE and name in _STATEMENTS:
         return name
     if name == "select" and not call.args:  # Of a table of SQLAlchemy.
         return name
-    if name == "join" and text_of(call.owner) == "select":
-        return "select"
+    if name in ("upper", "lower") and call.owner:
+        return str(getattr(text_of(call.owner), name)())
+    if call.origin == "shlex.split" or (name == "split" and not call.given):
+        return text_of(call.owner or _argument(call, 0))
+    if text_of(call.owner) in _STATEMENTS:  # As `where` and `returning`.
+        return text_of(call.owner)
     if call.origin.endswith("path.join"):
         return "/".join(map(text_of, call.args))
     if name == "Request":
@@ -106,22 +158,72 @@ def _text_of_result(call: LibraryCall) -> str:
 
 def _opened(call: LibraryCall) -> frozenset[Handle]:
     """Return the places to which the result of a call is connected."""
-    place = place_of(call.origin)
     if call.name in ("closing", "enter_context"):
         return _handles(call.given)
-    if place is None:
-        is_derived = conventions.derives_handle(call.name) or not call.owner
-        return _handles(call.owner | call.callee) if is_derived else frozenset()
-    if place is Place.SERVICE:
-        is_response = conventions.requests(call.name)
-        return frozenset() if is_response else frozenset([Handle(place)])
-    if not conventions.opens_database(call.name):
+    if place_of(call.origin):
+        return _opened_by(call.origin, call)
+    if call.owner:
+        handles = _handles(call.owner)
+        is_derived = conventions.derives_handle(call.name)
+        return frozenset(each for each in handles if is_derived or (each.is_record and _finds_rows(call.name)))
+    # A wrapper such as `per_thread` or `contextmanager` returns what its function returns or yields.
+    yielded = items(frozenset(each for each in call.returned if Trait.ITERATOR in each.traits))
+    wrapped = [each.origin for each in items(call.callee) if place_of(each.origin)]
+    return _handles(call.callee | call.returned | yielded).union(*(_opened_by(origin, call) for origin in wrapped))
+
+
+def _finds_rows(name: str) -> bool:
+    return name.startswith(("select", "get", "first", "order_by", "limit", "all", "create"))
+
+
+def _opened_by(origin: str, call: LibraryCall) -> frozenset[Handle]:
+    """Return the places to which a function of a library for databases or services connects its result."""
+    handle, name = handle_of(origin), origin.rpartition(".")[2]
+    assert handle is not None
+    if handle.place is Place.SERVICE:
+        return frozenset() if conventions.requests(name) else frozenset([handle])
+    if not conventions.opens_database(name):
         return frozenset()
-    return _handles(call.given) or frozenset([Handle(place, _database_file(call))])
+    if given := _handles(call.given):
+        return frozenset(each._replace(is_session=each.is_session or handle.is_session) for each in given)
+    system = handle.system or conventions.system_of(_database_text(call))
+    return frozenset([handle._replace(address=_database_file(call), system=system)])
 
 
-def _handles(value: Value) -> frozenset[Handle]:
-    return frozenset(handle for each in value for handle in each.handles)
+def _handles(value: Iterable[Object]) -> frozenset[Handle]:
+    # An instance has those of its class.
+    classes = [part for each in value if Trait.INSTANCE in each.traits for part in each.parts if part.code]
+    return frozenset(handle for each in (*value, *classes) for handle in each.handles)
+
+
+def _may_write(call: LibraryCall) -> bool:
+    """Whether a method of a connection or a client may write. It may unless it is known to read."""
+    name = call.name
+    if call.is_unused or conventions.changes_place(name):
+        return True
+    if name == "aggregate":  # Of MongoDB.
+        return any(each.text in ("$out", "$merge") for each in reach(call.given))
+    # The object can also be a row, or an attribute beside the client.
+    reads = conventions.reads_place(name) or conventions.asks(name) or conventions.only_reads(name)
+    return not (reads or hasattr(str, name) or name[:1].isupper())
+
+
+def _manages(call: LibraryCall) -> bool:
+    """Whether a method of a connection or a client uses no data."""
+    is_of_list = call.name == "append" and len(call.args) == 1
+    return is_of_list or bool(conventions.manages_connection(call.name))
+
+
+def _of_unknown_callee(call: LibraryCall) -> Iterator[Access]:
+    """Yield what a call such as `getattr(session, verb)(url)` or `(get if x else post)(url)` may use."""
+    origins = {each.origin for each in call.callee if place_of(each.origin)}
+    if len(origins) > 1 or any("." not in origin for origin in origins):
+        handles = set(filter(None, map(handle_of, origins)))
+    else:
+        handles = set() if call.owner or has(call.callee, Trait.CONSTANT) else set(_handles(call.callee))
+    for handle in handles:
+        if not handle.is_session and not handle.is_record:  # These make sessions and rows.
+            yield Access(handle.place, True, handle.address, system=handle.system)
 
 
 def _argument(call: LibraryCall, position: int, *keywords: str) -> Value:
@@ -145,6 +247,8 @@ def paths_of(call: LibraryCall, acts: Collection[Act]) -> Iterator[Access]:
     else:
         texts = map(text_of, (call.owner, first, _argument(call, 1)))
         uses = [(next((text for text in texts if text != GAP), GAP), Act.WRITES_FILE in acts)]
+    if conventions.reads_file(call.name) and any(re.fullmatch(r"[ra]b?\+b?", each.text) for each in call.given):
+        uses = [(uses[0][0], False), (uses[0][0], True)]
     for text, writes in uses:
         if text.strip(f"{GAP}/"):
             yield Access(Place.FILES, writes, posixpath.normpath(text.replace("\\", "/")), call.name)
@@ -154,36 +258,47 @@ def paths_of(call: LibraryCall, acts: Collection[Act]) -> Iterator[Access]:
 
 
 def _of_program(call: LibraryCall) -> Iterator[Access]:
-    command = text_of(_argument(call, 0, "args"))
-    # Numbers and files are what differs between like calls.
-    words = [word for word in words_in([command]) if word.isalpha() or conventions.is_script(word)]
-    count = 2 if words and conventions.has_subcommands(words[0]) else 1
-    verb = " ".join([*words[:count], *filter(conventions.is_script, words[count:]), *re.findall(">>", command)])
+    command = beginning_of(_argument(call, 0, "args"))
+    program = program_of(command)
+    is_fixed = program.is_known and _ANY_CODE not in call.chosen and not program.depends_on(call.chosen)
     files = [file for file in files_in([command]) if not file.endswith(".log")]
-    if (
-        _OPEN_ENDED.search(command)
-        or any(map(conventions.is_script, files))
-        or any(map(conventions.names_other_files, files))
-    ):
+    is_open_ended = bool(_OPEN_ENDED.search(command))
+    is_captured = conventions.returns_output(call.name) or call.is_on("capture_output") or call.is_on("stdout")
+    has_inputs = (bool(files) or is_open_ended) and "--version" not in program.words
+    only_reports = bool(is_captured) and not (call.is_unused or has_inputs or ">" in command)
+    if is_open_ended or any(map(conventions.is_script, files)) or any(map(conventions.names_other_files, files)):
         files = []
+    verb = " ".join([*program.words, *re.findall(">>", command)])
+    access = Access(Place.PROGRAMS, True, "", verb, is_fixed=is_fixed, only_reports=only_reports)
     for file in files or [""]:
-        yield Access(Place.PROGRAMS, True, file, verb)
+        yield access._replace(address=file)
+    words = words_in([command])
     if _HOST.search(command) or not {"curl", "wget"}.isdisjoint(words):
-        yield Access(Place.SERVICE, writes=True)
+        yield Access(Place.SERVICE, True, "", verb, is_fixed=is_fixed)
+    if words and (system := conventions.system_of(words[0])) not in ("", "model", "mail"):  # As `psql`.
+        yield Access(Place.DATABASE, True, "", verb, system)
 
 
 # --- databases ---
+
+
+def _database_text(call: LibraryCall) -> str:
+    return text_of(_argument(call, 0, "database", "url", "filename"))
 
 
 def _database_file(call: LibraryCall) -> str:
     """Return the name of the file that a call opens as a database, without its folder. Empty: unknown, or none."""
     if conventions.opens_duckdb(call.origin) and not call.node.args and not call.node.keywords:
         return _IN_MEMORY
-    text = text_of(_argument(call, 0, "database", "url", "filename"))
+    text = _database_text(call)
     if text == _IN_MEMORY:
         return text
     if not conventions.of_database_file(call.origin) and not conventions.is_scheme_of_file(text.partition(":")[0]):
         return ""
+    return _file_name(text)
+
+
+def _file_name(text: str) -> str:
     name = re.split(r"[/\\:]", text.partition("?")[0])[-1]
     return "" if GAP in name else name.lower()
 
@@ -194,39 +309,55 @@ def _of_database(call: LibraryCall) -> Iterator[Access]:
     if is_of_package and conventions.opens_database(name):
         yield from _of_opening(call)
         return
-    own = {each.address for each in _handles(call.owner) if each.place is Place.DATABASE}
-    given = {each.address for each in _handles(call.given) if each.place is Place.DATABASE}
+    own = {each for each in _handles(call.owner) if each.place is Place.DATABASE}
+    given = {each for each in _handles(call.given) if each.place is Place.DATABASE} or _named_by_url(call)
+    handles = own | given or {Handle(Place.DATABASE, system=conventions.system_of(call.origin))}
     queries = {text_of(frozenset([each])) for each in _argument(call, 0, "sql", "query", "statement")}
     query = "\n;".join(sorted(queries)) or GAP
     verbs = _verbs(query) if conventions.runs_sql(name) or conventions.may_run_sql(name) else []
     is_sql = any(conventions.sql_reads(verb) or conventions.sql_writes(verb) for verb in verbs)
+    verb = " ".join(verbs) or name
     if conventions.reads_sql(name):
         writes = any(map(conventions.sql_writes, _verbs(query)))
     elif conventions.runs_sql(name) or (is_sql and (own or is_of_package or "from" in query.lower())):
         writes = not all(map(conventions.sql_reads, verbs))
-        yield from _files_of_query(query, verbs)
-    elif conventions.writes_sql(name) or any(map(conventions.sql_writes, verbs)):
+        verb = "" if _CALLS_FUNCTION.match(query) else verb
+        yield from _files_of_query(query, verbs, is_duckdb=any(each.system == "duckdb" for each in handles))
+    elif name.startswith(("begin", COMMITS)) and any(each.is_session for each in own):
+        writes, verb = True, "flush"
+    elif conventions.writes_sql(name) or any(map(conventions.sql_writes, verbs)) or call.origin == "duckdb.append":
         writes = True
-    elif own and not conventions.manages_connection(name):
-        writes = call.is_unused or bool(conventions.changes_place(name))
+    elif own and not _manages(call):
+        has_unknown_statement = bool(verbs and call.args) and name != "query"  # As `session.scalar(statement)`.
+        writes = has_unknown_statement or _may_write(call)
     elif given and not call.owner and call.is_unused:  # As `execute_values(cursor, ...)`.
         writes = True
     elif (given and is_of_package) or (verbs and is_of_package):
         writes = False
     else:
         return
-    addresses = {""} if "attach" in verbs else (own | given or {""})
-    for address in addresses - {_IN_MEMORY}:
-        yield Access(Place.DATABASE, writes, address, " ".join(verbs) or name)
+    for handle in {Handle(Place.DATABASE)} if "attach" in verbs else handles:
+        if handle.address != _IN_MEMORY:
+            yield Access(Place.DATABASE, writes, handle.address, verb, handle.system)
+
+
+def _named_by_url(call: LibraryCall) -> set[Handle]:
+    """Return the database of a call such as `read_sql(query, "sqlite:///shop.db")`."""
+    url = text_of(_argument(call, 1, "con", "uri", "connection"))
+    if not (conventions.reads_sql(call.name) or conventions.writes_sql(call.name)) or not _DATABASE_URL.match(url):
+        return set()
+    system = conventions.system_of(url)
+    return {Handle(Place.DATABASE, _file_name(url) if conventions.is_scheme_of_file(system) else "", system)}
 
 
 def _of_opening(call: LibraryCall) -> Iterator[Access]:
-    """Yield the access of a call that locks its file, or whose result is used without further calls."""
-    address = _database_file(call)
+    """Yield the access of a call that locks its file."""
+    address, system = _database_file(call), conventions.system_of(call.origin)
     if call.name == "open":
-        yield Access(Place.DATABASE, text_of(_argument(call, 1, "flag")) != "r", address)
+        flag = text_of(_argument(call, 1, "flag"))
+        yield Access(Place.DATABASE, flag != "r", address, "replace" if flag == "n" else LOCKS, system)
     elif conventions.opens_duckdb(call.origin) and address != _IN_MEMORY:
-        yield Access(Place.DATABASE, not call.is_on("read_only"), address)
+        yield Access(Place.DATABASE, not call.is_on("read_only"), address, LOCKS, system)
 
 
 def _verbs(query: str) -> list[str]:
@@ -235,15 +366,20 @@ def _verbs(query: str) -> list[str]:
     for statement in filter(str.strip, _NOT_CODE.sub(" ", query).lower().split(";")):
         first = re.split(r"\W", statement.lstrip("( \t\r\n"), maxsplit=1)[0]
         change = _CHANGES_ROWS.search(statement) if conventions.sql_reads(first) else None
+        if (pragma := _PRAGMA.match(statement)) and not conventions.sets_connection(pragma[1]):
+            first = "alter"
         verbs.append(change[0] if change else first)
     return verbs
 
 
-def _files_of_query(query: str, verbs: list[str]) -> Iterator[Access]:
-    """DuckDB reads and writes the files that a query names."""
+def _files_of_query(query: str, verbs: list[str], *, is_duckdb: bool) -> Iterator[Access]:
+    """DuckDB reads and writes the files that a query names, with any quotes or none."""
     copies = "copy" in verbs or "export" in verbs
-    if copies or _SCANS.search(query):
-        for file in files_in(_QUOTED.findall(query)) or [""]:
+    files = files_in(_DATA_FILE.findall(_NOT_CODE.sub(" ", query)))
+    is_unknown = is_duckdb and bool(_NAMES_SOURCE.search(query))
+    if copies or files or is_unknown or _SCANS.search(query):
+        files += files_in(_QUOTED.findall(query))
+        for file in [""] if is_unknown or not files else files:
             yield Access(Place.FILES, copies, file)
 
 
@@ -254,18 +390,25 @@ def _of_service(call: LibraryCall) -> Iterator[Access]:
     name = call.name
     if conventions.configures_client(call.accessor):
         return
-    has_client = any(each.place is Place.SERVICE for each in _handles(call.owner))
+    clients = [each for each in _handles(call.owner) if each.place is Place.SERVICE]
     is_of_package = place_of(call.origin) is Place.SERVICE
+    address, verb = "", name
     if conventions.requests(name):
         url = _url(call)
         has_options = not {"json", "params", "headers"}.isdisjoint(call.keywords)
-        if has_client or is_of_package or has_options or name == "post" or _HOST.match(url):
-            method = _method(call)
-            yield Access(Place.SERVICE, call.is_unused or method not in _SAFE_METHODS, _host(url), method)
-    elif (has_client or is_of_package) and not conventions.manages_connection(name) and not name[:1].isupper():
-        yield Access(Place.SERVICE, call.is_unused or bool(conventions.changes_place(name)), verb=name)
+        if not (clients or is_of_package or has_options or name == "post" or _HOST.match(url)):
+            return
+        address, verb = _host(url), _method(call)
+        writes = call.is_unused or verb not in _SAFE_METHODS
+    elif (clients or is_of_package) and not _manages(call) and not name[:1].isupper():
+        writes = _may_write(call) if clients else call.is_unused or bool(conventions.changes_place(name))
     elif (conventions.reads_file(name) or conventions.writes_file(name)) and _HOST.match(url := _url(call)):
-        yield Access(Place.SERVICE, not conventions.reads_file(name), _host(url), name)
+        address, writes = _host(url), not conventions.reads_file(name)
+    else:
+        return
+    is_fixed = bool(verb) and {verb, verb.upper(), _ANY_CODE}.isdisjoint(call.chosen)
+    for system in {each.system for each in clients} or {conventions.system_of(call.origin)}:
+        yield Access(Place.SERVICE, writes, address, verb, system, is_fixed)
 
 
 def _url(call: LibraryCall) -> str:
@@ -290,4 +433,9 @@ def _method(call: LibraryCall) -> str:
         return "post"
     first = _argument(call, 0, "url")
     requests = [each for each in first | items(first) if each.handles] if call.name == "urlopen" else []
+    for request in requests:  # As after `request.method = "PUT"`.
+        if "method" in request.held:
+            return text_of(request.held["method"]).lower().strip(GAP)
+        if not request.held.keys().isdisjoint(("data", "get_method")):
+            return ""
     return text_of(frozenset(requests)).partition(" ")[0].strip(GAP) if requests else "get"

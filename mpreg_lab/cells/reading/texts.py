@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from itertools import takewhile
 
-from .objects import Value
+from .objects import Trait, Value, has
 
 GAP = "\0"
 """Stands for an unknown part of a string."""
@@ -33,9 +33,24 @@ def outlined(made: Value, text: str) -> Value:
 
 def appended(old: Value, added: Value) -> str:
     """Return the result of `+=`. It begins as all strings that the variable may have had."""
-    columns = zip(*[text_of(frozenset([each])) for each in old], strict=False)
-    start = "".join(letters[0] for letters in takewhile(lambda letters: len(set(letters)) == 1, columns))
-    return f"{start}{GAP}{text_of(added)}" if start.strip(GAP) else GAP
+    start = _common_start(old)
+    return f"{start}{separator(old)}{GAP}{text_of(added)}" if start.strip(GAP) else GAP
+
+
+def beginning_of(value: Value) -> str:
+    """Like `text_of`, but with the beginning of a value that can be one of several strings."""
+    text = text_of(value)
+    return text if text != GAP else f"{_common_start(value)}{separator(value)}{GAP}".lstrip()
+
+
+def separator(value: Value) -> str:
+    """Return what stands between a value and one that is added to it. The text of a list has its items as words."""
+    return " " if has(value, Trait.CONTAINER) else ""
+
+
+def _common_start(value: Value) -> str:
+    columns = zip(*[text_of(frozenset([each])) for each in value], strict=False)
+    return "".join(letters[0] for letters in takewhile(lambda letters: len(set(letters)) == 1, columns))
 
 
 def formatted(template: str) -> str:

@@ -505,6 +505,7 @@ def _step(step: Step) -> str:
         parts.append(f"resources={sorted(step.resources)!r}")
     if step.after:
         parts.append(f"after={_literal(list(step.after), step, 'after')}")
+        parts += [] if step.outdated_by_after else ["outdated_by_after=False"]
     for name, default in OPTION_DEFAULTS.items():
         if (value := getattr(step, name)) != default:
             parts.append(f"{name}={_literal(value, step, name) if name == 'on_error' else _option(value)}")

@@ -76,9 +76,10 @@ class Statement:
         wholes: The variables that those which it assigns may be parts of, if later cells can tell.
         figures: The statements whose figures it uses through variables.
         joined: The statements that must run in the same step.
-        waits: The statements that must end before it starts, although it uses none of their variables.
+        waits: The statements that must end before it starts, except those that follow from its other waits.
         stated: The names in its option `after`. None: it does not have that option.
         is_ordered: Whether what it does outside of Python must follow an earlier statement.
+        is_early: Whether the notebook makes its calls that need no result, although these should wait too.
         is_block: Whether it cannot be a line of the notation, even if it looks like one.
         seeded: The generators whose states it takes from the notebook. None: it does not return their states either.
     """
@@ -104,6 +105,7 @@ class Statement:
     waits: dict[Statement, Wait] = field(default_factory=dict)
     stated: tuple[str, ...] | None = None
     is_ordered: bool = False
+    is_early: bool = False
     is_here: bool = False
     is_block: bool = False
     seeded: tuple[str, ...] | None = None

@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import ast
 import builtins
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cache, partial
 
 from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
@@ -20,7 +21,7 @@ from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.types import StepName
 
 from .flow import Flow, Statement
-from .shared_places import Footprint, has_ordered_calls, wait_between
+from .shared_places import Footprint, has_ordered_calls, may_outdate, wait_between, wait_between_posts
 from .syntax import Wait
 
 
@@ -75,26 +76,93 @@ def _follow_stated(flow: Flow) -> None:
 
 
 def _follow_places(flow: Flow) -> None:
-    users = [Footprint(each) for each in flow.steps if each.effects.accesses or each.effects.acts & FILE_ACTS]
-    writers: list[Footprint] = []
-    for position, user in enumerate(users):
-        each = user.statement
-        writes = Act.WRITES_FILE in each.effects.acts or any(access.writes for access in user.accesses)
-        if each.stated != ():
-            others = users[:position] if writes else writers
-            found = {other.statement: wait for other in others if (wait := wait_between(other, user))}
-            sources = sources_of(each) if found else set()
-            # An item usually has its own file or URL, but a query sees the rows of all items.
-            queries = any(access.place is Place.DATABASE for access in user.accesses)
-            ended = sources_of(each, by_item=False) if found and queries else sources
-            for other, wait in found.items():
-                is_implied = other in (ended if wait.outdates else sources)
-                if not is_implied and not (other in each.waits and each.waits[other].outdates):
-                    each.waits[other] = wait
-            each.is_ordered |= bool(found)
+    """Add the waits for shared places, and drop all waits that follow from others."""
+    users: dict[Statement, Footprint] = {}
+    writers: dict[Statement, Footprint] = {}
+    earlier = _Earlier()
+    for each in flow.steps:
+        user = Footprint(each) if each.effects.accesses or each.effects.acts & FILE_ACTS else None
+        writes = Act.WRITES_FILE in each.effects.acts or (user is not None and user.writes_place)
+        if user is None or each.stated == ():
+            _choose_waits(each, None, {}, earlier)
+        else:
+            _choose_waits(each, user, users if writes else writers, earlier)
             each.is_block |= not each.written.is_fan_out and has_ordered_calls(each)
-        if writes:
-            writers.append(user)
+        if user is not None:
+            users[each] = user
+            if writes:
+                writers[each] = user
+
+
+class _Earlier:
+    """What is certain about the statements so far. Each number has a bit for the position of each statement in it.
+
+    Attributes:
+        ended: Those that have ended when a statement has, with itself.
+        outdating: Those after whose run a statement runs again, with itself.
+    """
+
+    def __init__(self) -> None:
+        self.ended: dict[Statement, int] = {}
+        self.outdating: dict[Statement, int] = {}
+
+    def add(self, statement: Statement) -> None:
+        """Note a statement whose waits are complete."""
+        ended = outdating = 1 << statement.position
+        if not _may_be_empty(statement):
+            for other in (*statement.waits, *_direct_sources(statement)):
+                ended |= self.ended[other]
+            for other, wait in statement.waits.items():
+                outdating |= self.outdating[other] if wait.outdates else 0
+        self.ended[statement], self.outdating[statement] = ended, outdating
+
+
+def _may_be_empty(statement: Statement) -> bool:
+    """Whether a statement can be a fan-out without steps, which waits for nothing."""
+    match _loops_of(statement) if statement.written.is_fan_out else None:
+        case None:
+            return False
+        case [ast.comprehension(iter=ast.List([first, *_]) | ast.Tuple([first, *_]), ifs=[])]:
+            return isinstance(first, ast.Starred)
+    return True
+
+
+def _choose_waits(
+    statement: Statement, user: Footprint | None, others: Mapping[Statement, Footprint], earlier: _Earlier
+) -> None:
+    """Give a statement the fewest waits that keep its order, and that outdate its cached result."""
+    given, statement.waits = statement.waits, {}
+    sources = cache(partial(sources_of, statement))
+    # An item usually has its own file or URL, but a query sees the rows of all items.
+    queries = any(access.place is Place.DATABASE for access in statement.effects.accesses)
+    ended = outdating = 0
+    for other in sorted({*given, *others}, key=lambda each: -each.position):
+        bit = 1 << other.position
+        wait = given.get(other)
+        if user is not None and other in others and not (wait and wait.outdates):
+            is_settled = outdating & bit or (ended & bit and not may_outdate(others[other], user))
+            if is_settled and statement.is_ordered:
+                continue
+            found = wait_between(others[other], user)
+            statement.is_ordered |= found is not None
+            if found is None and ended & bit:
+                found = wait_between_posts(others[other], user)
+            if found is not None and other not in sources(by_item=not (queries and others[other].writes_place)):
+                wait = found
+        if wait is not None and not (outdating if wait.outdates else ended) & bit:
+            statement.waits[other] = wait
+            ended |= earlier.ended[other]
+            outdating |= earlier.outdating[other] if wait.outdates else 0
+    statement.waits = dict(reversed(statement.waits.items()))
+    earlier.add(statement)
+
+
+def _direct_sources(statement: Statement) -> set[Statement]:
+    """Return the statements that have ended when the steps of one have, because it uses their results."""
+    makers = {version.maker for version in statement.inputs.values() if version}
+    if statement.written.is_fan_out or _is_side_by_side(statement):
+        return set()
+    return {maker for maker in makers if not maker.written.is_fan_out and not _is_side_by_side(maker)}
 
 
 def sources_of(statement: Statement, *, by_item: bool = True) -> set[Statement]:
@@ -106,9 +174,10 @@ def sources_of(statement: Statement, *, by_item: bool = True) -> set[Statement]:
     found: set[Statement] = set()
     todo = [] if _is_side_by_side(statement) else [statement]
     for each in todo:
-        # `parts[0]` needs only one step of a fan-out.
-        partly = {getattr(node.value, "id", "") for node in ast.walk(each.node) if isinstance(node, ast.Subscript)}
         versions = list(filter(None, each.inputs.values()))
+        # `parts[0]` needs only one step of a fan-out.
+        nodes = ast.walk(each.node) if any(one.maker.written.is_fan_out for one in versions) else ()
+        partly = {getattr(node.value, "id", "") for node in nodes if isinstance(node, ast.Subscript)}
         if each is statement:
             needed = _inputs_of_each_access(each)
             versions = [one for one in versions if one.name in needed]
@@ -153,28 +222,17 @@ def _loops_of(statement: Statement) -> Sequence[ast.comprehension]:
 
 
 def waits_of(
-    group: Sequence[Statement], steps_of: Callable[[Statement], Sequence[StepName]]
+    group: Sequence[Statement], steps_of: Callable[[Statement], Sequence[StepName]], *, outdating: bool | None = None
 ) -> tuple[list[StepName], tuple[Wait, ...]]:
-    """Return the steps and fan-outs that some joined statements wait for, and why."""
-    waits = [(other, each.waits[other]) for each in group for other in _direct_waits(each) if other not in group]
+    """Return the steps and fan-outs that some joined statements wait for, and why.
+
+    Args:
+        outdating: Only the waits with this value of `outdates`. None: all.
+    """
+    waits = [(other, wait) for each in group for other, wait in each.waits.items() if other not in group]
+    waits = [(other, wait) for other, wait in waits if outdating in (None, wait.outdates)]
     after = sorted({step for other, _ in waits for step in steps_of(other)})
     return after, tuple(dict.fromkeys(wait for _, wait in waits))
-
-
-def _direct_waits(statement: Statement) -> list[Statement]:
-    """Return the statements that one waits for, except those that others among them wait for in the same way."""
-    implied: set[Statement] = set()
-    outdating: set[Statement] = set()
-    found = []
-    for other in sorted(statement.waits, key=lambda each: -each.position):
-        if other in (outdating if statement.waits[other].outdates else implied):
-            continue
-        found.append(other)
-        if not other.written.is_fan_out:  # That can be empty, and then waits for nothing.
-            implied.update(other.waits)
-            if statement.waits[other].outdates:
-                outdating.update(each for each, wait in other.waits.items() if wait.outdates)
-    return found[::-1]
 
 
 def lists_late(statement: Statement) -> bool:
@@ -184,7 +242,8 @@ def lists_late(statement: Statement) -> bool:
 
 def too_early(statement: Statement, parts: Iterable[ast.AST]) -> Iterator[ast.AST]:
     """Yield the calls in parts of a statement that must wait, but that the notation would make before the run."""
-    for node in (node for part in parts for node in ast.walk(part)) if statement.is_ordered else ():
+    is_late = statement.is_ordered and not statement.is_early
+    for node in (node for part in parts for node in ast.walk(part)) if is_late else ():
         is_unknown = bool(statement.stated) and isinstance(node, ast.Call) and not _is_harmless(node)
         if is_unknown or node in statement.effects.outside:
             names = [name.id for name in free_names(node)]

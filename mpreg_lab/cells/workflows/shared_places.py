@@ -1,7 +1,7 @@
 """Whether two statements must keep their order, because they may use one file, database or service, or run programs.
 
-They must if one of them may write. The exceptions are like calls of one function, texts that show different files or
-hosts, and posts whose results are both kept.
+They must if one of them may write. The exceptions are like calls of one function that fixes its request or program,
+texts that show different files or hosts, and posts whose results are both kept.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.effects import Effects
 from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
 from mpreg_lab.cells.reading.objects import Place
-from mpreg_lab.cells.reading.places import Access
+from mpreg_lab.cells.reading.places import COMMITS, LOCKS, Access
 from mpreg_lab.cells.reading.texts import files_in, words_in
 
 from .flow import Statement
@@ -25,8 +25,6 @@ from .rewriting import call_place
 from .syntax import Wait
 
 _PATH = re.compile(r"\S*\.[A-Za-z]\w*")
-_SQL_COMMENT = re.compile("--.*")
-_VALUES = re.compile(r"\bvalues\b[^;]*")
 _READS = frozenset((Act.READS_FILE, Act.LISTS_FILES))
 
 
@@ -35,6 +33,7 @@ class Footprint:
 
     Attributes:
         is_bare: Whether it discards the result of a call that uses a place. That call counts as a write.
+        writes_place: Whether it may write a database or to a service, or runs a program.
     """
 
     def __init__(self, statement: Statement) -> None:
@@ -48,7 +47,8 @@ class Footprint:
         of_bare = {access for call in bare for access in effects.accesses_by_call.get(call, ())}
         self.is_bare = bool(of_bare)
         accesses = [each._replace(writes=True) if each in of_bare else each for each in effects.accesses]
-        self.accesses = sorted(accesses, key=lambda each: (not each.writes, each.place.name))
+        self.accesses = sorted(accesses, key=lambda each: (not each.writes, each.place.name, each.verb))
+        self.writes_place = any(each.writes for each in accesses)
 
     @cached_property
     def paths(self) -> list[str]:
@@ -75,21 +75,21 @@ class Footprint:
 
     @cached_property
     def shape(self) -> object:
-        """What like calls have in common. None: it is not the call of a function of the user."""
+        """What like calls have in common. None: it is like no other statement."""
         effects = self.effects
-        if not effects.called or not isinstance(self.statement.node, ast.Assign | ast.Expr):
+        is_call = bool(effects.called) and isinstance(self.statement.node, ast.Assign | ast.Expr)
+        if not is_call or not _only_data_differs(effects.accesses, is_bare=self.is_bare):
             return None
         functions = {ast.unparse(call.func).rpartition(".")[2] for call in effects.accesses_by_call}
-        return functions, self.is_bare, {each._replace(address="") for each in effects.accesses}, self.changes
+        return functions, self.is_bare, {each._replace(address="") for each in effects.accesses}
 
     @cached_property
-    def changes(self) -> set[str]:
-        """Its SQL scripts, and its statements that write, without their values. They are code, and not data."""
-        if not any(each.writes and each.place is not Place.SERVICE for each in self.effects.accesses):
-            return set()
-        texts = [" ".join(_SQL_COMMENT.sub("", text[:2000]).lower().split()) for text in self.effects.texts]
-        writing = [text for text in texts if " " in text and conventions.sql_writes(text.partition(" ")[0])]
-        return {_VALUES.sub("", text) for text in writing} | {text for text in texts if text.endswith(".sql")}
+    def hidden_writes(self) -> list[Access]:
+        """Its writes that the cache of another statement may not see."""
+        writes = [each for each in self.accesses if each.writes and (self.is_bare or not each.only_reports)]
+        if not self.accesses and "a" not in self.effects.texts:  # No program is expected to read a log.
+            writes += [each for each in self.files if each.writes]
+        return [each for each in writes if not conventions.is_compared(each.system)]
 
     @cached_property
     def arguments(self) -> list[str]:
@@ -102,28 +102,86 @@ def wait_between(earlier: Footprint, later: Footprint) -> Wait | None:
     """Return why a statement must wait for an earlier one. None: it need not."""
     line = earlier.statement.node.lineno
     if earlier.accesses or later.accesses:
-        if earlier.shape is not None and earlier.shape == later.shape and not _passes_file(earlier, later):
+        if _are_like(earlier, later):
             return None
         pairs = [*product(earlier.accesses, later.accesses + later.files), *product(earlier.files, later.accesses)]
-        for first, second in pairs:
-            if (first.writes or second.writes) and _may_meet(first, second, earlier, later):
-                return Wait(_reason(line, first), outdates=first.writes)
+        met = [pair for pair in pairs if (pair[0].writes or pair[1].writes) and _may_meet(*pair, earlier, later)]
+        if met:
+            outdates = any(first in earlier.hidden_writes and _is_unseen(first, second) for first, second in met)
+            return Wait(_reason(line, met[0][0]), outdates)
     if _may_share_file(earlier, later):
         # The cache compares the files themselves.
         return Wait(_reason(line, Access(Place.FILES, Act.WRITES_FILE in earlier.effects.acts)))
     return None
 
 
+def may_outdate(earlier: Footprint, later: Footprint) -> bool:
+    """Whether a wait between two statements can outdate a cached result. It is quicker than `wait_between`."""
+    return any(_is_unseen(write, use) for write in earlier.hidden_writes for use in later.accesses)
+
+
+def wait_between_posts(earlier: Footprint, later: Footprint) -> Wait | None:
+    """Return a wait for two posts that are in order anyway. Without it, each reader would wait for each post."""
+    first, second = (
+        {(each.address, each.system) for each in user.hidden_writes if each.place is Place.SERVICE}
+        for user in (earlier, later)
+    )
+    if not first or first != second:
+        return None
+    return Wait(_reason(earlier.statement.node.lineno, Access(Place.SERVICE, writes=True)), outdates=True)
+
+
+def _are_like(earlier: Footprint, later: Footprint) -> bool:
+    """Whether two statements call one function, and are as independent as the items of a fan-out."""
+    return earlier.shape is not None and earlier.shape == later.shape and not _passes_file(earlier, later)
+
+
 def has_ordered_calls(statement: Statement) -> bool:
     """Whether two calls of one line must keep their order, as in `count, total = insert(rows), revenue()`."""
     for (call, accesses), (other, others) in combinations(statement.effects.accesses_by_call.items(), 2):
-        if accesses == others or call in ast.walk(other) or other in ast.walk(call):
+        if (accesses == others and _only_data_differs(accesses)) or call in ast.walk(other) or other in ast.walk(call):
             continue
         for first, second in product(accesses, others):
-            are_posts = first.place is Place.SERVICE and first.writes and second.writes
-            if first.place is second.place and (first.writes or second.writes) and not are_posts:
+            if first.place is second.place and (first.writes or second.writes) and not _are_questions(first, second):
                 return True
     return False
+
+
+def _only_data_differs(accesses: Collection[Access], *, is_bare: bool = False) -> bool:
+    """Whether all calls with these accesses do the same, each with its own data."""
+    for each in accesses:
+        if each.place is Place.DATABASE:
+            if each.verb not in (LOCKS, COMMITS) and (each.writes or (is_bare and not each.verb)):
+                return False
+        elif each.place is not Place.FILES:
+            # As in `get(url) if body is None else post(url, body)`.
+            is_chosen = each.is_optional and any(_is_alternative(each, other) for other in accesses)
+            if is_chosen or not each.is_fixed:
+                return False
+    return True
+
+
+def _is_alternative(first: Access, second: Access) -> bool:
+    return first.place is second.place and first.verb != second.verb and (first.writes or second.writes)
+
+
+def _are_questions(*accesses: Access) -> bool:
+    """Whether some requests that count as writes are independent of each other, if their replies are kept."""
+    if not all(each.place is Place.SERVICE and each.writes for each in accesses):
+        return False
+    # A download counts as a write if its function discards the reply.
+    tests = conventions.creates_reply, conventions.asks, conventions.reads_place
+    return all(any(matches(each.verb) for matches in tests) for each in accesses)
+
+
+def _is_unseen(write: Access, use: Access) -> bool:
+    """Whether a write may change what an access gets, although the cache finds no change."""
+    if use.place is Place.PROGRAMS:
+        return write.place is not Place.FILES or not use.address  # It compares the files on a command line.
+    if Place.FILES in (write.place, use.place) or conventions.is_compared(use.system):
+        return False
+    is_unknown = use.place is Place.DATABASE and "" in (write.system, use.system)
+    return is_unknown or write.system == use.system
 
 
 def _reason(line: int, access: Access) -> str:
@@ -145,8 +203,7 @@ def _may_meet(first: Access, second: Access, earlier: Footprint, later: Footprin
     places = {first.place, second.place}
     is_unknown = not first.address or not second.address
     if Place.SERVICE in places:
-        are_questions = first.writes and second.writes and not earlier.is_bare and not later.is_bare
-        are_questions &= {first.verb, second.verb}.isdisjoint(("put", "patch", "delete"))
+        are_questions = _are_questions(first, second) and not earlier.is_bare and not later.is_bare
         return len(places) == 1 and not are_questions and (is_unknown or first.address == second.address)
     if places == {Place.DATABASE}:
         return is_unknown or first.address == second.address

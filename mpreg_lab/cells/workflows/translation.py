@@ -37,6 +37,7 @@ from mpreg_lab.workflow.steps.blocks import (
 )
 from mpreg_lab.workflow.steps.step_options import option_name
 
+from .early_calls import keep_needed_items, keep_unsendable_calls
 from .export import GATE
 from .flow import Flow, Rules, Statement, Version, flow_of
 from .join_reasons import why_loop_stays, why_not_apart
@@ -147,9 +148,16 @@ def translate(
     if cell is None and not stays:
         written = list(with_calls_apart(written, namespace))
     flow = _linked_flow(written, namespace, rules) if stays else _flow_with_fan_outs(source, written, namespace, rules)
-    source.doubts[:] = doubts + flow.doubts
-    # A copy, because statements of the cell can assign variables before `with_whole` is called.
-    translated = _translated(source, dict(namespace), flow, earlier)
+    keep_unsendable_calls(flow, namespace)
+    while True:
+        source.doubts[:] = doubts + flow.doubts
+        try:
+            # A copy, because statements of the cell can assign variables before `with_whole` is called.
+            translated = _translated(source, dict(namespace), flow, earlier)
+            break
+        except NotationError as error:
+            if not keep_needed_items(flow, error.line):
+                raise
     translated.only_waits = cell is not None and cell.only_waits
     return translated
 
@@ -496,7 +504,12 @@ class _Translation:
         for name in added:
             for line in filter(None, (self.cell.lines[name], self.cell.lines[name].whole)):
                 line.group = number
-        after, waits = waits_of(group, lambda other: self._ends[self._groups.of(other)[0]])
+        after, waits = waits_of(group, self._ends_of)
+        outdating, _ = waits_of(group, self._ends_of, outdating=True)
+        if outdating and (others := [name for name in after if name not in outdating]):
+            # All that a step waits for outdate it, or none does.
+            _, reasons = waits_of(group, self._ends_of, outdating=False)
+            after = [*outdating, self._add_gate(group[0].node, others, reasons)]
         # Others, such as the parts of a result, follow these.
         self._ends[group[0]] = [name for name in added if not {*self.cell.lines[name].uses.values()} & {*added}]
         are_fan_outs = all(any(self._kinds[name] != "step" for name in names) for names in (added, after))
@@ -508,6 +521,9 @@ class _Translation:
             for line in filter(None, (self.cell.lines[name], self.cell.lines[name].whole)):
                 line.after, line.waits = after, waits
                 line.always_runs = _is_for_output(group)
+
+    def _ends_of(self, statement: Statement) -> list[StepName]:
+        return self._ends[self._groups.of(statement)[0]]
 
     def _add_gate(self, node: ast.stmt, after: list[StepName], waits: tuple[Wait, ...]) -> StepName:
         """Add a step between two fan-outs. Otherwise, each step of one would refer to each step of the other."""
@@ -579,7 +595,7 @@ class _Translation:
             return True
         acts = statement.effects.acts
         is_ordered = bool(statement.waits) and bool(acts - {Act.PRINTS, Act.FORMATS, Act.ASSERTS, Act.DRAWS})
-        is_ordered &= not is_awaited
+        is_ordered &= not is_awaited and not statement.is_early
         is_early = any(
             call is not top and not any(statement.inputs.get(name.id) for name in free_names(call))
             for call in (calls if is_ordered else ast.walk(top))

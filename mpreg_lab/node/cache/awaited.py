@@ -31,13 +31,14 @@ class AwaitedRuns:
         self._of_gates: dict[int, LastRun] = {}
 
     def before(self, key: int) -> LastRun:
-        """Return the latest run among the steps in the `after` of a step."""
-        only_looks_up = self._rows.steps[key].cache_only
-        return max((self._of(need, only_looks_up) for need in self._rows.awaited.get(key, ())), default=LastRun())
+        """Return the latest run among the steps in the `after` of a step, if they outdate it."""
+        step = self._rows.steps[key]
+        awaited = self._rows.awaited.get(key, ()) if step.outdated_by_after else ()
+        return max((self._of(need, step.cache_only) for need in awaited), default=LastRun())
 
     def _of(self, key: int, only_looks_up: bool) -> LastRun:
         table, name = self._table, self._table.names[key]
-        if self._cell is not None and self._cell.is_part(name):  # It stands for the steps of a fan-out.
+        if self._cell is not None and self._cell.is_part(name):  # It stands for those that it waits for.
             if key not in self._of_gates:
                 self._of_gates[key] = self.before(key)
             return self._of_gates[key]

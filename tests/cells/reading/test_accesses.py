@@ -20,6 +20,11 @@ def sql(text):
         return cursor.fetchall()
 def writes_last():
     return sql("select 1"), sql("select 2"), sql("select 3"), sql("select 4"), sql("select 5"), sql("drop table t")
+def remember(store):
+    store["a"] = 1
+def changed(request):
+    request.method = "DELETE"
+    return request
 class Api:
     def __init__(self):
         self.client = httpx.Client()
@@ -46,6 +51,22 @@ EXPECTED = {
     "engine.connect().execute(sa.insert(table))": "writes DATABASE a.db",
     "Session().query(table).count()": "reads DATABASE a.db",
     "Session().merge(table)": "writes DATABASE a.db",
+    "Session.begin()": "writes DATABASE a.db",
+    "engine.begin()": "",
+    "Session().scalar(sa.insert(table).values(a=1).returning(table))": "writes DATABASE a.db",
+    "Session().scalars(sa.select(table).options(1)).all()": "reads DATABASE a.db",
+    "Session().scalar(table.statement)": "writes DATABASE a.db",
+    "pd.read_sql('t', 'sqlite:///b.db')": "reads DATABASE b.db",
+    "duckdb.sql('from \"a.csv\" join b.parquet')": "reads DATABASE, reads FILES a.csv, reads FILES b.parquet",
+    "duckdb.connect().sql(f'from {table.name}')": "reads FILES",
+    "duckdb.append('t', table)": "writes DATABASE",
+    "redis.Redis().expire('a', 1)": "writes DATABASE",
+    "redis.Redis().append('a', 'b')": "writes DATABASE",
+    "redis.Redis().hgetall('a')": "reads DATABASE",
+    "redis.Redis()['a']": "reads DATABASE",
+    "remember(redis.Redis())": "writes DATABASE",
+    "functools.cache(lambda: redis.Redis())().getdel('a')": "writes DATABASE",
+    "urlopen(changed(Request(URL)))": "writes SERVICE localhost:81",
     "psycopg.connect('dbname=shop').execute('truncate t')": "writes DATABASE",
     "duckdb.connect().sql(\"select * from 'a.csv'\")": "reads FILES a.csv",
     "duckdb.connect('a.db', read_only=True).sql('from t')": "reads DATABASE a.db",

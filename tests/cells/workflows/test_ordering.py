@@ -1,17 +1,19 @@
 """Which lines of a cell wait for which, although they use none of their results."""
 
+import functools
 import os
+import shlex
 import shutil
 import sqlite3
 import subprocess
 import time
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
 import requests
 
-from mpreg_lab import LocalCluster, parse_workflow
+from mpreg_lab import LocalCluster, parse_workflow, per_node, per_thread
 from mpreg_lab.cells.workflows.export import python_script, to_notation
 from mpreg_lab.cells.workflows.notation import parse
 from mpreg_lab.errors import NotationError
@@ -108,6 +110,88 @@ def get_as(user):
     return session.get(A)
 
 
+def store(table, mode):
+    with closing(sqlite3.connect("shop.db")) as db:
+        table.to_sql("t", db, if_exists=mode)
+
+
+def look_up(text):
+    with closing(sqlite3.connect("shop.db")) as db:
+        rows = db.execute(text).fetchall()
+        db.commit()
+        return rows
+
+
+def call(path, body=None):
+    return requests.post(path, json=body) if body else requests.get(path)
+
+
+def send(method, url):
+    return requests.request(method.upper(), url)
+
+
+def dispatch(method, url):
+    return getattr(requests, method)(url)
+
+
+def put(url):
+    return requests.put(url)
+
+
+def fetch_as_user(url):
+    return requests.get(url, headers={"token": post(A)})
+
+
+def run(*words):
+    return subprocess.run(words, check=True)
+
+
+def solve(mesh, size):
+    command = ["solver", "--mesh", mesh]
+    command += [str(size)]
+    return subprocess.run(command, check=True)
+
+
+def simulate(size):
+    return subprocess.run(shlex.split(f"python -m simulation {size}"), check=True)
+
+
+def manage(task):
+    return subprocess.run(["python", "manage.py", "-v", task], check=True)
+
+
+def version():
+    return subprocess.check_output(["solver", "--version"])
+
+
+@functools.cache
+def cached_client():
+    return requests.Session()
+
+
+@per_node
+def client_of_node():
+    with requests.Session() as session:
+        yield session
+
+
+@contextmanager
+def managed_client():
+    yield requests.Session()
+
+
+def lazy_client():
+    global _client
+    if _client is None:
+        _client = requests.Session()
+    return _client
+
+
+def get_managed(path):
+    with managed_client() as client:
+        return client.get(path)
+
+
 def same(*values):
     return values
 
@@ -133,7 +217,9 @@ class Shop:
         return n in amounts()
 
 
-shop = Shop()
+shop, _client = Shop(), None
+client_of_thread = per_thread(requests.Session)
+TEXTS = {"first": "delete from t", "second": "migrate"}
 A, B = "http://127.0.0.1:1/x", "http://127.0.0.1:2/x"
 ORDERED = {
     "insert(1)\nb = amounts()": "line 1 may write a database",
@@ -169,6 +255,28 @@ ORDERED = {
     "insert(1)\nb = 1 in shop": "may write a database",
     "shell('git add .')\nshell('git commit')": "runs a program",
     "shell('date > a.txt')\nshell('date >> a.txt')": "runs a program",
+    "a = insert(1)\nb = insert(2)": "may write a database",
+    "store(shop, 'replace')\nstore(shop, 'append')": "may write a database",
+    "a = sql(TEXTS['first'])\nb = sql(TEXTS['second'])": "may write a database",
+    "sql('call fill()')\nsql('call report()')": "may write a database",
+    "sql('select fill()')\nsql('select report()')": "may write a database",
+    "a = sql('pragma user_version = 2')\nb = amounts()": "may write a database",
+    "a = call(A, 1)\nb = call(A)": "a service",
+    "a = send('post', A)\nb = send('get', A)": "may write to a service",
+    "a = send('put', A)\nb = send('put', A)": "may write to a service",
+    "a = send(TEXTS['first'], A)\nb = send(TEXTS['second'], A)": "may write to a service",
+    "a = dispatch('post', A)\nb = dispatch('get', A)": "may write to a service",
+    "a = post(A)\nb = cached_client().get('/x')": "may write to a service",
+    "a = post(A)\nb = client_of_node().get('/x')": "may write to a service",
+    "a = post(A)\nb = client_of_thread().get('/x')": "may write to a service",
+    "a = post(A)\nb = lazy_client().get('/x')": "may write to a service",
+    "a = post(A)\nb = get_managed('/x')": "may write to a service",
+    "a = cached_client().purge()\nb = get(A)": "may write to a service",
+    "shell('python -m first')\nshell('python -m second')": "runs a program",
+    "a = shell('solve mesh.txt 1')\nb = shell('solve mesh.txt 2')": "runs a program",
+    "run('./first')\nrun('./second')": "runs a program",
+    "manage('migrate')\nmanage('load')": "runs a program",
+    "manage(TEXTS['first'])\nmanage(TEXTS['second'])": "runs a program",
     "a = same()\nb = same() | after(a) | retries(1)": "after(a)",
     "a = same()\nafter = same() | after(a)": "after(a)",
 }
@@ -176,13 +284,18 @@ PARALLEL = [
     "a = [write(name) for name in 'xy']\nb = [read(path) for path in a]",
     "a = search(1, 2)\nb = amounts()",
     "a = get_as('me')\nb = get(A)",
-    "sql('insert into t values (1)')\nsql('insert into t values (2)')",
-    "shell('git clone one')\nshell('git clone two')",
+    "a = look_up('select 1')\nb = look_up('select n from t')",
+    "a = sql('pragma cache_size = 9')\nb = amounts()",
+    "a = put(A)\nb = put(A + '/y')",
+    "a = send('get', A)\nb = send('get', A)",
+    "a = send('post', A)\nb = send('post', A)",
+    "a = fetch_as_user(A)\nb = fetch_as_user(A + '/y')",
+    "a = cached_client().get('/x')\nb = client_of_thread().get('/y')",
+    "a = solve('wing', 1)\nb = solve('tail', 2)",
+    "simulate(1)\nsimulate(2)",
     "write('out/a.txt')\nsweep('old')",
     "write('out/a.txt')\nb = pack('old')",
     "a = amounts()\nb = sql('select 1')",
-    "a = insert(1)\nb = insert(2)",
-    "insert(1)\ninsert(2)",
     "insert(1)\nb = sql('select 1', 'other.db')",
     "insert(1)\nb = get(A)",
     "insert(1)\nb = read('a.txt')",
@@ -190,7 +303,6 @@ PARALLEL = [
     "a = get(A)\nb = shop.look('/x')",
     "a = post(A)\nb = ask(A)",
     "post(A)\nb = get(B)",
-    "a = shell('solve mesh.txt 1')\nb = shell('solve mesh.txt 2')",
     "shell('touch a.txt')\nb = system('cat b.txt')",
     "a = read('a.txt')\nwrite('b.txt')",
 ]
@@ -205,6 +317,38 @@ def reasons(text, assigns):
 def test_lines_wait_if_one_may_write_what_the_other_uses(assigns):
     assert {text: found for text, why in ORDERED.items() if why not in (found := reasons(text, assigns))} == {}
     assert {text: found for text in PARALLEL if (found := reasons(text, assigns))} == {}
+
+
+def test_a_wait_outdates_only_for_what_the_cache_cannot_compare():
+    expected = {
+        "a = post(A)\nb = get(A)": True,
+        "a = get(A)\nb = post(A)": False,
+        "shell('python make.py')\nb = simulate(1)": True,
+        "write('in.txt')\nb = simulate(1)": True,
+        "a = pandas.DataFrame().to_sql('t', 'mysql://')\nb = pandas.read_sql('t', 'mysql://')": True,
+        "a = pandas.DataFrame().to_sql('t', 'mysql://')\nb = pandas.read_sql('t', 'postgresql://')": False,
+        "insert(1)\nb = pandas.read_sql('t', shop.url)": False,
+        "insert(1)\nb = amounts()": False,
+        "insert(1)\nb = simulate(1)": False,
+        "shell('make')\nb = read('a.txt')": False,
+        "shell('make')\nb = amounts()": False,
+        "print(version())\nb = simulate(1)": False,
+    }
+    found = {}
+    for text in expected:
+        waits = parse(f"import pandas\n{text}", globals())._lines["b"].waits
+        found[text] = waits[0].outdates
+
+    assert found == expected
+
+
+@pytest.mark.parametrize(
+    "pair", [("insert({})", "amounts({})"), ("post(A + '/{}')", "get(A + '/{}')"), ("write('{}.txt')", "shell('make')")]
+)
+def test_lines_that_write_and_read_in_turn_have_a_few_waits_each(pair):
+    text = "\n".join(f"n{at} = {pair[at % 2].format(at)}" for at in range(40))
+
+    assert max(len(step.after) for step in parse_workflow(text, globals()).workflow.steps) <= 2
 
 
 @pytest.fixture
@@ -231,6 +375,7 @@ RESULTS = {
     "insert(1)\nfound = same(shop.rows)": ([1],),
     "n = insert(1)\nfound = same(n, amounts())": (1, [1]),
     "n, found = insert(1), amounts()": [1],
+    "m, n = insert(1), sql('update t set n = n + 1')\nfound = amounts()": [2],
     "insert(1)\nfound = awaited_amounts(str(1))": [1],
     "insert(1)\nfound = [same(n) for n in amounts()]": [(1,)],
     "insert(1)\nfound = {n: same(n) for n in amounts()}": {1: (1,)},
