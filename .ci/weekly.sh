@@ -3,6 +3,12 @@
 # The version is pinned like those of libraries, so that a new release cannot make a fresh clone fail.
 newest_python=3.15
 
+# The whole gate: also the weekly programs, and all pairs of the crossings.
+part_crossings() {
+  make install
+  .venv/bin/python -m tests.gate check --weekly
+}
+
 # The tests with the mark "weekly", and more random inputs for hypothesis. With PyTorch, the oracle also draws tensors.
 part_weekly() {
   from_debian chromium fonts-dejavu-core

@@ -88,7 +88,8 @@ def run_ci(folder, failing, *arguments):
     commands = {"first": "true", "check": "make check"}
     readme = "".join(f"<!-- command: {name} -->\n```sh\n{line}\n```\n" for name, line in commands.items())
     (folder / "README.md").write_text(readme)
-    for name in ("bin/dpkg", "bin/micromamba", "bin/make", "build/actionlint/bin/actionlint", ".venv/bin/pytest"):
+    tools = ("bin/dpkg", "bin/micromamba", "bin/make", "build/actionlint/bin/actionlint")
+    for name in (*tools, ".venv/bin/pytest", ".venv/bin/python"):
         program = folder / name
         program.parent.mkdir(parents=True, exist_ok=True)
         program.write_text(f'#!/bin/sh\n! echo "{program.name} $*" | grep -qe "{failing}"\n')
@@ -104,6 +105,7 @@ def run_ci(folder, failing, *arguments):
         ("nothing", []),
         ("micromamba", ["workflow"]),
         ("make check", ["check"]),
+        ("tests.gate", ["gate"]),
         ("--ignore", ["slow"]),
         ("pytest", ["slow", "browser"]),
     ],
@@ -112,7 +114,7 @@ def test_a_run_goes_on_after_a_failed_part_and_fails_at_the_end(failing, parts, 
     done = run_ci(tmp_path, failing)
 
     assert done.returncode == bool(parts)
-    assert re.findall(r"(?m)^=== (\w+)", done.stdout) == ["workflow", "demo", "check", "slow", "browser"]
+    assert re.findall(r"(?m)^=== (\w+)", done.stdout) == ["workflow", "demo", "check", "gate", "slow", "browser"]
     assert re.findall(r"(\w+)  FAILED", done.stdout) == parts
 
 

@@ -1,0 +1,183 @@
+"""The gate: runs ordinary programs in real kernels, and fails if one does worse than on a release.
+
+    python -m tests.gate check [NAME...]     the programs of each commit. With --weekly, all
+    python -m tests.gate record [NAME...]    let each release run the programs that its record lacks
+    python -m tests.gate show NAME...        print programs, with the numbers of their cells
+
+A NAME is a part of a program's name, such as `loops/` or `nested_grid`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+from tests.environments import ROOT
+from tests.gate.checking import Checker, Verdict, all_programs
+from tests.gate.comparison import faults_in
+from tests.gate.programs import Program
+from tests.gate.records import Record, read_reasons, read_releases
+
+_MOST_REPEATS = 10
+"""With more failed programs than this, a busy machine is not the cause, and new kernels would take too long."""
+_printing = threading.Lock()
+
+
+def main() -> int:
+    options = _parse_arguments()
+    programs = all_programs()
+    if options.names:
+        programs = [program for program in programs if any(name in program.name for name in options.names)]
+    elif options.command == "check" and not options.weekly:
+        programs = [program for program in programs if not program.is_weekly]
+    if not programs:
+        sys.exit(f"No program has {' or '.join(options.names)} in its name.")
+    return {"check": check, "record": record, "show": show}[options.command](programs, options)
+
+
+def check(programs: list[Program], options: argparse.Namespace) -> int:
+    records = [Record(release) for release in options.release or read_releases()]
+    reasons = read_reasons()
+    verdicts: dict[str, Verdict] = {}
+
+    def check_one(checker: Checker, program: Program) -> None:
+        started_s = time.monotonic()
+        verdict = verdicts[program.name] = checker.check(program, records, reasons)
+        if options.verbose:
+            _say(f"{time.monotonic() - started_s:5.1f} s  {program.name}")
+        for finding in verdict.findings:
+            _say(str(finding))
+
+    def check_alone(checker: Checker, program: Program) -> None:
+        checker.renew()
+        check_one(checker, program)
+        if not verdicts[program.name].findings:
+            _say(f"UNSTEADY {program.name}: it passes in new kernels. Look for a race, or for state that stays.")
+
+    with _package(options.commit) as package:
+        sys.path.insert(0, str(package))  # For its nbval plugin.
+        _for_each(programs, check_one, package, options.jobs)
+        failed = [program for program in programs if verdicts[program.name].findings]
+        if 0 < len(failed) <= _MOST_REPEATS < len(programs):
+            _say("Running the programs above again, each in new kernels.")
+            _for_each(failed, check_alone, package, options.jobs)
+    if options.weekly and not (options.names or options.release):
+        for reason in set(reasons).difference(*(verdict.reasons for verdict in verdicts.values())):
+            _say(f"No program needs this reason: {reason.reason}")
+    worse = [program.name for program in programs if verdicts[program.name].findings]
+    _say("".join(f"WORSE {name}\n" for name in worse) + f"{len(worse)} of {len(programs)} programs are worse.")
+    return 1 if worse else 0
+
+
+def record(programs: list[Program], options: argparse.Namespace) -> int:
+    releases = read_releases()
+    has_failed = False
+    for release in options.release or releases:
+        has_failed |= not _record_release(Record(release), options.commit or releases[release], programs, options)
+    return 1 if has_failed else 0
+
+
+def show(programs: list[Program], options: argparse.Namespace) -> int:
+    for program in programs:
+        _say(f"#### {program.name}")
+        for number, code in enumerate([cell.code for cell in program.cells if cell.code is not None], 1):
+            _say(f"--- cell {number}\n{code.strip()}")
+    return 0
+
+
+def _record_release(record: Record, commit: str, programs: list[Program], options: argparse.Namespace) -> bool:
+    missing = [program for program in programs if options.again or record.facts_of(program) is None]
+    failed = []
+
+    def record_one(checker: Checker, program: Program) -> None:
+        outcomes = checker.observe(program)
+        if faults := faults_in(program, outcomes):
+            failed.append(program)
+            _say(f"Not recorded: {faults[0]}")
+            return
+        record.add(program, [outcome.facts for outcome in outcomes])
+        # A cell that fails by a mistake in the program would guard nothing.
+        for number, outcome in enumerate(outcomes, 1):
+            place = f"{program.name}, cell {number}, on {record.release}"
+            if outcome.seen.error:
+                _say(f"{place}: it raises {outcome.seen.error}: {outcome.seen.error_text[:200]!r}")
+            for part, difference in outcome.differences.items() if options.verbose else ():
+                _say(f"{place}: {part}: {difference[:200]}")
+
+    try:
+        if missing:
+            with _package(commit) as package:
+                _for_each(missing, record_one, package, options.jobs)
+    finally:
+        record.write(all_programs())
+    _say(f"{record.release}: recorded {len(missing) - len(failed)} programs.")
+    return not failed
+
+
+def _for_each(programs: list[Program], act: Callable[[Checker, Program], None], package: Path, jobs: int) -> None:
+    waiting = list(reversed(programs))
+
+    def work() -> None:
+        with closing(Checker(package)) as checker:
+            while True:
+                try:
+                    program = waiting.pop()
+                except IndexError:
+                    return
+                act(checker, program)
+
+    with ThreadPoolExecutor(jobs) as pool, ExitStack() as cleanup:
+        cleanup.callback(waiting.clear)  # Ends the workers after an error or an interrupt.
+        for future in [pool.submit(work) for _ in range(jobs)]:
+            future.result()
+
+
+@contextmanager
+def _package(commit: str | None) -> Iterator[Path]:
+    """Provide a folder with the `mpreg_lab` of a commit. None: that of this checkout."""
+    if commit is None:
+        yield ROOT
+        return
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name).resolve()
+        subprocess.run(
+            ["git", "archive", "--output", folder / "package.zip", commit, "mpreg_lab"], cwd=ROOT, check=True
+        )
+        shutil.unpack_archive(folder / "package.zip", folder)
+        yield folder
+
+
+def _say(text: str) -> None:
+    with _printing:
+        print(text, flush=True)  # noqa: T201
+
+
+def _parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("command", choices=["check", "record", "show"])
+    parser.add_argument("names", nargs="*", metavar="NAME")
+    parser.add_argument("--weekly", action="store_true", help="also check the weekly programs and crossings")
+    parser.add_argument("--release", action="append", choices=read_releases(), help="use only this record")
+    parser.add_argument("--commit", help="run the package of this commit")
+    parser.add_argument("--again", action="store_true", help="also record the programs that the record has")
+    # Programs also wait, so there is one job more than processors.
+    parser.add_argument("-j", "--jobs", type=int, default=min((os.cpu_count() or 1) + 1, 8))
+    parser.add_argument("-v", "--verbose", action="store_true", help="also print times, or differences from Python")
+    options = parser.parse_args()
+    if options.command == "record" and options.commit and len(options.release or ()) != 1:
+        parser.error("to record a commit, name its release with --release")
+    return options
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,90 @@
+"""Checks or records programs, with one kernel of each kind for all of them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from tests.gate.comparison import Finding, Outcome, faults_in, findings_in, outcomes_of
+from tests.gate.crossings import crossings
+from tests.gate.kernels import Kernel, Way
+from tests.gate.programs import Program, read_programs
+from tests.gate.records import Reason, Record
+from tests.gate.trials import Seen, run_program
+
+WHOLE = "whole"
+
+
+@dataclass
+class Verdict:
+    """The result of checking a program.
+
+    Attributes:
+        findings: Those without a reason.
+        reasons: Those that it has needed.
+    """
+
+    findings: list[Finding] = field(default_factory=list)
+    reasons: set[Reason] = field(default_factory=set)
+
+
+def all_programs() -> list[Program]:
+    return [*read_programs(), *crossings()]
+
+
+class Checker:
+    """Runs programs with the `mpreg_lab` in a folder. One thread uses it at a time."""
+
+    def __init__(self, package: Path) -> None:
+        self._kernels = {way: Kernel(way, package) for way in Way}
+        splitter = package / "mpreg_lab" / "stages" / "splitter.py"
+        self._can_stay_whole = splitter.exists() and "IS_ENABLED" in splitter.read_text("utf-8")
+
+    def check(self, program: Program, records: Iterable[Record], reasons: list[Reason]) -> Verdict:
+        """Compare a program with the releases, and with itself without splitting."""
+        plain_runs: list[list[Seen | None]] = []
+        now = self._outcomes(program, Way.PRODUCT, plain_runs)
+        findings = faults_in(program, now)
+        for record in records:
+            facts = record.facts_of(program)
+            if facts is None:
+                text = "it is new or was edited. Run: python -m tests.gate record"
+                findings.append(Finding(program.name, record.release, 1, "record", text))
+            else:
+                findings += findings_in(program, now, record.release, facts)
+        if self._can_stay_whole and any(outcome.seen.is_split for outcome in now):
+            whole = self._outcomes(program, Way.WHOLE, plain_runs)
+            findings += faults_in(program, whole)
+            findings += findings_in(program, now, WHOLE, [outcome.facts for outcome in whole])
+        verdict = Verdict()
+        for finding in findings:
+            excuses = [reason for reason in reasons if reason.excuses(finding)]
+            verdict.reasons.update(excuses)
+            if not excuses:
+                verdict.findings.append(finding)
+        return verdict
+
+    def observe(self, program: Program) -> list[Outcome]:
+        """Return what each cell of a program does."""
+        return self._outcomes(program, Way.PRODUCT, [])
+
+    def renew(self) -> None:
+        """Give the next program new kernels."""
+        for kernel in self._kernels.values():
+            kernel.stop()
+
+    def close(self) -> None:
+        for kernel in self._kernels.values():
+            kernel.close()
+
+    def _outcomes(self, program: Program, way: Way, plain_runs: list[list[Seen | None]]) -> list[Outcome]:
+        if not plain_runs:
+            plain_runs.append(run_program(program, self._kernels[Way.PLAIN]))
+        seen = run_program(program, self._kernels[way])
+        outcomes = outcomes_of(program, seen, *plain_runs)
+        if any(outcome.differences for outcome in outcomes):
+            # A time that is equal before and after was also equal in between.
+            plain_runs.append(run_program(program, self._kernels[Way.PLAIN]))
+            outcomes = outcomes_of(program, seen, *plain_runs)
+        return outcomes

@@ -1,0 +1,172 @@
+"""Runs a program in a kernel, and reduces what it does to facts that do not depend on timing."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+import networkx as nx
+
+from tests.gate.kernels import Kernel, KernelError, Output, Way
+from tests.gate.programs import RESTART, Cell, Program
+
+FAILED_VIEW = "The view of this run failed"
+_UNSTEADY = {
+    r'src="data:[^"]*"': 'src=""',
+    r'(<span class="mpreg-timing")[^>]*>[^<]*</span>': r"\1></span>",
+    r"(?:/[\w.-]+)*/ipykernel_\d+/\d+\.py": "<cell>",
+    r"(?:/[\w.-]+)+/(\w+\.py):\d+": r"\1",
+    r"(?<=<summary>Traceback</summary>)<pre.*?</pre>": "",
+    r"In ?\[\d+\]": "In[1]",
+    r"(127\.0\.0\.1:)\d+": r"\1<port>",
+    r" at 0x[0-9a-fA-F]+": "",
+}
+"""What differs between two runs of a cell, and its replacement."""
+
+
+@dataclass
+class Seen:
+    """What one cell has done.
+
+    Attributes:
+        error: The type of its exception, and `error_text` its message.
+        printed: Its standard output and, outside of workflows, the values that it shows.
+        messages: Its standard error.
+        outputs: What a notebook saves of a workflow cell.
+        variables: Descriptions of all variables after it. Without `--assign`, these include the results of its run.
+        files: The same for the files in the folder of the program.
+        steps: Those of its run: see `probe`.
+    """
+
+    error: str = ""
+    error_text: str = ""
+    printed: str = ""
+    messages: str = ""
+    outputs: list[Output] = field(default_factory=list)
+    variables: dict[str, str] = field(default_factory=dict)
+    files: dict[str, str] = field(default_factory=dict)
+    steps: list[dict[str, Any]] = field(default_factory=list)
+
+    @property
+    def lines(self) -> list[str]:
+        """What a notebook shows of `printed`, without empty lines. A progress line can leave one."""
+        lines = [line.rstrip().rpartition("\r")[2] for line in self.printed.split("\n")]
+        return [line for line in lines if line]
+
+    @property
+    def message_kinds(self) -> set[str]:
+        """The categories of its warnings, or `message` for other text."""
+        return set(re.findall(r"\b(\w*Warning): ", self.messages)) or ({"message"} if self.messages.strip() else set())
+
+    @property
+    def is_split(self) -> bool:
+        return any(step["is_stage"] for step in self.steps)
+
+    @property
+    def width(self) -> int:
+        """How many of its steps can run at once, by their edges. 0 unless all of them have run."""
+        if any(step["status"] != "done" for step in self.steps):
+            return 0
+        graph = nx.DiGraph([(need, step["name"]) for step in self.steps for need in step["needs"]])
+        shown = {step["name"] for step in self.steps if not step["is_helper"]}
+        graph.add_nodes_from(shown)
+        # By Dilworth's theorem, that is the least number of chains that contain all steps.
+        order = nx.Graph([((0, name), (1, later)) for name in shown for later in nx.descendants(graph, name) & shown])
+        matching = nx.bipartite.maximum_matching(order, top_nodes=[node for node in order if node[0] == 0])
+        return len(shown) - len(matching) // 2
+
+    @property
+    def hits(self) -> dict[str, bool]:
+        """For each step, whether the cache had its result. For a loop, the cache must have its stages too."""
+        ended = [step for step in self.steps if step["status"] in ("cached", "done") and not step["is_helper"]]
+        computed = {step["name"].rpartition("[")[0] for step in ended if step["status"] == "done"}
+        hits = {}
+        for step in ended:
+            # The stages of a comprehension do not count: without them, the notebook evaluates it each time.
+            stages = step["stages"] if step["name"].startswith("(for ") else []
+            hits[step["name"]] = step["status"] == "cached" and computed.isdisjoint(stages)
+        return hits
+
+
+def run_program(program: Program, kernel: Kernel) -> list[Seen | None]:
+    """Return what each cell has done. None stands for a cell that this kind of kernel leaves out."""
+    seen: list[Seen | None] = []
+    needs_own_kernel = program.is_alone
+    if needs_own_kernel:
+        kernel.stop()
+    try:
+        kernel.begin()
+        for cell in program.cells:
+            code = cell.plain if kernel.way is Way.PLAIN else cell.code
+            if code == RESTART:
+                kernel.restart()
+                needs_own_kernel |= kernel.way is not Way.PLAIN
+                code = program.cells[0].code
+            seen.append(None if code is None else _run_cell(cell, code, kernel))
+    except KernelError as error:
+        needs_own_kernel = True
+        seen += [Seen("KernelError", str(error))] * (len(program.cells) - len(seen))
+    if needs_own_kernel:
+        kernel.stop()
+    return seen
+
+
+def _run_cell(cell: Cell, code: str, kernel: Kernel) -> Seen:
+    flags = cell.flags if kernel.way is not Way.PLAIN else None
+    outputs = kernel.execute(code)
+    if flags is not None and "--detach" in flags:
+        # What it has shown depends on how far the run had come.
+        outputs = [each for each in outputs + kernel.execute("run.wait();") if each["output_type"] == "error"]
+    # Without `--assign`, the run has the variables. A run that has not started has no results to wait for.
+    reads_run = flags is not None and not {"--assign", "--dry-run"} & set(flags)
+    state = kernel.ask("observe", sorted(words_of(code)) if reads_run else [])
+    seen = Seen(**_steady(state, kernel))
+    outputs = _steady([output for output in outputs if not _depends_on_time(output)], kernel)
+    for output in outputs:
+        if output["output_type"] == "error":
+            seen.error, seen.error_text = output["ename"], output["evalue"]
+        elif output.get("name") == "stderr":
+            seen.messages += output["text"]
+        elif output.get("name") == "stdout":
+            seen.printed += output["text"]
+        elif flags is None:
+            seen.printed += output["data"].get("text/plain", "") + "\n"
+    # The text of `--plain` has times that nothing marks, and tracebacks differ between versions of Python.
+    if flags is not None and "--plain" not in flags and not cell.is_repeat and not seen.error:
+        seen.outputs = list(_as_saved(outputs))
+    return seen
+
+
+def words_of(code: str) -> set[str]:
+    return set(re.findall(r"[^\W\d]\w*", code))
+
+
+def _depends_on_time(output: Output) -> bool:
+    """Return whether it is a progress line or advice."""
+    html = output.get("data", {}).get("text/html", "")
+    return output.get("display_id") is not None or html.startswith('<div class="mpreg-advice')
+
+
+def _steady(value: Any, kernel: Kernel) -> Any:
+    if isinstance(value, dict):
+        return {key: _steady(item, kernel) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_steady(item, kernel) for item in value]
+    if isinstance(value, str):
+        value = value.replace(str(kernel.folder), "<folder>")
+        for pattern, replacement in _UNSTEADY.items():
+            value = re.sub(pattern, replacement, value)
+    return value
+
+
+def _as_saved(outputs: list[Output]) -> Iterable[Output]:
+    """Return the parts of outputs that nbval compares. It joins the texts of each stream."""
+    for name in ("stdout", "stderr"):
+        if text := "".join(output["text"] for output in outputs if output.get("name") == name):
+            yield {"output_type": "stream", "name": name, "text": text}
+    for output in outputs:
+        if "data" in output:
+            texts = {kind: text for kind, text in output["data"].items() if kind.startswith("text/")}
+            yield {"output_type": output["output_type"], "data": texts}
