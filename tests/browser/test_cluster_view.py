@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+import pytest
 from playwright.sync_api import Locator, expect
 
 from tests.browser.lab import Lab, notebook_of
@@ -154,6 +155,7 @@ def test_the_saved_output_is_updated_with_the_cluster_and_remains_without_a_kern
     lab.screenshot("cluster_saved", lab.output(1))
 
 
+@pytest.mark.weekly
 def test_fifty_nodes_stay_readable(lab: Lab):
     fifty = "from mpreg_lab import LocalCluster\ncluster = LocalCluster(50)\ncluster.kill('node-7')"
     lab.open("fifty.ipynb", notebook_of([fifty, "cluster"]))

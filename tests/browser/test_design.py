@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from playwright.sync_api import FloatRect, Locator, expect
 
 from mpreg_lab.view.formats.style import PALETTE
@@ -127,6 +128,7 @@ def test_an_error_comes_first_and_is_removed_after_a_successful_run(lab: Lab):
     lab.screenshot("design_error", lab.output(1))
 
 
+@pytest.mark.weekly
 def test_a_graph_with_eight_groups_is_shown_whole(lab: Lab):
     setup = """
 %load_ext mpreg_lab

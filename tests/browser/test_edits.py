@@ -1,5 +1,6 @@
 """The README's example with a large table, cached, through edits and a restart: each result equals plain Python's."""
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.browser.lab import Lab, notebook_of
@@ -51,6 +52,7 @@ EDITS = {
 }
 
 
+@pytest.mark.weekly
 def test_cached_results_follow_edits_of_data_helpers_and_modules_and_survive_a_restart(lab: Lab):
     lab.open("edits.ipynb", notebook_of([SET_UP, DEFINITIONS, WORKFLOW, CHECK, *EDITS]))
 

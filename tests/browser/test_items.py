@@ -148,6 +148,7 @@ def test_a_parallel_cell_says_what_it_has_gained_and_shows_its_iterations(lab: L
     press_tools(lab.output(8))
 
 
+@pytest.mark.weekly
 def test_details_has_each_loop_of_a_cell_also_in_a_function_and_in_a_search(lab: Lab, tmp_path: Path):
     definitions = """from sklearn import dummy, model_selection
 search = model_selection.GridSearchCV(dummy.DummyClassifier(strategy="constant"), {"constant": [0, 1]}, cv=2)

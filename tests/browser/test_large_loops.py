@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from itertools import pairwise
 
+import pytest
 from playwright.sync_api import Locator, expect
 
 from tests.browser.lab import Lab, notebook_of
@@ -122,6 +123,7 @@ def test_wide_neighbours_cover_neither_a_failed_item_nor_a_narrow_merged_bar(lab
     expect(view.locator(".mpreg-panel")).to_contain_text("KeyError")
 
 
+@pytest.mark.weekly
 def test_a_fan_out_has_true_times_and_can_be_sorted_in_both_themes_and_on_a_narrow_page(lab: Lab):
     lab.open("sizes.ipynb", notebook_of([SETUP, FAN_OUT.format(4), FAN_OUT.format(299)]))
     assert lab.run_all()

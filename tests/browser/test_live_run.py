@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from playwright.sync_api import Locator, Page, expect
 
 from tests.browser.lab import Lab, notebook_of
@@ -257,6 +258,7 @@ def test_long_names_and_events_before_the_run_fit_into_the_view(lab: Lab):
     )
 
 
+@pytest.mark.weekly
 def test_a_thousand_steps(lab: Lab):
     large = "%%mpreg_workflow -o run\nsteps = [echo(i) for i in range(998)]\nbest  = max_of(steps)\nagain = echo(best)"
     setup = SETUP + "\ncluster.register(max, name='max_of')"

@@ -3,6 +3,7 @@
 import re
 from pathlib import Path
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.browser.lab import Lab, notebook_of
@@ -88,6 +89,7 @@ def test_a_loop_and_two_applies_show_progress_and_give_the_results_of_plain_pyth
     expect(lab.output(5)).to_contain_text("[0, 1, 2, 3, 4, 5] 99.0 [8.0, 9.0, 10.0, 11.0]")
 
 
+@pytest.mark.weekly
 def test_a_long_loop_shows_its_count_and_rate(lab: Lab):
     loop = "from mpreg_lab import parallel_map\n\nscores = parallel_map(score, texts)"
     lab.open("long.ipynb", notebook_of([ENDLESS, loop]))

@@ -1,11 +1,13 @@
 """The view of a run in Notebook 7."""
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.browser.lab import Notebook7, notebook_of
 from tests.browser.test_cancel import AFTER, SETUP, WHAT_IS_LEFT, WORKFLOW
 
 
+@pytest.mark.weekly
 def test_a_run_is_shown_inspected_and_cancelled_while_its_cell_is_blocked(notebook_7: Notebook7):
     notebook_7.open("seven.ipynb", notebook_of([SETUP, WORKFLOW, AFTER, "cluster"]))
     view = notebook_7.output(1).locator(".mpreg-run")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.browser.lab import Lab, notebook_of
@@ -73,6 +74,7 @@ best, share
 """
 
 
+@pytest.mark.weekly
 def test_the_graph_of_a_cell_grows_with_its_results(lab: Lab):
     halves = "def halves(rows):\n    return [rows[i::7] for i in range(7)]"
     lab.open("growing.ipynb", notebook_of([SETUP, halves, CELL]))
@@ -102,6 +104,7 @@ search.best_params_
 """
 
 
+@pytest.mark.weekly
 def test_scikit_learn_is_shown_live_without_a_run_of_its_own(lab: Lab):
     lab.open("search.ipynb", notebook_of([SETUP.replace("(3)", "(2, processes=True)"), SEARCH]))
     lab.start_all()

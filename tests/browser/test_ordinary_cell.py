@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.browser.lab import Lab, notebook_of
@@ -33,6 +34,7 @@ plt.show()
 print("best", max(scores))"""
 
 
+@pytest.mark.weekly
 def test_an_ordinary_cell_shows_its_output_and_leaves_its_variables(lab: Lab):
     later = ["len(df)", "%%mpreg_workflow -o run\ndf = df.head(1)\nfirst = df.km.sum()", "first"]
     lab.open("ordinary.ipynb", notebook_of([SETUP, CELL, *later]))

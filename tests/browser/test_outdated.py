@@ -1,5 +1,6 @@
 """The loop of an analyst on 60 files: after each kind of edit, the dry run predicts what the run then does."""
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.browser.lab import Lab, notebook_of
@@ -57,6 +58,7 @@ EDITS = {
 }
 
 
+@pytest.mark.weekly
 def test_the_dry_run_predicts_the_run_after_each_edit_and_after_a_restart(lab: Lab):
     dry_run, run = (f"%%mpreg_workflow --cache {options}{STEPS}" for options in ("--dry-run -o plan", "-o run"))
     edits = [code for code, _, _ in EDITS.values()]

@@ -9,7 +9,14 @@ from tests.saved_notebook import CELLS, CLUSTER, COMPARED, DETACHED, FAILED, FOR
 LOADED = "images => images.every(image => image.complete && image.naturalWidth > 0)"
 
 
-@pytest.mark.parametrize("how", ["untrusted", "trusted", "with_another_kernel"])
+@pytest.mark.parametrize(
+    "how",
+    [
+        "untrusted",
+        pytest.param("trusted", marks=pytest.mark.weekly),
+        pytest.param("with_another_kernel", marks=pytest.mark.weekly),
+    ],
+)
 def test_everything_can_be_read_without_the_live_views(lab: Lab, how: str):
     lives = lab.page.get_by_text("Loading widget").or_(lab.page.get_by_text("Error displaying widget"))
     if how == "with_another_kernel":

@@ -51,7 +51,7 @@ def saved_outputs(lab: Lab) -> list[str]:
     return [line[:7] for text in texts if not text.startswith("Run(") for line in text.splitlines()]
 
 
-@pytest.mark.parametrize("flags", ["", "--processes"])
+@pytest.mark.parametrize("flags", [pytest.param("", marks=pytest.mark.weekly), "--processes"])
 def test_a_repaired_cell_has_the_outputs_of_one_that_worked(lab: Lab, flags):
     report = "print(halves, run.to_html().count('data:image/png'))"
     lab.open(f"repaired{flags}.ipynb", notebook_of([SETUP.format(flags=flags), CELL, REPAIR, report]))

@@ -49,6 +49,7 @@ def test_the_view_of_a_workflow_catches_up_after_a_slow_load(slow_lab: Lab, gate
     expect(running.get_by_role("tabpanel")).to_contain_text("3333")
 
 
+@pytest.mark.weekly
 def test_the_line_of_a_loop_and_its_details_catch_up_after_a_slow_load(slow_lab: Lab, gate):
     loop = "%%mpreg_parallel --always\nfits = [fit(i) for i in (2, 3)]"
     slow_lab.open("slow_loop.ipynb", notebook_of([SETUP.format(gate=gate.name), loop]))
@@ -63,6 +64,7 @@ def test_the_line_of_a_loop_and_its_details_catch_up_after_a_slow_load(slow_lab:
     expect(output.get_by_role("tabpanel")).to_contain_text("3333")
 
 
+@pytest.mark.weekly
 def test_the_view_of_a_cluster_catches_up_after_a_slow_load(slow_lab: Lab):
     cells = ["%load_ext mpreg_lab\n%mpreg start 2", "cluster", "cluster.add('latecomer');"]
     slow_lab.open("slow_cluster.ipynb", notebook_of(cells))

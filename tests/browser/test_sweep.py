@@ -1,5 +1,6 @@
 """A sweep in JupyterLab: labels of its steps, and the last result below the graph."""
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.browser.lab import Lab, notebook_of
@@ -21,6 +22,7 @@ def plot(table):
 GRID = 'scores = [score(model, C) for model in ("svc", "tree") for C in (1, 10)]'
 
 
+@pytest.mark.weekly
 def test_steps_have_labels_and_the_last_result_is_below_the_graph(lab: Lab):
     cells = [
         SETUP,

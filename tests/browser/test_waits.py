@@ -1,5 +1,6 @@
 """The line that shows the progress of `map` and futures, and pages that are reloaded during a run."""
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.browser.lab import Lab, notebook_of
@@ -157,6 +158,7 @@ def test_a_view_appears_if_it_is_restored_just_as_jupyterlab_stops_waiting_for_i
     expect(lab.output(1).locator(".mpreg-headline")).to_contain_text("1 done, 1 cancelled")
 
 
+@pytest.mark.weekly
 def test_a_progress_line_appears_if_it_is_restored_just_as_jupyterlab_stops_waiting_for_it(lab: Lab):
     lab.open("late_line.ipynb", notebook_of([SETUP, "list(cluster.map(fit, (2, 3)))"]))
     lab.start_all()

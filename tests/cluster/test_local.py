@@ -38,14 +38,14 @@ PATIENCE_S = 30.0
 """How long a test waits for what must happen: only a mistake makes it wait so long."""
 
 
-@pytest.fixture(scope="module", params=["memory", "ws"])
+@pytest.fixture(scope="module", params=["memory", pytest.param("ws", marks=pytest.mark.weekly)])
 def shared(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     nodes = {"plain": [], "gpu": ["gpu"], "disk": ["disk"], "both": ["gpu", "disk"]}
     with LocalCluster(nodes, transport=request.param, slots=2) as cluster:
         yield cluster
 
 
-@pytest.fixture(params=["memory", "ws"])
+@pytest.fixture(params=["memory", pytest.param("ws", marks=pytest.mark.weekly)])
 def fresh(request: pytest.FixtureRequest) -> Iterator[Callable[..., LocalCluster]]:
     """Create clusters that are stopped after the test."""
     made: list[LocalCluster] = []

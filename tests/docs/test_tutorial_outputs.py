@@ -11,6 +11,8 @@ from tests.environments import ROOT
 
 FOLDER = ROOT / "notebooks"
 LATER = sorted(path.name for path in FOLDER.glob("*.ipynb") if not path.name.startswith("01_"))
+EACH_COMMIT = ("02_loops_and_futures.ipynb", "04_only_what_is_outdated.ipynb", "08_when_things_fail.ipynb")
+"""The others are weekly, because the gate also compares outputs as nbval does."""
 
 
 def assert_passes_nbval(name, environment):
@@ -25,7 +27,9 @@ def assert_passes_nbval(name, environment):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", LATER)
+@pytest.mark.parametrize(
+    "name", [name if name in EACH_COMMIT else pytest.param(name, marks=pytest.mark.weekly) for name in LATER]
+)
 def test_a_tutorial_has_its_saved_outputs(name):
     environment = {key: value for key, value in os.environ.items() if not key.startswith(("MPREG_", "PYTEST_"))}
 

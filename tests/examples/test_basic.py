@@ -16,7 +16,11 @@ RESULTS = {
 }
 
 
-@pytest.mark.parametrize("options", [{}, {"transport": "ws"}, {"processes": True}], ids=["memory", "ws", "processes"])
+@pytest.mark.parametrize(
+    "options",
+    [{}, pytest.param({"transport": "ws"}, marks=pytest.mark.weekly), {"processes": True}],
+    ids=["memory", "ws", "processes"],
+)
 def test_every_way_to_call_gives_what_plain_python_gives(options: dict):
     with LocalCluster(nodes(), **options) as cluster:
         offer(cluster, FUNCTIONS)

@@ -7,7 +7,7 @@ from mpreg_lab.examples.concurrency import FUNCTIONS, nodes, stress, workflow
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("processes", [False, True])
+@pytest.mark.parametrize("processes", [False, pytest.param(True, marks=pytest.mark.weekly)])
 async def test_no_call_is_lost_and_no_answer_goes_to_another(processes: bool):
     with LocalCluster(nodes(), processes=processes) as cluster:
         offer(cluster, FUNCTIONS)

@@ -6,7 +6,11 @@ from mpreg_lab.examples.distributed import FUNCTIONS, nodes, requirements, workf
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", [{}, {"transport": "ws"}, {"processes": True}], ids=["memory", "ws", "processes"])
+@pytest.mark.parametrize(
+    "options",
+    [{}, pytest.param({"transport": "ws"}, marks=pytest.mark.weekly), {"processes": True}],
+    ids=["memory", "ws", "processes"],
+)
 @pytest.mark.parametrize("entry", ["front", "lab-2"])
 def test_steps_run_on_matching_nodes_whatever_the_entry_node(options: dict, entry: str):
     with LocalCluster(nodes(), **options) as cluster:

@@ -12,7 +12,7 @@ def run_on(text: str | None = None, *, processes: bool = False) -> Run:
         return cluster.run(workflow(text), check=False)
 
 
-@pytest.mark.parametrize("processes", [False, True])
+@pytest.mark.parametrize("processes", [False, pytest.param(True, marks=pytest.mark.weekly)])
 def test_each_branch_ends_in_its_own_way(processes: bool):
     run = run_on(processes=processes)
     found = run.frame()

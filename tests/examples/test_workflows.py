@@ -18,7 +18,7 @@ def counted() -> Counter[str]:
     return Counter(notes.str.findall("[a-z]+").explode())
 
 
-@pytest.mark.parametrize("processes", [False, True])
+@pytest.mark.parametrize("processes", [False, pytest.param(True, marks=pytest.mark.weekly)])
 def test_parts_that_were_counted_in_parallel_add_up(processes: bool, counted: Counter[str]):
     with LocalCluster(nodes(), processes=processes) as cluster:
         offer(cluster, FUNCTIONS)

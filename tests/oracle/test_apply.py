@@ -123,7 +123,9 @@ def assert_same(found, expected):
     assert found.attrs == expected.attrs
 
 
-@pytest.mark.parametrize("processes", [False, True], ids=["threads", "processes"])
+@pytest.mark.parametrize(
+    "processes", [pytest.param(False, marks=pytest.mark.weekly), True], ids=["threads", "processes"]
+)
 def test_apply_gives_the_results_of_pandas(processes):
     failed = []
     with LocalCluster(2, processes=processes) as cluster:

@@ -32,7 +32,7 @@ def check(programs: list[Program]) -> None:
 @pytest.mark.timeout(600)  # A hundred programs compute for minutes on a busy machine.
 @pytest.mark.parametrize(
     "seeds",
-    [range(48), *(pytest.param(each, marks=pytest.mark.weekly) for each in (range(48, 120), range(120, 240)))],
+    [range(24), *(pytest.param(each, marks=pytest.mark.weekly) for each in (range(24, 120), range(120, 240)))],
     ids=str,
 )
 def test_programs_give_the_results_of_plain_python(seeds):

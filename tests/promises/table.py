@@ -30,6 +30,8 @@ FORMS = {
 }
 """Code for `Loop.define`, because nodes treat the code of a notebook differently from that of a module."""
 CLUSTERS = ("processes", "threads", "dask", "websockets")
+WEEKLY_ENTRANCES = ("map", "rows")
+"""These run the loops of `parallel_map` and of `values`, which each commit tests."""
 IN_PROCESSES = ("processes", "dask")
 NO_OPTIONS = {"joblib": "It takes no options."}
 FEW_OPTIONS = NO_OPTIONS | {"parallel_cell": "Its flags are only --cache, --retries, --timeout, --rate and --seed."}
@@ -143,7 +145,7 @@ def promise(*, without=None, clusters=CLUSTERS, slow=False, in_shell=False, may_
         without: The entrances for which released behaviour forbids this promise, each with that behaviour.
             Not those that break it.
         clusters: The kinds of cluster for which the manual makes it. Each entrance has one cell on the first kind,
-            and its other cells are weekly.
+            and its other cells are weekly, as are those of `WEEKLY_ENTRANCES`.
         slow: Whether each cell waits for seconds or restarts a node.
         in_shell: Whether all entrances are used in an IPython shell. The magics always are.
         may_stay: See `Loop`.
@@ -187,7 +189,7 @@ def _parameter(cell, is_slow, is_repeat):
     marks = []
     if cell.cluster == "dask":
         marks.append(pytest.mark.dask)
-    if is_repeat:
+    if is_repeat or cell.entrance in WEEKLY_ENTRANCES:
         marks.append(pytest.mark.weekly)
     if is_slow:
         marks.append(pytest.mark.slow)

@@ -19,7 +19,7 @@ def hunt(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, check=False, env=environment, timeout=PATIENCE_S)
 
 
-@pytest.mark.parametrize(("first", "count"), [("0", "30"), pytest.param("30", "70", marks=pytest.mark.weekly)])
+@pytest.mark.parametrize(("first", "count"), [("0", "15"), pytest.param("15", "85", marks=pytest.mark.weekly)])
 def test_a_hundred_seeds_violate_no_guarantee(first, count):
     found = hunt("--first", first, "--seeds", count, "--processes", "1")
 

@@ -17,12 +17,17 @@ WITH_ITERATIONS = ["1be54e67", "format-2", "ef127d35", "format-3", "1.0.0", "1.1
 """A fixture for each release and each format of cached iterations."""
 
 
+def mostly_weekly(releases):
+    """Each commit tries the last two releases. A change of the keys nearly always affects them too."""
+    return [*(pytest.param(release, marks=pytest.mark.weekly) for release in releases[:-2]), *releases[-2:]]
+
+
 def without_stamps(results):
     return [result.rpartition("#")[0] for result in results]
 
 
 @pytest.mark.parametrize("way", WAYS)
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", mostly_weekly(RELEASES))
 def test_the_cached_results_of_a_release_are_hits(release, way, tmp_path):
     assert_hits("cached_work.py", release, way, tmp_path)
 
@@ -34,13 +39,13 @@ def test_cached_results_are_hits_whether_credentials_have_counted_or_not(release
 
 
 @pytest.mark.parametrize("way", WAYS)
-@pytest.mark.parametrize("release", WITH_ITERATIONS)
+@pytest.mark.parametrize("release", mostly_weekly(WITH_ITERATIONS))
 def test_the_cached_iterations_of_a_release_are_hits(release, way, tmp_path):
     assert_hits("cached_iterations.py", release, way, tmp_path)
 
 
 @pytest.mark.parametrize("way", WAYS)
-@pytest.mark.parametrize("release", ["1be54e67", "ef127d35", "1.0.0", "1.1.0"])
+@pytest.mark.parametrize("release", ["1be54e67", *mostly_weekly(["ef127d35", "1.0.0", "1.1.0"])])
 def test_cached_iterations_are_hits_with_methods_functions_and_several_loops(release, way, tmp_path):
     # In 0.6.0, these repeat the random numbers of the first loop.
     wrong = ["second loop with its own generator", "second loop that draws"] if release == "1be54e67" else []
@@ -49,7 +54,7 @@ def test_cached_iterations_are_hits_with_methods_functions_and_several_loops(rel
     assert_hits("cached_cells.py", release, way, tmp_path, wrong, doubtful)
 
 
-@pytest.mark.parametrize("release", ["1be54e67", "ef127d35", "1.0.0", "1.1.0"])
+@pytest.mark.parametrize("release", mostly_weekly(["1be54e67", "ef127d35", "1.0.0", "1.1.0"]))
 def test_cached_iterations_are_hits_after_assignments_to_libraries(release, tmp_path):
     assert_hits("cached_assignments.py", release, "processes", tmp_path)
 

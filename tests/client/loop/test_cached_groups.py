@@ -8,7 +8,9 @@ from mpreg_lab.node.cache import call_keys
 from mpreg_lab.workflow.record import StepStatus
 
 
-@pytest.fixture(scope="module", params=[False, True], ids=["threads", "processes"])
+@pytest.fixture(
+    scope="module", params=[pytest.param(False, marks=pytest.mark.weekly), True], ids=["threads", "processes"]
+)
 def cluster(request):
     with LocalCluster(1, processes=request.param) as cluster:
         yield cluster

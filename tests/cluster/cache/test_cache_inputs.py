@@ -13,7 +13,7 @@ from tests.cluster.launching import ON_DASK, launched
 ANSWER = Workflow([Step("a", "answer", cache=True)])
 
 
-@pytest.fixture(scope="module", params=["memory", "processes", ON_DASK])
+@pytest.fixture(scope="module", params=[pytest.param("memory", marks=pytest.mark.weekly), "processes", ON_DASK])
 def cluster(request):
     with launched({"a": [], "b": []}, request.param) as cluster:
         yield cluster

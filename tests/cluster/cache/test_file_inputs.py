@@ -13,7 +13,9 @@ from mpreg_lab import LocalCluster, Ref, Step, Workflow
 from mpreg_lab.view.summaries.reasons import reasons_line
 
 
-@pytest.fixture(scope="module", params=[False, True], ids=["threads", "processes"])
+@pytest.fixture(
+    scope="module", params=[pytest.param(False, marks=pytest.mark.weekly), True], ids=["threads", "processes"]
+)
 def cluster(request):
     with LocalCluster(1, processes=request.param) as cluster:
         yield cluster

@@ -37,7 +37,7 @@ def ledger(tmp_path: Path) -> Ledger:
 NODES: dict[str, list[str]] = {"entry": [], "one": ["w"], "two": ["w"]}
 
 
-@pytest.fixture(scope="module", params=["memory", "ws"])
+@pytest.fixture(scope="module", params=["memory", pytest.param("ws", marks=pytest.mark.weekly)])
 def shared(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     with LocalCluster(NODES, transport=request.param) as cluster:
         yield cluster

@@ -17,7 +17,7 @@ from mpreg_lab import LocalCluster, current_step
 from tests.cluster.launching import launched
 
 
-@pytest.fixture(scope="module", params=["memory", "processes"])
+@pytest.fixture(scope="module", params=[pytest.param("memory", marks=pytest.mark.weekly), "processes"])
 def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     with launched({"a": [], "b": []}, request.param) as cluster:
         yield cluster

@@ -15,7 +15,7 @@ from .test_loop_settings import LOOPS
 CANCELLED = threading.Event()
 
 
-@pytest.fixture(scope="module", params=["threads", "processes"])
+@pytest.fixture(scope="module", params=[pytest.param("threads", marks=pytest.mark.weekly), "processes"])
 def cluster(request):
     with LocalCluster(1, slots=1, processes=request.param == "processes") as cluster:
         yield cluster

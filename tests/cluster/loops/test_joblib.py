@@ -42,7 +42,7 @@ def use():
 """
 
 
-@pytest.fixture(scope="module", params=["memory", "processes", ON_DASK])
+@pytest.fixture(scope="module", params=[pytest.param("memory", marks=pytest.mark.weekly), "processes", ON_DASK])
 def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     """A cluster on which joblib runs all tasks of the test."""
     with launched({"a": [], "b": []}, request.param) as cluster, parallel_config("mpreg", cluster=cluster.name):

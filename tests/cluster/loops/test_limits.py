@@ -57,7 +57,14 @@ def together(items, results):
 FUNCTIONS = (fetch, tenfold, tenfold_async, fail_at_first, same, together)
 
 
-@pytest.fixture(scope="module", params=["threads", "processes", pytest.param("dask", marks=pytest.mark.dask)])
+@pytest.fixture(
+    scope="module",
+    params=[
+        pytest.param("threads", marks=pytest.mark.weekly),
+        "processes",
+        pytest.param("dask", marks=pytest.mark.dask),
+    ],
+)
 def cluster(request) -> Iterator[Any]:
     if request.param == "dask":
         from mpreg_lab import DaskCluster

@@ -52,7 +52,7 @@ def notes(error):
     return "\n".join(error.__notes__)
 
 
-@pytest.fixture(scope="module", params=["threads", "processes"])
+@pytest.fixture(scope="module", params=[pytest.param("threads", marks=pytest.mark.weekly), "processes"])
 def cluster(request):
     with LocalCluster(1, slots=2, processes=request.param == "processes") as cluster:
         yield cluster

@@ -28,7 +28,9 @@ def total(*numbers: float) -> float:
     return sum(numbers)
 
 
-@pytest.fixture(scope="module", params=[False, True], ids=["threads", "processes"])
+@pytest.fixture(
+    scope="module", params=[pytest.param(False, marks=pytest.mark.weekly), True], ids=["threads", "processes"]
+)
 def cluster(request) -> Iterator[LocalCluster]:
     with LocalCluster(2, processes=request.param, slots=1) as cluster:
         for function in (load, last, total):

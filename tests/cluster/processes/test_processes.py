@@ -1150,7 +1150,7 @@ def test_a_process_that_does_not_come_up_gives_the_reason(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("busy", [False, True])
+@pytest.mark.parametrize("busy", [pytest.param(False, marks=pytest.mark.weekly), True])
 @pytest.mark.parametrize("end", ["SIGKILL", "SIGTERM", "exit", "exception"])
 def test_when_the_parent_ends_no_node_is_left(end, busy):
     with parent(busy=busy) as (process, python):

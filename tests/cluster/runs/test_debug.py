@@ -55,7 +55,7 @@ STEPS = [
 WORKFLOW = Workflow(STEPS, groups=[Group("pages", [f"pages[{page}]" for page in range(3)])])
 
 
-@pytest.fixture(scope="module", params=["memory", "processes", ON_DASK])
+@pytest.fixture(scope="module", params=[pytest.param("memory", marks=pytest.mark.weekly), "processes", ON_DASK])
 def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     with launched({"one": [], "two": []}, request.param) as cluster:
         for function in (train, parse, fetch):

@@ -22,7 +22,11 @@ def ask(url: str, *steps: dict[str, Any]) -> dict[str, Any]:
         return reply
 
 
-@pytest.mark.parametrize("options", [{}, {"transport": "ws"}, {"processes": True}], ids=["memory", "ws", "processes"])
+@pytest.mark.parametrize(
+    "options",
+    [{}, pytest.param({"transport": "ws"}, marks=pytest.mark.weekly), {"processes": True}],
+    ids=["memory", "ws", "processes"],
+)
 def test_runs_of_other_programs_are_listed_with_their_results(options: dict[str, Any]):
     with LocalCluster(2, token=None, **options) as cluster, Client(cluster.url) as client:
         cluster.run(Workflow([Step("own", "echo", (1,))]))

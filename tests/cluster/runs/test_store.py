@@ -164,7 +164,7 @@ def test_a_run_continues_after_its_program_was_killed(way: str, tmp_path: Path, 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("way", ["memory", "processes"])
+@pytest.mark.parametrize("way", [pytest.param("memory", marks=pytest.mark.weekly), "processes"])
 @pytest.mark.parametrize("run_steps", [run_calls, run_fan_out])
 def test_a_run_that_grows_continues_after_its_program_was_killed(
     run_steps: Callable[[LocalCluster], object], way: str, tmp_path: Path, here: Functions

@@ -187,7 +187,9 @@ CASES = [
 # fmt: on
 
 
-@pytest.fixture(scope="module", params=[False, True], ids=["threads", "processes"])
+@pytest.fixture(
+    scope="module", params=[pytest.param(False, marks=pytest.mark.weekly), True], ids=["threads", "processes"]
+)
 def cluster(request):
     with LocalCluster(1, processes=request.param) as cluster:
         yield cluster

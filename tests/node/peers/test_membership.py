@@ -620,7 +620,9 @@ def test_all_nodes_learn_of_a_death_in_time(count, seeds, most_s):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("count", [2, 3, 5, 6, 8, 12, 16, 20])
+@pytest.mark.parametrize(
+    "count", [2, 3, 8, *(pytest.param(count, marks=pytest.mark.weekly) for count in (5, 6, 12, 16, 20))]
+)
 def test_a_partitioned_node_and_the_others_consider_each_other_lost_within_4_s(count):
     outcomes = [cut_off(count, seed) for seed in range(20)]
 
