@@ -95,7 +95,7 @@ def loop_and_facts(checker):
         ("def square(x): print(x, file=sys.stderr); return x * x", "messages", "new message"),
         ("def square(x): open('last', 'w').close(); return x * x", "parallel", "1 steps can run at once instead of 3"),
         (FORGET, "cache", "computed again"),
-        ("def square(x): display('note'); return x * x", "nbval", "dissimilar number of outputs"),
+        ("def square(x): display('note'); return x * x", "nbval", "Unexpected output fields"),
     ],
 )
 def test_a_change_for_the_worse_fails_unless_it_has_a_reason(change, aspect, text, checker, loop_and_facts):
