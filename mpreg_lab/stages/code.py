@@ -87,8 +87,10 @@ def _check_operands(statement: ast.stmt) -> None:
 def brief_lines(stage: Stage) -> list[Piece]:
     """Return the lines that a stage repeats for itself, in order."""
     found: list[Piece] = [stage]
+    seen: set[Piece] = set()
     for piece in found:
-        found += [each for each in dict.fromkeys(piece.inputs.values()) if type(each) is Piece and each not in found]
+        found += [each for each in dict.fromkeys(piece.inputs.values()) if type(each) is Piece and each not in seen]
+        seen.update(piece.inputs.values())
     return sorted(found[1:], key=lambda piece: (piece.statements[0].lineno, piece.statements[0].col_offset))
 
 
@@ -123,8 +125,9 @@ def rest_code(loop: Loop, number: int) -> ast.AST:
         return ast.Attribute(_read(replay_name(number)), attribute, ast.Load())
 
     replaced: dict[ast.AST, ast.AST] = {}
+    nested = {each for stage in division.stages for each in stage.nested}
     for index, stage in enumerate(division.stages):
-        if any(stage in other.nested for other in division.stages):
+        if stage in nested:
             continue
         taken: ast.expr = ast.Call(replay("take"), [ast.Constant(index)], [])
         first, *others = stage.statements

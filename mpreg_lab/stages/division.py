@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import ast
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import chain
 
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import Object, Trait, Value, has, reach, union
@@ -392,10 +394,9 @@ class Divider:
         if Act.RUNS_ALONE in effects.own_acts or (Act.RUNS_ALONE in effects.acts and not facts.may_be_slow):
             return "it reads the clock"
         changed = self._changed_variables(facts)
-        outside = self._surveyor.objects_outside(self._known)
+        outside = facts.changes and facts.changes & self._surveyor.objects_outside(self._known)
         makers = {self._known[name] for name in changed}
-        shared = _shared_by(makers) & facts.changes
-        if not facts.changes.isdisjoint(outside) or shared or any(isinstance(each, Head) for each in makers):
+        if outside or _shared_by(makers) & facts.changes or any(isinstance(each, Head) for each in makers):
             return f"it may change {changed[0]!r}" if changed else "its calls may change an object that they share"
         if not set(changed) <= facts.reads:
             return f"it may change {changed[0]!r}"
@@ -428,8 +429,12 @@ class Divider:
         return all(isinstance(self._known[name], Stage) for name in variables)
 
     def _changed_variables(self, facts: Facts) -> list[str]:
-        changes = facts.changes
-        return [name for name in self._known if not changes.isdisjoint(reach(self._surveyor.variable(name)))]
+        """Return the variables of this iteration that contain an object which a statement changes."""
+        if not facts.changes:
+            return []
+        values = list(map(self._surveyor.variable, self._known))
+        changed = _holders_of(facts.changes, reach(union(values)))
+        return [name for name, value in zip(self._known, values, strict=True) if not changed.isdisjoint(value)]
 
     # --- the rest ---
 
@@ -446,7 +451,8 @@ class Divider:
             raise StaysWhole("it reads the clock")
         if _continues(line) or Act.ASSERTS in effects.acts:
             self._end = self._end or "a condition decides which calls it makes"
-        if not facts.changes.isdisjoint(_shared_by(self._live_pieces())):
+        changes = facts.changes
+        if changes and changes & _shared_by([each for each in self._live_pieces() if changes & each.objects]):
             raise StaysWhole("it changes an object that has several names")
         only_deletes = isinstance(line, ast.Delete) and all(map(_has_only_names, line.targets))
         for name in () if only_deletes else facts.reads:
@@ -474,12 +480,16 @@ class Divider:
             if isinstance(piece, Stage):
                 piece.is_final = True
                 piece.is_needed |= name in self._carried
+        read: set[Stage] = set()
         for stage in reversed(stages.copy()):
-            if any(stage in other.needs for other in stages):
+            if stage in read:
+                read.update(stage.needs)
                 continue
             # It would only spare the rest a result which that receives anyway.
             if stage.outputs == (VALUE,) and not stage.is_work and all(each.is_needed for each in stage.needs):
                 stages.remove(stage)
+            else:
+                read.update(stage.needs)
             stage.is_needed = True
         kept = reach(older)
         older = older | set[Object]().union(*(piece.objects for piece in self._pieces if isinstance(piece, Head)))
@@ -568,10 +578,18 @@ def _data_in(value: Value) -> set[Object]:
 
 def _shared_by(pieces: Collection[Piece]) -> set[Object]:
     """Return the objects that a stage has in common with another piece. In the rest, these are separate copies."""
-    stages = [piece for piece in pieces if isinstance(piece, Stage)]
-    return {
-        each for stage in stages for other in pieces if other is not stage for each in stage.objects & other.objects
-    }
+    counts = Counter(chain.from_iterable(piece.objects for piece in pieces))
+    of_stages = set[Object]().union(*(piece.objects for piece in pieces if isinstance(piece, Stage)))
+    return {each for each in of_stages if counts[each] > 1}
+
+
+def _holders_of(objects: set[Object], among: set[Object]) -> set[Object]:
+    """Return those of many objects that are, or contain, one of a few."""
+    found = added = objects & among
+    while added:
+        added = {each for each in among if not added.isdisjoint(each.parts)} - found
+        found = found | added
+    return found
 
 
 def _as_value(node: ast.expr) -> ast.Assign:

@@ -8,6 +8,7 @@ import functools
 import inspect
 import linecache
 import logging
+import operator
 import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping
@@ -164,6 +165,7 @@ class Object:
 Value = frozenset[Object]
 """The objects that an expression may evaluate to."""
 NOTHING: Value = frozenset()
+_PARTS = operator.attrgetter("parts")
 
 
 def new(*traits: Trait, parts: Iterable[Object] = (), code: Code | None = None) -> Value:
@@ -201,10 +203,9 @@ def part(value: Value) -> Value:
 def reach(value: Iterable[Object]) -> set[Object]:
     """Return some objects, and all that they contain."""
     found = set(value)
-    todo = list(found)
-    for each in todo:
-        todo += each.parts - found
-        found |= each.parts
+    added: Iterable[Object] = found
+    while added := NOTHING.union(*map(_PARTS, added)) - found:
+        found.update(added)
     return found
 
 
