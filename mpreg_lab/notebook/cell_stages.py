@@ -16,7 +16,7 @@ from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.workflow.cache_notes import ReasonKind
 from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import RunRecord, RunStatus
-from mpreg_lab.workflow.stage_output import steps_in_turn
+from mpreg_lab.workflow.stage_output import items_with_linked_excerpts, steps_in_turn
 from mpreg_lab.workflow.steps.text import marked
 from mpreg_lab.workflow.steps.wrappers import name_of
 
@@ -45,11 +45,14 @@ def nodes_of(cluster: Callable[[], AnyCluster | None], namespace: Mapping[str, o
 
 
 def kept_result(run: Run, name: str) -> object:
-    """Return the result of a step or fan-out. That of a temporary stage has only its last item."""
-    group = run.record.group(name)
-    if group is None or run.record.cell is None or not run.record.cell.is_temporary(name):
+    """Return the result of a step or fan-out. That of a stage lacks the items to which no link can lead."""
+    record = run.record
+    group = record.group(name)
+    line = None if record.cell is None else record.cell.of(name)
+    if group is None or line is None or not (line.is_temporary or line.is_reduced):
         return run[name]
-    return [run[step] if step == group.steps[-1] else None for step in group.steps]
+    wanted = {group.steps[-1], *(items_with_linked_excerpts(record, name) if line.is_reduced else ())}
+    return [run[step] if step in wanted else None for step in group.steps]
 
 
 def output_until_failure(run: Run, key: int, uses: Uses) -> str:

@@ -8,13 +8,14 @@ import builtins
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from types import CodeType, FunctionType
-from typing import Any
+from typing import Any, cast
 
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.cells.workflows.statements import at
 from mpreg_lab.workflow.steps.blocks import VALUE
 
-from .division import Division, Head, Piece, Stage
+from .division import Division, Head, Piece, Reduction, Stage
+from .excerpts import excerpt_of
 from .finding import Loop
 from .items import ADD, CHECKED
 from .running import replay_name
@@ -101,6 +102,11 @@ def stage_code(stage: Stage, keywords: Mapping[Stage, str]) -> list[ast.stmt]:
         keywords: The variable that has the result of each stage.
     """
     first = stage.statements[0]
+    if isinstance(stage, Reduction):
+        source = _read(keywords[stage.needs[0]])
+        call = ast.Call(_read(excerpt_of.__name__), [source, ast.Constant(cast(Any, stage.wanted))], [])
+        found = ast.ImportFrom(excerpt_of.__module__, [ast.alias(excerpt_of.__name__)], 0)
+        return [at(first, found), at(first, ast.Assign([_target([VALUE])], call))]
     body = [piece.statements[0] for piece in brief_lines(stage)]
     for name, piece in stage.inputs.items():
         if isinstance(piece, Stage):
@@ -127,9 +133,9 @@ def rest_code(loop: Loop, number: int) -> ast.AST:
     replaced: dict[ast.AST, ast.AST] = {}
     nested = {each for stage in division.stages for each in stage.nested}
     for index, stage in enumerate(division.stages):
-        if stage in nested:
+        if stage in nested or isinstance(stage, Reduction):
             continue
-        taken: ast.expr = ast.Call(replay("take"), [ast.Constant(index)], [])
+        taken: ast.expr = ast.Call(replay("take"), [ast.Constant(index + stage.is_reduced)], [])
         first, *others = stage.statements
         if stage.expression is None:
             assignment = ast.Assign([_target(stage.outputs)], taken)

@@ -12,6 +12,7 @@ from mpreg_lab.cells.reading.objects import is_array, overlap
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS
 from mpreg_lab.values.comparing.object_parts import parts_of
 from mpreg_lab.values.comparing.sharing import attached_to
+from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.values.packing.blame import why_not
 from mpreg_lab.workflow.steps.blocks import Missing
@@ -28,7 +29,7 @@ def why_no_copy(result: Any, inputs: Iterable[object]) -> str:
     """
     if type(result) in CONSTANTS:
         return ""
-    if type(result) is Missing or why_not(result) is not None:
+    if type(result) is Missing or not (_is_data(result) or why_not(result) is None):
         return "a result cannot be sent from its node"
     parts = list(_parts_in([result]))
     if any(map(attached_to, parts)):
@@ -40,6 +41,12 @@ def why_no_copy(result: Any, inputs: Iterable[object]) -> str:
     if compared and not compared.isdisjoint(map(id, _parts_in(inputs))):
         return "a result contains an existing object, which its copy would not equal"
     return ""
+
+
+def _is_data(value: object) -> bool:
+    """Whether a value is an array or a table without objects, which can be pickled without a trial."""
+    rules = rules_of(type(value))
+    return rules.is_flat(value) and rules.has_no_code(value)
 
 
 def _parts_in(values: Iterable[object]) -> Iterator[Any]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ast
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
@@ -17,6 +17,7 @@ from mpreg_lab.cells.workflows.statements import at
 from mpreg_lab.workflow.steps.blocks import VALUE
 
 from . import names
+from .excerpts import Reads, Wanted
 from .survey import ANYTHING, FILES, Facts, Surveyor
 
 
@@ -60,6 +61,8 @@ class Stage(Piece):
         is_final: Whether the result of the last item stays in a variable.
         is_kept: Whether plain Python keeps the results of all items.
         shares: Whether its result may contain objects that exist outside of the iteration.
+        readers: The number of stages that need it.
+        is_reduced: Whether the rest receives the results of the next stage instead, which is a `Reduction`.
     """
 
     outputs: tuple[str, ...] = ()
@@ -74,12 +77,21 @@ class Stage(Piece):
     is_final: bool = False
     is_kept: bool = False
     shares: bool = False
+    readers: int = 0
+    is_reduced: bool = False
 
     @property
     def needs(self) -> list[Stage]:
         """The stages that must have ended for the same item."""
         read = [piece for piece in self.inputs.values() if isinstance(piece, Stage)]
         return list(dict.fromkeys([*read, *self.nested, *self.follows]))
+
+
+@dataclass(eq=False)
+class Reduction(Stage):
+    """A stage that only makes excerpts of the results of the one before it, with an entry for each of its outputs."""
+
+    wanted: tuple[Wanted, ...] = ()
 
 
 @dataclass
@@ -114,6 +126,11 @@ class Division:
         return tuple(dict.fromkeys(name for head in heads for name in assigned_names(head)))
 
     @property
+    def call_count(self) -> int:
+        """The number of stages that run code of the loop."""
+        return sum(type(stage) is Stage for stage in self.stages)
+
+    @property
     def is_asked_for(self) -> bool:
         """Whether its author has given options to a stage."""
         return any(stage.options for stage in self.stages)
@@ -139,6 +156,9 @@ class Divider:
         self._bound: dict[str, Piece] = {}
         """The same with those that the rest has changed, or may have assigned."""
         self._carried: set[str] = set()
+        self._reads = defaultdict[tuple[Stage, str], Reads](Reads)
+        """How the rest uses each variable of a stage."""
+        self._changed_by_rest: set[Object] = set()
         self._pieces: list[Piece] = []
         self._previous: Stage | None = None
         """The stage of the line above."""
@@ -167,6 +187,10 @@ class Divider:
             if place in self._places_ahead or (self._places_ahead and place == "a program"):
                 raise StaysWhole(f"{reason} in a line without options")
         self._settle(older)
+        # A reduction changes the cache key of the rest, whose own work must stay cached. With `on_error("skip")`, it
+        # is not known which item stays in the variables.
+        if not division.rest_has_work and not division.is_asked_for:
+            division.stages = [each for stage in division.stages for each in (stage, *self._reductions_of(stage))]
         return division
 
     # --- the heads ---
@@ -442,22 +466,26 @@ class Divider:
         # In place of each stage, the line reads a variable with its value.
         values = {_name_of(stage): stage.value for stage in stages}
         self._surveyor.variables |= values
-        self._forget(self._surveyor.peek(_without(line, stages)))
-        facts = self._surveyor.survey(_without(line, stages))
+        rest = _without(line, stages)
+        self._forget(self._surveyor.peek(rest))
+        facts = self._surveyor.survey(rest)
         for name in values:
             del self._surveyor.variables[name]
         effects = facts.effects
+        certain = _always_evaluated(rest) if is_certain and not self._end else set()
         if Act.RUNS_ALONE in effects.acts:
             raise StaysWhole("it reads the clock")
         if _continues(line) or Act.ASSERTS in effects.acts:
             self._end = self._end or "a condition decides which calls it makes"
         changes = facts.changes
+        self._changed_by_rest |= changes
         if changes and changes & _shared_by([each for each in self._live_pieces() if changes & each.objects]):
             raise StaysWhole("it changes an object that has several names")
         only_deletes = isinstance(line, ast.Delete) and all(map(_has_only_names, line.targets))
         for name in () if only_deletes else facts.reads:
             if isinstance(piece := self._bound.get(name), Stage):
                 piece.is_needed = True
+                self._reads[piece, name].add(name, rest, certain)
             if piece is None or not is_certain or effects.defined:
                 self._carried.add(name)
         for name in effects.certain if is_certain and not self._end else ():
@@ -480,17 +508,15 @@ class Divider:
             if isinstance(piece, Stage):
                 piece.is_final = True
                 piece.is_needed |= name in self._carried
-        read: set[Stage] = set()
         for stage in reversed(stages.copy()):
-            if stage in read:
-                read.update(stage.needs)
-                continue
+            stage.is_needed |= not stage.readers
             # It would only spare the rest a result which that receives anyway.
-            if stage.outputs == (VALUE,) and not stage.is_work and all(each.is_needed for each in stage.needs):
-                stages.remove(stage)
-            else:
-                read.update(stage.needs)
-            stage.is_needed = True
+            is_brief = stage.outputs == (VALUE,) and not stage.is_work and not stage.readers
+            if is_brief and all(each.is_needed for each in stage.needs):
+                self._return_to_rest(stage)
+                continue
+            for need in stage.needs:
+                need.readers += 1
         kept = reach(older)
         older = older | set[Object]().union(*(piece.objects for piece in self._pieces if isinstance(piece, Head)))
         self._division.fragile = _shared_by(self._live_pieces())
@@ -499,6 +525,28 @@ class Divider:
             stage.is_kept = not kept.isdisjoint(stage.value)
             stage.shares = not older.isdisjoint(stage.objects)
             self._division.fragile |= older & stage.objects
+
+    def _return_to_rest(self, stage: Stage) -> None:
+        self._division.stages.remove(stage)
+        [line] = stage.statements
+        for name, piece in stage.inputs.items():
+            if isinstance(piece, Stage):
+                self._reads[piece, name].add(name, line, _always_evaluated(line))
+
+    def _reductions_of(self, stage: Stage) -> list[Stage]:
+        """Return a stage that keeps results from travelling, if the rest reads only parts of them."""
+        if not stage.is_needed or not self._changed_by_rest.isdisjoint(stage.objects):
+            return []
+        whole = {VALUE, *self._carried}
+        wanted = tuple([None if name in whole else self._reads[stage, name].wanted for name in stage.outputs])
+        if set(wanted) in ({None}, {()}):
+            return []
+        stage.is_reduced = True
+        source = ast.unparse(stage.expression) if stage.expression else ", ".join(stage.outputs)
+        title = at(stage.statements[0], ast.Name(f"excerpt of {source}", ast.Load()))
+        reduction = Reduction([_as_value(title)], outputs=stage.outputs, expression=title, wanted=wanted)
+        reduction.follows, reduction.is_needed = [stage], True
+        return [reduction]
 
 
 def evaluated_parts(node: ast.expr) -> Iterator[ast.expr]:
@@ -525,6 +573,13 @@ def _evaluated_by(line: ast.stmt) -> list[ast.expr]:
         case ast.Assign(value=value) | ast.AugAssign(value=value) | ast.Expr(value) | ast.If(value):
             return [value]
     return []
+
+
+def _always_evaluated(line: ast.stmt) -> set[ast.expr]:
+    found = _evaluated_by(line)
+    for node in found:
+        found += evaluated_parts(node)
+    return set(found)
 
 
 def _may_be_stage(node: ast.expr) -> bool:

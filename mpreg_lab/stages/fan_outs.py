@@ -27,7 +27,7 @@ from mpreg_lab.workflow.steps.findings import EVERYTHING, PROCESS
 from mpreg_lab.workflow.steps.step_options import SKIP
 
 from .code import brief_lines, function_of, listing_code, rest_code, stage_code
-from .division import Head, Piece, Stage
+from .division import Head, Piece, Reduction, Stage
 from .finding import Candidate, Loop
 from .items import COSTS, Costs, list_items
 from .running import LEFT_OUT, LINKED_STAGES, Hints, Terms, run_rest, run_stage
@@ -94,6 +94,7 @@ class StagedScript:
         self._groups = list(workflow.groups)
         self._fan_outs = list(workflow.fan_outs) if isinstance(workflow, GrowingWorkflow) else []
         self._numbers = dict(script.lines)
+        self._linked: dict[Plan, bool] = {}
 
     def with_plans(self, plans: Sequence[Plan]) -> Script:
         """Return the script with the stages of some loops."""
@@ -136,10 +137,11 @@ class StagedScript:
             else:
                 self._added.setdefault(self._owner(plan).name, []).extend(steps)
                 self._groups.append(Group(name, [step.name for step in steps], parameters))
-            if stage.is_needed:
+            if stage.is_needed and not stage.is_reduced:
                 results[index] = Ref(name) if plan.items is None else [Ref(step.name) for step in steps]
             elif stage.is_final:
-                last[index] = Ref(name, (-1,), otherwise="") if plan.items is None else Ref(steps[-1].name)
+                final = Ref(name, (-1,), otherwise="") if plan.items is None else Ref(steps[-1].name)
+                last[index + stage.is_reduced] = final
             self._note(plan, name, self._line_of(plan, stage), steps)
         read = {name for stage in division.stages for name in _loop_variables(stage)}
         if plan.items is not None:
@@ -195,11 +197,11 @@ class StagedScript:
         changed = [stage.inputs.get(name) for name in stage.changed]
         unchecked = []
         for need in stage.needs:
-            has_other_reader = any(need in other.needs for other in stages if other is not stage)
-            if need in changed or not (has_other_reader or need.is_needed or (need.is_final and is_last)):
+            if need in changed or not (need.readers > 1 or need.is_needed or (need.is_final and is_last)):
                 unchecked.append(keywords[need])
         is_counted = stage.is_needed and not stage.is_kept
-        return Hints(Terms(plan.names[stages[0]], tuple(unchecked), not stage.needs, is_counted, _can_decline(plan)))
+        terms = Terms(plan.names[stages[0]], tuple(unchecked), not stage.needs, is_counted, _can_decline(plan))
+        return Hints(terms._replace(shared=tuple(sorted(plan.shared_by(stage))), reduces=type(stage) is Reduction))
 
     def _step(
         self, plan: Plan, name: str, function: object, inputs: dict[str, Any], options: dict[str, Any], *, waits: bool
@@ -256,6 +258,7 @@ class StagedScript:
             watched=watched,
             is_stage=not plan.line.is_group,
             is_temporary=plan.line.is_group or not stage.is_needed,
+            is_reduced=stage.is_reduced,
         )
 
     def _note(self, plan: Plan, name: StepName, line: CellLine, steps: Sequence[Step]) -> None:
@@ -268,6 +271,11 @@ class StagedScript:
 
     def _is_linked(self, plan: Plan) -> bool:
         """Whether the variables that the cell assigns may share objects with others through the results of stages."""
+        if plan not in self._linked:
+            self._linked[plan] = self._may_share(plan)
+        return self._linked[plan]
+
+    def _may_share(self, plan: Plan) -> bool:
         if not self._script.outcome.uses.assigns:
             return False
         rows = plan.rows()

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
-from types import FunctionType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
@@ -28,7 +28,9 @@ from mpreg_lab.workflow.steps.blocks import STAGES, WHOLE, Missing, run_block, r
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 
 from .copies import why_no_copy
+from .excerpts import is_excerpt
 from .items import NoItems
+from .shared_inputs import SharedInputs
 
 LINKED_STAGES = "<linked stages>"
 """The keyword that replaces STAGES if the results may share objects with variables, which nodes then report."""
@@ -49,6 +51,8 @@ class Terms(NamedTuple):
         is_counted: See MOST_WAITING_BYTES.
         can_decline: False: it has options, which the rest would not follow, or there is no rest.
         is_moved: Whether the notebook would make its calls, with the original objects, if the statement were whole.
+        shared: The variables that are the same for all items.
+        reduces: Whether it only makes an excerpt of its argument, which changes nothing.
     """
 
     loop: str
@@ -57,6 +61,8 @@ class Terms(NamedTuple):
     is_counted: bool
     can_decline: bool
     is_moved: bool = False
+    shared: tuple[str, ...] = ()
+    reduces: bool = False
 
 
 @dataclass
@@ -64,6 +70,11 @@ class Hints:
     """Passes `Terms` to a stage. Because of the name of the attribute, they are not in its cache key."""
 
     mpreg_hints: Terms
+
+    def needs_watch(self, argument: object) -> bool:
+        """Return whether a node that watches the step must compare an argument, because the stage does not."""
+        terms = self.mpreg_hints
+        return not terms.can_decline or (argument in terms.unchecked and not terms.reduces)
 
 
 @dataclass(frozen=True)
@@ -92,6 +103,7 @@ class _Progress:
 
     room_bytes: int
     declined: Declined | None = None
+    inputs: dict[CodeType, SharedInputs] = field(default_factory=dict)
 
 
 @lru_cache(64)
@@ -106,7 +118,7 @@ def run_stage(body: FunctionType, output: str, /, **inputs: Any) -> Any:
     for value in inputs.values():
         if type(value) is Declined or _is_left_out(value):
             return value
-    if not terms.can_decline or not is_in_step():
+    if terms.reduces or not terms.can_decline or not is_in_step():
         return _run_in_any_case(body, output, terms, inputs)
     result = _run_or_decline(body, output, terms, inputs)
     if terms.is_moved and type(result) is Declined and result.affects_later:
@@ -115,10 +127,7 @@ def run_stage(body: FunctionType, output: str, /, **inputs: Any) -> Any:
 
 
 def _run_in_any_case(body: FunctionType, output: str, terms: Terms, inputs: dict[str, Any]) -> Any:
-    check = None
-    if terms.is_moved and is_in_step():
-        values = {name: value for name, value in (body.__globals__ | inputs).items() if _can_change(value)}
-        check = ChangeCheck(values, process=False, is_strict=True)
+    check = _begin_check(body, terms, inputs) if terms.is_moved and is_in_step() else None
     result = run_block(body, output, **inputs)
     if check is not None and (changes := check.changes()):
         raise NeedsNotebookError(f"a call has changed {changes[0].name!r}")
@@ -131,9 +140,7 @@ def _run_or_decline(body: FunctionType, output: str, terms: Terms, inputs: dict[
     progress = _progress_of(current_step().run, terms.loop)
     if terms.is_first and progress.declined is not None:
         return progress.declined
-    values = {name: value for name, value in (body.__globals__ | inputs).items() if _can_change(value)}
-    values = {name: value for name, value in values.items() if name not in terms.unchecked}
-    check = ChangeCheck(values, process=False, is_strict=True)
+    check = _begin_check(body, terms, inputs)
     try:
         result = run_block(body, output, **inputs)
     except StopIteration:  # It ends a `map`, and is an error in other loops. The rest does either.
@@ -150,6 +157,13 @@ def _run_or_decline(body: FunctionType, output: str, terms: Terms, inputs: dict[
         if progress.room_bytes < 0:
             progress.declined = Declined("the results of all items would take too much memory")
     return result
+
+
+def _begin_check(body: FunctionType, terms: Terms, inputs: dict[str, Any]) -> ChangeCheck:
+    values = {name: value for name, value in (body.__globals__ | inputs).items() if _can_change(value)}
+    values = {name: value for name, value in values.items() if name not in terms.unchecked}
+    known = _progress_of(current_step().run, terms.loop).inputs.setdefault(body.__code__, SharedInputs())
+    return known.check(values, [name for name in terms.shared if name in values])
 
 
 def _can_change(value: object) -> bool:
@@ -176,12 +190,19 @@ def run_rest(body: FunctionType, outputs: str | tuple[str, ...], /, **inputs: An
     replays = {replay_name(number): Replay(number, **loop) for number, loop in enumerate(loops)}
     began_s = runtime.monotonic()
     try:
-        return run_block(body, outputs, **inputs, **replays)
+        return _without_excerpts(run_block(body, outputs, **inputs, **replays), outputs)
     except Stop:
         return None
     finally:
         for replay in replays.values():
             replay.end(is_slow=runtime.monotonic() - began_s > _SLOW_S)
+
+
+def _without_excerpts(result: Any, outputs: str | tuple[str, ...]) -> Any:
+    """A loop that has shortened its own list ends before the last item, so its variables can have excerpts."""
+    if isinstance(outputs, str):
+        return Missing("part of a result") if is_excerpt(result) else result
+    return {name: _without_excerpts(value, name) for name, value in result.items()}
 
 
 class Replay:
@@ -194,7 +215,7 @@ class Replay:
         compared: The positions of those that stages read.
         sizes: The number of variables in the result of each stage.
         results: By the index of a stage, its results for all items.
-        last: For other stages, the result of the last item, which stays in a variable.
+        last: The whole result of the last item, which stays in a variable, if `results` does not have it.
         stop: The position of an item and the index of a stage, at which to raise `Stop`.
 
     Attributes:
@@ -253,10 +274,10 @@ class Replay:
             self._show(self._stop[1])
             raise Stop
         self._show(index)
-        if index in self._results:
-            return self._results[index][self._position]
         if index in self._last and self._position == len(self._items) - 1:
             return self._last[index]
+        if index in self._results:
+            return self._results[index][self._position]
         return Missing() if self._sizes[index] == 1 else (Missing(),) * self._sizes[index]
 
     def end(self, *, is_slow: bool) -> None:

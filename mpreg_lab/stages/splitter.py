@@ -187,7 +187,7 @@ class Splitter:
         division = plan.loop.division
         if division.is_asked_for:
             return Costs(0.0, {}, None)
-        item_s = STEP_S * len(division.stages)
+        item_s = STEP_S * division.call_count
         readers: dict[str, int] = {}
         for stage in division.stages:
             for name in sorted(plan.shared_by(stage) & plan.variables.keys()):

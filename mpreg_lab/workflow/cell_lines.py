@@ -29,6 +29,7 @@ class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
         stages: If it is the rest of loops, the fan-outs of each of them. See `mpreg_lab.stages`.
         is_stage: Whether it is such a fan-out.
         is_temporary: Whether its results are released when the steps that read them have ended.
+        is_reduced: Whether the rest only receives its last result, and excerpts from the next stage.
         has_serial_work: Whether it is a rest that makes calls which may be slow.
         why_whole: Why its loop has no stages. Empty: it has no loop with work.
     """
@@ -48,6 +49,7 @@ class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
     stages: tuple[tuple[str, ...], ...] = ()
     is_stage: bool = False
     is_temporary: bool = False
+    is_reduced: bool = False
     has_serial_work: bool = False
     why_whole: str = ""
 

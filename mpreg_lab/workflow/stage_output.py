@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from mpreg_lab.types import StepName
 
 from .record import RunRecord
+from .steps.findings import findings_in
 from .steps.notices import TURN_MARK
 
 _TURNS = re.compile(f"{re.escape(TURN_MARK)}(\\d{{1,9}})/(\\d{{1,9}})/(\\d{{1,9}})\x1b\\\\")
@@ -27,6 +28,15 @@ def steps_in_turn(record: RunRecord, stages: Sequence[str]) -> list[StepName]:
     groups = [record.group(name) for name in stages]
     items = zip(*[() if group is None else group.steps for group in groups], strict=False)
     return [step for steps in items for step in steps]
+
+
+def items_with_linked_excerpts(record: RunRecord, stage: str) -> list[StepName]:
+    """Return the steps of a reduced stage whose results share objects with their excerpts."""
+    assert record.cell is not None
+    [loop] = [stages for line in record.cell.lines.values() for stages in line.stages if stage in stages]
+    steps = steps_in_turn(record, loop[loop.index(stage) :][:2])
+    printed = [record.table.printed.get(record.steps[step]._key, "") for step in steps[1::2]]
+    return [step for step, text in zip(steps[::2], printed, strict=True) if findings_in(text)]
 
 
 def output_of(record: RunRecord, key: int, output: Mapping[int, str]) -> str:

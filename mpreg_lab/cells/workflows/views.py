@@ -110,7 +110,7 @@ def views_of(flow: Flow) -> list[View]:
             if only_looks_up(node) or effects.called or is_slice:
                 touched = changed & {*effects.reads, *names} | {*(names if each in joined else ())}
                 views.append(View(node.lineno, names, wholes, code, list(effects.reads), touched))
-        elif wholes and (parts := [name for name in names if name in _looked_up(node)]):
+        elif wholes and (parts := list(filter(_looked_up(node).__contains__, names))):
             views.append(View(node.lineno, parts, wholes, None, list(effects.reads), set()))
         changed.update(each.outputs)
     return views[::-1]

@@ -59,6 +59,7 @@ class ChangeCheck:
         process: Whether to note the settings, the open figures and the global generators too. Some of them belong to a
             thread or a step, so call `changes` where the check was made.
         is_strict: See `LastingFingerprints`.
+        fingerprints: Reads the values in place of that class.
 
     Attributes:
         incomparable: The names of the values with parts that cannot be compared, such as connections and iterators.
@@ -71,8 +72,15 @@ class ChangeCheck:
         attached: See `LastingFingerprints`, as for `memoized` and `cached_properties`.
     """
 
-    def __init__(self, values: Mapping[str, object], *, process: bool = True, is_strict: bool = False) -> None:
-        self._fingerprints = LastingFingerprints(is_strict=is_strict)
+    def __init__(
+        self,
+        values: Mapping[str, object],
+        *,
+        process: bool = True,
+        is_strict: bool = False,
+        fingerprints: LastingFingerprints | None = None,
+    ) -> None:
+        self._fingerprints = fingerprints or LastingFingerprints(is_strict=is_strict)
         self._watched: list[_Watched] = []
         self._summarised: list[tuple[Part, Callable[[Any], object], object]] = []
         self._snapshots: Snapshots[Fingerprint] | None = None

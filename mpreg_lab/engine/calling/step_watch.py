@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import cached_property, partial
+from types import FunctionType
 from typing import Any
 
 from mpreg_lab.engine.output import current_output
@@ -16,19 +17,21 @@ from mpreg_lab.engine.tracking.file_uses import FileUses
 from mpreg_lab.engine.tracking.network_errors import keep_out_of_cache
 from mpreg_lab.values.comparing.array_views import Memory
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
+from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.reached_variables import is_variable_name, variables_in
 from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.comparing.sharing import figure_of, is_entangled, occurrences_in, places_in
 from mpreg_lab.values.copies.class_rules import adapter, package_of
 from mpreg_lab.values.copies.copying import has_other_holders, owns_parts
 from mpreg_lab.values.copies.reducers import is_generator_class
+from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.workflow.steps.blocks import (
     ALIASES,
     GENERATORS,
     STAGES,
     UNLESS_SEEDED,
-    WHOLE,
     UNPACKS,
+    WHOLE,
     generator_states,
     set_generators,
 )
@@ -128,13 +131,23 @@ class StepWatch:
         if name_of(self._called).endswith(UNPACKS) and type(args[-1]) in (tuple, list):
             # That changes nothing, and the items are often large.
             return partial(self._compare, None, arguments, {})
+        watched = self._without_checked(arguments, kwargs.get(STAGES))
         if ARGUMENTS not in self._watched:
             # No line will look at them again, but their code can change global variables.
-            code = [_code_in(value) for value in arguments.values()]
+            code = [_code_in(value) for value in watched.values()]
             values = {f"<{position}>": value for position, value in enumerate(code) if value}
             return partial(self._compare, ChangeCheck(values, process=False), {}, {}) if values else None
-        check = ChangeCheck({f"<{slot}>": value for slot, value in arguments.items()}, process=False)
-        return partial(self._compare, check, arguments, {slot: _items(value) for slot, value in arguments.items()})
+        check = ChangeCheck({f"<{slot}>": value for slot, value in watched.items()}, process=False)
+        return partial(self._compare, check, arguments, {slot: _items(value) for slot, value in watched.items()})
+
+    def _without_checked(self, arguments: dict[Slot, Any], hints: Any) -> dict[Slot, Any]:
+        """Leave out the arguments that a stage of a loop compares itself: see `stages.running.Hints`."""
+        if not hasattr(hints, "needs_watch"):
+            return arguments
+        code = [each for value in arguments.values() for each in only_code(value).references]
+        functions = [each for each in Parts(only_code).follow(*code).references if type(each) is FunctionType]
+        self._names.update(name for each in functions for name in mentions(each.__code__).names)
+        return {slot: value for slot, value in arguments.items() if hints.needs_watch(slot)}
 
     def _compare(
         self,

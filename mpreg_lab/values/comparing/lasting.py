@@ -33,6 +33,8 @@ _NUMBERS = frozenset(
     ("bool", "bool_", "float32", "float64", "complex128", "int8", "int16", "int32", "int64", "uint8", "uint64")
 )
 """Scalars of NumPy that an array holds without loss or padding."""
+PrivateNames = dict[type, frozenset[str]]
+"""The private attributes that have a value in the objects of each class."""
 _lazy_names: WeakKeyDictionary[type, frozenset[str]] = WeakKeyDictionary()
 
 
@@ -42,6 +44,7 @@ class LastingFingerprints:
     Args:
         is_strict: Whether all private attributes of the user's own classes count. They may be a cache, or may not.
             Those of a library's models then count too, because some keep all of their fit there.
+        private: The result of `private_names` after a reading of an equal copy, which counts as the first reading.
 
     Attributes:
         has_sets: Whether a value so far had a set. A fingerprint does not have its order.
@@ -50,8 +53,9 @@ class LastingFingerprints:
         cached_properties: The values that were left out of the user's objects, by name and the address of the object.
     """
 
-    def __init__(self, *, is_strict: bool = False) -> None:
+    def __init__(self, *, is_strict: bool = False, private: PrivateNames | None = None) -> None:
         self._is_strict = is_strict
+        self._of_copy = private or {}
         self.has_sets = False
         self.attached: set[str] = set()
         self.memoized: dict[int, Any] = {}
@@ -65,6 +69,12 @@ class LastingFingerprints:
             return fingerprint(value)
         return _LastingReader(self).read(value)
 
+    def private_names(self) -> PrivateNames | None:
+        """Return what the first readings have found. None: it differs among the objects of a class."""
+        objects = list(chain.from_iterable(each if type(each) is list else (each,) for each in self._objects))
+        pairs = set(zip(map(type, objects), map(self._private.__getitem__, map(id, objects)), strict=True))
+        return dict(pairs) if len(dict(pairs)) == len(pairs) else None
+
     def state_of(self, value: Any, state: Any) -> Any:
         """Return the state from the pickle of an object, without the attributes that reading may have set."""
         if type(state) is tuple and len(state) == 2 and type(state[1]) is dict and type(state[0]) in (dict, type(None)):
@@ -77,7 +87,7 @@ class LastingFingerprints:
             return state
         kind = type(value)
         private = self._private_among(kind, state)
-        first = self._private.get(id(value))
+        first = self._private.get(id(value), self._of_copy.get(kind))
         if first is None:
             first = frozenset(name for name in private if state[name] is not None and not _is_cache(kind, name))
             self._private[id(value)] = first
@@ -109,6 +119,8 @@ class LastingFingerprints:
 
     def _firsts_of(self, values: list[Any], states: list[Any], names: list[str]) -> list[frozenset[str]]:
         """Return which of some private attributes each object had at its first reading, which may be this one."""
+        if (first := self._of_copy.get(type(values[0]))) is not None:
+            return [first] * len(values)
         addresses = addresses_of(tuple(values))
         if not all(map(self._private.__contains__, addresses)):
             columns = [map(operator.is_not, map(dict.get, states, repeat(name)), repeat(None)) for name in names]
