@@ -32,6 +32,22 @@ def same(value): return value
 def tool(): return subprocess.check_output([sys.executable, "-V"])
 def size(path): return len(pathlib.Path(path).read_text())
 def numbers(): return [n for n, in connection.execute("select 1 union select 2")]
+def ticket(_):
+    taken = size("a.txt")
+    time.sleep(0.02)
+    pathlib.Path("a.txt").write_text("x" * (taken + 1))
+    return taken
+def resume(name, k):
+    has_state = pathlib.Path(f"{name}{k - 1}.state").exists()
+    time.sleep(0.1)
+    pathlib.Path(f"{name}{k}.state").write_text("")
+    return has_state
+def fetch(name):
+    if not pathlib.Path(f"{name}.page").exists():
+        pathlib.Path(f"{name}.page").write_text(name, "utf-8")
+    with open("pages.log", "a") as log:
+        log.write(name)
+    return pathlib.Path(f"{name}.page").read_text("utf-8")
 connection = sqlite3.connect(":memory:")
 sql("create table t(n)")
 hidden_open("w")
@@ -98,6 +114,27 @@ def test_calls_that_cannot_wait_on_a_node_stay_in_the_notebook_with_a_warning(no
 
         assert notebook.user_ns["run"]["found"] == expected
         assert "runs before the lines above it" in warning
+
+
+def test_a_loop_that_only_appends_keeps_its_order_if_its_items_pass_on_one_file(notebook):
+    (reason,) = said(notebook, "out = []\nfor k in range(5):\n    out.append(ticket(k))")
+
+    assert notebook.user_ns["out"] == [0, 1, 2, 3, 4]
+    assert "'a.txt'" in reason
+
+
+def test_a_loop_that_only_appends_warns_if_an_item_looks_for_the_file_of_another(notebook):
+    (warning,) = said(notebook, "out = []\nfor k in (0, 1):\n    out.append(resume('a', k))")
+
+    assert "'a0.state'" in warning
+    for independent in (
+        "out = [resume('b', k) for k in (0, 1)]",
+        "out = []\nfor k in (0, 1):\n    out.append(resume('c', k)) | retries(1)",
+        "out = []\nfor name in 'xyz':\n    out.append(fetch(name))",
+        "out = []\nfor k in (0, 1):\n    out.append(insert(k))",
+    ):
+        assert said(notebook, independent, "--assign -o run") == [], independent
+        assert "out[1]" in notebook.user_ns["run"].record.steps
 
 
 def test_the_graph_tells_waits_from_values_also_between_fan_outs(notebook):

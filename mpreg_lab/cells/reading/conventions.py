@@ -239,6 +239,7 @@ makes_folder = _names("mkdir makedirs")
 removes_files = _names("unlink rmdir rmtree removedirs")
 moves_files = _names(r"shutil\.move (os|posix|nt)\.(remove|renames?|replace)")
 copies_files = _names(r"shutil\.(copy.*|unpack_archive)")
+uses_own_path = _names("(read|write)_(text|bytes)")
 tests_path = _names("exists is_?dir")
 matches_files = _names("[ri]?glob")
 opens_database = _names(

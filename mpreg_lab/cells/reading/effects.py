@@ -624,7 +624,8 @@ class Reader:
                 self._accesses_of_method(source, "__iter__", [], {})
                 if self._uses > uses and not self._calls:
                     self._effects.outside.add(loop.iter)
-                item = part(source)
+                # A letter of a string does not have the text of that string.
+                item = union(constant() if each.text and each in source else frozenset([each]) for each in part(source))
                 if not isinstance(loop.target, ast.Name):
                     item = frozenset(reach(item))
                 names.update({each.id: item for each in ast.walk(loop.target) if isinstance(each, ast.Name)})

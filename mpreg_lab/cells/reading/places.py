@@ -33,6 +33,7 @@ _DATABASE_URL = re.compile(r"[\w+]+://")
 _CHANGES_ROWS = re.compile(r"\b(insert|update|delete|merge|into|nextval|setval)\b")
 _OPEN_ENDED = re.compile(rf"[{GAP}*$]|^\./|\s-m\s")
 """Parts of a command that can stand for any file."""
+_MODE = re.compile("[rwax][bt+]*")
 _SAFE_METHODS = ("get", "head", "options")
 _STATEMENTS = ("select", "insert", "update", "delete")
 _ANY_CODE = "<code>"
@@ -245,8 +246,9 @@ def paths_of(call: LibraryCall, acts: Collection[Act]) -> Iterator[Access]:
     elif conventions.matches_files(call.name) and call.owner:
         uses = [(f"{text_of(call.owner)}/{text_of(first)}", False)]
     else:
-        texts = map(text_of, (call.owner, first, _argument(call, 1)))
-        uses = [(next((text for text in texts if text != GAP), GAP), Act.WRITES_FILE in acts)]
+        values = [call.owner] if conventions.uses_own_path(call.name) else [call.owner, first, _argument(call, 1)]
+        texts = [text for text in map(text_of, values) if text != GAP and not _MODE.fullmatch(text)]
+        uses = [(next(iter(texts), GAP), Act.WRITES_FILE in acts)]
     if conventions.reads_file(call.name) and any(re.fullmatch(r"[ra]b?\+b?", each.text) for each in call.given):
         uses = [(uses[0][0], False), (uses[0][0], True)]
     for text, writes in uses:

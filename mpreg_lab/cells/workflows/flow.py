@@ -115,6 +115,12 @@ class Statement:
         """Its syntax tree, without options."""
         return self.written.node
 
+    @property
+    def expects_order(self) -> bool:
+        """Whether it is the fan-out for a `for` statement, whose author has not declared the items independent."""
+        written = self.written
+        return written.loop is not None and written.is_fan_out and not written.options and self.stated is None
+
 
 @dataclass
 class Rules:

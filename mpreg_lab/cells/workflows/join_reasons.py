@@ -11,6 +11,7 @@ from mpreg_lab.cells.reading.scopes import assigned_names
 
 from .flow import Statement
 from .rewriting import is_fan_out_with_work
+from .shared_places import file_of_all_items
 
 
 def why_not_apart(statement: Statement, group: Collection[Statement]) -> str:
@@ -41,6 +42,8 @@ def why_not_apart(statement: Statement, group: Collection[Statement]) -> str:
 
 def why_loop_stays(statement: Statement, group: Collection[Statement]) -> str:
     """Like `why_not_apart`, for a statement that cannot replace its loop."""
+    if path := carried_file(statement):
+        return f"read and write {path!r}"
     if statement.changed_globals:
         return f"may change {statement.changed_globals[0]!r}"
     if reason := why_not_apart(statement, group):
@@ -51,6 +54,11 @@ def why_loop_stays(statement: Statement, group: Collection[Statement]) -> str:
     if seen := sorted(statement.late.intersection(assigned_names(statement.written.loop))):
         return f"call a function that reads the loop variable {seen[0]!r} as a global variable"
     return ""
+
+
+def carried_file(statement: Statement) -> str:
+    """Return a file through which each item of a loop may depend on the one before. Empty: there is none."""
+    return file_of_all_items(statement) if statement.expects_order else ""
 
 
 def _why_joined(statement: Statement, group: Collection[Statement]) -> str:

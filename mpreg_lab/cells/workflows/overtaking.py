@@ -1,19 +1,24 @@
-"""Warns if two lines have used one file out of the order of their cell, which their code did not show."""
+"""Warns if two lines, or two items of a loop, have used one file in an order that their code did not ensure."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
 from itertools import combinations
 from pathlib import PurePath
 
+from mpreg_lab.cells.reading import conventions
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 from mpreg_lab.workflow.steps.findings import FileUse, Findings
 from mpreg_lab.workflow.steps.names import line_of
 
 from .uses import Use, Uses
+
+_MOST_PATTERNS = 20
+"""Each item can have a pattern of its own, and comparing all with all files would take long."""
 
 
 @dataclass
@@ -26,7 +31,14 @@ class _Visit:
 
 
 def overtaking_warnings(uses: Uses, findings: Mapping[str, list[Findings]], record: RunRecord) -> Iterator[str]:
-    """Yield one warning for each line that has started too early."""
+    """Yield one warning for each line that has started too early, and for each loop whose items share a file."""
+    for use in uses.statements:
+        if use.has_writing_items and (path := _file_between_items(use, uses, findings)):
+            yield (
+                f"line {use.line}: the items of the loop run in parallel, but one has changed {PurePath(path).name!r}, "
+                "and another has used it. The result may differ from that of plain Python. If the items need their "
+                "order, run the loop in a plain cell. Otherwise, write it as a comprehension"
+            )
     lines = {use.group: use for use in uses.statements}
     warned = set()
     for path, visits in _visits(uses, findings, record).items():
@@ -38,6 +50,24 @@ def overtaking_warnings(uses: Uses, findings: Mapping[str, list[Findings]], reco
             if is_early and how not in ({"read"}, {"appended"}) and second not in warned:
                 warned.add(second)
                 yield _warning(lines[first], lines[second], path)
+
+
+def _file_between_items(loop: Use, uses: Uses, findings: Mapping[str, list[Findings]]) -> str:
+    """Return a file that one item has changed and another has used, whenever they ran. Empty: there is none."""
+    users: dict[str, set[str]] = {}
+    how: dict[str, set[FileUse]] = {}
+    for name, found in findings.items():
+        if name != line_of(name) and uses.groups.get(line_of(name)) == loop.group:
+            for path, use in (file for each in found for file in each.files):
+                users.setdefault(path, set()).add(name)
+                how.setdefault(path, set()).add(use)
+    patterns = [path for path in users if "*" in path or "?" in path][:_MOST_PATTERNS]
+    for path in sorted(path for path in users if how[path] != {"read"}):
+        is_log = how[path] == {"appended"} or (loop.only_inserts and conventions.is_database_file(path))
+        seekers = [users[pattern] for pattern in patterns if fnmatchcase(path, pattern)]
+        if len(users[path].union(*seekers)) > 1 and not is_log:
+            return path
+    return ""
 
 
 def _visits(uses: Uses, findings: Mapping[str, list[Findings]], record: RunRecord) -> dict[str, dict[int, _Visit]]:

@@ -18,13 +18,14 @@ from mpreg_lab.cells.reading.effects import Effects
 from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
 from mpreg_lab.cells.reading.objects import Place
 from mpreg_lab.cells.reading.places import COMMITS, LOCKS, Access
-from mpreg_lab.cells.reading.texts import files_in, words_in
+from mpreg_lab.cells.reading.texts import GAP, files_in, words_in
 
 from .flow import Statement
 from .rewriting import call_place
 from .syntax import Wait
 
 _PATH = re.compile(r"\S*\.[A-Za-z]\w*")
+_WITHOUT_ROWS = frozenset((LOCKS, COMMITS, "begin", "pragma", "set"))
 _READS = frozenset((Act.READS_FILE, Act.LISTS_FILES))
 
 
@@ -145,6 +146,22 @@ def has_ordered_calls(statement: Statement) -> bool:
             if first.place is second.place and (first.writes or second.writes) and not _are_questions(first, second):
                 return True
     return False
+
+
+def file_of_all_items(statement: Statement) -> str:
+    """Return a file with a fixed path that each item of a loop may read and write. Empty: its code shows none."""
+    effects = statement.effects
+    uses = [each for each in effects.paths if GAP not in each.address]
+    uses += [each._replace(writes=False) for each in effects.accesses if each.place is Place.PROGRAMS]
+    uses += [each for each in effects.accesses if each.place is Place.DATABASE and each.verb not in _WITHOUT_ROWS]
+    read, written = ({each.address for each in uses if each.writes == writes} for writes in (False, True))
+    return min((read & written) - {""}, default="")
+
+
+def only_inserts(statement: Statement) -> bool:
+    """Whether a statement uses databases only to add rows, as others append to a log."""
+    verbs = {each.verb for each in statement.effects.accesses if each.place is Place.DATABASE} - _WITHOUT_ROWS
+    return bool(verbs) and verbs <= {"insert", "create"}
 
 
 def _only_data_differs(accesses: Collection[Access], *, is_bare: bool = False) -> bool:

@@ -40,7 +40,7 @@ from mpreg_lab.workflow.steps.step_options import option_name
 from .early_calls import keep_needed_items, keep_unsendable_calls
 from .export import GATE
 from .flow import Flow, Rules, Statement, Version, flow_of
-from .join_reasons import why_loop_stays, why_not_apart
+from .join_reasons import carried_file, why_loop_stays, why_not_apart
 from .joining import Groups, link, shows
 from .ordering import lists_late, too_early, waits_of
 from .outcome import Outcome
@@ -337,6 +337,8 @@ def _must_loop(statement: Statement) -> bool:
     ):  # It appends the results to a list, which the items may know by another name.
         return statement.is_here or len(statement.changed) > 1
     assert statement.written.loop is not None
+    if carried_file(statement):
+        return True
     is_seen = not statement.late.isdisjoint(names_in(statement.written.loop) - statement.effects.reads.keys())
     return (
         is_seen or bool(statement.changed_globals) or statement.is_here or statement.is_block or bool(statement.joined)

@@ -13,10 +13,11 @@ from mpreg_lab.cells.reading.objects import Place
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.values.comparing.snapshots import CONSTANTS
-from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, PROCESS
+from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, LOOKS, PROCESS
 
 from .flow import Flow, Statement
 from .rewriting import call_place, has_work
+from .shared_places import only_inserts
 
 Holder = tuple[str, str]
 """A value of a cell: ("step", the name of a step or fan-out), or ("variable", a name of the notebook)."""
@@ -41,6 +42,8 @@ class Use:
         shares_values: Whether it is a fan-out whose items have a value in common.
         needs_figure: Whether it draws in the current figure of pyplot, or saves that.
         is_serial: Whether it has a loop or an `apply` whose items are not steps.
+        has_writing_items: Whether it is a `for` statement whose items run in parallel, and may write files.
+        only_inserts: See `shared_places.only_inserts`.
     """
 
     line: int
@@ -63,6 +66,8 @@ class Use:
     shares_values: bool
     needs_figure: bool
     is_serial: bool
+    has_writing_items: bool
+    only_inserts: bool
 
 
 @dataclass
@@ -105,9 +110,14 @@ class Uses:
     def watched(self) -> dict[str, tuple[str, ...]]:
         """Return what a node must watch during each step or fan-out. Comparing large arguments takes time."""
         needed = {use.group for use in self.statements if self.assigns or use.shares_values} | self._seen_later()
-        racing = self._racing()
+        loops = [use for use in self.statements if use.has_writing_items]
+        optional = {
+            ARGUMENTS: needed,
+            FILES: self._racing() | {use.group for use in loops},
+            LOOKS: {use.group for use in loops if Act.LISTS_FILES in use.acts},
+        }
         return {
-            name: (PROCESS, *[ARGUMENTS] * (group in needed), *[FILES] * (group in racing))
+            name: (PROCESS, *(what for what, groups in optional.items() if group in groups))
             for name, group in self.groups.items()
         }
 
@@ -192,6 +202,8 @@ def uses_of(
             shares_values=_shares_values(statement, list(reads)),
             needs_figure=_needs_figure(statement),
             is_serial=_is_serial(statement),
+            has_writing_items=statement.expects_order and _writes_files(statement),
+            only_inserts=only_inserts(statement),
         )
         uses.statements.append(use)
     uses.note_addresses(namespace)
@@ -203,6 +215,12 @@ def uses_of(
         if writes or of_databases or Act.READS_FILE in effects.acts:
             uses.with_files[group] = writes or any(of_databases) or uses.with_files.get(group, False)
     return uses
+
+
+def _writes_files(statement: Statement) -> bool:
+    effects = statement.effects
+    writes_sqlite = any(each.writes and each.system == "sqlite" for each in effects.accesses)
+    return writes_sqlite or Act.WRITES_FILE in effects.acts
 
 
 def _followed(groups: Mapping[Statement, int]) -> dict[int, int]:

@@ -35,7 +35,7 @@ from mpreg_lab.workflow.steps.blocks import (
     generator_states,
     set_generators,
 )
-from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, OWNER, ChangedArgument, Findings, Link, Slot
+from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, LOOKS, OWNER, ChangedArgument, Findings, Link, Slot
 from mpreg_lab.workflow.steps.wrappers import name_of, owner_of, user_function, wrapper
 
 from .change_check import Change, ChangeCheck
@@ -102,7 +102,7 @@ class StepWatch:
         if states := unless_seeded or kwargs.get(GENERATORS):
             set_generators(states)
             seeds.start()  # That was no draw.
-        uses = FileUses() if self._watches_files else None
+        uses = FileUses(sees_looks=LOOKS in self._watched) if self._watches_files else None
         self._watches_files = False  # The further calls of a batch are so brief that it would double their time.
         try:
             result = function(*args, **kwargs)

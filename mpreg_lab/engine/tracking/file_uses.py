@@ -1,6 +1,6 @@
 """Notes which files a step of a cell opens, so that the cell can tell if two lines have used one out of order.
 
-Unlike a ledger, it reads no file and replaces no function. It only sees audit events, and so no native code.
+Unlike a ledger, it reads no file, and sees no native code. It needs the cache's replacements only for tests of paths.
 """
 
 from __future__ import annotations
@@ -17,9 +17,12 @@ from typing import Any
 from mpreg_lab.system.paths import is_never_data
 from mpreg_lab.workflow.steps.findings import FileUse
 
-from .hooks import _origin, database_path, path_of
+from .hooks import _origin, database_path, on_look, path_of
+from .watch import patches
 
 _EVENTS = frozenset(("open", "sqlite3.connect", "os.remove", "os.rename", "os.truncate"))
+_GLOBS = frozenset(("glob.glob", "pathlib.Path.glob", "pathlib.Path.rglob"))
+_ALL_EVENTS = _EVENTS | _GLOBS
 _MOST_FILES = 100
 """Of a step with more, only the first are compared with those of other lines."""
 _OF_LIBRARY = re.compile(r"[/\\]\.|cache|\.lock$", re.I)
@@ -29,23 +32,38 @@ _current: ContextVar[FileUses | None] = ContextVar("mpreg_file_uses", default=No
 
 
 class FileUses:
-    """The files that are used in the current context, until `end` is called."""
+    """The files that are used in the current context, until `end` is called.
 
-    def __init__(self) -> None:
+    Args:
+        sees_looks: See `findings.LOOKS`.
+    """
+
+    def __init__(self, *, sees_looks: bool = False) -> None:
+        self._sees_looks = sees_looks
         self._uses: dict[tuple[str, FileUse], None] = {}
         self._databases: dict[str, object] = {}
         _install()
         _current.set(self)
+        if sees_looks:
+            patches.hold(self)
+            on_look.set(self._note_look)
 
     def end(self) -> tuple[tuple[str, FileUse], ...]:
         """Stop observing, and return each absolute path with its use."""
         _current.set(None)
+        if self._sees_looks:
+            on_look.set(None)
+            patches.release(self)
         for path, state in self._databases.items():
             self._uses[path, "read" if state == _state_of_database(path) else "changed"] = None
         return tuple(self._uses)
 
     def note(self, event: str, args: tuple[Any, ...], frame: FrameType | None) -> None:
         """Take an audit event."""
+        if event in _GLOBS:
+            if self._sees_looks:
+                self._note_look(args[0] if event == "glob.glob" else os.path.join(*map(path_of, args)), frame)
+            return
         if len(self._uses) + len(self._databases) >= _MOST_FILES:
             return
         origin = _origin(frame)
@@ -62,6 +80,13 @@ class FileUses:
                 self._uses[path, _use_of(args[2]) if event == "open" else "changed"] = None
             elif path not in self._databases:
                 self._databases[path] = _state_of_database(path)
+
+    def _note_look(self, path: object, frame: FrameType | None) -> None:
+        origin = _origin(frame)
+        if origin is not None and origin.own and len(self._uses) < _MOST_FILES and (name := path_of(path)):
+            absolute = os.path.abspath(name)
+            if absolute.isprintable():
+                self._uses[absolute, "read"] = None
 
 
 def _use_of(flags: int) -> FileUse:
@@ -87,6 +112,6 @@ def _install() -> None:
 
 
 def _on_event(event: str, args: tuple[Any, ...]) -> None:
-    if event in _EVENTS and (uses := _current.get()) is not None:
+    if event in _ALL_EVENTS and (uses := _current.get()) is not None:
         with suppress(OSError, ValueError):  # The operation itself reports a bad path.
             uses.note(event, args, sys._getframe().f_back)

@@ -32,6 +32,9 @@ _current: ContextVar[Ledger | None] = ContextVar("mpreg_ledger", default=None)
 
 _also: ContextVar[Ledger | None] = ContextVar("mpreg_second_ledger", default=None)
 
+on_look: ContextVar[Callable[[Any, FrameType | None], None] | None] = ContextVar("mpreg_on_look", default=None)
+"""Receives the paths whose status is read, also without a ledger."""
+
 _is_reporting = ContextVar("mpreg_is_reporting", default=False)
 _OF_THREAD = "_mpreg_ledger"
 _HOUSEKEEPING = (
@@ -413,6 +416,8 @@ class _Reporting(Replacement):
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         if _open:
             report(self._handler, sys._getframe().f_back, args, kwargs)
+        if (note := on_look.get()) is not None and args and self._handler in (_on_status, _on_test, _on_access):
+            note(args[0], sys._getframe().f_back)
         return self._original(*args, **kwargs)
 
 

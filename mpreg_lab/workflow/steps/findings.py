@@ -21,7 +21,9 @@ PROCESS, ARGUMENTS = "process", "arguments"
 EVERYTHING = PROCESS, ARGUMENTS
 """What a node can watch during a step. PROCESS includes the variables of its functions, and the global generators."""
 FILES = "files"
-"""Only watched if another line may run at the same time."""
+"""Only watched if another line, or another item of a loop, may run at the same time."""
+LOOKS = "looks"
+"""With FILES: a test of a path counts as reading it, as does a pattern. An early item finds no file to open."""
 FileUse = Literal["read", "appended", "changed"]
 
 Slot = int | str
