@@ -21,7 +21,6 @@ from mpreg_lab.support.patches import after_import
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
-    from mpreg_lab.cells.workflows.notation import parse_workflow
     from mpreg_lab.client.aio import AsyncClient
     from mpreg_lab.client.cache.cache_check import CacheCheck
     from mpreg_lab.client.cache.prediction import Prediction
@@ -47,6 +46,7 @@ if TYPE_CHECKING:
         WorkflowError,
     )
     from mpreg_lab.protocol.mpreg import RPCCommand
+    from mpreg_lab.stages.parsing import parse_workflow
     from mpreg_lab.step_context import CurrentStep, current_step
     from mpreg_lab.store import Store
     from mpreg_lab.transport.tls import Tls
@@ -128,7 +128,7 @@ _MODULES = {
     "transport.tls": ("Tls",),
     "values.copies.class_rules": ("register_class",),
     "workflow.model": ("Group", "Ref", "Step", "Workflow"),
-    "cells.workflows.notation": ("parse_workflow",),
+    "stages.parsing": ("parse_workflow",),
     "workflow.plan": ("levels", "validate"),
     "workflow.record": ("RunRecord", "RunStatus", "StepStatus"),
 }

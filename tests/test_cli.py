@@ -113,6 +113,27 @@ def test_run_runs_a_file_in_the_notation_with_functions_of_a_module(tmp_path: Pa
     assert "84" in done.stdout
 
 
+def test_an_option_on_a_line_of_a_loop_applies_to_each_item_of_a_job(tmp_path: Path):
+    (tmp_path / "steps.py").write_text(
+        "from mpreg_lab import current_step\n"
+        "def square(n):\n    assert current_step().attempt > 1\n    return n * n\n"
+        "def half(n):\n    return n / 2\n"
+    )
+    (tmp_path / "job.mpreg").write_text(
+        "squares, halves = {}, {}\n"
+        "for n in (2, 3):\n    found = square(n) | retries(TRIES)\n    squares[n] = found\n"
+        "for k in (2, 3):\n    halves[k] = half(k)\n"
+        "total = sum(squares.values()) + sum(halves.values())\n"
+    )
+
+    done = command("run", "job.mpreg", "--functions", "steps.py", "--set", "TRIES=1", folder=tmp_path)
+
+    assert done.returncode == 0, done.stderr
+    assert "15.5" in done.stdout
+    assert "each found: 2 done" in done.stdout + done.stderr
+    assert "half(k)" not in done.stdout + done.stderr
+
+
 def test_run_uses_a_cluster_that_runs_elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys):
     (tmp_path / "flow.mpreg").write_text("greeting = hello('you')\n")
     with LocalCluster(2) as cluster:

@@ -15,7 +15,7 @@ from types import ModuleType
 from typing import Literal, NoReturn
 
 from mpreg_lab import terminal
-from mpreg_lab.cells.workflows.notation import format_error, parse, parse_workflow
+from mpreg_lab.cells.workflows.notation import format_error
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.dask import DaskCluster
@@ -24,6 +24,7 @@ from mpreg_lab.engine.settings.assignments import AssignmentError, assignments, 
 from mpreg_lab.errors import NotationError
 from mpreg_lab.examples import offer
 from mpreg_lab.protocol.mpreg import plain
+from mpreg_lab.stages.parsing import names_needed_by, parse_workflow
 from mpreg_lab.support import files
 from mpreg_lab.system import console
 from mpreg_lab.view.formats.style import line
@@ -167,7 +168,7 @@ def _parsed(text: str, file: str, variables: dict[str, object], settings: Mappin
         raise UsageError(f"{file}: remove the line of the magic, and pass options such as --cache to this command")
     try:
         for name in [name for name in settings if name not in variables]:
-            if name not in (used := parse(text, variables).free_names):
+            if name not in (used := names_needed_by(text, variables)):
                 known = sorted({*used, *(other for other in variables if not other.startswith("_"))})
                 hint = f". {did_you_mean(name, known, 'Variables: ')}" if known else ""
                 raise UsageError(f"--set {name}: neither the workflow nor its module has such a variable{hint}")

@@ -182,7 +182,7 @@ class Divider:
         if not any(stage.is_work for stage in division.stages) or any(
             options not in staged for options in self._options.values()
         ):
-            raise StaysWhole(self._reason or self._end)
+            raise StaysWhole(self._reason or self._end or "none of its calls can run ahead of the loop")
         for place, reason in self._places_of_rest.items():
             if place in self._places_ahead or (self._places_ahead and place == "a program"):
                 raise StaysWhole(f"{reason} in a line without options")

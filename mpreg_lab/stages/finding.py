@@ -27,7 +27,9 @@ N = TypeVar("N", bound=ast.AST)
 Form = Literal["block", "line", "fan-out"]
 """What the translation has made of a statement: a call of `run_block`, another single step, or a fan-out."""
 
+_NO_KNOWN_WORK = "none of its calls is known to be slow. %%mpreg_parallel measures them"
 _JUMPS = {ast.Break: "break", ast.Try: "try", ast.TryStar: "try", ast.Raise: "raise", ast.Assert: "assert"}
+_AROUND = {ast.If: "if", ast.With: "with", ast.Try: "try", ast.TryStar: "try", ast.Match: "match"}
 
 
 @dataclass(eq=False)
@@ -91,6 +93,8 @@ def _candidate(statement: Statement, lines: Sequence[Line]) -> Candidate | None:
     block = next((line for line in lines if line.body), None)
     if isinstance(node, ast.For):
         return None if block is None else Candidate(statement, block.name, "block")
+    if block is not None and (reason := _why_no_candidate(node)):
+        return Candidate(statement, block.name, "block", reason=reason)
     if not isinstance(node, ast.Assign | ast.AugAssign | ast.Expr) or not any(_comprehensions(node.value)):
         return None
     if block is not None:
@@ -101,6 +105,15 @@ def _candidate(statement: Statement, lines: Sequence[Line]) -> Candidate | None:
         )
     whole = [line for line in lines if position_of(line.statement.value) == position_of(node.value)]
     return Candidate(statement, whole[0].name, "line") if whole else None
+
+
+def _why_no_candidate(node: ast.stmt) -> str:
+    """Return why a statement other than `for` has a loop with work, but no stages. Empty: it has no such loop."""
+    if isinstance(node, ast.While):
+        return "it is a `while` loop" if has_work(node) else ""
+    keyword = _AROUND.get(type(node))
+    loops = [each for each in ast.walk(node) if isinstance(each, ast.For | ast.While | Comprehension)]
+    return f"its loop is inside `{keyword}`" if keyword and any(map(has_work, loops)) else ""
 
 
 def _comprehensions(node: ast.expr, consumer: ast.Call | None = None) -> Iterator[tuple[ast.expr, ast.Call | None]]:
@@ -135,7 +148,7 @@ class _Finder:
 
     def read(self, statement: Statement, candidate: Candidate | None) -> None:
         """Read the next statement."""
-        if candidate is not None:
+        if candidate is not None and not candidate.reason:
             candidate.follows_effects = any(facts.side_effects for facts in self._facts.values())
             self._divide(candidate)
         facts = self._facts[statement] = self._surveyor.survey(statement.node)
@@ -219,7 +232,8 @@ class _Finder:
     def _check(self, statement: Statement, facts: Facts, *, has_options: bool) -> None:
         """Raise StaysWhole if no call of a loop may run ahead."""
         if not facts.is_work and not has_options:
-            raise StaysWhole
+            has_inner_loop = sum(isinstance(node, ast.For | ast.While) for node in ast.walk(statement.node)) > 1
+            raise StaysWhole(_NO_KNOWN_WORK if facts.may_be_slow or has_inner_loop else "")
         # Also if only the rest has them. An interrupt would lose all that it has saved after each iteration.
         if facts.side_effects and not has_options:
             raise StaysWhole(min(facts.side_effects.values()))

@@ -70,11 +70,17 @@ class Nodes:
 class Splitter:
     """Adds the stages to one workflow. Pass `prepare` to `Draft.build`, and its result to `finish`.
 
+    Args:
+        needs_options: Whether only loops with options on their lines get stages.
+
     Raises:
         NotationError: If a line has options, but cannot be a stage.
     """
 
-    def __init__(self, draft: Draft, namespace: Mapping[str, object], nodes: Nodes) -> None:
+    def __init__(
+        self, draft: Draft, namespace: Mapping[str, object], nodes: Nodes, *, needs_options: bool = False
+    ) -> None:
+        self._needs_options = needs_options
         self._source, self._cell = draft.translation()
         self._nodes = nodes
         self._candidates: dict[str, list[Candidate]] = {}
@@ -109,7 +115,7 @@ class Splitter:
             if keep == "returned" and is_shown and candidate.loops:  # See `failures`, which needs the results.
                 candidate.reason = "with --keep returned, a failed item would lose its output"
                 continue
-            if not IS_ENABLED and not candidate.statement.written.inner_options:
+            if (self._needs_options or not IS_ENABLED) and not candidate.statement.written.inner_options:
                 continue
             known = variables()
             for loop in candidate.loops:

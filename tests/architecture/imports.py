@@ -349,7 +349,8 @@ def _imports(node: ast.AST, module: Module, tree: Tree) -> Iterator[Import]:
 def _problems(module: Module, imported: Import, tree: Tree, needs: Needs) -> Iterator[str]:
     yield from _private_problems(module, imported, tree)
     yield from _inner_problems(module, imported) if imported.ours else _library_problems(module, imported)
-    if imported.ours and _is_pure(module.name) and (way := _way_to_impurity(imported.target, needs)):
+    is_pure = _is_pure(module.name) and module.name not in DOCUMENTED_PATHS
+    if imported.ours and is_pure and (way := _way_to_impurity(imported.target, needs)):
         yield f"{module.name} is pure, but imports {' -> '.join(way)}"
 
 

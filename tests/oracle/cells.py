@@ -32,7 +32,7 @@ class Box_SEED:
         return self
 """
 
-_PLACES = """import json, os, sqlite3, time, urllib.request
+_PLACES = """import json, os, sqlite3, subprocess, sys, time, urllib.request
 def sql_SEED(text):
     with contextlib.closing(sqlite3.connect("shop_SEED.db")) as db, db:
         db.execute("pragma synchronous = off")
@@ -51,11 +51,48 @@ def posted_SEED(*_):
         return json.load(reply)
 def drop_SEED():
     urllib.request.urlopen(urllib.request.Request(os.environ["ORACLE_SERVICE"] + "/SEED", method="DELETE")).close()
+def query_SEED(text):
+    time.sleep(0 if text.startswith("select") else 0.02)
+    return sql_SEED(text)
+def request_SEED(method, n=None):
+    time.sleep(0 if method == "get" else 0.02)
+    url, body = os.environ["ORACLE_SERVICE"] + "/SEED", None if n is None else str(n).encode()
+    with urllib.request.urlopen(urllib.request.Request(url, body, method=method.upper())) as reply:
+        return json.load(reply) if method == "get" else []
+def exchange_SEED(n=None): return posted_SEED() if n is None else [post_SEED(n)]
+def python_SEED(code):
+    return list(subprocess.check_output([sys.executable, "-S", "-c", code]).strip())
 """
-_PLACES_WHILE_DRAWING = """stored, posted = [], []
-def sql_SEED(text): stored.clear()
-def insert_SEED(n): return stored.append(n) or n
-def stored_SEED(*_): return sorted(stored)
+_TEXTS = """texts_SEED = {
+    "double": "update t set n = 2 * n % 11",
+    "add": "with one(n) as (values (1)) insert into t select n from one",
+    "all": "select n from t order by n",
+    "note": "print(open('note_SEED.txt').read())",
+    "repeat": "note = open('note_SEED.txt', 'r+'); note.write(note.read()[:1])",
+}
+"""
+_PLACES_WHILE_DRAWING = """import io, sqlite3
+class Database(sqlite3.Connection):
+    def __del__(self): self.close()
+database, posted, note = sqlite3.connect(":memory:", factory=Database), [], io.StringIO()
+database.execute("create table t(n)")
+def sql_SEED(text): return [n for n, in database.execute(text)]
+query_SEED = sql_SEED
+def insert_SEED(n): return sql_SEED(f"insert into t values ({n})") or n
+def stored_SEED(*_): return sql_SEED("select n from t order by n")
+def request_SEED(method, n=None):
+    if method == "get": return posted_SEED()
+    post_SEED(n) if method == "post" else drop_SEED()
+    return []
+def exchange_SEED(n=None): return posted_SEED() if n is None else [post_SEED(n)]
+def python_SEED(code):
+    printed = []
+    def open_note(name, mode="r"):
+        if mode == "w": note.truncate(0)
+        note.seek(0, 2 if mode == "a" else 0)
+        return note
+    exec(code, {"open": open_note, "print": printed.append})
+    return list("".join(printed).encode())
 def post_SEED(n): return posted.append(n) or n
 def posted_SEED(*_): return sorted(posted)
 def drop_SEED(): posted.clear()
@@ -194,12 +231,26 @@ STATEMENTS = {
         "<=int> = int(<frame>.sum().sum())",
     ),
 }
-# Like calls run in any order, so reads are sorted.
+# The items of a fan-out and kept posts run in any order, so reads are sorted.
 _OF_PLACES = {
     "write": (
         *("insert_SEED(<int>)", "<=int> = insert_SEED(<9>)", "<=list> = [insert_SEED(x) for x in <list>]"),
         *("post_SEED(<int>)", "<=int> = post_SEED(<9>)", "[post_SEED(x) for x in range(2)]"),
         *("for x in <list>:\n    insert_SEED(x)", "sql_SEED('delete from t')", "drop_SEED()"),
+    ),
+    # One function makes writes and reads, and its argument decides.
+    "shared function": (
+        *("query_SEED('insert into t values (<9>)')", "<=list> = query_SEED('update t set n = n + <9>')"),
+        *(
+            "query_SEED(texts_SEED['double'])",
+            "query_SEED(texts_SEED['add'])",
+            "<=list> = query_SEED(texts_SEED['add'])",
+        ),
+        *("<=list> = query_SEED(texts_SEED['all'])", "<=list> = query_SEED('select n from t order by n')"),
+        *("request_SEED('post', <9>)", "<=list> = request_SEED('post', <9>)", "<=list> = request_SEED('delete')"),
+        *("<=list> = request_SEED('get')", "<=list> = exchange_SEED(<9>)", "<=list> = exchange_SEED()"),
+        *("python_SEED(\"open('note_SEED.txt', 'a').write('<9>')\")", "python_SEED(texts_SEED['repeat'])"),
+        *("<=list> = python_SEED(texts_SEED['repeat'])", "<=list> = python_SEED(texts_SEED['note'])"),
     ),
     "read": (
         *(
@@ -279,9 +330,10 @@ def generate(seed: int) -> Program:
     setup = SETUP + "".join(_IMPORTS.get(kind, "") for kind in kinds)
     has_places = random.Random(f"places {seed}").random() < 0.5
     kinds += [*_OF_PLACES] * 3 * has_places
-    writer = _Writer(draws, kinds, setup + _PLACES_WHILE_DRAWING * has_places)
+    writer = _Writer(draws, kinds, setup + (_TEXTS + _PLACES_WHILE_DRAWING) * has_places)
     if has_places:
-        setup += _PLACES + 'sql_SEED("create table if not exists t(n)")\nsql_SEED("delete from t")\ndrop_SEED()\n'
+        setup += _TEXTS + _PLACES + 'open("note_SEED.txt", "w").close()\n'
+        setup += 'sql_SEED("create table if not exists t(n)")\nsql_SEED("delete from t")\ndrop_SEED()\n'
     before = [writer.statement(["call", "constant"]) for _ in range(draws.randrange(4))]
     lines = [writer.statement() for _ in range(draws.randint(3, 12))]
     has_cache = draws.random() < 0.25 and not has_places  # A cached line does not write again.
@@ -305,7 +357,9 @@ def generate(seed: int) -> Program:
     # Together, they show which objects the variables share.
     look += f"\nobserve([globals().get(name) for name in {names}])"
     looks = (look,) if assigns else ("observe(run_SEED['told'])", "observe(told)")
-    looks = tuple(each + "\nobserve(stored_SEED(), posted_SEED())" * has_places for each in looks)
+    looks = tuple(
+        each + "\nobserve(stored_SEED(), posted_SEED(), python_SEED(texts_SEED['note']))" * has_places for each in looks
+    )
     magic = f"%%mpreg_workflow {'--assign' if assigns else '-o run_SEED'}" + " --cache" * has_cache
 
     def cell(source: str, plain: str = "", **options: Any) -> Cell:

@@ -195,6 +195,8 @@ of_database = _names(
 )
 of_database_file = _names(r"_?(sqlite3|duckdb|dbm|shelve|aiosqlite)\..*")
 opens_duckdb = _names(r"_?duckdb\.(.*\.)?connect")
+appends_table = _names(r"duckdb\.append")
+queries_files = _names("duckdb")
 is_scheme_of_file = _names("(sqlite|duckdb).*")
 of_sessions = _names(r"sql(alchemy|model)\.(.*\.)?(.*Session|.*sessionmaker|.*scoped_session)")
 """The sessions of an ORM, which write the changes of their objects when they commit."""

@@ -306,8 +306,8 @@ def _file_name(text: str) -> str:
 
 
 def _of_database(call: LibraryCall) -> Iterator[Access]:
-    name = call.name
-    is_of_package = place_of(call.origin) is Place.DATABASE
+    name, origin = call.name, call.origin
+    is_of_package = place_of(origin) is Place.DATABASE
     if is_of_package and conventions.opens_database(name):
         yield from _of_opening(call)
         return
@@ -324,10 +324,10 @@ def _of_database(call: LibraryCall) -> Iterator[Access]:
     elif conventions.runs_sql(name) or (is_sql and (own or is_of_package or "from" in query.lower())):
         writes = not all(map(conventions.sql_reads, verbs))
         verb = "" if _CALLS_FUNCTION.match(query) else verb
-        yield from _files_of_query(query, verbs, is_duckdb=any(each.system == "duckdb" for each in handles))
+        yield from _files_of_query(query, verbs, handles)
     elif name.startswith(("begin", COMMITS)) and any(each.is_session for each in own):
         writes, verb = True, "flush"
-    elif conventions.writes_sql(name) or any(map(conventions.sql_writes, verbs)) or call.origin == "duckdb.append":
+    elif conventions.writes_sql(name) or any(map(conventions.sql_writes, verbs)) or conventions.appends_table(origin):
         writes = True
     elif own and not _manages(call):
         has_unknown_statement = bool(verbs and call.args) and name != "query"  # As `session.scalar(statement)`.
@@ -374,11 +374,11 @@ def _verbs(query: str) -> list[str]:
     return verbs
 
 
-def _files_of_query(query: str, verbs: list[str], *, is_duckdb: bool) -> Iterator[Access]:
+def _files_of_query(query: str, verbs: list[str], handles: Collection[Handle]) -> Iterator[Access]:
     """DuckDB reads and writes the files that a query names, with any quotes or none."""
     copies = "copy" in verbs or "export" in verbs
     files = files_in(_DATA_FILE.findall(_NOT_CODE.sub(" ", query)))
-    is_unknown = is_duckdb and bool(_NAMES_SOURCE.search(query))
+    is_unknown = any(conventions.queries_files(each.system) for each in handles) and bool(_NAMES_SOURCE.search(query))
     if copies or files or is_unknown or _SCANS.search(query):
         files += files_in(_QUOTED.findall(query))
         for file in [""] if is_unknown or not files else files:

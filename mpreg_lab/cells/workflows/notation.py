@@ -10,20 +10,20 @@ import ast
 import dataclasses
 import difflib
 import operator
-import warnings
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain, islice
 from types import CodeType, MappingProxyType
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
 from mpreg_lab.cells.reading.scopes import root_of
 from mpreg_lab.cells.reading.seeds import seeded_in
 from mpreg_lab.errors import InvalidStepError, NotationError
+from mpreg_lab.support.deprecation import moved
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.model import (
@@ -43,7 +43,7 @@ from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
 from mpreg_lab.workflow.steps.blocks import VALUE, Missing, body_of, with_globals
 from mpreg_lab.workflow.steps.containers import TemporaryList, find
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
-from mpreg_lab.workflow.steps.names import line_of, normal_name
+from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS
 
 from .advice import advice_for
@@ -258,23 +258,8 @@ def _is_valid(text: str) -> bool:
         return False
 
 
-def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
-    """Parse a text and evaluate it. Names that are not steps are looked up in `namespace`.
-
-    Raises:
-        NotationError: If a line is invalid, or an expression in it raises an exception.
-    """
-    variables = {normal_name(name): value for name, value in namespace.items()} | dict(namespace)
-
-    def evaluate(code: CodeType, local: Mapping[str, object]) -> object:
-        # A single dict, because nested lambdas and comprehensions cannot access the locals of eval.
-        names = {**variables, WITH_ITEMS: lambda variable, *_keys: variable, **local}
-        return eval(code, names)  # noqa: S307 expressions that the caller wrote
-
-    draft = parse(text, variables)
-    for doubt in draft.doubts:
-        warnings.warn(doubt, stacklevel=2)
-    return draft.build(evaluate)
+if not TYPE_CHECKING:  # Pickles of users name it here.
+    __getattr__ = moved(["parse_workflow"], old=__name__, new="mpreg_lab")
 
 
 def _evaluation_order(source: Source, lines: Mapping[StepName, Line]) -> list[Line]:

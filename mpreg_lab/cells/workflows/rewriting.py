@@ -505,7 +505,7 @@ def without_bar(iterable: ast.expr, namespace: Mapping[str, object]) -> ast.expr
     return iterable if args == iterable.args else at(iterable, ast.Call(iterable.func, args, iterable.keywords))
 
 
-def has_work(item: ast.expr) -> bool:
+def has_work(item: ast.AST) -> bool:
     """Whether an expression calls something other than a built-in function or a method of strings."""
     functions = [node.func for node in ast.walk(item) if isinstance(node, ast.Call)]
     return not all(

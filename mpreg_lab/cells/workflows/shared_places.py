@@ -151,7 +151,7 @@ def has_ordered_calls(statement: Statement) -> bool:
 def file_of_all_items(statement: Statement) -> str:
     """Return a file with a fixed path that each item of a loop may read and write. Empty: its code shows none."""
     effects = statement.effects
-    uses = [each for each in effects.paths if GAP not in each.address]
+    uses = [each for each in effects.paths if GAP not in each.address and each.verb != "connect"]
     uses += [each._replace(writes=False) for each in effects.accesses if each.place is Place.PROGRAMS]
     uses += [each for each in effects.accesses if each.place is Place.DATABASE and each.verb not in _WITHOUT_ROWS]
     read, written = ({each.address for each in uses if each.writes == writes} for writes in (False, True))

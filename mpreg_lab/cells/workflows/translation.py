@@ -122,7 +122,7 @@ def translate(
     for options in () if source.has_stages else (line for each in written for line in each.inner_options.values()):
         message = (
             "options belong to a step, and this line is only a part of one. Loops get stages only under "
-            "%%mpreg_workflow. Here, write [function(x) | ... for x in xs]"
+            "%%mpreg_workflow and in parse_workflow. Here, write [function(x) | ... for x in xs]"
         )
         raise source.error(options[0][1], message)
     cell = None if stays else _as_notation(source, namespace, written)

@@ -1,0 +1,62 @@
+"""Turns the text of a workflow cell into a workflow outside of a notebook, as for a job.
+
+Only loops with options on their lines get stages here. Others stay one step, whose name and cache key jobs rely on.
+"""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Iterator, Mapping
+from functools import partial
+from types import CodeType
+
+from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.cells.workflows.notation import Draft, Script, parse
+from mpreg_lab.cells.workflows.rewriting import Options
+from mpreg_lab.cells.workflows.syntax import WITH_ITEMS
+from mpreg_lab.workflow.steps.names import normal_name
+
+from .splitter import Nodes, Splitter
+
+_NODES = Nodes(cannot_receive=lambda _: False, places=lambda _: False, share_files=lambda: True)
+"""No cluster is known yet. Like a fan-out, a loop lists its files where the text is parsed."""
+
+
+def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
+    """Parse a text and evaluate it. Names that are not steps are looked up in `namespace`.
+
+    Raises:
+        NotationError: If a line is invalid, or an expression in it raises an exception.
+    """
+    variables = {normal_name(name): value for name, value in namespace.items()} | dict(namespace)
+
+    def evaluate(code: CodeType, local: Mapping[str, object]) -> object:
+        # A single dict, because nested lambdas and comprehensions cannot access the locals of eval.
+        names = {**variables, WITH_ITEMS: lambda variable, *_keys: variable, **local}
+        return eval(code, names)  # noqa: S307 expressions that the caller wrote
+
+    draft = parse(text, variables, has_stages=True)
+    splitter = Splitter(draft, variables, _NODES, needs_options=True) if any(_options_in_loops(draft)) else None
+    for doubt in draft.doubts if splitter is None else splitter.doubts:
+        warnings.warn(doubt, stacklevel=2)
+    if splitter is None:
+        return draft.build(evaluate)
+    script = draft.build(evaluate, prepare=partial(splitter.prepare, keep="all"))
+    return splitter.finish(script, draft.captions(script, variables))
+
+
+def names_needed_by(text: str, namespace: Mapping[str, object]) -> set[str]:
+    """Return the names that `parse_workflow` would look up for a text.
+
+    Raises:
+        NotationError: If a line is invalid.
+    """
+    draft = parse(text, namespace, has_stages=True)
+    operands = [operand for options in _options_in_loops(draft) for _, operand in options]
+    return {*draft.free_names, *(name.id for operand in operands for name in free_names(operand))}
+
+
+def _options_in_loops(draft: Draft) -> Iterator[Options]:
+    flow = draft.translation()[1].read_flow
+    for statement in () if flow is None else (*flow.here, *flow.steps):
+        yield from statement.written.inner_options.values()
