@@ -76,7 +76,7 @@ class Watchers:
             mine = msgspec.structs.replace(now, u=before.u)
             if mine != before:
                 self._sent[peer] = mine
-                same = {name: None for name in _NEWS if getattr(mine, name) == getattr(before, name)}
+                same: dict[str, Any] = {name: None for name in _NEWS if getattr(mine, name) == getattr(before, name)}
                 peer.post(msgspec.structs.replace(mine, **same))
         # The start of a step does not call `changed`, so check again while the node is busy.
         if self._is_busy() or self._gauge.is_active:

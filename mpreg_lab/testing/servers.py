@@ -398,7 +398,8 @@ class Server:
         spec = NodeSpec(NodeName(self.name), settings.resources, settings.slots or default_slots())
         try:
             handle = await group.start(spec, ListenConfig(group.token, settings.guests, settings.url))
-            self.settings = settings = msgspec.structs.replace(settings, port=urlsplit(handle.member.url).port)
+            port = urlsplit(handle.member.url).port or settings.port
+            self.settings = settings = msgspec.structs.replace(settings, port=port)
             group.handles[self.name] = self._handle = handle
         finally:
             self._opened.set()

@@ -153,7 +153,7 @@ def with_sent_functions(plan: Plan, functions: Mapping[FunctionName, Callable[..
     return replace(plan, workflow=replace(plan.workflow, steps=tuple(steps)))
 
 
-def _keys_of_throttles(step: Step) -> dict[str, str | None]:
+def _keys_of_throttles(step: Step) -> dict[str, Any]:
     return {
         "limit_key": None if step.limit is None else step.limit_key or step.function,
         "rate_key": None if step.rate is None else step.rate_key or step.function,

@@ -223,7 +223,7 @@ class BatchCalls(Sequence[Call]):
         if not self.of_cache:
             return done
         outcomes = [self.of_cache.pop(key) for key in keys if key in self.of_cache]
-        lookups = {outcome.key: outcome.lookup for outcome in outcomes}
+        lookups = {outcome.key: outcome.lookup for outcome in outcomes if outcome.lookup is not None}
         return replace(done, lookups=lookups, cached=frozenset([outcome.key for outcome in outcomes if outcome.cached]))
 
 

@@ -91,7 +91,7 @@ class Window(NamedTuple):
             start_s = max(part.start_s, self.start_s)  # type: ignore[attr-defined]
             end_s = min(part.end_s, self.end_s)  # type: ignore[attr-defined]
             if start_s <= end_s:
-                found.append(replace(part, start_s=start_s - self.start_s, end_s=end_s - self.start_s))
+                found.append(replace(part, start_s=start_s - self.start_s, end_s=end_s - self.start_s))  # type: ignore[call-arg]
         return tuple(found)
 
 

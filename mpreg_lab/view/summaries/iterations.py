@@ -110,9 +110,14 @@ class IterationsRecord(RunRecord):
             table.known_s[row] = since_loop(step.known_s)
             table.usage[row] = step.usage
         if step.earlier:
-            times = "sent_s", "started_s", "ended_s"
             table.earlier[row] = tuple(
-                replace(each, **{name: since_loop(getattr(each, name)) for name in times}) for each in step.earlier
+                replace(
+                    each,
+                    sent_s=batch.origin_s + each.sent_s,
+                    started_s=since_loop(each.started_s),
+                    ended_s=batch.origin_s + each.ended_s,
+                )
+                for each in step.earlier
             )
         if position < len(batch.times_s):
             self._set_own_times(row, position, batch, step)
