@@ -32,6 +32,8 @@ settings.register_profile("thorough", _QUICK, max_examples=100)
 settings.register_profile("new", _QUICK, max_examples=1000, derandomize=False)
 settings.load_profile("quick")
 
+# An error in a view fails a test. Users get their run as text. Kernels inherit this.
+os.environ["MPREG_LAB_STRICT_VIEWS"] = "1"
 # Progress, and the advice after a slow run, would make tests depend on the load. Kernels inherit this.
 # `tests/journeys` runs without these three variables.
 os.environ["MPREG_PROGRESS"] = "off"

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from mpreg_lab.client.sync import Client
 
     from .cluster_display import ClusterDisplay
-    from .widgets.run_view import RunView
 
 
 class NotebookFrontend:
@@ -69,8 +68,7 @@ class NotebookFrontend:
             return False
         from .run_display import follow
 
-        follow(run)
-        return True
+        return follow(run)
 
     def show_run(self, run: Run) -> bool:
         if notebook_shell() is None:
@@ -82,10 +80,11 @@ class NotebookFrontend:
         show_running(run)
         return True
 
-    def run_view(self, run: Run) -> RunView:
+    def run_view(self, run: Run) -> object:
         from .run_display import RunDisplay
 
-        return RunDisplay(run).view
+        live = RunDisplay(run)
+        return run._repr_mimebundle_()["text/plain"] if live.guard.has_failed else live.view
 
     def cluster_view(self, cluster: Watchable) -> ClusterDisplay:
         from .cluster_display import ClusterDisplay

@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING
 
 import msgspec
 from IPython.display import display
-from ipywidgets import VBox
 
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.calls.progress import EVERY_S, Progress
+from mpreg_lab.client.view_guard import ViewGuard
+from mpreg_lab.support.frames import importing_much
 from mpreg_lab.view.reports.html import note_html
 from mpreg_lab.view.summaries.gain import Verdict
 from mpreg_lab.view.summaries.iterations import total_of
@@ -25,7 +26,6 @@ from . import current_cell, kept_output
 from .current_cell import release_with_cell
 from .parallel.details import LoopDetails
 from .run_display import CellOutput, RunDisplay, in_progress
-from .widgets.progress_view import ProgressView
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -105,7 +105,10 @@ def show_own_line(progress: Progress) -> None:
 
 
 class ProgressDisplay:
-    """The line in a cell, the live view below it when the user has opened it, and the text for saved notebooks."""
+    """The line in a cell, the live view below it when the user has opened it, and the text for saved notebooks.
+
+    If the widgets fail, only that text is left.
+    """
 
     def __init__(self, progress: Progress) -> None:
         self._progress = progress
@@ -120,25 +123,40 @@ class ProgressDisplay:
         self._saved, self._saved_status = CellOutput(), ""
         self._details: RunDisplay | LoopDetails | None = None
         self.verdict: Verdict | None = None
+        self._hint = ""
+        self._guard = ViewGuard()
+        self._guard.draw(self._open)
+
+    def _open(self) -> None:
+        with importing_much():
+            from ipywidgets import VBox
+
+            from .widgets.progress_view import ProgressView
+
         self.view = ProgressView(
             self._cancel, self._show_details, lambda: plain(self._progress.stack()), self._choose_loop
         )
-        self.view.line = msgspec.to_builtins(progress.line())
+        self._guard.widgets.add(self.view)
+        self.view.line = msgspec.to_builtins(self._progress.line())
         self.box = VBox([self.view])
+        self._guard.widgets.add(self.box)
         self.box.add_class("mpreg-details")
-        self._hint = ""
 
     def display(self) -> None:
         """Add the line to the current cell."""
-        # The containers of ipywidgets 7 cannot return this. It has no text, because the output below has it.
-        view = {"version_major": 2, "version_minor": 0, "model_id": self.box.model_id}
-        display({"application/vnd.jupyter.widget-view+json": view, "text/plain": ""}, raw=True)  # type: ignore[no-untyped-call]
+        self._guard.draw(self._display_widget)
         with self._lock:
             self._saved, self._saved_status = CellOutput(), ""
             self.update()
 
+    def _display_widget(self) -> None:
+        # The containers of ipywidgets 7 cannot return this. It has no text, because the output below has it.
+        view = {"version_major": 2, "version_minor": 0, "model_id": self.box.model_id}
+        display({"application/vnd.jupyter.widget-view+json": view, "text/plain": ""}, raw=True)  # type: ignore[no-untyped-call]
+
     def follow(self, progress: Progress) -> None:
         """Show this progress from now on."""
+        self._guard.raise_if_strict()
         with self._lock:
             if progress is not self._progress:
                 self._earlier[self._progress.name] = self._progress
@@ -202,6 +220,19 @@ class ProgressDisplay:
     def _update(self) -> None:
         if self._is_released:
             return
+        self._guard.draw(self._update_widgets)
+        if self._guard.has_failed:
+            self._guard.write(self._update_text)
+
+    def _update_text(self) -> None:
+        line = self._line()
+        self._saved.show({"text/plain": self._text_of(line)})
+
+    def _text_of(self, line: ProgressLine) -> str:
+        between = " · " if self.verdict is None else " "
+        return "\n".join([*line.earlier, line.headline + between + line.pace])
+
+    def _update_widgets(self) -> None:
         line = self._with_hint(self._line())
         if line.status is not RunStatus.RUNNING and line.headline == self.view.line["headline"] == self._saved_status:
             return
@@ -249,8 +280,7 @@ class ProgressDisplay:
         if line.status is RunStatus.RUNNING:
             self._saved.show(in_progress(line.headline), awaits=self.view)
         else:
-            between = " · " if self.verdict is None else " "
-            text = "\n".join([*line.earlier, line.headline + between + line.pace])
+            text = self._text_of(line)
             ended = {"text/plain": text, "text/html": note_html(text)}
             self._saved.show(ended)
             self.view.offer_saved(lambda: ended)
@@ -262,24 +292,28 @@ class ProgressDisplay:
         with self._lock:
             if self._details is not None:
                 self._details.release()
-            run = self._progress.run or self._run
             self._details = None
-            if is_open and self._detailed.loop is not None:
-                self._details = LoopDetails(self._detailed.loop, self._detailed)
-            elif is_open and run is not None:
-                self._details = RunDisplay(run)
-                # The line cancels all runs. A re-run would not reach the code that has waited for the results.
-                self._details.view.actions = ["fetch", "stack", "items"]
-            self._show_loop()
-            self.box.children = [self.view] if self._details is None else [self.view, self._details.view]
-            self.view.is_open = self._details is not None
+            self._guard.draw(self._draw_details, is_open)
+
+    def _draw_details(self, is_open: bool) -> None:
+        run = self._progress.run or self._run
+        if is_open and self._detailed.loop is not None:
+            self._details = LoopDetails(self._detailed.loop, self._detailed)
+        elif is_open and run is not None and not (live := RunDisplay(run)).guard.has_failed:
+            self._details = live
+            # The line cancels all runs. A re-run would not reach the code that has waited for the results.
+            live.view.actions = ["fetch", "stack", "items"]
+        self._show_loop()
+        self.box.children = [self.view] if self._details is None else [self.view, self._details.view]
+        self.view.is_open = self._details is not None
 
     def release(self) -> None:
         """Close the widgets, which are no longer displayed."""
         with self._lock:
             self._show_details(is_open=False)
             self._is_released, self._run = True, None
-            for widget in (self.view, self.box.layout, self.box):
+            for widget in self._guard.widgets:
+                widget.layout.close()
                 widget.close()
 
 

@@ -31,6 +31,7 @@ from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.client.runs.saved_run import DRAWING, OtherRun
 from mpreg_lab.client.runs.stuck import RunningStep, step_at
 from mpreg_lab.client.runs.variables import RunVariables
+from mpreg_lab.client.view_guard import ViewGuard, guard_of
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import MpregError
 from mpreg_lab.support.frames import importing_much
@@ -80,12 +81,14 @@ class WorkflowPreview:
         depth = len(levels(sketch(self.workflow)))
         return f"{self.workflow!r}, {counted(depth, 'level')}, not run"
 
-    def _repr_html_(self) -> str:
-        return run_html(by_lines(self.record), {}, begun=False)
+    def _repr_html_(self) -> str | None:
+        return guard_of(self).draw(lambda: run_html(by_lines(self.record), {}, begun=False))
 
 
 class RunDisplay:
     """Displays the live view of a run in a cell. A run that is started from the view replaces it.
+
+    If the view fails, the methods go on without it, and the run is displayed as text.
 
     Args:
         run: The run, or its workflow if the cell is still submitting it. Then call `follow` or `give_up` afterwards.
@@ -93,23 +96,35 @@ class RunDisplay:
         names: The variables of the notebook.
 
     Attributes:
-        view: The widget.
+        view: The widget. It may be missing if the guard has failed.
+        guard: All drawing passes it.
         has_static_output: Whether `show_running` has added the output for saved notebooks below the view.
         earlier_outputs: Repeat the outputs above the view. None: the cell has others too, so it must not be cleared.
     """
 
     def __init__(self, run: Run | WorkflowPreview, out: str = "", names: dict[str, Any] | None = None) -> None:
-        with importing_much():
-            from .widgets.run_view import RunView  # ipywidgets would take a quarter of the time of `%load_ext`.
-
         # A WorkflowPreview has no `cancel`. The page cannot request it before `follow`: the cell blocks the kernel.
         self._run = cast("Run", run)
         self._feed: RunFeed | None = None
         self._variables = RunVariables(self._run)
         self._out = out
         self._names = {} if names is None else names
+        self._again = CellOutput()
+        self._cell: int | None = None
+        self._note = CellOutput()
+        self._stop_note: Callable[[], None] = lambda: None
+        self.has_static_output = False
+        self.earlier_outputs: Sequence[Callable[[], object]] | None = None
+        self.guard = guard_of(run)
+        self.guard.draw(self._open)
+        if isinstance(run, Run):
+            self.follow(run)
+
+    def _open(self) -> None:
+        with importing_much():
+            from .widgets.run_view import RunView  # ipywidgets would take a quarter of the time of `%load_ext`.
+
         self.view = RunView(
-            run.record.copy(),
             workflow=lambda: self._run.workflow,
             cancel=lambda: self._run.cancel(),
             fetch=self._fetch,
@@ -123,16 +138,10 @@ class RunDisplay:
             refresh=self._refresh,
             folds_when_done=settings.current.finished == "folded",
         )
-        self._again = CellOutput()
-        self._cell: int | None = None
-        self._note = CellOutput()
-        self._stop_note: Callable[[], None] = lambda: None
-        self.has_static_output = False
-        self.earlier_outputs: Sequence[Callable[[], object]] | None = None
-        if isinstance(run, Run):
-            self.follow(run)
-        else:
-            steps = counted(len(by_lines(run.record).steps), "step")
+        self.guard.widgets.add(self.view)
+        self.view.update(self._run.record.copy())
+        if not isinstance(self._run, Run):
+            steps = counted(len(by_lines(self._run.record).steps), "step")
             text = f"{steps}: the nodes are receiving the functions, and importing their modules"
             self.view.state = {**self.view.state, "headline": text}
 
@@ -142,8 +151,13 @@ class RunDisplay:
         if self._feed is None or run is not self._run:
             self._run = run
             self._variables = RunVariables(run)
-            self.view.has_output = has_output or run._has_output
-            self._feed = RunFeed(run, partial(self._show, self.view.update), partial(self.view.shows, "Results"))
+            guard_of(run, default=self.guard)
+            self.guard.draw(self._start_feed, has_output=has_output or run._has_output)
+
+    def _start_feed(self, *, has_output: bool) -> None:
+        self.view.has_output = has_output
+        show = partial(self._show, self.view.update)
+        self._feed = RunFeed(self._run, show, partial(self.view.shows, "Results"), self.guard)
 
     def _show(self, update: Callable[..., bool], record: RunRecord, results: dict[str, object] | None) -> bool:
         is_behind = update(record, results)
@@ -156,15 +170,16 @@ class RunDisplay:
     def switch_to(self, run: Run) -> None:
         """Show another run, if the one in the view has ended."""
         if run is not self._run and self.wait(0):
-            self.view.begin_again("")
+            self.guard.draw(lambda: self.view.begin_again(""))
             self.follow(run)
 
     def note_if_slow(self) -> None:
         """Add a line for saved notebooks if the cell waits for longer than a moment. `remove_note` must follow."""
         if is_wanted():
-            self._stop_note = _after_a_moment(
-                lambda: self._note.show(in_progress(headline(by_lines(self._run.record))), awaits=self.view)
-            )
+            self._stop_note = _after_a_moment(partial(self.guard.draw, self._show_note))
+
+    def _show_note(self) -> None:
+        self._note.show(in_progress(headline(by_lines(self._run.record))), awaits=self.view)
 
     def remove_note(self) -> None:
         """Make room for the final output. A page that was reloaded does not receive that, and asks for it."""
@@ -191,7 +206,7 @@ class RunDisplay:
         """Show that the workflow could not be submitted."""
         record = self._run.record
         record.end(RunStatus.FAILED, 0.0)
-        self.view.update(record)
+        self.guard.draw(lambda: self.view.update(record))
 
     def _refresh(self) -> None:
         if self._feed is not None:
@@ -208,9 +223,10 @@ class RunDisplay:
             return rendered(result)
 
     def wait(self, timeout_s: float) -> bool:
-        """Wait until the view shows the end of the run. Return False if the timeout expires first."""
-        assert self._feed is not None
-        return self._feed.wait(timeout_s)
+        """Wait until the view shows the end of the run, or has failed. Return False if the timeout expires first."""
+        has_ended = self._feed is None or self._feed.wait(timeout_s)
+        self.guard.raise_if_strict()
+        return has_ended or self.guard.has_failed
 
     def display(self) -> None:
         """Add the view to the current cell, which keeps it until the cell runs again."""
@@ -230,6 +246,9 @@ class RunDisplay:
         return self._run is run and self._cell == _execution()
 
     def add_output(self) -> None:
+        self.guard.draw(self._display_widget)
+
+    def _display_widget(self) -> None:
         bundle, metadata = self.view._repr_mimebundle_()  # type: ignore[misc]  # anywidget has no hints here
         # Omit the text, because the static output below already contains it.
         display(bundle | {"text/plain": ""}, metadata=metadata, raw=True)  # type: ignore[no-untyped-call]
@@ -238,7 +257,8 @@ class RunDisplay:
         """Close the view, which is no longer displayed. Otherwise, it would keep the results of the run."""
         run = self._run
         _displayed.discard(self)
-        self.view.close()
+        if hasattr(self, "view"):
+            self.view.close()
         vars(self).clear()  # The view refers to this object, so the run would remain until the next garbage collection.
         return run
 
@@ -269,7 +289,7 @@ class RunDisplay:
         if self._out:
             self._names[self._out] = run
         named = f" The variable {self._out!r} holds the new run." if self._out else ""
-        self.view.begin_again(f"{said}.{named}", has_outdated=bool(reuse.outdated))
+        self.guard.draw(self.view.begin_again, f"{said}.{named}", has_outdated=bool(reuse.outdated))
         self.follow(run, has_output=has_output)
         # Until the re-run has succeeded, the saved notebook has it below the output of the first run.
         warning = reuse.message(shlex.join(filter(None, ["%mpreg", "rerun", self._out, "--from-outdated"])))
@@ -335,7 +355,7 @@ def show_running(run: Run) -> None:
         elif live.has_static_output:
             live.add_output()  # The cell displays the run again, perhaps after `clear_output`.
         live.has_static_output = True
-        live.take_note().show_run(run, view=live.view)
+        live.take_note().show_run(run, view=None if live.guard.has_failed else live.view)
     else:
         CellOutput().show_run(run)
 
@@ -369,6 +389,7 @@ class RunFeed:
         show: Called with the record, and with the results at the end. If it returns True, it has put off some work,
             and is called again although the run has not changed.
         wants_results: Returns whether `show` should receive the results so far before the end too.
+        guard: That of the view. None: that of the run.
     """
 
     def __init__(
@@ -376,7 +397,9 @@ class RunFeed:
         run: AnyRun,
         show: Callable[[RunRecord, dict[str, object] | None], object],
         wants_results: Callable[[], bool] = lambda: False,
+        guard: ViewGuard | None = None,
     ) -> None:
+        self._guard = guard or guard_of(run)
         self._wants_results = wants_results
         self._run = run
         self._show = show
@@ -425,30 +448,35 @@ class RunFeed:
     # --- on the feed's thread ---
 
     def _show_all(self) -> None:
+        try:
+            self._show_changes()
+            self._guard.draw(lambda: self._show(self._run.record, _final_results(self._run)))
+            del self._run  # The run refers to this object, and would only be freed by the garbage collector.
+        finally:
+            self._over.set()
+
+    def _show_changes(self) -> None:
         snapshot = self._snapshots.get()
         while isinstance(snapshot, RunRecord):
             is_behind = False
             # If a view is slow, skip to the latest record.
             if self._snapshots.empty():
                 began_s = runtime.thread_time()
-                is_behind = self._show_running(snapshot)
+                is_behind = self._guard.draw(self._show_running, snapshot) is True
                 self._show_s = runtime.thread_time() - began_s
             with contextlib.suppress(Empty):
                 following = self._snapshots.get(timeout=_AGAIN_S if is_behind else None)
                 if following is not ...:
                     snapshot = following
-        self._show(self._run.record, _final_results(self._run))
-        del self._run  # The run refers to this object, and would only be freed by the garbage collector.
-        self._over.set()
 
-    def _show_running(self, record: RunRecord) -> bool:
+    def _show_running(self, record: RunRecord) -> object:
         results = None
         if isinstance(self._run, Run):
             if record.began_at is not None and record.status is RunStatus.RUNNING:
                 record.now_s = max(record.now_s, runtime.time() - record.began_at)  # Its last change may be long ago.
             if self._wants_results():
                 results = early_results(self._run, record)
-        return self._show(record, results) is True
+        return self._show(record, results)
 
 
 def _final_results(run: AnyRun) -> dict[str, object]:
@@ -555,10 +583,13 @@ def _bundle(run: Run, said: str) -> dict[str, str]:
     bundle = run._repr_mimebundle_()
     if not said:
         return bundle
+    text = {"text/plain": f"{said}: {bundle['text/plain']}"}
+    if "text/html" not in bundle:
+        return text
     # The live view finds its static output by this class, and hides it.
     head = f'<div style="margin-top:8px">{without_math(escape(said))}</div>'
-    html = f'<div class="mpreg-run-again">{head}{bundle.get("text/html", "")}</div>'
-    return {"text/plain": f"{said}: {bundle['text/plain']}", "text/html": html}
+    html = f'<div class="mpreg-run-again">{head}{bundle["text/html"]}</div>'
+    return text | {"text/html": html}
 
 
 LAST_LOOK_S = 2.0
@@ -630,6 +661,7 @@ def shown_if_slow(notebook: Notebook, preview: WorkflowPreview, out: str | None)
         for live in shown:
             live.give_up()
         raise
+    guard_of(preview).raise_if_strict()
 
 
 _SAVED_S = 10.0
@@ -756,13 +788,20 @@ def show_end(run: Run, live: RunDisplay | None) -> None:
     display(run)  # type: ignore[no-untyped-call]  # IPython has no hints here
 
 
-def follow(run: OtherRun) -> None:
-    """Display the live view of a run of another program."""
-    from .widgets.run_view import RunView
+def follow(run: OtherRun) -> bool:
+    """Display the live view of a run of another program. Return False if that has failed."""
+    guard = guard_of(run)
 
-    view = RunView(run.record.copy())
-    RunFeed(run, view.update)
-    display(view)  # type: ignore[no-untyped-call]  # IPython has no hints here
+    def show() -> None:
+        from .widgets.run_view import RunView
+
+        view = RunView(run.record.copy())
+        guard.widgets.add(view)
+        RunFeed(run, view.update)
+        display(view)  # type: ignore[no-untyped-call]  # IPython has no hints here
+
+    guard.draw(show)
+    return not guard.has_failed
 
 
 class _CallsOfLibrary(OpenRun):

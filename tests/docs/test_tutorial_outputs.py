@@ -32,5 +32,6 @@ def assert_passes_nbval(name, environment):
 )
 def test_a_tutorial_has_its_saved_outputs(name):
     environment = {key: value for key, value in os.environ.items() if not key.startswith(("MPREG_", "PYTEST_"))}
+    environment["MPREG_LAB_STRICT_VIEWS"] = "1"
 
     assert_passes_nbval(name, environment)

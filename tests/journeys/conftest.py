@@ -12,4 +12,5 @@ def environment_of_user(tmp_path_factory):
     """The environment without the settings of the other tests, and without the user's own IPython profile."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("MPREG_", "DASK_", "PYTEST_"))}
     path = os.pathsep.join(filter(None, [str(ROOT), kept.get("PYTHONPATH")]))
+    kept["MPREG_LAB_STRICT_VIEWS"] = "1"
     return kept | {"IPYTHONDIR": str(tmp_path_factory.mktemp("ipython")), "PYTHONPATH": path}

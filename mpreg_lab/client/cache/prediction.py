@@ -8,6 +8,7 @@ from statistics import fmean
 from typing import TYPE_CHECKING
 
 from mpreg_lab import terminal
+from mpreg_lab.client.view_guard import guard_of
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.view.formats.style import counted, duration, line
 from mpreg_lab.view.summaries.cell_lines import by_lines
@@ -113,10 +114,10 @@ class Prediction:
         more = [f"  and {counted(len(rows) - _MOST_REASONS, 'other reason')}"] if len(rows) > _MOST_REASONS else []
         return terminal.readable("\n".join([self._outlook().headline, *texts, *more]))
 
-    def _repr_html_(self) -> str:
+    def _repr_html_(self) -> str | None:
         from mpreg_lab.view.reports.html import run_html
 
-        return run_html(self._drawn, {}, begun=False, outlook=self._outlook())
+        return guard_of(self).draw(run_html, self._drawn, {}, begun=False, outlook=self._outlook())
 
     def _outlook(self) -> Outlook:
         name = f"{line(self.record.name)}, " if self.record.name else ""

@@ -16,6 +16,7 @@ from mpreg_lab import runtime, terminal
 from mpreg_lab.client.blocking import wait
 from mpreg_lab.client.frontend import Waitable, frontend
 from mpreg_lab.client.runs.stuck import NotedWait, StuckWatch, running_note
+from mpreg_lab.client.view_guard import guard_of
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.support.loop_thread import on_node_loop
 from mpreg_lab.support.timed_output import SETTING as SETTING
@@ -176,7 +177,8 @@ class Progress:
         try:
             while True:
                 if self._is_due():
-                    self._bar = progress_bar(self.line(), shutil.get_terminal_size().columns - 1)
+                    width = shutil.get_terminal_size().columns - 1
+                    self._bar = guard_of(self).draw(self._bar_of, width) or self._bar
                 _draw(self._bar)
                 if wait(work, ended, _left_s(end_s, EVERY_S)):
                     return True
@@ -184,6 +186,9 @@ class Progress:
                     return False
         finally:
             _draw(" " * len(self._bar))
+
+    def _bar_of(self, width: int) -> str:
+        return progress_bar(self.line(), width)
 
 
 def _counts(run: RowRun) -> Counts:

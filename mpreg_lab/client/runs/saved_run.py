@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from mpreg_lab import runtime
 from mpreg_lab.client.blocking import hide_internal_frames
 from mpreg_lab.client.frontend import frontend
+from mpreg_lab.client.view_guard import guard_of
 from mpreg_lab.errors import DebugError, MpregError, SavedRunError, UnknownStepError, require
 from mpreg_lab.protocol.messages import Message, RunDone, RunUpdate
 from mpreg_lab.support import files
@@ -424,13 +425,21 @@ class SavedRun:
         return f"{kind}({by_lines(self.record).summary})"
 
     def _repr_mimebundle_(self, **_: Any) -> dict[str, str]:
-        from mpreg_lab.view.reports.html import run_html
+        guard = guard_of(self)
+        bundle = None if self.plain else guard.draw(self._html_bundle)
+        return bundle or {"text/plain": guard.write(self._plain_text) or self.record.summary}
+
+    def _plain_text(self) -> str:
         from mpreg_lab.view.reports.text import run_text
 
         record = self._drawn
+        return run_text(record, visible_results(record, self.shown_results(), has_output=self._has_output))
+
+    def _html_bundle(self) -> dict[str, str]:
+        from mpreg_lab.view.reports.html import run_html
+
+        record = self._drawn
         results = visible_results(record, self.shown_results(), has_output=self._has_output)
-        if self.plain:
-            return {"text/plain": run_text(record, results)}
         # pytest may lack our plugin, which hides the additions. The notebooks of 0.7.0 must pass there too.
         has_additions = not is_in_nbval()
         variables = self._saved_variables(record, is_report=False) if has_additions else None

@@ -5,7 +5,6 @@ from __future__ import annotations
 from mpreg_lab import runtime
 from mpreg_lab.client.calls.progress import Progress
 from mpreg_lab.client.runs.stuck import RunningStep
-from mpreg_lab.notebook.widgets.run_view import RunView
 from mpreg_lab.view.reports.results_tab import ResultsPage, ResultsQuery, page_of_items
 from mpreg_lab.view.summaries.item_tables import export_items
 from mpreg_lab.view.summaries.iterations import IterationsRecord
@@ -20,6 +19,8 @@ class LoopDetails:
     """Follows the log of a loop and not its run, which lacks the iterations in the notebook."""
 
     def __init__(self, log: LoopLog, progress: Progress) -> None:
+        from mpreg_lab.notebook.widgets.run_view import RunView  # An error of its libraries is one of the view.
+
         self.log = log
         self._progress = progress
         self._record = self._read()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import sys
+from collections.abc import Callable
 from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any
 
@@ -45,9 +46,9 @@ class Report:
         if error is not None:
             _offer_debugger(error)
         elif gain is not None and (took_s >= loop.SLOW_S or gain.cached):
-            self._say_gain(cell, gain, samples, took_s)
+            _draw(lambda: self._say_gain(cell, gain, samples, took_s))
         elif gain is None and not cell.has_slow_loop and took_s >= 2 * loop.SLOW_S:
-            self._explain(cell, samples, took_s)
+            _draw(lambda: self._explain(cell, samples, took_s))
         cell.progresses.clear()  # The cell's loops are kept long after its end, and would keep these logs.
 
     def _say_gain(self, cell: Cell, gain: Gain, samples: dict[Stack, float], took_s: float) -> None:
@@ -95,6 +96,12 @@ class Report:
         )
         if not is_in_nbval() and (text := explain(slow)):
             _advise(text)
+
+
+def _draw(say: Callable[[], None]) -> None:
+    from mpreg_lab.client.view_guard import ViewGuard
+
+    ViewGuard().draw(say)
 
 
 def _advise(text: str) -> None:

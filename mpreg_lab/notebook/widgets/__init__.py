@@ -71,7 +71,7 @@ class View(anywidget.AnyWidget):
     @property
     def awaited(self) -> dict[str, Any]:
         """The metadata of an output that `offer_saved` will replace."""
-        return {"mpreg_lab": {"awaits": self.model_id}}
+        return {"mpreg_lab": {"awaits": self._comm_id}}
 
     def offer_saved(self, output: Callable[[], dict[str, str]]) -> None:
         """Let a page that was reloaded replace the output with `awaited`. The kernel cannot update it any more.
