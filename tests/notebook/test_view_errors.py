@@ -40,7 +40,7 @@ def load(path, factor):
     return factor * int(Path(path).read_text())
 
 def after_failure(x):
-    while "VIEW_HAS_FAILED" not in os.environ:
+    while not os.path.exists(HAS_FAILED):
         time.sleep(0.01)
     print("item", x)
     return x * x
@@ -55,7 +55,7 @@ def spoil(owner, name, on_thread=""):
     def spoiled(*args, **kwargs):
         if on_thread not in repr(threading.current_thread()):
             return original(*args, **kwargs)
-        os.environ["VIEW_HAS_FAILED"] = "1"
+        Path(HAS_FAILED).touch()
         raise OSError("out of ink")
 
     put(owner, name, spoiled)
@@ -66,19 +66,19 @@ def reset():
             thread.join()
     while originals:
         setattr(*originals.pop())
-    os.environ.pop("VIEW_HAS_FAILED", None)
+    Path(HAS_FAILED).unlink(missing_ok=True)
     os.environ.update(MPREG_LAB_STRICT_VIEWS="1", MPREG_PROGRESS="off")
 """
 AS_USER = "reset()\ndel os.environ['MPREG_LAB_STRICT_VIEWS']\nos.environ['MPREG_PROGRESS'] = 'on'\n"
 SLOW_SUBMIT = """
 submit = LocalCluster.submit
 def slow_submit(*args, **kwargs):
-    while "VIEW_HAS_FAILED" not in os.environ:
+    while not os.path.exists(HAS_FAILED):
         time.sleep(0.01)
     return submit(*args, **kwargs)
 put(LocalCluster, "submit", slow_submit)
 """
-AT_THE_END = "os.environ['VIEW_HAS_FAILED'] = '1'\n"
+AT_THE_END = "Path(HAS_FAILED).touch()\n"
 FAULTS = {
     "construction": "spoil(RunView, '__init__')",
     "first drawing": "spoil(RunView, '_place')",
@@ -123,8 +123,9 @@ def outputs_of(kernel: BlockingKernelClient, cell: str) -> Outputs:
 
 
 @pytest.fixture(scope="module")
-def kernel() -> Iterator[BlockingKernelClient]:
-    with real_kernel(SETUP) as started:
+def kernel(tmp_path_factory) -> Iterator[BlockingKernelClient]:
+    has_failed = str(tmp_path_factory.mktemp("views") / "has_failed")
+    with real_kernel(f"{SETUP}HAS_FAILED = {has_failed!r}") as started:
         yield started
 
 
@@ -212,19 +213,26 @@ def test_other_ways_to_show_a_run_go_on_as_text(kernel):
         assert text in shown.text, cell
 
 
-@pytest.mark.parametrize(
-    "fault", ["spoil(ProgressView, '__init__')", "spoil(progress.Progress, 'line', on_thread='mpreg-progress')"]
+MAP = "squares = dict(enumerate(cluster.map(after_failure, range(2))))"
+PARALLEL = (
+    "%%mpreg_parallel --always\nsquares = {}\nfor x in range(2):\n    squares[x] = square(x)\n    print('item', x)"
 )
-def test_a_loop_whose_progress_line_fails_gives_its_results(kernel, fault):
-    cells = [
-        "squares = dict(enumerate(cluster.map(after_failure, range(2))))",
-        f"%%mpreg_parallel --always\n{LOOP}",
-    ]
-    for cell in cells:
-        run_cell(kernel, f"{AS_USER}squares = None\nput(loop_progress, 'WORTH_WIDGETS_S', 0)\n{fault}")
 
-        shown = outputs_of(kernel, cell)
 
-        assert (shown.errors, shown.stdout, shown.stderr.count(FAILED)) == ([], "item 0\nitem 1\n", 1), cell
-        assert "2 " in shown.text, cell
-        assert outputs_of(kernel, "squares").text == "{0: 0, 1: 1}"
+@pytest.mark.parametrize(
+    ("cell", "fault"),
+    [
+        pytest.param(MAP, "spoil(ProgressView, '__init__')", id="map, construction"),
+        pytest.param(MAP, "spoil(progress.Progress, 'line', on_thread='mpreg-progress')", id="map, thread"),
+        pytest.param(PARALLEL, "spoil(ProgressView, '__init__')", id="parallel, construction"),
+        pytest.param(PARALLEL, "spoil(ProgressView, 'offer_saved')", id="parallel, end"),
+    ],
+)
+def test_a_loop_whose_progress_line_fails_gives_its_results(kernel, cell, fault):
+    run_cell(kernel, f"{AS_USER}squares = None\nput(loop_progress, 'WORTH_WIDGETS_S', 0)\n{fault}")
+
+    shown = outputs_of(kernel, cell)
+
+    assert (shown.errors, shown.stdout, shown.stderr.count(FAILED)) == ([], "item 0\nitem 1\n", 1)
+    assert "2 " in shown.text
+    assert outputs_of(kernel, "squares").text == "{0: 0, 1: 1}"
