@@ -84,7 +84,7 @@ class NotebookFrontend:
         from .run_display import RunDisplay
 
         live = RunDisplay(run)
-        return run._repr_mimebundle_()["text/plain"] if live.guard.has_failed else live.view
+        return run._bundle()["text/plain"] if live.guard.has_failed else live.view
 
     def cluster_view(self, cluster: Watchable) -> ClusterDisplay:
         from .cluster_display import ClusterDisplay

@@ -26,6 +26,7 @@ from IPython.display import clear_output, display
 from mpreg_lab import runtime
 from mpreg_lab.client.calls.open_run import OpenRun
 from mpreg_lab.client.calls.progress import MOMENT_S, is_wanted
+from mpreg_lab.client.runs.nbval_hints import with_hints
 from mpreg_lab.client.runs.previews import early_results
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.client.runs.saved_run import DRAWING, OtherRun
@@ -81,8 +82,9 @@ class WorkflowPreview:
         depth = len(levels(sketch(self.workflow)))
         return f"{self.workflow!r}, {counted(depth, 'level')}, not run"
 
-    def _repr_html_(self) -> str | None:
-        return guard_of(self).draw(lambda: run_html(by_lines(self.record), {}, begun=False))
+    def _repr_html_(self) -> Any:
+        html = guard_of(self).draw(lambda: run_html(by_lines(self.record), {}, begun=False))
+        return with_hints(html, self.record)
 
 
 class RunDisplay:
@@ -187,13 +189,13 @@ class RunDisplay:
         stop()
         if self._note.is_shown:
             self._note.show({"text/plain": "", "text/html": note_html("")})
-            self.view.offer_saved(lambda: self._run._repr_mimebundle_())
+            self.view.offer_saved(lambda: self._run._bundle())
 
     def replace_note(self) -> bool:
         """Put the final output where the note was, which would stay empty. Return False if there is no such place."""
         if not self._note.is_shown:
             return False
-        self.take_note().show(self._run._repr_mimebundle_())
+        self.take_note().show(self._run._bundle())
         return True
 
     def take_note(self) -> CellOutput:
@@ -580,7 +582,7 @@ def _as_of() -> str:
 
 
 def _bundle(run: Run, said: str) -> dict[str, str]:
-    bundle = run._repr_mimebundle_()
+    bundle = run._bundle()
     if not said:
         return bundle
     text = {"text/plain": f"{said}: {bundle['text/plain']}"}

@@ -62,11 +62,14 @@ def pytest_collectstart(collector: pytest.Collector) -> None:
 
 
 def pytest_itemcollected(item: Any) -> None:
-    """Let nbval ignore advice."""
+    """Let nbval ignore advice and stages."""
     if hasattr(item.parent, "sanitize_patterns") and hasattr(item, "compare_outputs"):
-        from .saved_outputs import without_advice
+        from .saved_outputs import without_advice, without_stages
 
-        item.compare_outputs = without_advice(item.compare_outputs)
+        # A cell without the magic may show the run of another one.
+        cells = [item.cell] if "%%mpreg" in item.cell.source else item.parent.nb.cells
+        source = "\n".join(cell.source for cell in cells if cell.cell_type == "code")
+        item.compare_outputs = without_advice(without_stages(item.compare_outputs, source))
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

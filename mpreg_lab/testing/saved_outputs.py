@@ -5,17 +5,22 @@ The pytest plugin applies this to saved and new outputs alike, before the patter
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+import copy
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
+from mpreg_lab.client.runs.nbval_hints import HINTS
 from mpreg_lab.terminal import is_advice
+
+from .saved_views import ADDED, SavedView, leave_out_stages, read_view
 
 Output = Mapping[str, Any]
 
 PATTERNS = {
     # The text of the picture has the names and states of the steps.
     r'<img (?:class="mpreg-timing" )?(alt="Dependency graph: [^"]*") src="[^"]*">': r"<img \1>",
-    r'<section class="mpreg-added">.*?</section>|<img class="mpreg-spread"[^>]*>': "",
+    rf'{ADDED}|<img class="mpreg-spread"[^>]*>': "",
     # `%mpreg status` has this line only on some machines.
     r"a template process prepares the next nodes.*\n?": "",
     r'<span data-rounded="([^"]*)">[^<]*</span>': r"\1",
@@ -24,6 +29,13 @@ PATTERNS = {
     "(cached with no output), (?:as by earlier releases|so any prints and figures are missing here)": r"\1",
 }
 """Regular expressions and their replacements."""
+
+_RAN_HERE = re.compile(
+    r"^The arguments took .* before the run, one after another:\n"
+    r"|^line \d+: .* ran here, in the notebook.*\n(?:    .*\n)*",
+    re.MULTILINE,
+)
+"""What a cell says about calls that have no stages."""
 
 
 def without_advice(compare: Callable[..., bool]) -> Callable[..., bool]:
@@ -36,3 +48,65 @@ def without_advice(compare: Callable[..., bool]) -> Callable[..., bool]:
         return compare(kept(new), kept(saved), *args, **kwargs)
 
     return compare_others
+
+
+def without_stages(compare: Callable[..., bool], source: str) -> Callable[..., bool]:
+    """Return a comparison that tries again without the stages of runs, if the outputs of a cell differ.
+
+    Args:
+        source: Code that includes the cells of these runs.
+    """
+
+    def compare_lines(new: Sequence[Output], saved: Sequence[Output], *args: Any, **kwargs: Any) -> bool:
+        if compare(new, saved, *args, **kwargs):
+            return True
+        reduced = _reduced(new, saved, source)
+        return reduced is not None and compare(*reduced, *args, **kwargs)
+
+    return compare_lines
+
+
+def _reduced(new: Sequence[Output], saved: Sequence[Output], source: str) -> tuple[list[Output], list[Output]] | None:
+    """Return both sides without what differs between the releases. None: they have no such views."""
+    has_raised = any(output["output_type"] == "error" for output in new)
+    new_views: dict[int, SavedView] = {}
+    saved_views: dict[int, SavedView] = {}
+    for (new_at, view), (saved_at, earlier) in zip(_views(new), _views(saved), strict=False):
+        metadata = new[new_at].get("metadata", {})
+        hints = metadata.get("text/html", metadata).get(HINTS)
+        if hints is None:
+            continue
+        leave_out_stages(view, earlier, set(hints["lines"]), source, has_raised=has_raised)
+        has_stages = hints["has_stages"] or view.stages or earlier.stages
+        # A loop over a result makes its run grow, even if it then stays whole.
+        has_stages = has_stages or _grows(new[new_at]) != _grows(saved[saved_at])
+        # 1.0.0 did not show the results that a cell only assigns if one of its lines waits for another.
+        has_more_results = hints["shows_results_after_wait"] and view.results.keys() > earlier.results.keys()
+        if has_more_results:
+            view.results = {name: view.results[name] for name in earlier.results}
+        if has_stages or has_more_results:
+            new_views[new_at], saved_views[saved_at] = view, earlier
+    return (_with_views(new, new_views), _with_views(saved, saved_views)) if new_views else None
+
+
+def _views(outputs: Sequence[Output]) -> list[tuple[int, SavedView]]:
+    """Return the views of runs, with their positions."""
+    found = (read_view(output.get("data", {})) for output in outputs)
+    return [(position, view) for position, view in enumerate(found) if view is not None]
+
+
+def _grows(output: Output) -> bool:
+    return str(output["data"].get("text/plain")).startswith("GrowingRun(")
+
+
+def _with_views(outputs: Sequence[Output], views: Mapping[int, SavedView]) -> list[Output]:
+    kept = []
+    for position, original in enumerate(outputs):
+        output: Any = copy.copy(original)  # nbval reads its keys as attributes.
+        if position in views:
+            output["data"] = {views[position].mime_type: views[position].text()}
+        elif output.get("name") == "stdout":
+            output["text"] = _RAN_HERE.sub("", output["text"])
+        if output.get("text") != "":
+            kept.append(output)
+    return kept

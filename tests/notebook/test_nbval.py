@@ -1,6 +1,7 @@
 """A notebook passes nbval however long its cells wait, and whichever release has saved it."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -66,3 +67,41 @@ def test_a_notebook_passes_whether_this_release_or_an_earlier_one_has_saved_it(t
     for new in ("figures are missing here", "move its import", "had no effect", "mpreg-added"):
         assert new in text
     assert "28 passed" in ran.stdout, ran.stdout
+
+
+REAL_DIFFERENCES = {
+    1: ("\nlast = square(total)", ""),
+    3: ("ns = numbers(3)", "ns = numbers(3)\nhalf(1)"),
+    4: ("range(3)", "range(4)"),
+    5: ("range(2)", "range(1, 3)"),
+    7: ("[half(n) for n in range(2)]\n", ""),
+    12: ("'a']", "'a'][::2]"),
+    15: ("range(12)", "range(13)"),
+}
+"""Edits of the cells in the notebooks with stages, by their numbers."""
+
+
+@pytest.mark.slow
+def test_stages_are_not_compared_but_lines_and_results_are(tmp_path: Path):
+    for path in Path(__file__).parent.glob("stages_by_*.ipynb"):
+        shutil.copy(path, tmp_path)
+    edited = nbformat.read(tmp_path / "stages_by_1_1_0.ipynb", as_version=4)
+    for number, (old, new) in REAL_DIFFERENCES.items():
+        assert old in edited.cells[number].source
+        edited.cells[number].source = edited.cells[number].source.replace(old, new)
+    view = edited.cells[10].outputs[-1].data
+    view["text/html"] = view["text/html"].replace("◆ cached", "✓ done")
+    result = edited.cells[14].outputs[-1].data
+    result["text/html"] = result["text/html"].replace(">9</pre>", ">8</pre>")
+    nbformat.write(edited, tmp_path / "edited.ipynb")
+    expected = {("edited", number) for number in (*REAL_DIFFERENCES, 2, 10, 14)}  # Cell 2 shows the run of cell 1.
+    command = [sys.executable, "-m", "pytest", "-p", "tests.kernel_ports", "--nbval", "--nbval-current-env"]
+    command += ["--nbval-sanitize-with", str(ROOT / "notebooks" / "nbval_sanitize.cfg")]
+    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+
+    ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+
+    failed = re.findall(r"^FAILED \S*?(\w+)\.ipynb::Cell (\d+)", ran.stdout, re.MULTILINE)
+    assert {(name, int(number)) for name, number in failed} == expected, ran.stdout
+    assert ran.stdout.count("Cell outputs differ") >= len(expected)
+    assert f"{3 * len(edited.cells) - len(expected)} passed" in ran.stdout

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from statistics import fmean
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import terminal
+from mpreg_lab.client.runs.nbval_hints import with_hints
 from mpreg_lab.client.view_guard import guard_of
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.view.formats.style import counted, duration, line
@@ -114,10 +115,11 @@ class Prediction:
         more = [f"  and {counted(len(rows) - _MOST_REASONS, 'other reason')}"] if len(rows) > _MOST_REASONS else []
         return terminal.readable("\n".join([self._outlook().headline, *texts, *more]))
 
-    def _repr_html_(self) -> str | None:
+    def _repr_html_(self) -> Any:
         from mpreg_lab.view.reports.html import run_html
 
-        return guard_of(self).draw(run_html, self._drawn, {}, begun=False, outlook=self._outlook())
+        html = guard_of(self).draw(run_html, self._drawn, {}, begun=False, outlook=self._outlook())
+        return with_hints(html, self.record)
 
     def _outlook(self) -> Outlook:
         name = f"{line(self.record.name)}, " if self.record.name else ""

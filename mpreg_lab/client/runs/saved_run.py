@@ -40,6 +40,7 @@ from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
 from mpreg_lab.workflow.steps.names import by_name
 
 from .cell_results import figures_in, is_worth_showing
+from .nbval_hints import with_hints
 
 if TYPE_CHECKING:
     from pandas import DataFrame
@@ -424,7 +425,11 @@ class SavedRun:
     def _text(self, kind: str) -> str:
         return f"{kind}({by_lines(self.record).summary})"
 
-    def _repr_mimebundle_(self, **_: Any) -> dict[str, str]:
+    def _repr_mimebundle_(self, **_: Any) -> Any:
+        return with_hints(self._bundle(), self.record)
+
+    def _bundle(self) -> dict[str, str]:
+        """Return the output for a notebook, by MIME type."""
         guard = guard_of(self)
         bundle = None if self.plain else guard.draw(self._html_bundle)
         return bundle or {"text/plain": guard.write(self._plain_text) or self.record.summary}

@@ -1,0 +1,228 @@
+"""Reads the view of a run from an output of a notebook, so that nbval can compare it without its stages.
+
+Whether a statement gets stages differs between releases. A saved notebook has only the HTML or text of a view, so its
+stages are recognised by their names. The parts that stages change are left out with them: the counts, the graph, the
+reasons of the cache, tracebacks, and which step has printed what. nbval compares the prints of the cell itself.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import cache
+from html import unescape
+from typing import Any
+
+from mpreg_lab.view.formats.style import MARK
+
+_COUNTS = re.compile(
+    r"(?:about |at least )?[\d,]+ of [\d,]+ steps? will run(?:, (?:about|at least) [^;]*)?"
+    r"|[\d,]+ steps?(?:: (?:[\d,]+ \w+(?:, )?)+)?"
+)
+_ITEM = re.compile(r"(?P<line>.*?)\[\d*\](?: \(.*)?")
+_COMPREHENSION = re.compile(r"[\[({].* for .*")
+_CALL = re.compile(r"(?!(?:for|while|with|if|try)\b).*\(.*")
+_STATE_OF_OWNER = {"failed": "skipped", "outdated": "dependent"}
+"""The state of a statement whose stage has a state. As one step, it has the state of the stage."""
+
+
+@dataclass
+class Row:
+    """A step in a view."""
+
+    name: str
+    state: str
+    function: str
+    resources: str = ""
+    attempts: str = ""
+
+
+@dataclass
+class SavedView:
+    """The parts of a view.
+
+    Attributes:
+        mime_type: The form from which it was read.
+        errors: Their types and messages.
+        results: Their markup, by name.
+        others: Further parts that do not depend on stages.
+        is_cut: Whether the run has more steps than `rows`.
+        stages: The rows that `leave_out_stages` has removed.
+    """
+
+    mime_type: str
+    headline: str
+    rows: list[Row] = field(default_factory=list)
+    errors: set[str] = field(default_factory=set)
+    results: dict[str, str] = field(default_factory=dict)
+    others: list[str] = field(default_factory=list)
+    is_cut: bool = False
+    stages: list[Row] = field(default_factory=list)
+
+    def text(self) -> str:
+        """Return what nbval compares."""
+        rows = sorted(" | ".join(vars(row).values()) for row in self.rows)
+        headline = _COUNTS.sub("", self.headline)
+        return "\n".join([headline, *rows, *sorted(self.errors), *self.results.values(), *self.others])
+
+
+def read_view(data: Mapping[str, Any]) -> SavedView | None:
+    """Return the view in an output, given its data by MIME type. None: it is another output."""
+    if "text/html" in data:
+        return _from_html(data["text/html"])
+    return _from_text(data.get("text/plain", ""))
+
+
+def leave_out_stages(
+    new: SavedView, saved: SavedView, lines: Collection[str], source: str, *, has_raised: bool
+) -> None:
+    """Remove the stages of two views, and make their other steps equal where only stages make them differ.
+
+    Args:
+        lines: The names and titles of the steps and fan-outs of the new run that are no stages.
+        source: Code that includes the cell of the run.
+        has_raised: Whether the cell has raised an error, which nbval compares.
+    """
+    pairs = (new, saved), (saved, new)
+    found = [set(_stages(view, other, lines, source)) for view, other in pairs]
+    for view, stages in zip((new, saved), found, strict=True):
+        view.stages = [view.rows[position] for position in stages]
+        view.rows = [row for position, row in enumerate(view.rows) if position not in stages]
+    for view, other in pairs:
+        _match_rows(view, other)
+    if new.is_cut or saved.is_cut:
+        for view in (new, saved):
+            view.others.append(_outcome(view.headline))
+    has_failed_stage = any(row.state == "failed" for row in (*new.stages, *saved.stages))
+    common = new.errors & saved.errors
+    # One step stops at the first error, but each item of a stage has its own.
+    if (has_failed_stage or new.is_cut or saved.is_cut) and (common or has_raised):
+        new.errors = saved.errors = common
+
+
+def _stages(view: SavedView, other: SavedView, lines: Collection[str], source: str) -> Iterator[int]:
+    """Yield the positions of the rows that are stages, or that stand for them."""
+    others = {row.name for row in other.rows}
+    names = [item["line"] if (item := _ITEM.fullmatch(row.name)) else row.name for row in view.rows]
+    code = _letters(source)
+
+    @cache
+    def is_stage(name: str) -> bool:
+        if name.startswith("each "):
+            return True
+        if name not in others and _COMPREHENSION.fullmatch(name):  # Its stages can replace it.
+            return _letters(name) in code
+        is_line = name in lines or (name.endswith("…") and any(line.startswith(name[:-1]) for line in lines))
+        if is_line or not _CALL.fullmatch(name):
+            return False
+        # What the code lacks is a line that was deleted. The stage of `map(f, xs)` is a call of `f`.
+        return _letters(name) in code or f"map{_letters(name.partition('(')[0])}" in code
+
+    return (position for position, name in enumerate(names) if is_stage(name))
+
+
+def _letters(code: str) -> str:
+    """Return what is left of some code however it is formatted."""
+    return re.sub(r"[\W\d]", "", re.sub(r"#.*", "", code))
+
+
+def _match_rows(view: SavedView, other: SavedView) -> None:
+    """Let the rows of a view say what those of the other say, where stages are the cause of the difference."""
+    partners = dict(_numbered(other.rows))
+    if other.is_cut:
+        view.rows = [row for key, row in _numbered(view.rows) if key in partners]
+    states_of_stages = {row.state for row in view.stages}
+    for key, row in _numbered(view.rows):
+        partner = partners.get(key)
+        if partner is None:
+            continue
+        # `train([load(n) for n in names])` has the function `train`, or else its whole text.
+        has_loop = bool(re.search(r"\bfor |…$", row.function))
+        if has_loop and partner.function in row.function:
+            row.function, row.attempts = partner.function, partner.attempts
+        if partner.state in states_of_stages and _STATE_OF_OWNER.get(partner.state) == row.state:
+            row.state, row.attempts = partner.state, partner.attempts
+
+
+def _numbered(rows: list[Row]) -> Iterator[tuple[tuple[str, int], Row]]:
+    """Yield each row with a key. Several lines can have the same code."""
+    seen = Counter[str]()
+    for row in rows:
+        seen[row.name] += 1
+        yield (row.name, seen[row.name]), row
+
+
+def _outcome(headline: str) -> str:
+    """Return what the counts of a run say about its lines, whichever of its steps are stages."""
+    states = re.findall(r"\d (failed|cancelled|done|cached)\b", headline)
+    return next((state for state in ("failed", "cancelled", "done", "cached") if state in states), "")
+
+
+# --- HTML ---------------------------------------------------------------------------------------------------------
+
+_HTML = re.compile(
+    r'(?P<above>.*?)<div class="mpreg-run-static">.*?<b>(?P<headline>.*?)</b>(?P<notes>.*?)'
+    r'alt="Dependency graph: [^>]*></div>(?P<parts>.*?)(?:<details><summary>Details</summary>)?'
+    r'<div style="margin-top:12px"><b>Steps</b></div><table>(?P<table>.*?)</table>(?P<below>.*)'
+)
+ADDED = r'<section class="mpreg-added">.*?</section>'
+_PART = '<div style="margin-top:8px"><b>'
+
+
+def _from_html(html: str) -> SavedView | None:
+    found = _HTML.match(re.sub(ADDED, "", html)) if "mpreg-run-static" in html else None
+    if found is None:
+        return None
+    view = SavedView("text/html", found["headline"], is_cut=found["below"].startswith("<div><small>and "))
+    view.others += [found["above"], *re.findall(r"Partial results: [^<]*", found["notes"])]
+    view.others += re.findall(r"<b>Faults</b>.*?</table>", found["below"])
+    for part in found["parts"].split(_PART)[1:]:
+        name, _, markup = part.partition("</b>")
+        if name.startswith("✕ "):
+            view.errors.add(markup.partition("</div>")[0])
+        else:
+            view.results[name] = part
+    head, *lines = (re.findall(r"<t[hd] [^>]*>(.*?)</t[hd]>", row) for row in found["table"].split("</tr>")[:-1])
+    for line in lines:
+        cells = dict(zip(head, map(unescape, line), strict=False))
+        state = cells["State"].partition(" ")[2]
+        given = (cells.get(column, "") for column in ("Function", "Resources", "Attempts"))
+        view.rows.append(Row(cells["Step"], state, *given))
+    return view
+
+
+# --- the text of --plain ------------------------------------------------------------------------------------------
+
+_STATES = {mark: str(status) for status, mark in MARK.items()}
+_HEADLINE = re.compile(r"(.*\d steps?: .*?) in \d.*")
+_BOX = re.compile(rf"[│ ]*(?P<mark>[{''.join(_STATES)}])[│ ]+(?P<name>\S.*?) {{2,}}(?P<function>\S.*?)(?: {{2,}}(.*))?")
+_TABLE = re.compile(r"\n\n +Step +Node .*", re.DOTALL)
+
+
+def _from_text(text: str) -> SavedView | None:
+    found = _HEADLINE.match(text)
+    if found is None or not _TABLE.search(text):
+        return None
+    view = SavedView("text/plain", found[1])
+    for section in _TABLE.sub("", text).split("\n\n")[1:]:
+        lines = section.split("\n")
+        if _BOX.fullmatch(lines[0]):
+            view.rows += [row for box in map(_BOX.fullmatch, lines) if box for row in _rows_of(box)]
+        elif lines[0].startswith("✕ "):
+            view.errors.add(next((line for line in lines if re.match(r"  [\w.]+(: |$)", line)), ""))
+        elif not lines[0].endswith(" printed"):
+            view.results[lines[0].partition("  ")[0]] = section
+    view.rows.sort(key=lambda row: row.state if row.name.endswith("[]") else "")
+    return view
+
+
+def _rows_of(box: re.Match[str]) -> list[Row]:
+    """Return the steps of a line of the graph. Items have no numbers, because a fan-out is one line in larger runs."""
+    fan_out = re.fullmatch(r"(.*) \(\d+\)", box["name"])
+    counts = re.findall(r"(\d+) (\w+)", box[4] or "")
+    if fan_out and counts:
+        return [Row(f"{fan_out[1]}[]", state, box["function"]) for count, state in counts for _ in range(int(count))]
+    item = _ITEM.fullmatch(box["name"])
+    return [Row(f"{item['line']}[]" if item else box["name"], _STATES[box["mark"]], box["function"])]
