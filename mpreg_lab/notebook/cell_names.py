@@ -21,6 +21,7 @@ from mpreg_lab.cells.workflows.resuming import Rest
 from mpreg_lab.client.history import Runs
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import MagicError, MpregError
+from mpreg_lab.stages.draws import Places
 from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.blocks import Missing
@@ -101,6 +102,7 @@ class CellNames:
         self._running: list[_Source] = []
         self._unassigned: dict[str, _Source] = {}
         """The latest cell that has each name. Like a variable, it keeps the results."""
+        self.places = Places()
 
     def add(self, cell: BuiltCell, run: Run | None) -> None:
         """Note that a cell has started."""
@@ -114,6 +116,11 @@ class CellNames:
         if first in self._cells:
             self._cells[first].rest = None
             self.add(self._cells[first], rerun)
+
+    def switch(self, run: Run, rerun: Run) -> None:
+        """Note that a cell goes on with another run, before it has taken any names from the first."""
+        self._cells[rerun] = self._cells[run]
+        self._running = [each._replace(run=rerun) if each.run is run else each for each in self._running]
 
     def outcome_of(self, run: Run) -> Outcome | None:
         """Return where the values of the cell of a run are. None if it is not the run of a cell."""

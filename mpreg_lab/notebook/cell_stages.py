@@ -2,22 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import contextvars
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+
+from msgspec.structs import replace
 
 from mpreg_lab import terminal
-from mpreg_lab.cells.reading.library_calls import Act
-from mpreg_lab.cells.workflows.uses import Uses
-from mpreg_lab.client.runs.run import Run
+from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.errors import MpregError
-from mpreg_lab.stages.failures import rest_until_failure
+from mpreg_lab.stages.failures import computed_in_notebook, rest_until_failure
+from mpreg_lab.stages.parsing import parse_workflow
+from mpreg_lab.stages.split_cell import Rests
 from mpreg_lab.stages.splitter import Nodes
 from mpreg_lab.types import FunctionName, StepName
-from mpreg_lab.workflow.cache_notes import ReasonKind
-from mpreg_lab.workflow.plan import validate
-from mpreg_lab.workflow.record import RunRecord, RunStatus
-from mpreg_lab.workflow.stage_output import items_with_linked_excerpts, steps_in_turn
-from mpreg_lab.workflow.steps.text import marked
+from mpreg_lab.view.formats.style import line
+from mpreg_lab.workflow.cache_options import lookups_of, with_cache
+from mpreg_lab.workflow.model import Step, Workflow
+from mpreg_lab.workflow.plan import map_steps, validate
+from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
+from mpreg_lab.workflow.stage_output import items_with_linked_excerpts, steps_in_turn, with_stages
+from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.wrappers import name_of
 
 from .cell_findings import cannot_be_sent
@@ -25,6 +32,9 @@ from .clusters import AnyCluster, client_of, members
 
 _AFTER_CANCEL_S = 5.0
 """How long a cell that was stopped waits for the output of the iterations that had their results."""
+_SLOW_S = 1.0
+"""A loop that ends sooner shows a mistake in its rest early enough."""
+_EVERY_S = 0.05
 
 
 def nodes_of(cluster: Callable[[], AnyCluster | None], namespace: Mapping[str, object]) -> Nodes:
@@ -55,38 +65,142 @@ def kept_result(run: Run, name: str) -> object:
     return [run[step] if step in wanted else None for step in group.steps]
 
 
-def output_until_failure(run: Run, key: int, uses: Uses) -> str:
-    """Return the output of a rest that has not run, as far as plain Python would have come."""
-    name = run.record.table.names[key]
-    statements = [use for use in uses.statements if use.group == uses.groups.get(name)]
-    only_computes = all(use.acts <= {Act.READS_FILE, Act.FORMATS, Act.ASSERTS, Act.DRAWS} for use in statements)
+def cached_steps(cluster: AnyCluster, workflow: Workflow) -> set[StepName]:
+    """Return the steps for which the cache has a current result."""
+
+    def without_needless_waits(step: Step) -> Step:
+        # A lookup fails for a step that always runs, and would not reach those that only wait for it.
+        return replace(step, after=()) if step.after and not step.outdated_by_after else step
+
+    submitter = client_of(cluster).submitter
     try:
-        if only_computes or (rest := rest_until_failure(run, name)) is None:
-            return ""
-        timeout = None if run.status is RunStatus.FAILED else _AFTER_CANCEL_S
-        shown = run._owner.look_up(validate(rest), timeout).result()
-        shown.join()
-    except MpregError as error:  # A node with results has been lost. The error of the run itself matters more.
-        terminal.say(f"The output of the loop in line {statements[0].line} is incomplete: {error}")
-        return ""
-    step = shown.record.steps[name]
-    printed = shown.record.table.printed.get(step._key, "")
-    if step.failure is not None:
-        printed += marked(
-            f"The loop also fails before the failed item: {step.failure.type_name}: {step.failure.message}\n"
+        record = submitter.look_up(lookups_of(map_steps(submitter.cached(workflow), without_needless_waits)))
+    except MpregError:  # The run itself reports it.
+        return set()
+    return {name for name, step in record.steps.items() if step.status.succeeded}
+
+
+def without_stages(text: str, variables: Mapping[str, object], like: Workflow, *, cache: bool) -> Workflow:
+    """Return the workflow of a cell of steps, whose arguments the notebook evaluates. A script needs their values."""
+    terminal.say("The calls inside arguments have run once more, in the notebook, because a script needs their values")
+    workflow = replace(parse_workflow(text, variables).workflow, name=like.name, keep=like.keep)
+    return with_cache(workflow) if cache else workflow
+
+
+class LoopFailures:
+    """Lets a cell whose loops have stages fail where plain Python does, and about as early.
+
+    Attributes:
+        earlier: The run of a rest that has failed before any of its stages. The cell raises its error.
+    """
+
+    def __init__(self, rests: Rests = Rests()) -> None:  # noqa: B008  # It is a tuple.
+        self._rests = rests
+        self.earlier: Run | None = None
+
+    @contextmanager
+    def trying_first_items(self, run: Run) -> Iterator[None]:
+        """While the cell waits in this context, cancel its run if a mistake in a rest would end it much later."""
+        if not self._rests.repeatable:
+            yield
+            return
+        over = threading.Event()
+
+        def try_all() -> None:
+            untried = list(map(StepName, self._rests.repeatable))
+            failed: list[StepName] = []
+            while (untried or failed) and not over.wait(_SLOW_S):
+                for name in [name for name in untried if _has_first_item(run.record, name)]:
+                    untried.remove(name)
+                    if _fails_for_first_item(run, name, over):
+                        failed.append(name)
+                if any(_only_waits_for(run, name) for name in failed):
+                    run.cancel()
+                    return
+
+        thread = threading.Thread(
+            target=contextvars.copy_context().run, args=(try_all,), name="mpreg-rests", daemon=True
         )
-    return printed
+        thread.start()
+        try:
+            yield
+        finally:
+            over.set()
+            thread.join()
+
+    def output_until_failure(self, run: Run, name: StepName) -> str:
+        """Return the output of a rest that has not run, as far as plain Python would have come."""
+        try:
+            if (rest := rest_until_failure(run, name)) is None:
+                return ""
+            timeout = None if run.status is RunStatus.FAILED else _AFTER_CANCEL_S
+            shown = run._owner.look_up(validate(rest), timeout).result()
+            shown.join()
+        except MpregError as error:  # A node with results has been lost. The error of the run itself matters more.
+            terminal.say(f"The output of the loop in line {run.cell[1][name]} is incomplete: {error}")
+            return ""
+        if _has_own_error(shown) and self.earlier is None and not _has_failed_above(run, name):
+            self.earlier = shown
+        return shown.record.table.printed.get(shown.record.steps[name]._key, "")
+
+    def continued(self, run: Run) -> Run | None:
+        """If moved calls have only failed on nodes, make them here, and return the run that goes on with the cell."""
+        if run.status is not RunStatus.FAILED or not self._rests.moved:
+            return None
+        if (with_result := computed_in_notebook(run, self._rests.moved)) is None:
+            return None
+        first = next(step for step in run.record.failed if step.fallback is None)
+        assert first.failure is not None
+        cause = line(f"{first.failure.type_name}: {first.failure.message}", 300)
+        terminal.say(
+            f"line {_number_of(first.name, run)}: the notebook has made the calls inside the arguments, "
+            f"one after another, because they have failed on a node: {cause}"
+        )
+        return start_rerun(run, True, None, False, None, with_result)[0]
 
 
-def say_why_computed_again(record: RunRecord) -> None:
-    """Name the loops that the cache only had as one step."""
+def _has_first_item(record: RunRecord, rest: StepName) -> bool:
+    """Whether the stages of a rest have results for its first item, and some of their steps have not started."""
+    assert record.cell is not None
+    stages = record.cell.lines[rest].stages[0]
+    steps = [record.steps[step] for step in steps_in_turn(record, stages)]
+    is_waiting = any(step.status in (StepStatus.WAITING, StepStatus.QUEUED) for step in steps)
+    return is_waiting and all(step.status.succeeded for step in steps[: len(stages)])
 
-    def reasons(step: StepName) -> set[ReasonKind]:
-        note = record.table.cache.get(record.steps[step]._key) if step in record.steps else None
-        return set() if note is None else {reason.kind for reason in note.reasons}
 
-    for name, line in record.cell.lines.items() if record.cell is not None and record.table.cache else ():
-        steps = [step for stages in line.stages for step in steps_in_turn(record, stages)]
-        was_cached = bool(steps) and ReasonKind.CODE in reasons(StepName(name))
-        if was_cached and all(reasons(step) == {ReasonKind.NEW} for step in steps):
-            terminal.say(f"{line.place}: computed again, because the cache did not have these stages for each item yet")
+def _fails_for_first_item(run: Run, name: StepName, over: threading.Event) -> bool:
+    try:
+        if (rest := rest_until_failure(run, name, most_items=1)) is None:
+            return False
+        tried = run._owner.look_up(validate(rest), None).result()
+    except MpregError:  # The rest itself will show it.
+        return False
+    while not tried.done and not over.wait(_EVERY_S):
+        pass
+    tried.cancel()
+    return tried.done and _has_own_error(tried)
+
+
+def _has_own_error(rest: Run) -> bool:
+    return rest.status is RunStatus.FAILED and not isinstance(rest.exception, MpregError)
+
+
+def _only_waits_for(run: Run, rest: StepName) -> bool:
+    """Whether the lines above a rest have ended, and no line runs besides its stages."""
+    own = set(with_stages(run.record, [rest]))
+    for name, step in list(run.record.steps.items()):
+        is_above = _number_of(name, run) < _number_of(rest, run)
+        if name not in own and not step.status.ended and (is_above or step.status is StepStatus.RUNNING):
+            return False
+    return True
+
+
+def _has_failed_above(run: Run, rest: StepName) -> bool:
+    failed = [step.name for step in run.record.failed if step.fallback is None]
+    return any(_number_of(name, run) < _number_of(rest, run) for name in failed)
+
+
+def _number_of(step: StepName, run: Run) -> int:
+    """Return the line of a step. Those of a fan-out over a result were unknown when the cell was read."""
+    lines = run.cell[1]
+    return lines.get(step) or lines.get(line_of(step), 0)

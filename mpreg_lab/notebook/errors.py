@@ -89,6 +89,11 @@ def error_lines(
     return [_title(error, plain(str(error))), *_mark(cell, lines, step or ""), *_elsewhere(error)]
 
 
+def earlier_error_lines(rest: Run, run: Run) -> list[str]:
+    """Return the lines to display for the error of a rest that has run apart from the run of its cell."""
+    return [*_failed_step(rest, rest.record.failed[0], *run.cell), "", _kept(run)]
+
+
 def interrupt_lines(error: KeyboardInterrupt) -> list[str]:
     """Return the lines to display for an interrupt of a magic that was not waiting for a run."""
     return [_title(error, "the cell was stopped"), *map(plain, notes_of(error))]

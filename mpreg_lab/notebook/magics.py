@@ -35,6 +35,7 @@ from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, MpregError, NotationError
+from mpreg_lab.stages.split_cell import Built, SplitCell
 from mpreg_lab.stages.splitter import Splitter
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import StepName
@@ -51,13 +52,13 @@ from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.step_options import CELL_OPTIONS, signature
 from mpreg_lab.workflow.steps.text import plain as plain_text
 
-from . import kept_output, notebook_shell, settings
+from . import current_cell, kept_output, notebook_shell, settings
 from .argument_draws import ArgumentDraws
 from .cell_findings import cannot_be_sent
 from .cell_identity import identities_of
 from .cell_jobs import can_use_threads, check_jobs, threads_of, with_jobs
 from .cell_names import BuiltCell, cell_names
-from .cell_stages import nodes_of, say_why_computed_again
+from .cell_stages import LoopFailures, cached_steps, nodes_of, without_stages
 from .clusters import AnyCluster, Notebook, client_of, cluster_for, has_only_threads, members, running_cluster
 from .command_line import PARAMETERS, Command, Parameter, in_columns, signed, typed_line
 from .earlier_runs import UsedResults, hint_for, names_of_cell
@@ -83,6 +84,7 @@ class WorkflowCell:
     """
 
     _splitter: Splitter
+    _split: SplitCell
 
     def __init__(self, notebook: Notebook, text: str, stays: str = "") -> None:
         self._notebook = notebook
@@ -179,7 +181,9 @@ class WorkflowCell:
                     f"{function!r} is a function of the cluster, but statements such as for and if call functions of "
                     f"the notebook. Call it in a separate step, or write name = [{function}(x) for x in xs]"
                 )
-            workflow = with_cache(workflow) if cache else workflow
+            workflow = self._for_cache(workflow, target, cache=cache, is_dry=check)
+            rests = self._split.rests()
+            del self._split  # It has all variables of the notebook.
             workflow = with_jobs(workflow, target, jobs, threads=threads)
             if check:
                 found = target.check_cache(workflow, sample=sample, timeout=timeout or settings.current.timeout)
@@ -202,19 +206,24 @@ class WorkflowCell:
                 run.record.start_s = max(0.0, (run.record.began_at or 0.0) - self._began_at)
                 mark_outdated(run, outdated)
                 run.constants = self._outcome.values
+                if rests.moved and draft.has_only_steps:
+                    known = {**self._earlier, **notebook.names}
+                    used = {name: known[name] for name in self._read & known.keys()}
+                    like = Workflow((), name=name, keep=keep)
+                    run._without_stages = partial(without_stages, self._text, used, like, cache=cache)
                 cell_names(notebook.names).add(built, run)
             except KeyboardInterrupt:
                 if run is not None:
                     run.cancel()
                 raise
-            watched = watch(notebook, run, out, detach=detach, cell=(self._text, self._lines), shown=shown)
+            cell = self._text, self._lines
+            watched = watch(notebook, run, out, detach=detach, cell=cell, shown=shown, loops=LoopFailures(rests))
         if built.rest is not None:
             options: dict[str, Any] = {"cluster": cluster, "out": out, "timeout": timeout, "keep": keep, "cache": cache}
             return self._resume(built.rest, run, name, plain=plain, jobs=jobs, threads=threads, **options)
         if not notebook.silent:
             may_use_threads = not (threads or jobs) and can_use_threads(workflow, target)
             kinds = ("step",) if threads else ()  # The other remedies are clusters, which --threads would not use.
-            say_why_computed_again(run.record)
             advise(run.record, may_use_threads=may_use_threads, kinds=kinds, in_magic=True)
         return watched
 
@@ -222,8 +231,7 @@ class WorkflowCell:
     def _watching_cookies(self, workflow: Workflow, target: AnyCluster, *, waits: bool) -> Iterator[None]:
         """Warn if the cookies of a client will make cached steps call a service again."""
         names = self._notebook.names
-        is_cached = client_of(target).caches or any(step.cache for step in every_step(workflow))
-        used = sorted(self._read & names.keys()) if is_cached else []
+        used = sorted(self._read & names.keys()) if _uses_cache(workflow, target) else []
         cookies = CookieWatch({name: names[name] for name in used}, waits=waits)
         for text in cookies.warnings:
             terminal.say(text)
@@ -295,10 +303,23 @@ class WorkflowCell:
         target = self._cluster
         if target is None:
             return WorkflowPreview(workflow)
-        outdated = self._outdated_inputs(workflow, target)
-        if cache or outdated or client_of(target).caches or any(step.cache for step in every_step(workflow)):
-            return target.outdated(with_cache(workflow) if cache else workflow)
+        workflow = self._for_cache(workflow, target, cache=cache, is_dry=True)
+        if self._outdated_inputs(workflow, target) or cache or _uses_cache(workflow, target):
+            return target.outdated(workflow)
         return WorkflowPreview(workflow)
+
+    def _for_cache(self, workflow: Workflow, target: AnyCluster, *, cache: bool, is_dry: bool) -> Workflow:
+        """Return a workflow with the option `--cache`, and with the stages that suit the results in the cache."""
+        if self._split.has_stages and (cache or _uses_cache(workflow, target)):
+
+            def cached(built: Built) -> set[StepName]:
+                variant = self._workflow_of(built, workflow)
+                return cached_steps(target, with_cache(variant) if cache else variant)
+
+            places = cell_names(self._notebook.names).places
+            self._split.use_cache(places, current_cell.cell_id or "", cached, is_dry=is_dry)
+            workflow = self._workflow_of(self._split.build(), workflow)
+        return with_cache(workflow) if cache else workflow
 
     def _outdated_inputs(self, workflow: Workflow, cluster: AnyCluster) -> dict[StepName, CacheNote]:
         """Say which results of earlier runs are outdated. Return why, by their names in the run of the workflow."""
@@ -360,21 +381,29 @@ class WorkflowCell:
                 lines[step] = msgspec.structs.replace(lines[step], watched=watched)
         for step, parameters in script.outcome.joined_items.items():
             lines[step] = msgspec.structs.replace(lines[step], items=parameters)
-        script = self._splitter.finish(script, lines)
+        self._split = self._splitter.finish(script, lines)
         del self._splitter  # It refers to this object, whose results would stay until a garbage collection.
+        last = find(((script.outcome.last,),), Ref) if script.outcome.has_value else ()
+        built = self._split.build()
+        cell = CellLines(
+            {},
+            identities_of(self._text, name, script.outcome.names or built[1]),
+            tuple(dict.fromkeys(ref.step for ref in last)),
+            shows_results=draft.has_only_steps and not assign and not _READS_KEYS.search(self._text),
+        )
+        return self._workflow_of(built, Workflow((), name=name, keep=keep, cell=cell))
+
+    def _workflow_of(self, built: Built, like: Workflow) -> Workflow:
+        """Return the workflow of a script, with the name, the options and the cell of another one."""
+        script, lines = built
         self._lines = dict(script.lines)
         mask = Mask()
         for step, each in lines.items():
             texts = {"label": mask(each.label), "below": mask(each.below), "title": mask(each.title)}
             lines[step] = msgspec.structs.replace(each, **texts)
-        last = find(((script.outcome.last,),), Ref) if script.outcome.has_value else ()
-        cell = CellLines(
-            lines,
-            identities_of(self._text, name, script.outcome.names or lines),
-            tuple(dict.fromkeys(ref.step for ref in last)),
-            shows_results=draft.has_only_steps and not assign and not _READS_KEYS.search(self._text),
-        )
-        return msgspec.structs.replace(script.workflow, name=name, keep=keep, cell=cell)
+        assert like.cell is not None
+        cell = msgspec.structs.replace(like.cell, lines=lines)
+        return msgspec.structs.replace(script.workflow, name=like.name, keep=like.keep, cell=cell)
 
     def _advised(self, error: NotationError, draft: Draft, cluster: AnyCluster | None) -> NotationError:
         """Add a suggestion to the error if a function of the cluster was called in the notebook."""
@@ -429,6 +458,10 @@ class WorkflowCell:
             return run[key]
         modified = key in run.taken and is_modified(run[key], run.taken[key])
         return run[key] if modified else run.ref(key)
+
+
+def _uses_cache(workflow: Workflow, cluster: AnyCluster) -> bool:
+    return client_of(cluster).caches or any(step.cache for step in every_step(workflow))
 
 
 def _defers_annotations(names: Mapping[str, Any], text: str) -> bool:

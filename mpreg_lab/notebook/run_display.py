@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from mpreg_lab.client.sync import Client
     from mpreg_lab.notebook.widgets import View
 
+    from .cell_stages import LoopFailures
     from .clusters import Notebook
 
 
@@ -680,6 +681,7 @@ def watch(
     detach: bool = False,
     cell: tuple[str, Mapping[StepName, int]] = ("", {}),
     shown: Sequence[RunDisplay] = (),
+    loops: LoopFailures | None = None,
 ) -> Run | None:
     """Show a run, wait for its end, and return it. Return None if the cell shows no runs.
 
@@ -688,6 +690,7 @@ def watch(
         detach: Whether to return without waiting. The run and its view continue.
         cell: See Run.cell.
         shown: The view of the workflow, if there is one already.
+        loops: Those of the cell that has just started the run.
 
     Raises:
         Exception: The exception of the run, shown with the line of its step and without our own frames.
@@ -696,8 +699,9 @@ def watch(
 
     from .cell_findings import naming_slow_loops
     from .cell_names import cell_names
+    from .cell_stages import LoopFailures
     from .earlier_runs import expression_for, is_refused
-    from .errors import displayed_as, error_lines
+    from .errors import displayed_as, earlier_error_lines, error_lines
     from .step_output import StepOutput
 
     run.plain, run.cell = notebook.plain, cell
@@ -710,6 +714,7 @@ def watch(
     outcome = cell_names(notebook.names).outcome_of(run)
     undo_if_refused = _keep_in(notebook.names, out, run) if out else lambda: None
     live = next(iter(shown), None)
+    loops = loops or LoopFailures()
     try:
         if live:
             live.follow(run)
@@ -719,9 +724,18 @@ def watch(
             live.display_for_magic()
         if not detach:
             uses = Uses() if outcome is None else outcome.uses
-            output = StepOutput(run, outcome, notebook.names)
-            with output.following(cell_names(notebook.names).update), naming_slow_loops(run, uses):
-                _join(run, live)
+            output = StepOutput(run, outcome, notebook.names, loops)
+            with output.following(cell_names(notebook.names).update):
+                with naming_slow_loops(run, uses), loops.trying_first_items(run):
+                    _join(run, live)
+                while (rerun := loops.continued(run)) is not None:
+                    first, run = run, rerun
+                    _take_place_of(first, run, notebook.names, out)
+                    output.switch_to(run)
+                    if live:
+                        live.wait(LAST_LOOK_S)
+                        live.switch_to(run)
+                    _join(run, live)
         elif run.flush is not None:
             run.flush(_SAVED_S)
     except KeyboardInterrupt as interrupt:
@@ -742,10 +756,23 @@ def watch(
     if run.done and (error := run.exception) and not cell_names(notebook.names).is_resumed(run):
         if not notebook.silent and (run.record.failed or run.status is RunStatus.CANCELLED):
             show_end(run, live)
+        if loops.earlier is not None and (earlier := loops.earlier.exception):
+            raise displayed_as(earlier, earlier_error_lines(loops.earlier, run)) from None
         raise displayed_as(error, error_lines(error, *cell, run, expression_for(run, notebook.names))) from None
     if run.done and live:
         live.wait(LAST_LOOK_S)
     return None if settings.current.view == "none" else run
+
+
+def _take_place_of(first: Run, run: Run, names: dict[str, Any], out: str | None) -> None:
+    """Make a run that continues the first one of a cell the run of that cell."""
+    from .cell_names import cell_names
+
+    run.plain, run._is_folded, run._has_output = first.plain, first._is_folded, True
+    with_output.add(run)
+    cell_names(names).switch(first, run)
+    if out:
+        names[out] = run
 
 
 def _keep_in(names: dict[str, Any], out: str, run: Run) -> Callable[[], None]:

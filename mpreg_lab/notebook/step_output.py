@@ -27,7 +27,7 @@ from mpreg_lab.workflow.steps.containers import find
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, without_notices
 from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, MARKED, OPEN_FIGURE_MARK, figure_mark, unmarked
 
-from .cell_stages import output_until_failure
+from .cell_stages import LoopFailures
 from .earlier_runs import expression_for, words_for
 
 MOST_CHARACTERS = 100_000
@@ -50,9 +50,13 @@ class StepOutput:
     Args:
         outcome: Where the value of the last line is. None: the run is not that of a cell.
         variables: Those of the notebook, by which advice names the run.
+        loops: Receives the errors of loops that have not run. None: nothing raises these.
     """
 
-    def __init__(self, run: Run, outcome: Outcome | None, variables: Mapping[str, object]) -> None:
+    def __init__(
+        self, run: Run, outcome: Outcome | None, variables: Mapping[str, object], loops: LoopFailures | None = None
+    ) -> None:
+        self._loops = loops or LoopFailures()
         self._run = run
         self._outcome = outcome
         self._variables = variables
@@ -64,6 +68,9 @@ class StepOutput:
         self._places: list[tuple[int, int]] = []
         """The line and the key of the steps whose turn has not come, last first."""
         self._count = 0
+        self._is_rerun = False
+        self._shown_before: set[StepName] = set()
+        self._writing = threading.Lock()
         self._open = ""
         """The figures that steps have left open. As in Python, they wait for `plt.show()` or the end of the cell."""
 
@@ -78,7 +85,8 @@ class StepOutput:
 
         def follow() -> None:
             while not over.wait(_EVERY_S):
-                self._write_ended()
+                with self._writing:
+                    self._write_ended()
 
         # The context identifies the cell for the kernel.
         here = contextvars.copy_context().run
@@ -90,7 +98,18 @@ class StepOutput:
             over.set()
             if thread.is_alive():
                 thread.join()
-            self.write_rest(self._run.record.table.printed.copy(), assign)
+            self.write_rest(self._printed().copy(), assign)
+
+    def switch_to(self, rerun: Run) -> None:
+        """Go on with a run that reuses the results of this one."""
+        with self._writing:
+            names = self._run.record.table.names
+            self._shown_before = {names[key] for key in self._written}
+            self._run, self._is_rerun = rerun, True
+            self._written, self._places, self._count = set(), [], 0
+
+    def _printed(self) -> dict[int, str]:
+        return self._run._whole_output() if self._is_rerun else self._run.record.table.printed
 
     def write_rest(self, output: Mapping[int, str], assign: Callable[[], object] = lambda: None) -> None:
         """Write what has not been written of this output of the steps, and the last value."""
@@ -133,7 +152,7 @@ class StepOutput:
     def _write_ended(self) -> None:
         run = self._run
         table = run.record.table
-        if not table.printed:
+        if not (printed := self._printed()):
             return
         count = min(len(table.names), len(table.status))  # Another thread may be adding rows.
         if count > self._count:
@@ -148,10 +167,12 @@ class StepOutput:
                 return
             if self._is_unfinished_loop(key):  # The items before the failed one may still run.
                 return
-            self._write(key, table.printed)
+            self._write(key, printed)
             self._places.pop()
 
     def _write(self, key: int, output: Mapping[int, str]) -> None:
+        if self._run.record.table.names[key] in self._shown_before:
+            return
         if key in self._written or not (printed := self._output_of(key, output)):
             return
         self._written.add(key)
@@ -178,7 +199,7 @@ class StepOutput:
 
     def _output_of(self, key: int, output: Mapping[int, str]) -> str:
         if self._is_unfinished_loop(key) and self._outcome is not None:
-            output = {**output, key: output_until_failure(self._run, key, self._outcome.uses)}
+            output = {**output, key: self._loops.output_until_failure(self._run, self._run.record.table.names[key])}
         return output_of(self._run.record, key, output)
 
     def _show(self, printed: str) -> None:

@@ -7,6 +7,8 @@ import msgspec
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.cache_notes import CacheNote, ReasonKind
 
+from .file_states import Observed
+
 
 class KeyPart(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One of the things that the key of a call consists of, apart from its arguments."""
@@ -47,3 +49,14 @@ class Lookup(msgspec.Struct, frozen=True, omit_defaults=True):
     arguments: tuple[KeyArgument, ...] = ()
     parts: tuple[KeyPart, ...] = ()
     """A cached call omits them if the node has reported the same for this line of the workflow and this run."""
+    observed: Observed | None = None
+    """What a stage has used. None: it is no stage, or its result may depend on more than its key and these."""
+
+
+class StagesSeen(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What the stages of a statement have done. Its rest adds that to the result of the whole statement."""
+
+    observed: Observed
+    outputs: list[list[str]]
+    """For each loop, the output of its steps in the order of their turns."""
+    ran_s: float = 0.0

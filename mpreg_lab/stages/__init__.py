@@ -17,5 +17,7 @@ So accumulators, prints and variables need no rules. And whatever only shows dur
 cannot be sent, has one remedy: the stage declines the item, and the rest computes it as plain Python does.
 
 Before the run, `finding` looks for loops, `division` divides each with the facts from `survey`, and `code` writes the
-parts. `items` lists the items and weighs the cost, and `splitter` adds the steps. On nodes, `running` runs them.
+parts. `items` lists the items and weighs the cost, `splitter` decides, and `fan_outs` adds the steps. On nodes,
+`running` runs them. To everything but the graph and the clock, a split statement must be the step that it would be
+whole: see `split_cell` and `draws` for the cache, `failures` for errors, and `lifting` for the notebook's state.
 """

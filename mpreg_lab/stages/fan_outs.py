@@ -6,10 +6,11 @@ import ast
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from types import FunctionType, ModuleType
-from typing import Any
+from typing import Any, Literal
 
 from msgspec.structs import replace
 
+from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.cells.workflows.export import described_cell
 from mpreg_lab.cells.workflows.notation import Script
@@ -19,20 +20,36 @@ from mpreg_lab.errors import InvalidStepError
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS
 from mpreg_lab.workflow.cell_lines import CellLine
-from mpreg_lab.workflow.model import EACH, SENT_FUNCTION, FanOut, Group, GrowingWorkflow, Ref, Step, Workflow
+from mpreg_lab.workflow.model import (
+    EACH,
+    SENT_FUNCTION,
+    FanOut,
+    Group,
+    GrowingWorkflow,
+    Ref,
+    Step,
+    Workflow,
+    references,
+)
 from mpreg_lab.workflow.parameters import parameters_of
 from mpreg_lab.workflow.plan import function_name
-from mpreg_lab.workflow.steps.blocks import ALIASES, STAGES, VALUE, body_of, is_detached
+from mpreg_lab.workflow.steps.blocks import ALIASES, STAGES, VALUE, WHOLE, body_of, is_detached
 from mpreg_lab.workflow.steps.findings import EVERYTHING, PROCESS
 from mpreg_lab.workflow.steps.step_options import SKIP
+from mpreg_lab.workflow.steps.whole_calls import whole_call
 
 from .code import brief_lines, function_of, listing_code, rest_code, stage_code
 from .division import Head, Piece, Reduction, Stage
 from .finding import Candidate, Loop
 from .items import COSTS, Costs, list_items
+from .lifting import assignment_of, block_of
 from .running import LEFT_OUT, LINKED_STAGES, Hints, Terms, run_rest, run_stage
 
 _NO_COSTS = Costs(0.0, {}, None)
+_DRAW = "<draw>"
+
+Shape = Literal["line", "arguments", "whole"]
+"""The rest of a loop is the step of its line, or that of an argument of the line. Or the line has no stages."""
 
 
 @dataclass(eq=False)
@@ -45,6 +62,9 @@ class Plan:
         awaited: The results that its first stages receive only in order to wait for them.
         names: The name of the fan-out of each stage.
         options: For each stage, the options of all its steps, or those of each step.
+        is_moved: See `lifting`.
+        argument: The name and the code of the step for the argument that has a comprehension. None: it has no step.
+        draws: For each stage, see `draws`.
     """
 
     candidate: Candidate
@@ -56,6 +76,19 @@ class Plan:
     awaited: set[str] = field(default_factory=set)
     names: dict[Stage, StepName] = field(default_factory=dict)
     options: dict[Stage, list[dict[str, Any]]] = field(default_factory=dict)
+    is_moved: bool = False
+    argument: tuple[StepName, ast.expr] | None = None
+    draws: dict[Stage, int] = field(default_factory=dict)
+
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether a further run of its rest would cost little, and leave nothing behind."""
+        division = self.loop.division
+        return not (division.is_asked_for or division.rest_has_work or self.loop.logs)
+
+    def rest(self, shape: Shape) -> StepName:
+        """Return the step that runs the loop."""
+        return self.line.name if shape == "line" or self.argument is None else self.argument[0]
 
     def rows(self) -> list[dict[str, Any]]:
         """Return the loop variables of each item."""
@@ -73,6 +106,11 @@ def shared_names(pieces: Iterable[Piece]) -> set[str]:
     return {name for piece in pieces for name in piece.reads - piece.inputs.keys() if name.isidentifier()}
 
 
+def keywords_of(plan: Plan) -> dict[Stage, str]:
+    """Return the argument in which a stage receives the result of each other one."""
+    return {stage: f"<{name.removeprefix('each ')}>" for stage, name in plan.names.items()}
+
+
 def _loop_variables(stage: Stage) -> set[str]:
     inputs = [pair for piece in (stage, *brief_lines(stage)) for pair in piece.inputs.items()]
     return {name for name, piece in inputs if isinstance(piece, Head)}
@@ -83,10 +121,13 @@ class StagedScript:
 
     Args:
         lines: What each step is in the cell. It receives the stages.
+        is_cached: Whether each rest also caches its result under the key of the step that it replaces.
     """
 
-    def __init__(self, script: Script, lines: dict[str, CellLine], source: Source) -> None:
+    def __init__(self, script: Script, lines: dict[str, CellLine], source: Source, *, is_cached: bool) -> None:
         self._script, self._lines, self._source = script, lines, source
+        self._is_cached = is_cached
+        self._rests: dict[Plan, StepName] = {}
         workflow = script.workflow
         self._steps = {step.name: step for step in workflow.steps}
         self._added: dict[StepName, list[Step]] = {}
@@ -96,23 +137,44 @@ class StagedScript:
         self._numbers = dict(script.lines)
         self._linked: dict[Plan, bool] = {}
 
-    def with_plans(self, plans: Sequence[Plan]) -> Script:
-        """Return the script with the stages of some loops."""
-        for line in dict.fromkeys(plan.line for plan in plans):
-            of_line = [plan for plan in plans if plan.line is line]
-            replays = [self._add_stages(plan) for plan in of_line]
+    def add(self, plans: Sequence[Plan], shape: Shape) -> None:
+        """Add the stages of the loops of one line."""
+        line = plans[0].line
+        self._rests |= {plan: plan.rest(shape) for plan in plans}
+        if shape == "line" and plans[0].candidate.form == "line":
+            self._drop_arguments(line)
+        for name in dict.fromkeys(self._rests[plan] for plan in plans):
+            of_rest = [plan for plan in plans if self._rests[plan] == name]
+            whole = self._steps.get(name)
+            body = self._as_block(of_rest[0], name) if of_rest[0].candidate.form == "line" else line.body
+            replays = [self._add_stages(plan) for plan in of_rest]
             if not line.is_group:
-                self._make_rest(line, of_line, replays)
-        steps = tuple([each for name, step in self._steps.items() for each in (*self._added.get(name, ()), step)])
+                self._make_rest(name, body, of_rest, replays)
+            has_own_key = all(name == plan.rest("whole") and not plan.is_moved for plan in of_rest)
+            if whole is not None and self._is_cached and has_own_key and not self._uses_dropped(whole):
+                self._describe_whole(whole, of_rest)
+
+    def script(self) -> Script:
+        """Return the script with the stages that were added."""
+        steps = tuple([step for name in self._order() for step in (*self._added.get(name, ()), self._steps[name])])
         returns, groups = self._script.workflow.returns, tuple(self._groups)
         workflow = Workflow(steps, returns, groups)
         if self._fan_outs:
             workflow = GrowingWorkflow(steps, returns, groups, fan_outs=tuple(self._fan_outs))
         return replace(self._script, workflow=workflow, lines=self._numbers)
 
+    def _order(self) -> list[StepName]:
+        """Return the steps that are no stages. A new step for an argument comes before that of its line."""
+        written = dict.fromkeys(step.name for step in self._script.workflow.steps)
+        before: dict[StepName, dict[StepName, None]] = {}
+        for plan, name in self._rests.items():
+            if name not in written and not plan.line.is_group:
+                before.setdefault(plan.line.name, {})[name] = None
+        return [each for name in written if name in self._steps for each in (*before.get(name, ()), name)]
+
     def _owner(self, plan: Plan) -> Step:
         """Return the step of the statement, or the first one of its fan-out."""
-        return self._steps[StepName(f"{plan.line.name}[0]") if plan.line.is_group else plan.line.name]
+        return self._steps[StepName(f"{plan.line.name}[0]") if plan.line.is_group else self._rests[plan]]
 
     # --- stages ---
 
@@ -167,14 +229,17 @@ class StagedScript:
         self._added.setdefault(self._owner(plan).name, []).append(step)
         watched = EVERYTHING if self._is_linked(plan) else (PROCESS,)
         place = f"line {plan.loop.written.lineno}"
-        self._note(plan, name, CellLine(place, name, is_helper=True, is_code=True, watched=watched), [step])
+        line = CellLine(place, name, is_helper=True, is_code=True, watched=watched, lists_for=self._rests[plan])
+        self._note(plan, name, line, [step])
         return name
 
     def _steps_of(self, plan: Plan, stage: Stage, rows: Sequence[dict[str, Any]]) -> list[Step]:
         """Return the step of each item, or the one that stands for all if they are not known yet."""
-        keywords = {each: f"<{name.removeprefix('each ')}>" for each, name in plan.names.items()}
+        keywords = keywords_of(plan)
         code = stage_code(stage, keywords)
         function, shared = self._call(plan, run_stage, _title_of(stage), code, plan.shared_by(stage))
+        if draw := plan.draws.get(stage):
+            shared[_DRAW] = draw
         read = sorted(_loop_variables(stage))
         options = [each | {"on_error": LEFT_OUT} if _skips(each) else each for each in plan.options[stage]]
         terms = {is_last: self._terms(plan, stage, keywords, is_last=is_last) for is_last in (False, True)}
@@ -200,8 +265,9 @@ class StagedScript:
             if need in changed or not (need.readers > 1 or need.is_needed or (need.is_final and is_last)):
                 unchecked.append(keywords[need])
         is_counted = stage.is_needed and not stage.is_kept
+        shared, reduces = tuple(sorted(plan.shared_by(stage))), type(stage) is Reduction
         terms = Terms(plan.names[stages[0]], tuple(unchecked), not stage.needs, is_counted, _can_decline(plan))
-        return Hints(terms._replace(shared=tuple(sorted(plan.shared_by(stage))), reduces=type(stage) is Reduction))
+        return Hints(terms._replace(is_moved=plan.is_moved, shared=shared, reduces=reduces))
 
     def _step(
         self, plan: Plan, name: str, function: object, inputs: dict[str, Any], options: dict[str, Any], *, waits: bool
@@ -244,9 +310,9 @@ class StagedScript:
         body.__code__ = body.__code__.replace(co_names=(*body.__code__.co_names, *attributes))
 
     def _line_of(self, plan: Plan, stage: Stage) -> CellLine:
-        # A stage that can decline compares its inputs itself. It only needs the node to notice draws and links.
+        # A stage without options compares its inputs itself. It only needs the node to notice draws and links.
         watched: tuple[str, ...] = (PROCESS,) if self._script.outcome.uses.seeded else ()
-        if self._is_linked(plan) or not _can_decline(plan):
+        if self._is_linked(plan) or plan.loop.division.is_asked_for:
             watched = EVERYTHING
         label = ", ".join(stage.outputs) if stage.expression is None else plan.names[stage]
         return CellLine(
@@ -289,18 +355,63 @@ class StagedScript:
 
     # --- the rest ---
 
-    def _make_rest(self, line: Line, plans: Sequence[Plan], replays: list[dict[str, Any]]) -> None:
-        step = self._steps[line.name]
+    def _drop_arguments(self, line: Line) -> None:
+        """Remove the steps for the arguments of a line, whose own step will evaluate them."""
+        for name in [name for name, each in self._lines.items() if each.owner == line.name]:
+            del self._lines[name], self._steps[StepName(name)], self._numbers[StepName(name)]
+            self._script.outcome.uses.groups.pop(name, None)
+
+    def _uses_dropped(self, step: Step) -> bool:
+        dropped = self._script.lines.keys() - self._numbers.keys()
+        return any(ref.run is None and ref.step in dropped for ref in references(step))
+
+    def _as_block(self, plan: Plan, name: StepName) -> list[ast.stmt]:
+        """Let Python evaluate a line or an argument on a node, so that it can be a rest. Return its code."""
+        line, statement = plan.line, plan.candidate.statement
+        if plan.argument is None or name == line.name:
+            expression, title, names = vars(statement.node)["value"], line.text, set(statement.inputs)
+        else:
+            expression, title = plan.argument[1], str(name)
+            names = {each.id for each in free_names(expression)} | plan.awaited
+            self._note_argument(line, name)
+        body = assignment_of(statement.node, expression)
+        function, inputs = block_of(self._source, title, body, names, plan.variables)
+        step = self._steps.get(name) or replace(self._steps[line.name], name=name, always_run=False)
+        self._steps[name] = replace(step, function=SENT_FUNCTION, args=(function,), kwargs=inputs)
+        self._lines[name] = replace(self._lines[name], is_code=True, arguments={})
+        return body
+
+    def _note_argument(self, line: Line, name: StepName) -> None:
+        """Describe the step for an argument. Views show its stages instead."""
+        owner = self._lines[line.name]
+        self._lines[name] = CellLine(
+            owner.place, name, is_helper=True, owner=line.name, watched=owner.watched, waits=owner.waits
+        )
+        self._numbers[name] = self._numbers[line.name]
+        if line.group is not None:
+            self._script.outcome.uses.groups[name] = line.group
+
+    def _describe_whole(self, whole: Step, plans: Sequence[Plan]) -> None:
+        """Tell a rest which call it replaces."""
+        rest = self._steps[whole.name]
+        if whole.function == SENT_FUNCTION and not any(plan.loop.division.is_asked_for for plan in plans):
+            described = whole_call(whole.args, whole.kwargs, rest.kwargs)
+            self._steps[whole.name] = replace(rest, kwargs=rest.kwargs | {WHOLE: described})
+
+    def _make_rest(
+        self, name: StepName, code: list[ast.stmt], plans: Sequence[Plan], replays: list[dict[str, Any]]
+    ) -> None:
+        step = self._steps[name]
         block, outputs = step.args[0].args
-        body = copied_tree(line.body, {plan.loop.written: rest_code(plan.loop, at) for at, plan in enumerate(plans)})
+        body = copied_tree(code, {plan.loop.written: rest_code(plan.loop, at) for at, plan in enumerate(plans)})
         definitions = {name: value for name, value in block.__globals__.copy().items() if not name.startswith("__")}
         function = function_of(run_rest, function_name(step), body, outputs, block.__code__, definitions)
         self._complete(function.args[0], plans[0], block, step.kwargs.values())
         keyword = LINKED_STAGES if any(map(self._is_linked, plans)) else STAGES
-        self._steps[line.name] = replace(step, args=(function,), kwargs=step.kwargs | {keyword: replays})
+        self._steps[name] = replace(step, args=(function,), kwargs=step.kwargs | {keyword: replays})
         stages = tuple([tuple(plan.names.values()) for plan in plans])
         has_work = any(plan.loop.division.rest_has_work for plan in plans)
-        self._lines[line.name] = replace(self._lines[line.name], stages=stages, has_serial_work=has_work)
+        self._lines[name] = replace(self._lines[name], stages=stages, has_serial_work=has_work)
 
 
 def _can_decline(plan: Plan) -> bool:

@@ -39,11 +39,13 @@ class Loop:
     Attributes:
         written: Its node in the statement.
         node: The same without progress bars, and with a generator in place of `map`. The division refers to this.
+        logs: See `Facts`.
     """
 
     written: ast.For | ast.expr
     node: ast.For | Comprehension
     division: Division
+    logs: bool
 
 
 @dataclass(eq=False)
@@ -54,6 +56,8 @@ class Candidate:
         step: The name of its line of the notation.
         reason: Why a loop of it stays whole. Empty: none does.
         follows_effects: Whether a statement above it may write files or has other side effects.
+        is_seeded: Whether a global random generator has a seed, or gets one in the cell.
+        calls_own: Whether its value is a call of a function of the user.
     """
 
     statement: Statement
@@ -62,6 +66,8 @@ class Candidate:
     loops: list[Loop] = field(default_factory=list)
     reason: str = ""
     follows_effects: bool = False
+    is_seeded: bool = False
+    calls_own: bool = False
 
 
 def candidates_in(cell: Cell, namespace: Mapping[str, object]) -> list[Candidate]:
@@ -150,6 +156,9 @@ class _Finder:
         """Read the next statement."""
         if candidate is not None and not candidate.reason:
             candidate.follows_effects = any(facts.side_effects for facts in self._facts.values())
+            candidate.is_seeded = self._is_seeded
+            value = vars(statement.node).get("value")
+            candidate.calls_own = candidate.form == "line" and isinstance(value, ast.Call) and self._is_own(value)
             self._divide(candidate)
         facts = self._facts[statement] = self._surveyor.survey(statement.node)
         for each in self._divided:
@@ -186,7 +195,7 @@ class _Finder:
         varying |= {name: f"{name!r} depends on earlier lines or iterations" for name in facts.effects.assigns}
         with self._surveyor.undone():
             division = Divider(self._surveyor, varying, options).divide(loop)
-        return Loop(written, loop, division)
+        return Loop(written, loop, division, facts.logs)
 
     def _of_comprehension(self, candidate: Candidate, written: ast.expr, consumer: ast.Call | None) -> Loop:
         statement = candidate.statement
@@ -227,7 +236,7 @@ class _Finder:
             raise StaysWhole
         for stage in division.stages:
             stage.is_kept = consumer is None or not names.keeps_no_items(_last_name(consumer))
-        return Loop(written, node, division)
+        return Loop(written, node, division, around.logs)
 
     def _check(self, statement: Statement, facts: Facts, *, has_options: bool) -> None:
         """Raise StaysWhole if no call of a loop may run ahead."""

@@ -27,6 +27,9 @@ takes_long = name_patterns(
 may_write = name_patterns("(open_)?memmap (sym|hard)link_to chmod")
 """Calls of these packages that change files, unless they are given the mode "r"."""
 
+extracts_items = name_patterns(r"numpy\..*")
+"""By the full name: functions called `extract` that have nothing to do with archives."""
+
 may_set = name_patterns("set[A-Z_].* use[A-Z_].* register.* (en|dis)able.*")
 """Functions of these packages that may change their process, if their result is not used."""
 

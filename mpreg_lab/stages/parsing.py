@@ -42,7 +42,7 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
     if splitter is None:
         return draft.build(evaluate)
     script = draft.build(evaluate, prepare=partial(splitter.prepare, keep="all"))
-    return splitter.finish(script, draft.captions(script, variables))
+    return splitter.finish(script, draft.captions(script, variables)).build()[0]
 
 
 def names_needed_by(text: str, namespace: Mapping[str, object]) -> set[str]:

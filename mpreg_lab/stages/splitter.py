@@ -5,15 +5,11 @@ from __future__ import annotations
 import ast
 import builtins
 import dataclasses
-from collections.abc import Callable, Iterator, Mapping
-from functools import partial
-from itertools import count
-from types import ModuleType
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from msgspec.structs import replace
 
-from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.cells.reading.trees import copied_tree
@@ -24,13 +20,13 @@ from mpreg_lab.cells.workflows.syntax import Assignment, Line
 from mpreg_lab.errors import WorkflowError
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.cell_lines import CellLine
-from mpreg_lab.workflow.model import SENT_FUNCTION, Keep, Ref
-from mpreg_lab.workflow.steps.blocks import VALUE, run_block
+from mpreg_lab.workflow.model import Keep, Ref
+from mpreg_lab.workflow.steps.blocks import VALUE
 from mpreg_lab.workflow.steps.containers import TemporaryList
 
 from .code import function_of, listing_code
 from .division import Stage, StaysWhole
-from .fan_outs import Plan, StagedScript, shared_names
+from .fan_outs import Plan, shared_names
 from .finding import Candidate, Loop, candidates_in
 from .items import (
     BRIEF_BUDGET_S,
@@ -44,10 +40,19 @@ from .items import (
     list_items,
     options_need_stages,
 )
+from .lifting import (
+    enclosing,
+    has_state,
+    is_moved,
+    moved_argument,
+    with_lifted_arguments,
+    with_references,
+    without_call,
+)
+from .split_cell import SplitCell
 
 IS_ENABLED = True
 """False: only loops with options get stages. The tests compare each split statement with the whole one."""
-_CALL = "<call>"
 _FEW, _FEW_SLOW = 8, 32
 """So many items get their stages without a step that first looks at the size of the results that they share."""
 
@@ -129,25 +134,65 @@ class Splitter:
         if not plans or plans[0].candidate.form == "block":
             return {}
         if plans[0].candidate.form == "fan-out":
-            return _with_lifted_arguments(line, plans[0])
-        return self._as_block(line, plans[0])
+            calls = {stage.expression: name for stage, name in plans[0].names.items() if stage.expression}
+            return with_lifted_arguments(line, calls)
+        return self._without_moved(line, [plan for plan in plans if plan.is_moved])
 
-    def finish(self, script: Script, lines: dict[str, CellLine]) -> Script:
-        """Return the script with the steps of the stages, and add their lines."""
+    def finish(self, script: Script, lines: dict[str, CellLine]) -> SplitCell:
+        """Return the script with the plans for its stages. `lines` receives the reasons of whole loops."""
         for step, candidates in self._candidates.items():
             reason = next((each.reason for each in candidates if each.reason and each.form != "fan-out"), "")
             if reason and step in lines:
                 lines[step] = replace(lines[step], why_whole=reason)
-        if not self._plans:
-            return script
         plans, self._plans = self._plans, []  # They have all variables of the notebook.
-        return StagedScript(script, lines, self._source).with_plans(plans)
+        arguments = {each.line.name: each.arguments for each in script.evaluated}
+        for plan in plans:
+            if plan.candidate.form == "line" and not plan.is_moved:
+                plan.argument = self._step_of_argument(plan, arguments[plan.line.name])
+        return SplitCell(script, lines, self._source, plans)
+
+    def _without_moved(self, line: Line, plans: list[Plan]) -> dict[str, object]:
+        """Keep the notebook from evaluating the comprehensions that get stages."""
+        if not plans:
+            return {}
+        candidate = plans[0].candidate
+        value = vars(candidate.statement.node)["value"]
+        found = [moved_argument(line, value, vars(plan.loop)["written"], _length(plan)) for plan in plans]
+        arguments = [argument for argument in found if argument is not None]
+        # A function of the user stays a step of its own, whose cache key has only the value of its argument.
+        if not candidate.calls_own or len(arguments) < len(plans):
+            return without_call(line)
+        names: dict[ast.expr, StepName] = {}
+        references: dict[ast.expr, object] = {}
+        for plan, argument in zip(plans, arguments, strict=True):
+            expression = argument.value if isinstance(argument, ast.Starred) else argument
+            if expression not in names:
+                names[expression] = free_name(ast.unparse(expression), self._names)
+                self._names.add(names[expression])
+            whole = Ref(names[expression])
+            references[expression] = whole if expression is argument else [whole[at] for at in range(len(plan.rows()))]
+            plan.argument = names[expression], expression
+        return with_references(line, references)
+
+    def _step_of_argument(self, plan: Plan, codes: Mapping[str, str]) -> tuple[StepName, ast.expr] | None:
+        """Return the step that the notation has made for an argument with a comprehension and results."""
+        value = vars(plan.candidate.statement.node)["value"]
+        for node in reversed(enclosing(value, vars(plan.loop)["written"])):
+            names = [name for name, code in codes.items() if code == self._source.segment(node)]
+            if names:
+                is_comprehension = node is plan.loop.written and not isinstance(node, ast.GeneratorExp | ast.Call)
+                return (StepName(names[0]), node) if len(names) == 1 and is_comprehension else None
+        return None
 
     def _plan(self, candidate: Candidate, loop: Loop, line: Line, variables: dict[str, Any]) -> Plan:
         division = loop.division
+        plan = Plan(candidate, loop, line, variables)
         if candidate.form != "block":
             self._check_move(candidate, loop, variables)
-        plan = Plan(candidate, loop, line, variables)
+            value = vars(candidate.statement.node)["value"]
+            plan.is_moved = line.is_group or is_moved(line, value, vars(loop)["written"])
+        if plan.is_moved:
+            _check_state(plan)
         results = line.uses.keys()
         # The step does not wait for a line that writes a file if it uses a result of that line anyway.
         if candidate.follows_effects and (division.reads_files or division.is_asked_for):
@@ -235,36 +280,18 @@ class Splitter:
         self._names.add(name)
         return name
 
-    def _as_block(self, line: Line, plan: Plan) -> dict[str, object]:
-        """Let Python evaluate all of a line on a node, so that it can be the rest of its comprehensions."""
-        statement = plan.candidate.statement
-        line.body = [at(statement.node, ast.Assign([ast.Name(VALUE, ast.Store())], vars(statement.node)["value"]))]
-        inputs = {name: plan.variables[name] for name in sorted(statement.inputs.keys() & plan.variables.keys())}
-        modules = {name: inputs.pop(name) for name in list(inputs) if type(inputs[name]) is ModuleType}
-        inputs |= {name: list(value) for name, value in inputs.items() if isinstance(value, TemporaryList)}
-        function = function_of(
-            run_block, free_name(line.text, ()), line.body, VALUE, self._source.compiled([]), modules
-        )
-        line.function, line.is_expression, line.inner_steps, line.local_calls = SENT_FUNCTION, False, 0, []
-        line.compile(ast.Name(_CALL, ast.Load()))
-        return {_CALL: ((function,), (inputs,), {})}
+
+def _check_state(plan: Plan) -> None:
+    """Raise StaysWhole if calls that the notebook would make may depend on those before them."""
+    if plan.candidate.is_seeded:  # A library can draw although no code shows it.
+        raise StaysWhole("it may use a global random generator with a seed")
+    for name in sorted(shared_names(plan.loop.division.stages) & plan.variables.keys()):
+        if has_state(plan.variables[name]):
+            raise StaysWhole(f"its calls may change {name!r}")
 
 
-def _with_lifted_arguments(line: Line, plan: Plan) -> dict[str, object]:
-    """Let each item of a fan-out refer to the steps of its arguments, instead of evaluating them."""
-    names = {position_of(stage.expression): name for stage, name in plan.names.items() if stage.expression}
-    replaced: dict[ast.AST, ast.AST] = {}
-    for node in ast.walk(line.expression):
-        if isinstance(node, ast.Call) and position_of(node) in names:
-            replaced[node] = at(node, ast.Call(ast.Name(f"<{names[position_of(node)]}>", ast.Load()), [], []))
-    moved = {inner for node in replaced for inner in ast.walk(node)}
-    line.local_calls = [call for call in line.local_calls if call not in moved]
-    line.compile(copied_tree(line.expression, replaced))
-    return {f"<{name}>": partial(next, _members(name)) for name in names.values()}
-
-
-def _members(fan_out: str) -> Iterator[Ref]:
-    return (Ref(f"{fan_out}[{position}]") for position in count())
+def _length(plan: Plan) -> int | None:
+    return None if plan.items is None else len(plan.items)
 
 
 def _is_only_iterated(name: str, plan: Plan) -> bool:

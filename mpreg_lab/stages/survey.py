@@ -97,7 +97,7 @@ def _may_write(call: LibraryCall) -> bool:
     if call.name in ("replace", "rename"):  # Those of texts and tables take more arguments, or keywords.
         return len(call.args) == 1 and not call.keywords and call.is_unused
     if call.name == "extract":  # Not that of `column.str`, of NumPy, or of a tag.
-        return bool(call.args or call.keywords) and call.accessor != "str" and not call.origin.startswith("numpy.")
+        return bool(call.args or call.keywords) and call.accessor != "str" and not names.extracts_items(call.origin)
     return bool(names.may_write(call.name)) and not any(each.text == "r" for each in call.given)
 
 

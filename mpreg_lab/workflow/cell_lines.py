@@ -32,6 +32,7 @@ class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
         is_reduced: Whether the rest only receives its last result, and excerpts from the next stage.
         has_serial_work: Whether it is a rest that makes calls which may be slow.
         why_whole: Why its loop has no stages. Empty: it has no loop with work.
+        lists_for: For a helper that lists the items of stages, their rest.
     """
 
     place: str
@@ -52,6 +53,7 @@ class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
     is_reduced: bool = False
     has_serial_work: bool = False
     why_whole: str = ""
+    lists_for: str = ""
 
 
 class CellLines(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -39,6 +39,17 @@ def items_with_linked_excerpts(record: RunRecord, stage: str) -> list[StepName]:
     return [step for step, text in zip(steps[::2], printed, strict=True) if findings_in(text)]
 
 
+def with_stages(record: RunRecord, steps: Sequence[StepName]) -> list[StepName]:
+    """Return some steps, and those that make a part of their calls or list their items."""
+    found = list(steps)
+    lines = record.cell.lines if record.cell is not None else {}
+    for step in steps:
+        found += [StepName(name) for name, line in lines.items() if line.lists_for == step and name in record.steps]
+        for stages in lines[step].stages if step in lines else ():
+            found += steps_in_turn(record, stages)
+    return found
+
+
 def output_of(record: RunRecord, key: int, output: Mapping[int, str]) -> str:
     """Return the output of a step at its place in the output of the run. A rest has that of its stages.
 
@@ -56,11 +67,16 @@ def output_of(record: RunRecord, key: int, output: Mapping[int, str]) -> str:
     outputs = [[output.get(step._key, "") for step in steps] for steps in loops]
     if not printed and not table.status[key].succeeded:
         return "".join(text for texts in outputs for text in texts)
-    shown = [0] * len(loops)
+    return with_turns(printed, outputs)
+
+
+def with_turns(printed: str, outputs: Sequence[Sequence[str]]) -> str:
+    """Return the output of a rest with that of its stages, which is given for each loop and turn."""
+    shown = [0] * len(outputs)
 
     def inserted(found: re.Match[str]) -> str:
         loop, first, last = map(int, found.groups())
-        if loop >= len(loops):  # A function can print anything.
+        if loop >= len(outputs):  # A function can print anything.
             return ""
         first, shown[loop] = max(first, shown[loop]), last + 1
         return "".join(outputs[loop][first : last + 1])

@@ -17,7 +17,7 @@ from mpreg_lab.types import StepName
 from mpreg_lab.workflow.growth import NO_ITEMS, Growth, Items
 from mpreg_lab.workflow.model import FanOut, GrowingWorkflow, Ref, Step, Workflow, with_references
 from mpreg_lab.workflow.parameters import described_items
-from mpreg_lab.workflow.plan import validate, with_earlier_results, with_latest_functions
+from mpreg_lab.workflow.plan import validate, with_earlier_results
 from mpreg_lab.workflow.record import RunStatus
 
 from .futures import CallFuture
@@ -97,7 +97,7 @@ class GrowingRun(OpenRun):
         return filter(self._are_here, self._returned)
 
     def _rerun(self, rerun: Rerun) -> Future[Run]:
-        workflow = with_latest_functions(self._whole)
+        workflow = rerun.workflow_from(self._whole)
         return start_growing(self._submitter, workflow, rerun.timeout, rerun.earlier, rerun.fresh)
 
     def _refuse(self, key: int, error: Exception) -> None:

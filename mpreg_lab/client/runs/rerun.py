@@ -13,8 +13,10 @@ from msgspec.structs import replace
 from mpreg_lab.errors import MpregError
 from mpreg_lab.support.deprecation import warn_caller
 from mpreg_lab.types import FunctionName, StepName
-from mpreg_lab.workflow.plan import EARLIER_RESULT, Plan, kept_steps
+from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.plan import EARLIER_RESULT, Plan, W, kept_steps, map_steps, with_latest_functions
 from mpreg_lab.workflow.record import RunRecord
+from mpreg_lab.workflow.stage_output import with_stages
 
 from .code_versions import irreplaceable
 from .reuse import Origins, Reuse
@@ -50,6 +52,7 @@ class Rerun:
         reuse: Decides which of the results that the options would keep are still current.
         fresh: The steps that run even if they are cached.
         timeout: That of the new run.
+        change: Returns the step that takes the place of one, with the same name and inputs. None: they all stay.
     """
 
     def __init__(
@@ -68,11 +71,12 @@ class Rerun:
         self._reuses = from_failed or from_outdated or from_step is not None
         self.timeout = old.timeout if timeout is None else timeout
         self.fresh: tuple[StepName, ...] = ()
+        self.change: Callable[[Step], Step] | None = None
         plan = old.plan
         record = old.record
         if from_step is not None:
-            self.fresh = tuple(record.members(StepName(from_step)))
-            keep = kept_steps(plan, record.steps, record.members(record.known(from_step)))
+            self.fresh = tuple(with_stages(record, record.members(record.known(from_step))))
+            keep = kept_steps(plan, record.steps, self.fresh)
         elif self._reuses:
             keep = kept_steps(plan, record.steps, ())
         else:
@@ -89,6 +93,10 @@ class Rerun:
     def earlier(self) -> dict[StepName, tuple[Any, StepName]]:
         """The results that are reused. See `Plan.earlier`."""
         return {step: (self._old, step) for step in self.reuse.keep}
+
+    def workflow_from(self, workflow: W) -> W:
+        """Return the workflow of the new run, given that of the old one."""
+        return with_latest_functions(workflow if self.change is None else map_steps(workflow, self.change))
 
     def start(self, submit: Callable[[Rerun], Future[R]]) -> R:
         """Ask the cache which results are current, and return the new run.

@@ -59,7 +59,6 @@ from mpreg_lab.workflow.plan import (
     did_you_mean,
     named_groups,
     unknown_function,
-    with_latest_functions,
 )
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepRecord, StepStatus
 from mpreg_lab.workflow.scheduling.fallbacks import LeftOutError, fallbacks_for, with_fallbacks
@@ -180,6 +179,8 @@ class Run(SavedRun):
         self.taken: dict[str | tuple[Any, ...], Taken] = self._arrived.taken
         """The results that the caller has received and may modify, by name, as they were at that moment."""
         self._refused: Exception | None = None
+        self._without_stages: Callable[[], Workflow] | None = None
+        """Evaluates its cell again, with values in place of the stages that compute arguments."""
         cancel_with_step(self)
 
     @property
@@ -629,7 +630,7 @@ class Run(SavedRun):
         return self.template or self.workflow
 
     def _rerun(self, rerun: Rerun) -> Future[Run]:
-        workflow = with_latest_functions(self._workflow_to_repeat())
+        workflow = rerun.workflow_from(self._workflow_to_repeat())
         plan = replace(self.plan, workflow=workflow, earlier=rerun.earlier, fresh=rerun.fresh)
         return self._owner.rerun(plan, rerun.timeout)
 
@@ -637,6 +638,7 @@ class Run(SavedRun):
         """Take the text of the workflow from the run that this one repeats, and the origins of reused results."""
         self.cell = old.cell
         self.constants = old.constants
+        self._without_stages = old._without_stages
         self._earlier_output = {old.record.table.names[key]: text for key, text in old._whole_output().items()}
         note_functions(self, self.workflow.steps)
         rerun.hand_over(self._origins, self.record)
@@ -693,7 +695,12 @@ class Run(SavedRun):
         for step in self.workflow.steps:
             if why := _why_no_arguments(step):
                 raise WorkflowError(f"step {step.name!r} cannot be exported: {why}", step=step.name)
-        text = python_script(self.template or self.workflow)
+        try:
+            text = python_script(self.template or self.workflow)
+        except WorkflowError:
+            if self._without_stages is None:
+                raise
+            text = python_script(self._without_stages())
         if path is not None:
             files.write_text(path, text)
         return text
@@ -1015,10 +1022,20 @@ def origins_of(run: Run) -> Origins:
 
 
 def start_rerun(
-    old: Run, from_failed: bool, from_step: str | None, from_outdated: bool, timeout: float | None
+    old: Run,
+    from_failed: bool,
+    from_step: str | None,
+    from_outdated: bool,
+    timeout: float | None,
+    change: Callable[[Step], Step] | None = None,
 ) -> tuple[Run, Reuse]:
-    """Same as `old.rerun(wait=False)`, but leave the message about outdated results to the caller."""
+    """Same as `old.rerun(wait=False)`, but leave the message about outdated results to the caller.
+
+    Args:
+        change: See `Rerun`.
+    """
     rerun = old._new_rerun(from_failed, from_step, from_outdated, timeout)
+    rerun.change = change
     if old._owner.here:
         raise WrongThreadError("rerun() on the event loop of the cluster would deadlock. Use `await run.rerun_async()`")
     with program:

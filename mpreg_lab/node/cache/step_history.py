@@ -12,7 +12,8 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from mpreg_lab import runtime
-from mpreg_lab.protocol.lookups import Lookup
+from mpreg_lab.protocol.file_states import Observed
+from mpreg_lab.protocol.lookups import Lookup, StagesSeen
 from mpreg_lab.protocol.messages import CallFailed, CallReturned, Claim, Claimed, ClaimedMany, ClaimMany
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.comparing.fingerprint import combined
@@ -26,6 +27,7 @@ from mpreg_lab.workflow.steps.names import line_of
 from .cell_reasons import in_words_of_cell
 from .changes import NEW, Line, reasons_for
 from .draws import Draws, Numbers, fan_out_of
+from .whole_statements import stages_seen
 
 if TYPE_CHECKING:
     from mpreg_lab.store import CacheFolder
@@ -188,12 +190,17 @@ class RunNotes:
         self._draws: dict[str, Draws | None] = {}
         self._rows: dict[str, int] = {}
         self._only_looks_up = True
+        self._observed: dict[int, Observed | None] = {}
         history.runs[run] = _runs_here[run] = self
 
     def fan_out(self, step: Step) -> str:
         """Return `Caching.fan_out` for a step that is sent."""
         self._only_looks_up &= step.cache_only
         return self._fan_out(step.name)
+
+    def seen_by(self, loops: Sequence[Sequence[str]]) -> StagesSeen | None:
+        """Return `Caching.stages` for a step with these fan-outs."""
+        return stages_seen(self._record.table, loops, self._observed) if loops else None
 
     def reuse(self, cache_keys: Mapping[int, tuple[StepName, str]]) -> None:
         """Note the names and the cache keys of steps whose results are reused, by their keys."""
@@ -259,6 +266,8 @@ class RunNotes:
     def _write(self, key: int, name: StepName, options: Step, lookup: Lookup, *, is_hit: bool) -> None:
         """Write the note of a step, with the reasons why it ran."""
         note, line = lookup.note, line_of(name)
+        if lookup.observed is not None or key in self._observed:
+            self._observed[key] = lookup.observed
         if line not in self._last:
             earlier = (self._history.last(identity, line) for identity in self._identities)
             self._last[line] = next((run for run in earlier if run is not None), None)

@@ -393,7 +393,13 @@ class RunCalls:
         batch = self._append_starts[bisect(self._append_starts, key) - 1]
         files, with_output = step.cache_files or (), self._cell is not None and not step.cache_only
         last = self._awaited_runs.before(key) if step.after and step.outdated_by_after else LastRun()
-        return Caching(resources, step.cache_ttl_s, fresh, files, step.cache_only, batch, fan_out, with_output, *last)
+        caching = Caching(
+            resources, step.cache_ttl_s, fresh, files, step.cache_only, batch, fan_out, with_output, *last
+        )
+        line = self._cell.of(step.name) if self._cell is not None and with_output else None
+        if line is None or not (line.is_stage or line.stages):
+            return caching
+        return replace(caching, is_stage=line.is_stage, stages=self._cache_notes().seen_by(line.stages))
 
     @cached_property
     def _awaited_runs(self) -> AwaitedRuns:

@@ -6,7 +6,7 @@ import asyncio
 import functools
 import json
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from contextvars import Context
 from pathlib import PurePath
@@ -14,7 +14,7 @@ from types import FunctionType
 from typing import Any
 
 import msgspec
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.invoke import Arguments
@@ -35,6 +35,7 @@ from mpreg_lab.node.cache.call_keys import (
     shared_arguments_of,
 )
 from mpreg_lab.node.cache.draws import key_of_draw, number_of_draw
+from mpreg_lab.node.cache.whole_statements import joined, whole_output
 from mpreg_lab.protocol.file_states import FileState, Observed, unescaped
 from mpreg_lab.protocol.lookups import Lookup
 from mpreg_lab.protocol.messages import Caching, Call, Claim, Claimed
@@ -48,9 +49,11 @@ from mpreg_lab.values.inspection.libraries import version_of
 from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
+from mpreg_lab.workflow.steps.blocks import WHOLE
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, without_notices
 from mpreg_lab.workflow.steps.text import DISPLAY_KEY, DISPLAY_MARK, whole
+from mpreg_lab.workflow.steps.whole_calls import arguments_of
 
 from .earlier_iterations import EarlierKey, keys_of_iteration
 from .jobs import Job
@@ -153,6 +156,9 @@ class CachedCall:
         self._outputs: set[str] = set()  # those of an outdated result
         self._began_s: float | None = None
         self._is_hit = False
+        self._is_observed = False
+        """Whether the key and `_about` have all on which the result depends."""
+        self._whole: tuple[CallKey, Collection[str]] | None = None
         self.problem = ""
         self.output = ""
         self.asking_s = 0.0
@@ -425,6 +431,7 @@ class CachedCall:
             named = Named if self._of_loop is None else self._of_loop.named
             parts = self._key.parts
             self._watch = FileWatch(parts, args, kwargs, files, run, self._outputs, are_current=True, named=named)
+            self._whole = self._whole_statement()
             self._key.begin()
             variables.run(self._watch.start)
         self._began_s = runtime.monotonic()
@@ -446,6 +453,7 @@ class CachedCall:
         self.problem = changed or seen.problem or ""
         if self.problem:
             return
+        self._is_observed = True
         try:
             head, buffers = pack_result(result, self._key.references)
         except CannotTravelError as exc:
@@ -457,10 +465,39 @@ class CachedCall:
             self._about = _AboutWithOutput(**asdict(self._about), output=lasting, display_key=_display_key())
         text = self._about.encoded()
         self.problem = self._cache.keep(self._cache_key, (head, (*buffers, text)), self._job.run) or ""
+        if not self.problem:
+            self._keep_whole(result)
         if not self.problem and not WITH_CERTIFICATES.isdisjoint(self._key.parts.libraries):
             is_first = _first_to_say(self._job.run, _CERTIFICATES).pop("first", False)
             if is_first:
                 self._job.printed.add_notice(_CERTIFICATES)
+
+    def _whole_statement(self) -> tuple[CallKey, Collection[str]] | None:
+        """Return the key and the keywords of the call that a rest replaces. None: it is no rest, or that has no key."""
+        kwargs = {} if self._caching.stages is None else self._call.arguments.value()[1]
+        if WHOLE not in kwargs:
+            return None
+        arguments = arguments_of(kwargs[WHOLE], kwargs)
+        try:
+            return self._key_of(self._job.run, replace(self._call, arguments=Payload(arguments))), arguments[1].keys()
+        except NotComparableError:
+            return None
+
+    def _keep_whole(self, result: Payload) -> None:
+        """Cache the result of a rest once more, as that of its whole statement."""
+        stages, about = self._caching.stages, self._about
+        if self._whole is None or stages is None or not isinstance(about, _AboutWithOutput):
+            return
+        key, keywords = self._whole
+        if (output := whole_output(about.output, stages, keywords)) is None:
+            return
+        output = without_notices(output, lambda notice: notice.kind in (*_ABOUT_ONE_RUN, NoticeKind.DECLINED_ITEMS))
+        seen = joined([stages.observed, Observed(about.files, about.untracked)])
+        ran_s = about.ran_s + stages.ran_s
+        about = replace(about, files=seen.files, untracked=seen.untracked, output=output, ran_s=ran_s)
+        with suppress(CannotTravelError):
+            head, buffers = pack_result(result, key.references)
+            self._cache.keep(key.key, (head, (*buffers, about.encoded())), self._job.run)
 
     def _changed_argument(self) -> str:
         """Return why the result is not cached if the call has changed an object of the caller. A hit would not."""
@@ -499,7 +536,10 @@ class CachedCall:
             )
         if key is None:
             return Lookup(note)
-        return Lookup(note, key.arguments, key.described(line_of(self._call.step), again=not self._is_hit))
+        observed = None
+        if self._caching.is_stage and about is not None and (self._is_hit or self._is_observed):
+            observed = Observed(about.files, about.untracked)
+        return Lookup(note, key.arguments, key.described(line_of(self._call.step), again=not self._is_hit), observed)
 
 
 def _display_key() -> str:

@@ -108,3 +108,8 @@ def findings_in(printed: str) -> list[Findings]:
         except (ValueError, msgspec.MsgspecError):  # A function can print anything.
             continue
     return found
+
+
+def without_findings(printed: str) -> str:
+    """Return the output of a step without its findings."""
+    return _FINDINGS.sub("", printed)

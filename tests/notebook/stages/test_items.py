@@ -152,10 +152,10 @@ def test_the_output_before_a_failure_appears_with_other_flags(notebook, flags):
     assert seen.printed.startswith("checks 1\ngot 1\nchecks 2\n")
 
 
-def test_an_earlier_error_of_the_other_lines_is_named(notebook):
+def test_an_earlier_error_of_the_other_lines_is_raised(notebook):
     notebook.begin(SETUP + FAILING)
 
-    assert "TypeError" in notebook.run("%%mpreg_workflow\nfor n in months:\n print('a' + checked(n))").said
+    assert type(notebook.run("%%mpreg_workflow\nfor n in months:\n print('a' + checked(n))").error) is TypeError
 
 
 def test_after_a_change_that_the_code_does_not_show_the_loop_goes_on_in_order(notebook):

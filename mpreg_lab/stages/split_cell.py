@@ -1,0 +1,135 @@
+"""The workflows that a cell with stages can be. The cache decides among them, because each has its own keys."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from mpreg_lab.cells.workflows.notation import Script
+from mpreg_lab.cells.workflows.syntax import Source
+from mpreg_lab.types import StepName
+from mpreg_lab.values.comparing.fingerprint import CONSTANTS
+from mpreg_lab.workflow.cell_lines import CellLine
+
+from .code import stage_code
+from .draws import Place, Places
+from .fan_outs import Plan, Shape, StagedScript, keywords_of
+
+Built = tuple[Script, dict[str, CellLine]]
+
+
+class Rests(NamedTuple):
+    """What the notebook needs to know about the stages of a run, by the names of steps and fan-outs.
+
+    Attributes:
+        moved: The rests and lifted arguments whose calls the notebook would make.
+        repeatable: The rests that can run for their first item ahead of time, because that is brief and leaves nothing.
+    """
+
+    moved: tuple[str, ...] = ()
+    repeatable: tuple[str, ...] = ()
+
+
+class SplitCell:
+    """A script without stages, and the plans for its loops."""
+
+    def __init__(self, script: Script, lines: dict[str, CellLine], source: Source, plans: Sequence[Plan]) -> None:
+        self._script, self._lines, self._source = script, lines, source
+        self._groups = dict(script.outcome.uses.groups)
+        self._plans: dict[StepName, list[Plan]] = {}
+        for plan in plans:
+            self._plans.setdefault(plan.line.name, []).append(plan)
+        self._shapes = {name: _shapes_of(of_line)[0] for name, of_line in self._plans.items()}
+        self._is_cached = False
+
+    @property
+    def has_stages(self) -> bool:
+        """Whether a statement can have stages."""
+        return bool(self._plans)
+
+    def build(self, shapes: Mapping[StepName, Shape] | None = None) -> Built:
+        """Return the script with its stages, and what each step is in the cell."""
+        lines = dict(self._lines)
+        if not self._plans:
+            return self._script, lines
+        self._script.outcome.uses.groups = dict(self._groups)
+        staged = StagedScript(self._script, lines, self._source, is_cached=self._is_cached)
+        for name, shape in (self._shapes | dict(shapes or {})).items():
+            if shape != "whole":
+                staged.add(self._plans[name], shape)
+        return staged.script(), lines
+
+    def rests(self) -> Rests:
+        """Describe the stages of the script that `build` returns."""
+        moved: list[str] = []
+        repeatable: list[str] = []
+        for name, shape in self._shapes.items():
+            plans = self._plans[name] if shape != "whole" else []
+            for plan in plans:
+                if plan.is_moved:
+                    moved += plan.names.values() if plan.line.is_group else [plan.rest(shape)]
+            if plans and not plans[0].line.is_group and all(plan.is_repeatable for plan in plans):
+                repeatable += [plan.rest(shape) for plan in plans]
+        return Rests(tuple(dict.fromkeys(moved)), tuple(dict.fromkeys(repeatable)))
+
+    def use_cache(self, places: Places, cell: str, cached: Callable[[Built], set[StepName]], *, is_dry: bool) -> None:
+        """Number the draws, and give up the stages of each statement whose result the cache only has without them.
+
+        Args:
+            cell: See `Place.cell`.
+            cached: Returns the steps of a script for which the cache has current results.
+        """
+        self._is_cached = True
+        self._number_draws(places, cell, is_dry=is_dry)
+        others = {name: _shapes_of(plans)[1:] for name, plans in self._plans.items()}
+        if not any(others.values()):
+            return
+        found = cached(self.build())
+        # In the order of the cell, because the key of a line has the results of those above it.
+        for name, shapes in others.items():
+            for shape in shapes:
+                usual = self._wanted(name, self._shapes[name]) | ({name} if shape == "line" else set())
+                if usual <= found:
+                    continue
+                with_shape = cached(self.build({name: shape}))
+                if self._wanted(name, shape) <= with_shape:
+                    self._shapes[name], found = shape, with_shape
+                    break
+
+    def _wanted(self, name: StepName, shape: Shape) -> set[StepName]:
+        """Return the steps that make the calls of a line, or take the results of its stages."""
+        return {plan.rest(shape) for plan in self._plans[name]}
+
+    def _number_draws(self, places: Places, cell: str, *, is_dry: bool) -> None:
+        plans = [plan for of_line in self._plans.values() for plan in of_line]
+        found = {plan: [*_places_of(plan, cell)] for plan in plans}
+        places.number([place for of_plan in found.values() for place in of_plan], remember=not is_dry)
+        for plan, of_plan in found.items():
+            plan.draws = {stage: place.draw for stage, place in zip(plan.names, of_plan, strict=True)}
+
+
+def _shapes_of(plans: Sequence[Plan]) -> list[Shape]:
+    """Return the shapes that a line can have, the usual one first."""
+    first = plans[0]
+    shapes: list[Shape] = ["line"]  # Release 1.1.0 has cached all lines in this shape.
+    if all(plan.argument is not None for plan in plans):
+        shapes.insert(0, "arguments")
+    if not first.line.is_group and not any(plan.is_moved or plan.loop.division.is_asked_for for plan in plans):
+        shapes.insert(1, "whole")
+    return shapes
+
+
+def _places_of(plan: Plan, cell: str) -> Iterator[Place]:
+    rows = [tuple(row.values()) for row in plan.rows()]
+    is_plain = bool(rows) and all(type(value) in CONSTANTS for row in rows for value in row)
+    items = frozenset(map(repr, rows)) if is_plain else None
+    statement = plan.candidate.statement
+    of_iteration = {*plan.loop.division.variables, *(name for stage in plan.names for name in stage.outputs)}
+    assigned = statement.effects.assigns.keys() - of_iteration
+    # Unrelated loops often have the same names for the values of one iteration.
+    collects = frozenset(({*statement.changed} | (assigned & statement.inputs.keys())) - of_iteration or assigned)
+    keywords = keywords_of(plan)
+    for stage in plan.names:
+        code = ast.dump(ast.Module(stage_code(stage, keywords), []))
+        yield Place(code, items, collects, cell)
