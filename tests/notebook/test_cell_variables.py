@@ -93,7 +93,7 @@ def test_a_fan_out_of_figures_shows_them(cell, shell):  # noqa: F811
 
 def saved_html(ran):
     ran.plain = False
-    return ran._repr_mimebundle_()["text/html"]
+    return ran._bundle()["text/html"]
 
 
 def saved_list(html):
