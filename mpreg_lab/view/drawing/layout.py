@@ -216,12 +216,18 @@ def _part(members: list[int], links: list[Edge], sizes: Sequence[Size], gap_px: 
     rows = _rows(graph, order, x, heights, gap_px)
     # A vertex is vertically centred in its layer.
     tops = [round((sum(rows[graph.layer[v]]) - height) / 2, 1) for v, height in enumerate(heights)]
+    straight = _straight(graph, order, x)
     routes = {}
     for link, (source, target) in zip(links, edges, strict=True):
         points = [(x[source], tops[source] + heights[source])]
-        for a, b in pairwise((source, *graph.path[source, target], target)):
+        stops = (source, *graph.path[source, target], target)
+        at = 0
+        while at < len(stops) - 1:
+            a, b = stops[at], stops[at + 1]
             if x[a] != x[b]:
                 points += [(x[a], rows[graph.layer[a]][1]), (x[b], rows[graph.layer[b]][0])]
+            # The last piece leaves the trunk, so it is never skipped.
+            at = max(at + 1, min(at + 1 + straight[b], len(stops) - 2))
         routes[link] = _without_needless([*points, (x[target], tops[target])])
     return _Part(
         max(middle + side for middle, side in zip(x, half, strict=True)),
@@ -229,6 +235,17 @@ def _part(members: list[int], links: list[Edge], sizes: Sequence[Size], gap_px: 
         {vertex: (x[i] - half[i], tops[i]) for i, vertex in enumerate(members)},
         routes,
     )
+
+
+def _straight(graph: Layered, order: Order, x: Sequence[float]) -> list[int]:
+    """Return how many further dummies lie in a straight line below each dummy."""
+    counts = [0] * len(graph.layer)
+    trunks = graph.trunks(graph.down)
+    for nodes in reversed(order):
+        for node in nodes:
+            if (below := trunks[node]) is not None and x[below] == x[node]:
+                counts[node] = counts[below] + 1
+    return counts
 
 
 def _rows(
@@ -556,21 +573,25 @@ def layered(layer: Sequence[int], edges: Sequence[Edge]) -> Layered:
         out[source] += 1
         into[target] += 1
     levels = list(layer)
-    dummies: dict[tuple[bool, int, int], int] = {}
+    trunks: dict[tuple[bool, int], list[int]] = {}
     path: dict[Edge, tuple[int, ...]] = dict.fromkeys(edges, ())
+    pieces = {(s, t) for s, t in edges if layer[t] - layer[s] <= 1}
     for source, target in long:
         by_source = out[source] >= into[target]
-        stops = []
-        for level in range(layer[source] + 1, layer[target]):
-            key = (by_source, source if by_source else target, level)
-            if key not in dummies:
-                dummies[key] = len(levels)
-                levels.append(level)
-            stops.append(dummies[key])
-        path[source, target] = tuple(stops)
-    pieces: dict[Edge, None] = {}
-    for (source, target), between in path.items():
-        pieces.update(dict.fromkeys(pairwise((source, *between, target))))
+        trunk = trunks.setdefault((by_source, source if by_source else target), [])
+        count = layer[target] - layer[source] - 1
+        # A trunk grows away from its vertex. Only its new part is visited, because each line of a cell can share it.
+        first = layer[source] + 1 + (len(trunk) if by_source else 0)
+        new = list(range(len(levels), len(levels) + count - len(trunk)))
+        levels += range(first, first + len(new))
+        if by_source:
+            pieces.update(pairwise(trunk[-1:] + new))
+            trunk += new
+        else:
+            pieces.update(pairwise(new + trunk[:1]))
+            trunk[:0] = new
+        stops = path[source, target] = tuple(trunk[:count] if by_source else trunk[-count:])
+        pieces.update(((source, stops[0]), (stops[-1], target)))
     up, down = neighbours(len(levels), sorted(pieces))
     return Layered(len(layer), levels, up, down, path)
 
