@@ -14,6 +14,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from pathlib import PurePath
 from types import CodeType, FrameType
 from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
@@ -27,6 +28,7 @@ from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 
 from .ledger import NETWORK, Ledger
+from .states import working_directory
 
 _current: ContextVar[Ledger | None] = ContextVar("mpreg_ledger", default=None)
 
@@ -66,6 +68,7 @@ _REPLACING = (
     "mpreg_lab.parallel_loops.worker.native_calls",
 )
 """The modules whose functions stand between a caller and what it calls."""
+_CHANGES = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_EXCL
 _TESTS = frozenset(("exists", "lexists", "isfile", "isdir", "islink", "is_file", "is_dir", "is_symlink", "realpath"))
 _READS_STATUS = frozenset(
     ("pathlib", "pathlib._local", "pathlib._abc", "stat", "lstat", "genericpath", "getsize", "getmtime", "getctime")
@@ -153,11 +156,54 @@ def reporting_once_watched(ledger: Ledger) -> Iterator[None]:
 
 def report(handler: Handler, frame: FrameType | None, *args: Any) -> None:
     """Pass an operation to the ledger of the current call, if there is one."""
-    ledgers = () if _is_reporting.get() else current_ledgers()
-    if (second := _also.get()) is not None and second not in ledgers and not _is_reporting.get():
-        ledgers += (second,)
+    if (ledgers := _receivers()) and (origin := _origin(frame)) is not None:
+        _deliver(ledgers, handler, origin, *args)
+        for ledger in ledgers if handler not in (_on_directory, _on_absolute) else ():
+            ledger.forget_readings()
+
+
+def _report_reading(handler: Handler, frame: FrameType | None, file: Any, *args: Any) -> None:
+    """Like `report`, for an operation that only looks at one path. A loop can repeat that thousands of times."""
+    if not (ledgers := _receivers()):
+        return
+    path = file if type(file) is str else str(file) if issubclass(type(file), PurePath) else ""
+    if path in ledgers[0].readings and path in ledgers[-1].readings and len(ledgers) <= 2:
+        return  # A shortcut for an absolute path, which takes half the time.
+    if not path:
+        report(handler, frame, *args)
+        return
+    place = path if os.path.isabs(path) else (_unreported_directory(), path)
+    ledgers = tuple([ledger for ledger in ledgers if place not in ledger.readings])
     if not ledgers or (origin := _origin(frame)) is None:
         return
+    reading = place, handler, origin.through, origin.code, origin.own, origin.is_data, origin.is_shared_cache
+
+    def note(ledger: Ledger, origin: Origin) -> None:
+        readings = ledger.readings  # First, because another thread can write the file meanwhile.
+        if reading not in readings:
+            handler(ledger, origin, *args)
+            if not ledger.memoized:  # Each function with a cache needs the inputs of its own call.
+                readings.add(place if ledger.knows_all_about(path) else reading)
+
+    _deliver(ledgers, note, origin)
+
+
+def _unreported_directory() -> str:
+    token = _is_reporting.set(True)
+    try:
+        return working_directory()
+    finally:
+        _is_reporting.reset(token)
+
+
+def _receivers() -> tuple[Ledger, ...]:
+    if _is_reporting.get():
+        return ()
+    ledgers, second = current_ledgers(), _also.get()
+    return ledgers if second is None or second in ledgers else (*ledgers, second)
+
+
+def _deliver(ledgers: tuple[Ledger, ...], handler: Handler, origin: Origin, *args: Any) -> None:
     token = _is_reporting.set(True)
     try:
         for ledger in ledgers:
@@ -230,17 +276,17 @@ def _origin(frame: FrameType | None) -> Origin | None:
     while frame is not None:
         module = frame.f_globals.get("__name__")
         module = module if type(module) is str else ""
-        if module.startswith(_HOUSEKEEPING) and is_library(module):
+        is_housekeeping, is_ours, is_standard = _roles_of(module)
+        if is_housekeeping and is_library(module):
             return None
         is_shared_cache |= module == "joblib._store_backends"
         if module in _REPLACING:
             pass
-        elif module.startswith("mpreg_lab."):
+        elif is_ours:
             if module.startswith(_BOOKKEEPING) or not (own or module.startswith(_CALLERS)):
                 return None
             break
         elif first is None:
-            is_standard = module.partition(".")[0] in sys.stdlib_module_names or module.startswith("IPython.core")
             if is_standard and is_library(module):
                 through.update((module, frame.f_code.co_name))
             else:
@@ -249,13 +295,24 @@ def _origin(frame: FrameType | None) -> Origin | None:
     return Origin(frozenset(through), first, own or first is None, is_shared_cache and not own)
 
 
+@functools.lru_cache(1024)
+def _roles_of(module: str) -> tuple[bool, bool, bool]:
+    """Return whether a name is that of a module for housekeeping, of this package, or of Python."""
+    is_standard = module.partition(".")[0] in sys.stdlib_module_names or module.startswith("IPython.core")
+    return module.startswith(_HOUSEKEEPING), module.startswith("mpreg_lab."), is_standard
+
+
 # --- audit events ---
 
 
 def _on_event(event: str, args: tuple[Any, ...]) -> None:
-    if _open and event in _EVENTS:
+    if not _open:
+        return
+    if event == "open" and len(args) == 3 and not args[2] & _CHANGES:
+        _report_reading(_on_open, sys._getframe().f_back, args[0], *args)
+    elif event in _EVENTS:
         report(_EVENTS[event], sys._getframe().f_back, *args)
-    elif _open and event == "exec" and (loader := _loader_behind(sys._getframe().f_back)) is not None:
+    elif event == "exec" and (loader := _loader_behind(sys._getframe().f_back)) is not None:
         report(_on_module, loader.f_back, *args)  # For an import, that is a frame of importlib, which does not count.
 
 
@@ -414,7 +471,9 @@ class _Reporting(Replacement):
         self._handler = handler
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        if _open:
+        if _open and args and self._handler in _LOOKING and "dir_fd" not in kwargs:
+            _report_reading(self._handler, sys._getframe().f_back, args[0], args, kwargs)
+        elif _open:
             report(self._handler, sys._getframe().f_back, args, kwargs)
         if (note := on_look.get()) is not None and args and self._handler in (_on_status, _on_test, _on_access):
             note(args[0], sys._getframe().f_back)
@@ -445,6 +504,9 @@ def _status_aspect(origin: Origin) -> Aspect:
 
 def _on_access(ledger: Ledger, origin: Origin, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
     ledger.look(path_of(args[0] if args else kwargs.get("path")), "kind", own=origin.own)
+
+
+_LOOKING = frozenset((_on_status, _on_test, _on_access))
 
 
 def _on_directory(ledger: Ledger, *_: object) -> None:

@@ -10,7 +10,7 @@ import os
 import re
 import sys
 import traceback
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Hashable, Iterable
 from contextlib import suppress
 from itertools import islice
 from types import CodeType
@@ -72,6 +72,7 @@ class Ledger:
         asked_directory: Whether the call has asked for the working directory, for example to make a path absolute.
         native_readers: The libraries with which the call opens files unseen. They are marked unless it names a file.
         memoized: Receives the inputs that are added while one of these functions is running. None: at any time.
+        readings: The paths and the ways of looking at them that would add nothing, until something else happens.
     """
 
     sees_shared_caches = True
@@ -86,6 +87,7 @@ class Ledger:
         self.asked_directory = False
         self.native_readers: list[str] = []
         self.memoized: dict[CodeType | None, list[Inputs]] = {}
+        self.readings: set[Hashable] = set()
         self._directory = working_directory()
         self._inputs: Inputs = {}
         self._outputs: dict[str, Writing] = {}
@@ -109,6 +111,14 @@ class Ledger:
             state = self._add(name, "content")
             if state.value == OTHER:
                 self.untracked[f"the pipe or device {name}"] = None
+
+    def knows_all_about(self, path: str) -> bool:
+        """Whether no further way of looking at a path adds anything, so that its origin does not matter."""
+        return False
+
+    def forget_readings(self) -> None:
+        """Let the next look at each path count. Call it if files may have changed."""
+        self.readings = set()
 
     def read_all(self, path: str, *, own: bool = False) -> None:
         """Note that a file, all files below a folder or all matches of a pattern are about to be read."""
@@ -146,6 +156,7 @@ class Ledger:
 
     def write(self, path: str, what: Writing = "content", *, own: bool = False) -> None:
         """Note that a path is about to be written, created or removed."""
+        self.forget_readings()
         if _URL.match(path):
             self.untracked[NETWORK] = None
         elif (name := self._name(path, own=own)) is not None:

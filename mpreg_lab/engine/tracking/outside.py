@@ -72,6 +72,7 @@ class OutsideLedger(Ledger):
 
     def take(self) -> Outside | None:
         """Return what has happened since the last call. None: nothing."""
+        self.forget_readings()
         while self._given:
             name, stamp = self._given.popitem()
             if name in self._written or name in self._read:
@@ -103,6 +104,10 @@ class OutsideLedger(Ledger):
         elif name:
             self._read.setdefault(name, stamp_of(name))
 
+    def knows_all_about(self, path: str) -> bool:
+        name = self._path(path, own=True)
+        return name not in self._written and (name in self._read or os.path.isdir(path))
+
     def read_all(self, path: str, *, own: bool = False) -> None:
         if "://" in path:
             self.untracked[NETWORK] = None
@@ -133,6 +138,7 @@ class OutsideLedger(Ledger):
         self._listed.add(folder)
 
     def write(self, path: str, what: Writing = "content", *, own: bool = False) -> None:
+        self.forget_readings()
         name = self._path(path, own=own)
         if not name or name in self._written:
             return

@@ -116,6 +116,7 @@ class GuardingLedger(OutsideLedger):
         if source not in self._written:
             self._read.setdefault(source, stamp_of(source))
         trace = self._recorder.trace
+        self.forget_readings()
         self._put_off |= {name: _PutOff(len(trace), stamp_of(name)) for name in names}
         trace.append((Event.REMOVAL.value, (function, names, options)))
         return True

@@ -1,0 +1,66 @@
+"""A loop can look at one path thousands of times. That costs little, and hides nothing that happens in between."""
+
+from pathlib import Path
+
+import pytest
+
+from mpreg_lab.engine.tracking import file_changes, hooks
+from mpreg_lab.engine.tracking.ledger import Ledger
+from mpreg_lab.engine.tracking.outside import OutsideLedger
+from tests.engine.observing import observe
+
+
+@pytest.fixture
+def words(tmp_path):
+    (tmp_path / "words.txt").write_text("a")
+    return tmp_path / "words.txt"
+
+
+def calls_of(monkeypatch, owner, name):
+    calls, original = [], getattr(owner, name)
+    monkeypatch.setattr(owner, name, lambda *args, **kwargs: calls.append(args) or original(*args, **kwargs))
+    return calls
+
+
+def look(path, times):
+    return [path.resolve().read_text() for _ in range(times) if path.exists()]
+
+
+def test_an_iteration_walks_the_stack_only_for_its_first_look_at_a_path(words, monkeypatch):
+    ledger, walks, counts = OutsideLedger(), calls_of(monkeypatch, hooks, "_origin"), []
+
+    for times in (2, 200):
+        with ledger.watching():
+            walks.clear()
+            look(words, times)
+            counts.append(len(walks))
+        assert list(ledger.take().read) == [str(words)]
+
+    assert counts[1] <= counts[0]
+
+
+def test_a_cached_call_notes_each_way_of_looking_at_a_path_once(words, monkeypatch):
+    names = calls_of(monkeypatch, Ledger, "_name")
+
+    seen = observe(look, words, 200)
+    words.write_text("changed")
+
+    assert len(names) < 200
+    assert file_changes(seen.files)
+
+
+def test_a_reading_after_a_write_or_in_another_folder_counts_again(words, tmp_path, monkeypatch):
+    (tmp_path / "other").mkdir()
+    ledger = OutsideLedger()
+
+    with ledger.watching():
+        for folder in (tmp_path, tmp_path / "other"):
+            monkeypatch.chdir(folder)
+            Path("words.txt").exists()
+        look(words, 2)
+        words.write_text("b")
+        look(words, 1)
+    taken = ledger.take()
+
+    assert taken.rereads
+    assert str(tmp_path / "other" / "words.txt") in taken.read
