@@ -505,7 +505,8 @@ def _is_own(definition: Any) -> bool:
     package = module.partition(".")[0]
     if package == "mpreg_lab" or package in sys.stdlib_module_names or conventions.is_known(package):
         return False
-    return module == "__main__" or not is_installed(attribute_of(sys.modules.get(package), "__spec__"))
+    found = sys.modules.get(package) or sys.modules.get(module)  # The import of the package can have failed.
+    return module == "__main__" or not is_installed(attribute_of(found, "__spec__"))
 
 
 @functools.lru_cache(1024)

@@ -24,6 +24,8 @@ def is_library(module: str | None) -> bool:
     if package == _PACKAGE or package in sys.builtin_module_names:
         return True
     found = None if package == "__main__" else sys.modules.get(package)
+    if found is None and module and package != "__main__":
+        found = sys.modules.get(module)  # If the import of a package fails, the modules that it has imported stay.
     return found is not None and is_installed(getattr(found, "__spec__", None))
 
 

@@ -4,7 +4,9 @@ import sys
 from importlib import metadata
 from importlib.machinery import PathFinder
 
-from mpreg_lab.values.inspection.libraries import version_of, would_be_library
+import pytest
+
+from mpreg_lab.values.inspection.libraries import is_library, version_of, would_be_library
 
 
 def test_a_library_that_is_found_twice_has_the_same_version(monkeypatch):
@@ -25,3 +27,25 @@ def test_what_an_installer_has_recorded_is_a_library_in_any_folder(tmp_path, mon
     names = ["placed_package", "placed_module", "placed_namespace", "placed", "placed_by_hand"]
     assert [name for name in names if would_be_library(name)] == names[:3]
     assert [version_of.__wrapped__(name) for name in names[:3]] == ["2.5"] * 3
+
+
+def test_the_modules_that_a_failed_import_leaves_behind_belong_to_their_library(tmp_path, monkeypatch):
+    for package in ("broken_library", "broken_own"):
+        (tmp_path / package / "inner").mkdir(parents=True)
+        (tmp_path / package / "__init__.py").write_text("from .inner import part\nraise ImportError")
+        (tmp_path / package / "inner" / "__init__.py").touch()
+        (tmp_path / package / "inner" / "part.py").touch()
+    (tmp_path / "broken_library-1.dist-info").mkdir()
+    (tmp_path / "broken_library-1.dist-info" / "RECORD").write_text("broken_library/__init__.py,,\n")
+    monkeypatch.syspath_prepend(tmp_path)
+
+    for package in ("broken_library", "broken_own"):
+        with pytest.raises(ImportError):
+            __import__(package)
+    left = sorted(name for name in sys.modules if name.startswith("broken_"))
+    found = [name for name in left if is_library(name)]
+    for name in left:
+        del sys.modules[name]
+
+    assert len(left) == 4
+    assert found == ["broken_library.inner", "broken_library.inner.part"]
