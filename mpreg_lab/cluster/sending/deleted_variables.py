@@ -29,10 +29,21 @@ class DeletedVariables:
 
     Args:
         release: A method that is called for each function whose large variables were deleted or replaced.
+        collect: A method that frees the garbage here and on the nodes.
+
+    Attributes:
+        has_garbage: Whether a function with large variables was removed or sent again since the last collection.
     """
 
-    def __init__(self, versions: FunctionVersions, release: Callable[[FunctionName], Awaitable[None]]) -> None:
+    def __init__(
+        self,
+        versions: FunctionVersions,
+        release: Callable[[FunctionName], Awaitable[None]],
+        collect: Callable[[], Awaitable[None]],
+    ) -> None:
+        self.has_garbage = False
         self._versions = versions
+        self._collect = weakref.WeakMethod(collect)
         self._release = weakref.WeakMethod(release)
         self._releasing = asyncio.Lock()
         self._senders = 0
@@ -51,7 +62,7 @@ class DeletedVariables:
         self._check_later()
 
     def _check_later(self) -> None:
-        if not self._is_due and self._versions.with_large_variables():
+        if not self._is_due and (self.has_garbage or self._versions.with_large_variables()):
             self._is_due = True
             # The timer must not keep the cluster alive, to which the variables of functions can refer.
             asyncio.get_running_loop().call_later(_CHECK_S, _start_check, weakref.ref(self), context=Context())
@@ -63,6 +74,10 @@ class DeletedVariables:
                 if release is not None and not self._senders and self._versions.replaced(name):
                     with suppress(MpregError):  # The next call of the function reports it.
                         await release(name)
+        if self.has_garbage and (collect := self._collect()) is not None:
+            self.has_garbage = False
+            with suppress(MpregError):  # A node has ended.
+                await collect()
         self._is_due = False
         self._check_later()
 

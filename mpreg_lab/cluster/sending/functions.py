@@ -76,7 +76,7 @@ class FunctionRegistry:
         self._late = LateVariables()
         self._late_location = LateLocation()
         self._joined = JoinedNodes(launcher)
-        self._deleted = DeletedVariables(self._versions, self._release)
+        self._deleted = DeletedVariables(self._versions, self._release, self._collect)
 
     @property
     def placed(self) -> Mapping[FunctionName, Registration]:
@@ -114,7 +114,7 @@ class FunctionRegistry:
 
     def capture(self, arguments: Iterable[Payload]) -> None:
         for payload in arguments if self._shared is not None else ():
-            if not is_plain(payload.value()):
+            if payload.is_loaded and not is_plain(payload.value()):
                 with suppress(CannotTravelError):  # The step reports it.
                     payload.pack()
 
@@ -175,12 +175,18 @@ class FunctionRegistry:
         if self._is_busy(name) or any(handle.paused for handle in handles):
             return
         await self.remove(name)  # Its next call registers it again.
-        await collect_garbage(self._launcher)
+        self._deleted.has_garbage = True
+
+    async def _collect(self) -> None:
+        if not any(handle.paused for handle in self._launcher.handles.values()):
+            await collect_garbage(self._launcher)
 
     async def _send(
         self, name: FunctionName, placed: Registration, parts: Parts | None, handles: Sequence[Handle]
     ) -> None:
         todo: dict[Handle, Awaitable[None]] = {}
+        if name in self._versions.with_large_variables():
+            self._deleted.has_garbage = True
         if parts is not None:
             placed = replace(placed, as_sent=with_small_variables(placed.function, parts))
         sent = SentFunctions({name: placed})

@@ -83,3 +83,14 @@ def test_a_registered_function_keeps_a_deleted_variable_for_other_clients(cluste
     with Client(cluster.url) as other:
         assert other.call("served", 1) == 1
     cluster.unregister("served")
+
+
+def test_a_node_lets_go_of_the_old_value_when_a_function_is_sent_with_a_new_one(cluster, notebook, monkeypatch):
+    monkeypatch.setattr(deleted_variables, "_CHECK_S", 0.3)
+    cluster.submit(notebook["scaled"], 1).result()
+    cluster.submit(lambda: vars(sys).update(old_array=vars(sys)["seen_array"])).result()
+
+    notebook["big"] = np.full(2_000_000, 3)
+
+    assert cluster.submit(notebook["scaled"], 1).result() == 3
+    until(lambda: cluster.submit(lambda: vars(sys)["old_array"]() is None).result())
