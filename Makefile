@@ -70,6 +70,7 @@ lite: install
 # Measures for about 40 minutes, and writes the figures into the README and the manual. Nothing else should run.
 ONLY ?= cells everyday loops speed memory unchanged slow_link comparison
 bench: $(READY)
+	$(if $(filter cells,$(ONLY)),$(RUN) uv pip install --quiet --constraint constraints.txt statsmodels)
 	for part in $(ONLY); do $(RUN) benchmarks.$$part || exit; done
 
 demo: $(READY)

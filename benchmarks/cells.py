@@ -287,6 +287,105 @@ check = sum(Parallel(-1)(delayed(lambda name: best_month(clean(load(name))))(nam
 """,
         WORKFLOW,
     ),
+    "sweep": Cell(
+        "a sweep of {} brief fits on a DataFrame",
+        150,
+        """
+import numpy as np
+import pandas as pd
+from sklearn.tree import DecisionTreeClassifier
+answers = pd.DataFrame(np.random.default_rng(0).integers(1, 6, (1500, 12))).add_prefix("question ")
+stays = answers.sum(axis=1) > 36
+known, unknown, known_stays, unknown_stays = answers[:1200], answers[1200:], stays[:1200], stays[1200:]
+""",
+        """
+accuracies = []
+for leaves in range(2, 2 + N):
+    model = DecisionTreeClassifier(max_leaf_nodes=leaves, random_state=0)
+    model.fit(known, known_stays)
+    guessed = model.predict(unknown)
+    accuracies.append(np.mean(guessed == unknown_stays))
+check = sum(accuracies)
+""",
+        """
+def accuracy(leaves):
+    model = DecisionTreeClassifier(max_leaf_nodes=leaves, random_state=0).fit(known, known_stays)
+    return np.mean(model.predict(unknown) == unknown_stays)
+check = sum(Parallel(-1)(delayed(accuracy)(leaves) for leaves in range(2, 2 + N)))
+""",
+        WORKFLOW,
+    ),
+    "series": Cell(
+        "a grid of {} time-series models of statsmodels",
+        18,
+        """
+import itertools, warnings
+import numpy as np
+import pandas as pd
+from statsmodels.tsa.statespace.sarimax import SARIMAX
+warnings.simplefilter("ignore")
+noise = np.random.default_rng(0).normal(size=200)
+quarters = pd.date_range("1970", periods=200, freq="QS")
+visits = pd.Series(noise.cumsum() + 3 * np.sin(np.arange(200) * np.pi / 2), quarters)
+orders = list(itertools.islice(itertools.cycle(itertools.product(range(3), range(2), range(3))), N))
+""",
+        """
+criteria = []
+for order in orders:
+    model = SARIMAX(visits, order=order, seasonal_order=(1, 0, 1, 4))
+    fitted = model.fit(disp=False)
+    criteria.append(fitted.aic)
+check = min(criteria)
+""",
+        """
+def criterion(order):
+    return SARIMAX(visits, order=order, seasonal_order=(1, 0, 1, 4)).fit(disp=False).aic
+check = min(Parallel(-1)(delayed(criterion)(order) for order in orders))
+""",
+        WORKFLOW,
+    ),
+    "particles": Cell(
+        "40 rounds of a simulation over {} small arrays",
+        10_000,
+        """
+import numpy as np
+starts = list(np.random.default_rng(0).normal(size=(N, 3)))
+""",
+        """
+places = starts
+centre = np.ones(3)
+for _ in range(40):
+    places = [0.9 * place + 0.1 * centre for place in places]
+    centre = np.median(places, axis=0)
+check = centre.sum()
+""",
+        "",
+        WORKFLOW,
+    ),
+    "letters": Cell(
+        "parsing {} small files into objects",
+        4000,
+        """
+import email, email.policy, pathlib, tempfile
+folder = tempfile.TemporaryDirectory()
+files = [f"{folder.name}/{n}.eml" for n in range(N)]
+for n, name in enumerate(files):
+    head = f"From: shop{n % 50}@example.org\\nSubject: Order {n}\\nContent-Type: text/plain; charset=utf-8\\n\\n"
+    pathlib.Path(name).write_text(head + "Your parcel is on its way.\\n" * (n % 40))
+def parse(name):
+    with open(name, "rb") as file:
+        return email.message_from_binary_file(file, policy=email.policy.default)
+""",
+        """
+letters = [parse(name) for name in files]
+check = sum(len(letter.get_payload()) for letter in letters)
+""",
+        """
+letters = Parallel(-1)(delayed(parse)(name) for name in files)
+check = sum(len(letter.get_payload()) for letter in letters)
+""",
+        WORKFLOW,
+    ),
     "steps": Cell(
         "three brief steps with scikit-learn",
         1,
@@ -371,7 +470,7 @@ def directly_after_load(rounds: int) -> str:
 def main() -> None:
     """Only a measurement of all cells at their full size writes the pages."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.cells", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=3, help="each takes about six minutes")
+    parser.add_argument("--rounds", type=int, default=3, help="each takes about eight minutes")
     parser.add_argument("--scale", type=float, default=1.0, help="a factor for the number of items")
     parser.add_argument("--only", nargs="+", choices=CELLS, help="only these cells")
     options = parser.parse_args()
