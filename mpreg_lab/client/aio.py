@@ -57,7 +57,7 @@ from mpreg_lab.workflow.plan import Plan, shape_of, validate, with_sent_function
 from mpreg_lab.workflow.ranges import RangeValues
 from mpreg_lab.workflow.scheduling.rows import NO_STEPS
 
-from .arguments import check_arguments, check_wholly, have_plain_arguments, keeping, shared_arguments
+from .arguments import argument_payloads, check_arguments, check_wholly, have_plain_arguments, keeping
 from .history import Runs
 from .reconnection import FIRST_PAUSE_S, Dialer, pauses
 from .runs.rows import RowRun
@@ -477,13 +477,15 @@ class AsyncClient:
             self.check_assigned(context, plan.workflow.steps)
         contexts[run_id] = context
         run.at_end(partial(contexts.pop, run_id, None))
+        functions = self._functions
         try:
             # While the caller waits, it does not modify the arguments, so they are not copied.
-            arguments, shared = shared_arguments(
+            arguments, shared = argument_payloads(
                 plan.workflow.steps,
                 None if waits or self._share_values else SubmittedMemo(),
                 partial(_unused_name, plan),
                 self._may_share,
+                are_pickled=functions is not None and functions.by_code and not functions.is_remote,
             )
             workflow, steps = plan.workflow, plan.workflow.steps
             local = LocalRun(plan, run.record, values) if peer.connection.carries_objects else None
@@ -494,7 +496,7 @@ class AsyncClient:
                 run_id,
                 workflow,
                 plan.needs,
-                tuple(map(Payload, arguments)),
+                arguments,
                 tuple(map(shape_of, steps)),
                 shared,
                 timeout,

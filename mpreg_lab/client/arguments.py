@@ -3,22 +3,31 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from itertools import starmap
 from operator import attrgetter
 from typing import Any
 
+from msgspec.structs import replace
+
 from mpreg_lab.errors import UnserialisableArgumentError
 from mpreg_lab.protocol.messages import SharedArgument
+from mpreg_lab.support.frames import without_collections
 from mpreg_lab.types import SCALARS, StepName
 from mpreg_lab.values.copies.copying import Memo, copied, copied_arguments
+from mpreg_lab.values.packing.pickling import snapshot
 from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
 from mpreg_lab.values.shared_memory import SHARED_BYTES
 from mpreg_lab.workflow.model import Keep, Ref, Step, Workflow, references
 from mpreg_lab.workflow.plan import SENT_FUNCTION, function_name
+from mpreg_lab.workflow.steps.blocks import ALIASES
 from mpreg_lab.workflow.steps.containers import is_container
 
 _LONG_TEXT = 1024
 """A string of at least this many characters is sent only once when several steps have it as an argument."""
 _FEW_ITEMS = 50
+_MANY_OBJECTS = 1000
+"""Fewer are copied within milliseconds."""
 _NUMBERS = SCALARS | {Ref}
 """Arguments of these types are small and immutable."""
 _UNCHECKED = _NUMBERS | {str}
@@ -86,6 +95,61 @@ def shared_arguments(
     return arguments, tuple(
         SharedArgument(name, payload_of(values[address]), tuple(users[address])) for address, name in names.items()
     )
+
+
+def argument_payloads(
+    steps: Sequence[Step],
+    memo: Memo | None,
+    unique: Callable[[str], StepName],
+    may_share: Callable[[Payload], bool],
+    *,
+    are_pickled: bool,
+) -> tuple[tuple[Payload, ...], tuple[SharedArgument, ...]]:
+    """Like `shared_arguments`, with a payload for each step.
+
+    Args:
+        are_pickled: Whether the arguments are about to be pickled anyway. That replaces the copy of many objects.
+    """
+    if (
+        memo is None
+        or not are_pickled
+        or have_plain_arguments(steps)
+        or not any(_has_many_objects(*_arguments_of(step)) for step in steps)
+    ):
+        arguments, shared = shared_arguments(steps, memo, unique, may_share)
+        return tuple(map(Payload, arguments)), shared
+
+    def of_step(args: Any, kwargs: dict[str, Any]) -> Payload:
+        pickled = _pickled((args, kwargs)) if _has_many_objects(args, kwargs) else None
+        return pickled or Payload(copied_arguments(args, kwargs, memo))
+
+    def of_several(payload: Payload) -> Payload:
+        if not payload.is_loaded:  # It has moved to shared memory.
+            return payload
+        pickled = _pickled(payload.value()) if _is_long(payload.value()) else None
+        return pickled or Payload(copied(payload.value(), memo))
+
+    arguments, shared = shared_arguments(steps, None, unique, may_share)
+    return tuple(starmap(of_step, arguments)), tuple([replace(each, value=of_several(each.value)) for each in shared])
+
+
+def _has_many_objects(args: Iterable[Any], kwargs: dict[str, Any]) -> bool:
+    return any(map(_is_long, (*args, *kwargs.values(), *kwargs.get(ALIASES, {}).values())))
+
+
+def _is_long(value: Any) -> bool:
+    """Guess whether a value is a container whose copy takes longer than its pickle."""
+    if type(value) not in (list, tuple, dict) or len(value) < _MANY_OBJECTS:
+        return False
+    return type(next(reversed(value.values() if type(value) is dict else value))) not in _UNCHECKED
+
+
+def _pickled(value: Any) -> Payload | None:
+    """Return a value in a form that later changes do not reach. None: it needs a copy."""
+    with suppress(CannotTravelError), without_collections():  # The step reports it.
+        if (packed := snapshot(value)) is not None:
+            return Payload.packed(*packed)
+    return None
 
 
 def _argument_types(steps: Iterable[Step]) -> set[type]:

@@ -110,6 +110,7 @@ class CellNames:
         self._running.append(_Source(cell, run, ids))
         if run is not None:
             self._cells[run] = cell
+            run._assigned_parts = cell.outcome.parts() if cell.assigns else {}
 
     def add_rerun(self, first: Run, rerun: Run) -> None:
         """Note that a run has started again. Has no effect unless it is that of a cell."""

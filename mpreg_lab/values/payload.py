@@ -185,6 +185,13 @@ class Payload:
         head, buffers = self.pack()
         return Payload.packed(head, tuple(map(bytes, buffers)))
 
+    def original(self) -> Payload | None:
+        """Return a payload with which a copy of the value can be compared later. None: a fingerprint costs less."""
+        packed = self._packed
+        if packed is None or not self.has_many_objects or self.size_bytes > _KEPT_BYTES:
+            return self.mapped_original()
+        return Payload.packed(bytes(packed[0]), tuple(map(bytes, packed[1])))  # They may be views of a larger frame.
+
     def mapped_original(self) -> Payload | None:
         """Return a payload that keeps hardly more memory alive than a copy of the value. None: it is not mapped."""
         packed = self._packed
@@ -316,6 +323,12 @@ class Payload:
         if not known.has_files:
             self._fingerprint = known
         return self
+
+    @property
+    def has_many_objects(self) -> bool:
+        """Whether the value exists only as a long pickle, so that each copy takes time."""
+        packed = self._packed
+        return self._value is _NOT_LOADED and packed is not None and len(packed[0]) > _QUICK_BYTES
 
     @property
     def is_loaded(self) -> bool:
@@ -480,6 +493,8 @@ _FEW_OBJECTS_BYTES = 4 << 10
 """The objects of a shorter pickle occupy little memory."""
 _QUICK_BYTES = 16 << 10
 """A pickle up to this length is loaded again for each use, if its buffers are mapped."""
+_KEPT_BYTES = 16 << 20
+"""A pickle up to this size stays beside a result. Its objects usually take several times the memory."""
 
 
 def _load(packed: Packed | None) -> Any:

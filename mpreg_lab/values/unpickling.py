@@ -7,11 +7,15 @@ import pickle
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from mpreg_lab.support.frames import without_collections
+
 from .earlier_names import MOVED, current_name
 from .mappings import writable
 
 Packed = tuple[bytes | memoryview, tuple[bytes | memoryview, ...]]
 """A pickled value: its head and its buffers. A named tuple would take longer to create than most pickles."""
+_MANY_OBJECTS_BYTES = 100_000
+"""Loading a longer pickle can start many garbage collections, which find nothing and take most of the time."""
 
 
 load_plain = pickle.loads
@@ -24,6 +28,13 @@ def loads(packed: Packed, copy: Callable[[Any], Any] = writable) -> Any:
     Args:
         copy: Returns the buffers that the value gets. If nothing else uses them, they need no copies.
     """
+    if len(packed[0]) < _MANY_OBJECTS_BYTES:
+        return _loads(packed, copy)
+    with without_collections():
+        return _loads(packed, copy)
+
+
+def _loads(packed: Packed, copy: Callable[[Any], Any]) -> Any:
     head, buffers = packed
     # Arrays become views of the buffers, which are shared with other users of the value.
     try:

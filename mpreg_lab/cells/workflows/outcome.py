@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any
 
+from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import ParameterValue, Ref, follow, substitute
 from mpreg_lab.workflow.steps.blocks import Missing, set_generators
 from mpreg_lab.workflow.steps.containers import find
@@ -86,6 +87,10 @@ class Outcome:
             messages += link(values, deleted)
         messages += [doubt for view in self.views for doubt in view.doubts(values)]
         return values, deleted, list(dict.fromkeys(messages))
+
+    def parts(self) -> dict[StepName, Ref]:
+        """Return where `variables` finds the values that also have a step of their own, by that step."""
+        return {places[-1].step: places[0] for places in self.results.values() if len(places) > 1}
 
     def value(self, result_of: ResultOf) -> Any:
         """Return the value of the last statement. None if a notebook would not show it."""

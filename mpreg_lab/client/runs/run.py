@@ -8,6 +8,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from copy import deepcopy
 from functools import partial
 from os import PathLike
@@ -49,7 +50,7 @@ from mpreg_lab.values.copies.differences import warn_again
 from mpreg_lab.values.payload import Payload, add_note, loaded_error, message_of
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.view.summaries.row_texts import alignment_warnings
-from mpreg_lab.workflow.model import Group, GrowingWorkflow, Ref, Step, Workflow
+from mpreg_lab.workflow.model import Group, GrowingWorkflow, Ref, Step, Workflow, follow
 from mpreg_lab.workflow.plan import (
     DEFINE,
     EARLIER_RESULT,
@@ -63,6 +64,7 @@ from mpreg_lab.workflow.plan import (
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepRecord, StepStatus
 from mpreg_lab.workflow.scheduling.fallbacks import LeftOutError, fallbacks_for, with_fallbacks
 from mpreg_lab.workflow.stage_output import keys_with_output, output_of, without_later_turns
+from mpreg_lab.workflow.steps.blocks import Missing
 from mpreg_lab.workflow.steps.names import by_name
 from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, figure_mark
 
@@ -157,6 +159,8 @@ class Run(SavedRun):
         """The text of the workflow cell in a notebook, and the line of each step in it."""
         self.constants: Mapping[str, Any] = {}
         """The names of that cell that are no steps, such as imports and constants."""
+        self._assigned_parts: Mapping[StepName, Ref] = {}
+        """The steps that take a variable out of another result, if the cell assigns it from there."""
         self.raised = False
         """Whether a method has raised an exception of this run."""
         self.can_define = False
@@ -224,12 +228,24 @@ class Run(SavedRun):
             return list(map(self._shown, self._steps_of(step)))
         if step in self._arrived.values:
             return self._arrived.values[step]
+        if (assigned := self._assigned_part(step)) is not None:
+            return assigned.value()
         try:
             payload = self._arrived.payloads.get(step)
             # The run would keep the caller's copy in memory, while the payload can move to disk.
             return payload.copy() if payload is not None and self._is_large(payload) else self._result(step)
         except Exception as error:  # noqa: BLE001  # a view must appear, also if the step has failed when it ran again
             return Unavailable(error)
+
+    def _assigned_part(self, step: StepName) -> Payload | None:
+        """Return the variable of the notebook for a result that takes long to load. It must not be modified."""
+        place, payload = self._assigned_parts.get(step), self._arrived.payloads.get(step)
+        if place is None or payload is None or not payload.has_many_objects or self._owner.here:
+            return None
+        with suppress(Exception):  # The other result is gone, or cannot be unpickled.
+            if type(value := follow(self._result(place.step), place)) is not Missing:
+                return Payload(value)
+        return None
 
     def _is_large(self, payload: Payload) -> bool:
         size_bytes = payload.memory_bytes if payload.is_loaded else payload.size_bytes

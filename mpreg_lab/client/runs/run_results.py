@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import AbstractContextManager
 from typing import Any, NamedTuple
 
+from mpreg_lab import runtime
 from mpreg_lab.errors import MpregError
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.fingerprint import fingerprint
@@ -13,14 +15,14 @@ from mpreg_lab.values.payload import Payload
 
 
 class _Originals(NamedTuple):
-    """A result as it has arrived, or the results in a list. Their arrays are mapped, so they cost no memory."""
+    """A result as it has arrived, or the results in a list. They cost little memory: see `Payload.original`."""
 
     payloads: list[Payload]
     is_list: bool
 
 
 Taken = bytes | _Originals
-"""What a result was when the caller received it. A digest would read all pages of a mapped result into the process."""
+"""What a result was when the caller received it. Few are ever compared, and a digest would read all of each."""
 
 
 def is_modified(value: Any, taken: Taken) -> bool:
@@ -49,7 +51,8 @@ class RunResults:
         self.values: dict[StepName, Any] = {}
         self.taken: dict[str | tuple[Any, ...], Taken] = {}
         self._originals: dict[int, Payload] = {}
-        """The mapped results, by the id of the caller's object."""
+        """The results as they have arrived, by the id of the caller's object."""
+        self._loading: dict[StepName, AbstractContextManager[Any]] = {}
         self._discarded: set[StepName] = set()
 
     def add(self, results: Mapping[StepName, Payload]) -> None:
@@ -65,14 +68,20 @@ class RunResults:
             copy: Whether steps may use the object that has arrived.
         """
         if step not in self.values:
-            payload = self.payloads[step]
-            original = payload.mapped_original()
-            self.values.setdefault(step, payload.copy() if copy else payload.value())  # Another thread may be faster.
-            if original is not None:
-                self._originals[id(self.values[step])] = original
-            # Release the pickled form, which may be large.
-            self.payloads[step] = Payload(self.values[step])
+            # The view asks at the same time as the cell. Each result has a lock, so none waits for another one.
+            with self._loading.setdefault(step, runtime.RLock()):
+                if step not in self.values:
+                    self._load(step, copy=copy)
+            self._loading.pop(step, None)
         return self.values[step]
+
+    def _load(self, step: StepName, *, copy: bool) -> None:
+        payload = self.payloads[step]
+        original = payload.original()
+        value = self.values.setdefault(step, payload.copy() if copy else payload.value())
+        if original is not None:
+            self._originals[id(value)] = original
+        self.payloads[step] = Payload(value)  # Release the pickled form, which may be large.
 
     def hand_out(self, name: str | tuple[Any, ...], value: Any) -> Any:
         """Return a result for the caller, and note what tells later whether it was modified."""

@@ -344,7 +344,8 @@ class RunVariables:
         run = self._run
         if name in run.constants:
             return Payload(run.constants[name])
-        return run._arrived.payloads.get(StepName(name)) or run._fetch(StepName(name))
+        step = StepName(name)
+        return run._assigned_part(step) or run._arrived.payloads.get(step) or run._fetch(step)
 
     def _part(self, name: str, first_row: int, count: int, query: str = "") -> Excerpt:
         if not self._is_remote(name):

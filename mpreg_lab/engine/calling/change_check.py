@@ -38,11 +38,17 @@ class Change(NamedTuple):
 
 
 class _Watched(NamedTuple):
-    """A variable, a function that returns its current value, and its noted fingerprint."""
+    """A variable, a function that returns its current value, and its noted fingerprint and `_length`."""
 
     name: str
     current: Callable[[], Any]
     noted: Fingerprint
+    length: int | None = None
+
+    def has_changed(self, read: _Reading) -> bool:
+        value = self.current()
+        # A loop often fills a list, which then need not be read.
+        return _length(value) != self.length or not _are_equal(self.noted, read(value))
 
     def as_noted(self, _value: Any) -> Fingerprint:
         return self.noted
@@ -100,7 +106,7 @@ class ChangeCheck:
         of_libraries = {id(cell) for each in {*functions} - {*own_functions} for cell in each.__closure__ or ()}
         for part in parts.found:
             if _is_watched(part) and id(part.owner) not in of_libraries:
-                self._watched.append(_Watched(part.name, part.current, part.fingerprint))
+                self._watched.append(_Watched(part.name, part.current, part.fingerprint, _length(part.value)))
         for function in own_functions:
             self._watch_function(function, parts, read)
         for reference in parts.references:
@@ -129,7 +135,7 @@ class ChangeCheck:
             noted = read(part.value)
             if budget is not None:
                 budget.note(part, noted)
-            self._watched.append(_Watched(part.name, place.current, noted))
+            self._watched.append(_Watched(part.name, place.current, noted, _length(part.value)))
         return self
 
     def was_noted(self, name: str, value: Any) -> bool:
@@ -147,7 +153,7 @@ class ChangeCheck:
     def changes(self) -> list[Change]:
         """Return what differs from the noted state, each name once."""
         read = _Reading(self._fingerprints, self._snapshots)
-        names = [each.name for each in self._watched if not _are_equal(each.noted, read(each.current()))]
+        names = [each.name for each in self._watched if each.has_changed(read)]
         names += [part.name for part, summary, noted in self._summarised if summary(part.current()) != noted]
         watched = {each.name for each in self._watched}
         for variables_of, noted in self._namespaces:
@@ -200,6 +206,10 @@ class _Reading:
             # A copy, so that the snapshots of a container whose items are replaced by equal ones do not pile up.
             return Snapshots(self._snapshots).read(value, self._fingerprints) or self._fingerprints(value)
         return self._fingerprints(value)
+
+
+def _length(value: Any) -> int | None:
+    return len(value) if type(value) in (list, dict, set) else None
 
 
 def _is_long(value: Any) -> bool:

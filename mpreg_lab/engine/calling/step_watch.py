@@ -15,7 +15,7 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.engine.tracking.file_uses import FileUses
 from mpreg_lab.engine.tracking.network_errors import keep_out_of_cache
-from mpreg_lab.values.comparing.array_views import Memory
+from mpreg_lab.values.comparing.array_views import Memory, may_share_memory
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.reached_variables import is_variable_name, variables_in
@@ -268,7 +268,12 @@ class _Source:
                 is_whole = part is result and not is_variable_name(self._slot)
                 is_tied = is_whole and is_entangled(result, self._value)
                 found.append(Link(self._slot, path, self._places[id(part)][1], is_entangled=is_tied))
-            elif with_views and self._memory and (around := self._memory.around(part)) is not None:
+            elif (
+                with_views
+                and may_share_memory(part)
+                and self._memory
+                and (around := self._memory.around(part)) is not None
+            ):
                 whole, layout = around
                 found.append(Link(self._slot, path, self._places[id(whole)][1], is_view=True, layout=layout))
             if len(found) > _MOST_LINKS:

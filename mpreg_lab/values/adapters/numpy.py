@@ -32,6 +32,8 @@ from mpreg_lab.values.mappings import place_of, writable
 from mpreg_lab.values.shared_memory import SHARED_BYTES, written
 
 _SAMPLE = 16
+_INLINE_BYTES = 512
+"""A smaller array becomes part of the pickle. A buffer of its own takes three times as long to send and to load."""
 
 
 def rules_for(kind: type) -> Rules | None:
@@ -77,8 +79,14 @@ def _reduce_array(array: Any) -> Any:
     """Keep the file of a memory map, the byte order, and the attributes of subclasses. The result is writable."""
     numpy = sys.modules["numpy"]
     kind = type(array)
-    if array.base is not None and kind in (numpy.ndarray, numpy.memmap) and (mapped := _reduce_mapped(array)):
+    base = array.base
+    # These tests spare the rows of an array, and unpickled arrays, the search for a file.
+    is_in_memory = base is None or type(base) is bytearray or (type(base) is numpy.ndarray and base.base is None)
+    if not is_in_memory and kind in (numpy.ndarray, numpy.memmap) and (mapped := _reduce_mapped(array)):
         return mapped
+    is_small = kind is numpy.ndarray and 0 < array.nbytes <= _INLINE_BYTES and array.dtype.kind in "biufc"
+    if is_small and (array.ndim == 1 or array.flags.c_contiguous):
+        return kind, (array.shape, array.dtype, bytearray(array.tobytes()))
     if kind is not numpy.ndarray:
         attributes = ({}, {}) if kind is numpy.memmap else attributes_of(array)
         return array_as, (numpy.ndarray.view(array, numpy.ndarray), kind), attributes, None, None, set_attributes
@@ -175,7 +183,7 @@ def _owns_memory(array: Any) -> bool:
         if sys.getrefcount(holder.base) > ONE_PLACE or getweakrefcount(holder.base):
             return False
         holder = holder.base
-    return type(holder) is memoryview and _owns_bytes(holder)
+    return type(holder) is bytearray or (type(holder) is memoryview and _owns_bytes(holder))
 
 
 def _owns_bytes(view: memoryview) -> bool:

@@ -16,6 +16,7 @@ def rules_for(kind: type) -> Rules | None:
     if package_of(kind) != "pyarrow":
         return None
     return Rules(
+        reduce=_reduce_array if issubclass(kind, sys.modules["pyarrow"].Array) else None,
         copy=share,
         contents=_contents,
         size=(lambda value, _: int(value.nbytes)) if hasattr(kind, "nbytes") else None,
@@ -23,6 +24,17 @@ def rules_for(kind: type) -> Rules | None:
         is_container=hasattr(kind, "__len__"),
         is_reliable=True,
     )
+
+
+def _reduce_array(array: Any) -> Any:
+    """The pickle of a slice has the whole buffers of its parent. Those of tables and batches consist of arrays."""
+    pyarrow = sys.modules["pyarrow"]
+    try:
+        if array.get_total_buffer_size() > 2 * array.nbytes:
+            return pyarrow.concat_arrays([array]).__reduce_ex__(5)
+    except pyarrow.ArrowException:
+        pass  # It cannot measure or join arrays of this type.
+    return NotImplemented
 
 
 def _contents(value: Any) -> tuple[Any, ...] | None:

@@ -15,6 +15,7 @@ from itertools import accumulate
 from typing import Any, NamedTuple
 
 from mpreg_lab.values.copies.class_rules import adapter, package_of
+from mpreg_lab.values.copies.copying import ONE_PLACE
 from mpreg_lab.values.inspection.libraries import imported
 
 from .snapshots import CONTAINERS
@@ -91,6 +92,13 @@ class Memory:
                 return whole, Layout(outer.strides, span.address - outer.address, span.strides, is_writable, block)
             found = whole, None
         return found
+
+
+def may_share_memory(value: Any) -> bool:
+    """Whether `Memory.around` can find anything for a value. That needs the address of each array."""
+    if _is_array(value) and type(value.base) is bytearray:  # So is that of each small array that was unpickled.
+        return sys.getrefcount(value.base) > ONE_PLACE
+    return may_be_view(value) or bool(_blocks_of(value))
 
 
 def may_be_view(value: Any) -> bool:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import functools
 import operator
+import struct
 from collections.abc import Hashable, Sequence
+from itertools import chain
 from typing import Any
 
 from .hashing import combined, digest_of, new_hash
@@ -13,6 +15,8 @@ from .snapshots import addresses_of
 _CHUNK_BYTES = 1 << 22
 _COPIED_BYTES = 1 << 15
 """Copying a smaller array takes less time than making a view of its bytes."""
+_JOINED_BYTES = 1 << 10
+"""For a larger array, a digest of its own adds little time, and needs no memory for a copy."""
 _MOST_NAMES = 1024
 _DTYPE, _SHAPE, _NBYTES = map(operator.attrgetter, ("dtype", "shape", "nbytes"))
 
@@ -92,6 +96,23 @@ def digests_of_many(numpy: Any, arrays: Sequence[Any], of_class: bytes, of_none:
         data = map(functools.partial(digest_of_bytes, numpy), arrays)
     contents = map(digest_of, map(operator.add, starts, data))
     return list(map(digest_of, map(_start(of_class).__add__, contents)))
+
+
+def digest_of_small(numpy: Any, arrays: Sequence[Any]) -> tuple[bytes, int] | None:
+    """Return one digest for many small arrays, and their size. It is not for cache keys. None: they are not such."""
+    dtypes = tuple(map(_DTYPE, arrays))
+    addresses = addresses_of(dtypes)
+    distinct = dict(zip(addresses, dtypes, strict=True))
+    if not all(is_bytes(dtype) and not dtype.metadata for dtype in distinct.values()):
+        return None
+    if max(map(_NBYTES, arrays)) > _JOINED_BYTES:
+        return None
+    names = {address: name_of_dtype(dtype).encode() for address, dtype in distinct.items()}
+    shapes = list(map(_SHAPE, arrays))
+    lengths = struct.pack(f"{sum(map(len, shapes))}q", *chain.from_iterable(shapes))
+    data = b"".join(map(numpy.ndarray.tobytes, arrays))
+    parts = b"".join(map(names.__getitem__, addresses)), bytes(map(len, shapes)), lengths, data
+    return combined("small arrays", *map(digest_of, parts)), len(data)
 
 
 def _start(first: bytes) -> bytes:

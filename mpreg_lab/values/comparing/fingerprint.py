@@ -36,6 +36,7 @@ from types import (
 )
 from typing import Any, ForwardRef, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
 
+from mpreg_lab.support.frames import without_collections
 from mpreg_lab.support.replacements import Replacement, as_in_module, original_of
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.copies.copying import OPEN_CONTAINERS, is_plain_class
@@ -67,7 +68,7 @@ from .hashing import digest_of, new_hash
 from .hashing import pieces_of as pieces_of
 from .http_clients import without_traffic
 from .snapshots import CONSTANTS as CONSTANTS
-from .snapshots import CONTAINERS, LEAVES, Snapshots, addresses_of, shared_walks_for
+from .snapshots import CONTAINERS, LEAVES, LONG, Snapshots, addresses_of, shared_walks_for
 from .tables import contents_of_table, is_container_of_library, is_table_of_data
 
 LARGE = 1 << 20
@@ -286,9 +287,16 @@ class _Reader:
         return bytes(found.digest())
 
     def _of_items(self, items: Sequence[Any]) -> bytes:
-        """Return one digest for a sequence. The items of a long one are read type by type, which is much faster."""
+        """Return one digest for a sequence."""
         if len(items) < _MANY:
             return _joined(b"items", *map(self._of, items))
+        if len(items) < LONG:
+            return self._of_many(items)
+        with without_collections():  # The reading keeps what it allocates, so they would find nothing.
+            return self._of_many(items)
+
+    def _of_many(self, items: Sequence[Any]) -> bytes:
+        """Read the items type by type, which is much faster."""
         kinds = list(map(type, items))
         numbers = {kind: number for number, kind in enumerate(dict.fromkeys(kinds))}
         if len(numbers) > _MANY:

@@ -23,7 +23,17 @@ from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.copies.reducers import PICKLING
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 
-from .fingerprint import CONSTANTS, Fingerprint, _contents, _Reader, _reduced_items, fingerprint
+from .arrays import digest_of_small
+from .fingerprint import (
+    _OBJECT_EFFORT,
+    CONSTANTS,
+    Fingerprint,
+    _contents,
+    _is_array,
+    _Reader,
+    _reduced_items,
+    fingerprint,
+)
 from .http_clients import may_have_traffic, without_traffic
 from .sharing import attached_to
 from .snapshots import addresses_of
@@ -168,6 +178,10 @@ class _LastingReader(_Reader):
         self._fingerprints.has_sets |= kind in (set, frozenset)
         if module_of(kind) == "numpy" and kind.__name__ in _NUMBERS:
             return self._of(sys.modules["numpy"].array(items, kind))
+        if _is_array(kind) and (small := digest_of_small(sys.modules["numpy"], items)) is not None:
+            self._size_bytes += small[1]
+            self._effort += _OBJECT_EFFORT * len(items)
+            return small[0]
         return super()._of_group(items)
 
     def _of_object(self, value: Any, kind: type) -> bytes:

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import operator
 from collections import deque
 from collections.abc import Collection, Iterator
+from contextlib import nullcontext
 from enum import Enum
 from types import FunctionType, ModuleType
 from typing import Any
 
+from mpreg_lab.support.frames import without_collections
 from mpreg_lab.values.copies.class_rules import adapter, package_of, rules_of
 from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.findings import Path
 
 from .object_parts import Step, has_cells, named_parts, parts_of
-from .snapshots import CONTAINERS, LEAVES
+from .snapshots import CONTAINERS, LEAVES, LONG, addresses_of
 
 _MOST_OBJECTS = 50_000
 """A search ends after so many objects. It goes level by level, so it has seen the outer ones by then."""
@@ -26,12 +29,27 @@ Places = dict[int, tuple[Any, Path | None]]
 
 def places_in(value: Any) -> Places:
     """Return a value and its parts, as far as code can change them. Tables have no parts here."""
-    return {id(part): (part, path) for part, path in occurrences_in(value, ()) if _can_change(part)}
+    is_long = type(value) in CONTAINERS and len(value) >= LONG
+    with without_collections() if is_long else nullcontext():  # They would find nothing, and take most of the time.
+        return {id(part): (part, path) for part, path in occurrences_in(value, ()) if _can_change(part)}
 
 
 def shared_parts(value: Any, addresses: Collection[int]) -> Iterator[tuple[Any, Path | None]]:
     """Yield each occurrence of one of some objects in a value, with its path, unless it is inside another one."""
+    if (
+        _is_list_of_data(value)
+        and id(value) not in addresses
+        and not any(map(addresses.__contains__, addresses_of(tuple(value))))
+    ):
+        return iter(())
     return ((part, path) for part, path in occurrences_in(value, addresses) if id(part) in addresses)
+
+
+def _is_list_of_data(value: Any) -> bool:
+    """Whether a value is a long list of arrays without objects. Its search needs no call in Python for each."""
+    if type(value) is not list or len(value) < LONG or type(value[0]).__name__ != "ndarray":
+        return False
+    return set(map(type, value)) == {type(value[0])} and "O" not in set(map(operator.attrgetter("dtype.kind"), value))
 
 
 def is_entangled(part: Any, whole: Any) -> bool:
@@ -75,9 +93,9 @@ def occurrences_in(value: Any, closed: Collection[int] = ()) -> Iterator[tuple[A
     while todo:
         current, path = todo.popleft()
         yield current, path
-        if id(current) in closed or id(current) in seen or room <= 0:
+        if room <= 0 or (address := id(current)) in closed or address in seen:
             continue
-        seen.add(id(current))
+        seen.add(address)
         for step, part in _searched_parts(current):
             todo.append((part, (*path, step) if path is not None and _can_be_reported(step) else None))
             room -= 1
@@ -112,7 +130,7 @@ def _can_change(value: Any) -> bool:
         return True
     if kind in LEAVES or issubclass(kind, _NOT_DATA) or module_of(kind) == "builtins":
         return False
-    return bool(named_parts(value)) or rules_of(kind).modifications is not None or _has_identity(kind)
+    return _has_identity(kind) or rules_of(kind).modifications is not None or bool(named_parts(value))
 
 
 def _has_identity(kind: Any) -> bool:

@@ -92,13 +92,13 @@ class _NeedsOriginalError(Exception):
 class _ForSnapshot:
     """Makes a pickler give up at an object that releases something when it is deleted."""
 
-    _checked: type | None = None
+    _checked: frozenset[type] = frozenset()
 
     def reducer_override(self, obj: Any) -> Any:
-        if type(obj) is not self._checked or getweakrefcount(obj):
+        if type(obj) not in self._checked or getweakrefcount(obj):
             if reducer_of(type(obj)) is reduce_resource or has_finalizer(obj):
                 raise _NeedsOriginalError
-            self._checked = type(obj)
+            self._checked |= {type(obj)}
         return super().reducer_override(obj)  # type: ignore[misc]  # the next base class is a pickler
 
 
@@ -106,19 +106,25 @@ class _WithTracebacks:
     """Makes a pickler keep the tracebacks and causes of the exceptions in a value."""
 
     dispatch_table: Mapping[type, Any]
-    _ordinary: type | None = None
-    """The class of the last object that needed no reducer. Large values have many objects of one class."""
+    _ordinary: frozenset[type] = frozenset()
+    """The classes of the objects that needed no reducer. Large values have many objects of a few classes."""
+    _array: type | None = None
+    _reduce_array: Callable[[Any], Any]
 
     def reducer_override(self, obj: Any) -> Any:
         kind = type(obj)
-        if kind is self._ordinary:
+        if kind in self._ordinary:
             return obj.__reduce_ex__(5)  # Otherwise, the table is searched, which takes three times as long.
+        if kind is self._array:
+            return self._reduce_array(obj)
         if issubclass(kind, BaseException) and reducer_of(kind) is reduce_exception:
             return reduce_contained_error(obj)
         reduced = super().reducer_override(obj)  # type: ignore[misc]  # the next base class is a pickler
         is_ordinary = reduced is NotImplemented and not callable(obj) and module_of(kind) != "typing"
         if is_ordinary and reducer_of(kind) is None and kind not in self.dispatch_table:
-            self._ordinary = kind
+            self._ordinary |= {kind}
+        elif kind.__name__ == "ndarray" and (reducer := reducer_of(kind)) is not None:
+            self._array, self._reduce_array = kind, reducer
         return reduced
 
 

@@ -104,7 +104,8 @@ def run_block(body: FunctionType, outputs: str | tuple[str, ...], /, **inputs: A
     """
     names: dict[str, Any] = {"__builtins__": builtins}
     inputs |= inputs.pop(ALIASES, {})
-    for name, value in {**body.__globals__, **inputs}.items():
+    for given, value in {**body.__globals__, **inputs}.items():
+        name = sys.intern(given)  # With an unpickled name, a loop over numbers takes a tenth longer.
         if is_detached(value):
             names[name] = with_globals(value, names)
         elif type(value) is not Missing:
