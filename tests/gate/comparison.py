@@ -24,7 +24,7 @@ class Facts(msgspec.Struct, omit_defaults=True):
     Attributes:
         error: The type of its exception.
         differs: The parts of its result that are not those of plain Python, such as `variable total`.
-        printed: Its output, if plain Python does not run the cell.
+        printed: Its output, if plain Python does not run the cell and it is no workflow.
         width: How many steps can run at once.
         hits: The steps whose results come from the cache.
         messages: The kinds of its messages that plain Python does not give. `note` is a line of standard output.
@@ -126,14 +126,13 @@ def _differences(cell: Cell, found: Seen, plain: Seen, before: Seen) -> dict[str
 
 
 def _facts(cell: Cell, found: Seen, plain: Seen | None, differences: dict[str, str]) -> Facts:
-    has_times = "--plain" in (cell.flags or ())
     messages = found.message_kinds - (plain.message_kinds if plain else set())
-    if plain and not has_times and not set(found.lines) <= set(plain.lines):
+    if plain and not cell.prints_times and not set(found.lines) <= set(plain.lines):
         messages.add("note")
     return Facts(
         error=found.error,
         differs=sorted(differences),
-        printed=[] if plain or has_times else found.lines,
+        printed=found.lines if plain is None and cell.flags is None else [],
         width=found.width,
         hits=sorted(name for name, is_hit in found.hits.items() if is_hit),
         messages=sorted(messages),

@@ -39,6 +39,7 @@ def remember_start() -> None:
         path=list(sys.path),
         filters=list(warnings.filters),
         clusters=_clusters(),
+        functions=_functions(_clusters()),
     )
 
 
@@ -49,6 +50,9 @@ def begin(folder: str) -> None:
         if cluster in _start["clusters"]:
             cluster.clear_cache()
             cluster.runs.clear()
+            # A cell has other messages if the cluster knows a function of the same name.
+            for name in _functions([cluster]) - _start["functions"]:
+                cluster.unregister(name)
         else:
             cluster.stop()
     has_extension = "mpreg_lab" in shell.extension_manager.loaded
@@ -117,6 +121,10 @@ def _clusters() -> list[Any]:
     if "mpreg_lab" not in sys.modules:
         return []
     return list(sys.modules["mpreg_lab"].running_clusters())
+
+
+def _functions(clusters: list[Any]) -> set[str]:
+    return {function.name for cluster in clusters for node in cluster.nodes.values() for function in node.functions}
 
 
 def _forget_settings() -> None:

@@ -32,6 +32,11 @@ class Cell:
         magic, *words = (self.code or "#").partition("\n")[0].split() or ["#"]
         return words if magic in ("%%mpreg_workflow", "%%mpreg") else None
 
+    @property
+    def prints_times(self) -> bool:
+        """Whether its text has times that nothing marks."""
+        return not {"--plain", "--check"}.isdisjoint(self.flags or ())
+
 
 @dataclass(frozen=True)
 class Program:

@@ -22,6 +22,11 @@ _UNSTEADY = {
     r"In ?\[\d+\]": "In[1]",
     r"(127\.0\.0\.1:)\d+": r"\1<port>",
     r" at 0x[0-9a-fA-F]+": "",
+    r"\b[12]\d{9}\.\d+": "<time>",
+    # Cells print these two if something is slow.
+    r"(?m)^line \d+ .*%%mpreg_parallel runs them in parallel\n": "",
+    r"(?m)^The arguments took .*\n(line \d+: .* ran here, .*\n(    .*\n)*)*": "",
+    r"has run \d+ of its items": "has run some of its items",
 }
 """What differs between two runs of a cell, and its replacement."""
 
@@ -94,7 +99,9 @@ def run_program(program: Program, kernel: Kernel) -> list[Seen | None]:
     """Return what each cell has done. None stands for a cell that this kind of kernel leaves out."""
     seen: list[Seen | None] = []
     needs_own_kernel = program.is_alone
-    if needs_own_kernel:
+    # Earlier programs can leave settings that count in cache keys, and that a job or a new kernel lacks.
+    shares_store = "--store" in program.text and kernel.way is not Way.PLAIN
+    if needs_own_kernel or shares_store:
         kernel.stop()
     try:
         kernel.begin()
@@ -133,8 +140,8 @@ def _run_cell(cell: Cell, code: str, kernel: Kernel) -> Seen:
             seen.printed += output["text"]
         elif flags is None:
             seen.printed += output["data"].get("text/plain", "") + "\n"
-    # The text of `--plain` has times that nothing marks, and tracebacks differ between versions of Python.
-    if flags is not None and "--plain" not in flags and not cell.is_repeat and not seen.error:
+    # Tracebacks differ between versions of Python.
+    if flags is not None and not (cell.prints_times or cell.is_repeat or seen.error):
         seen.outputs = list(_as_saved(outputs))
     return seen
 
@@ -146,7 +153,12 @@ def words_of(code: str) -> set[str]:
 def _depends_on_time(output: Output) -> bool:
     """Return whether it is a progress line or advice."""
     html = output.get("data", {}).get("text/html", "")
-    return output.get("display_id") is not None or html.startswith('<div class="mpreg-advice')
+    is_progress = output.get("display_id") is not None and not _is_saved_view(output)
+    return is_progress or html.startswith('<div class="mpreg-advice')
+
+
+def _is_saved_view(output: Output) -> bool:
+    return output.get("data", {}).get("text/html", "").startswith('<div class="mpreg-run-static"')
 
 
 def _steady(value: Any, kernel: Kernel) -> Any:
@@ -166,7 +178,8 @@ def _as_saved(outputs: list[Output]) -> Iterable[Output]:
     for name in ("stdout", "stderr"):
         if text := "".join(output["text"] for output in outputs if output.get("name") == name):
             yield {"output_type": "stream", "name": name, "text": text}
-    for output in outputs:
+    # If the run is slow, its saved view takes the place of the progress line, above other outputs.
+    for output in sorted(outputs, key=_is_saved_view):
         if "data" in output:
             texts = {kind: text for kind, text in output["data"].items() if kind.startswith("text/")}
-            yield {"output_type": output["output_type"], "data": texts}
+            yield {"output_type": "display_data", "data": texts}
