@@ -13,7 +13,7 @@ from mpreg_lab import terminal
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.errors import MpregError
-from mpreg_lab.stages.failures import computed_in_notebook, rest_until_failure
+from mpreg_lab.stages.failures import computed_in_notebook, is_computed, rest_until_failure
 from mpreg_lab.stages.parsing import parse_workflow
 from mpreg_lab.stages.split_cell import Rests
 from mpreg_lab.stages.splitter import Nodes
@@ -147,7 +147,9 @@ class LoopFailures:
         """If moved calls have only failed on nodes, make them here, and return the run that goes on with the cell."""
         if run.status is not RunStatus.FAILED or not self._rests.moved:
             return None
-        if (with_result := computed_in_notebook(run, self._rests.moved)) is None:
+        # A value that the notebook has computed can fail too, if it cannot be sent.
+        moved = [name for name in self._rests.moved if not is_computed(run, name)]
+        if (with_result := computed_in_notebook(run, moved)) is None:
             return None
         first = next(step for step in run.record.failed if step.fallback is None)
         assert first.failure is not None

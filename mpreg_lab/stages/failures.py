@@ -117,6 +117,12 @@ def computed_in_notebook(run: Run, moved: Collection[str]) -> Callable[[Step], S
     return with_result
 
 
+def is_computed(run: Run, name: str) -> bool:
+    """Whether a step or fan-out of a run has its results from `computed_in_notebook`."""
+    first = run.record.members(StepName(name))[:1]
+    return any(getattr(run.workflow.step(step).args[0], "func", None) is computed for step in first)
+
+
 def _needs_notebook(run: Run, failed: StepName) -> bool:
     """Whether the call of a step has only failed because it ran on a node."""
     error = run.errors[failed]
