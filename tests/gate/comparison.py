@@ -136,7 +136,8 @@ def _facts(cell: Cell, found: Seen, plain: Seen | None, differences: dict[str, s
         width=found.width,
         hits=sorted(name for name, is_hit in found.hits.items() if is_hit),
         messages=sorted(messages),
-        outputs=found.outputs,
+        # The plugin reads the metadata of new outputs only.
+        outputs=[{key: value for key, value in each.items() if key != "metadata"} for each in found.outputs],
     )
 
 
@@ -165,7 +166,7 @@ def _changes(cell: Cell, outcome: Outcome, then: Facts) -> list[tuple[str, str]]
         now.outputs
         and then.outputs
         and not is_corrected
-        and (difference := nbval_difference(now.outputs, then.outputs))
+        and (difference := nbval_difference(cell.code, seen.outputs, then.outputs))
     ):
         changes.append(("nbval", difference))
     return changes
@@ -174,9 +175,10 @@ def _changes(cell: Cell, outcome: Outcome, then: Facts) -> list[tuple[str, str]]
 class _SavedCell(IPyNbCell):
     """nbval's test of a cell, without the kernel that it would start."""
 
-    def __init__(self) -> None:
+    def __init__(self, code: str) -> None:
+        self.cell = nbformat.v4.new_code_cell(code)
         patterns = get_sanitize_patterns((ROOT / "notebooks" / "nbval_sanitize.cfg").read_text("utf-8"))
-        self.parent = SimpleNamespace(sanitize_patterns={}, skip_compare=("output_type", "name"))
+        self.parent = SimpleNamespace(sanitize_patterns={}, skip_compare=("output_type", "name", "metadata"))
         self.colors = SimpleNamespace(FAIL="", OKBLUE="", ENDC="")
         self.difference = ""
         # Imported late, because the command line chooses the package.
@@ -191,9 +193,9 @@ class _SavedCell(IPyNbCell):
         self.difference = f"{key}: {new[start : start + 160]!r} instead of {saved[start : start + 160]!r}"
 
 
-def nbval_difference(new: list[Output], saved: list[Output]) -> str:
+def nbval_difference(code: str, new: list[Output], saved: list[Output]) -> str:
     """Return why nbval, with the plugin of the package, fails a cell. Empty: it passes."""
-    cell = type.__call__(_SavedCell)  # pytest reserves the ordinary call for its collectors.
+    cell = type.__call__(_SavedCell, code)  # pytest reserves the ordinary call for its collectors.
     if cell.compare_outputs(nbformat.from_dict(new), nbformat.from_dict(saved)):
         return ""
     return cell.difference or cell.comparison_traceback[0]

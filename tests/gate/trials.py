@@ -182,4 +182,4 @@ def _as_saved(outputs: list[Output]) -> Iterable[Output]:
     for output in sorted(outputs, key=_is_saved_view):
         if "data" in output:
             texts = {kind: text for kind, text in output["data"].items() if kind.startswith("text/")}
-            yield {"output_type": "display_data", "data": texts}
+            yield {"output_type": "display_data", "data": texts, "metadata": output["metadata"]}
