@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary, getweakrefcount
 
+from mpreg_lab.values.comparing.snapshots import LEAVES
 from mpreg_lab.values.copies.class_rules import Rules, package_of
 from mpreg_lab.values.copies.copying import (
     ONE_PLACE,
@@ -64,6 +65,12 @@ def rules_for(kind: type) -> Rules | None:
         loses_attributes=not has_own_pickling,
         is_reliable=is_own,
     )
+
+
+@cache
+def leaves() -> frozenset[type]:
+    """Return `LEAVES` with NumPy's numbers, which have no parts either. Loops often collect thousands of them."""
+    return LEAVES.union([sys.modules["numpy"].dtype(code).type for code in "?bhilqBHILQefdFD"])
 
 
 def _has_no_objects(value: Any) -> bool:

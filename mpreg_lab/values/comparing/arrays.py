@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import operator
 import struct
-from collections.abc import Hashable, Sequence
+from collections.abc import Sequence
 from itertools import chain
 from typing import Any
 
@@ -20,7 +20,7 @@ _JOINED_BYTES = 1 << 10
 _MOST_NAMES = 1024
 _DTYPE, _SHAPE, _NBYTES = map(operator.attrgetter, ("dtype", "shape", "nbytes"))
 
-_names: dict[Hashable, str] = {}
+_names: dict[tuple[Any, ...], str] = {}
 
 
 def name_of_dtype(dtype: Any) -> str:
@@ -36,7 +36,7 @@ def name_of_dtype(dtype: Any) -> str:
     return name
 
 
-def _key_of(dtype: Any) -> Hashable | None:
+def _key_of(dtype: Any) -> tuple[Any, ...] | None:
     """Return all that the `repr` of a dtype shows. Equal dtypes can differ in that. None: it is an unusual one."""
     if dtype.names is None:
         is_usual = dtype.kind in "biufcmMSUO" and dtype.isbuiltin != 2 and dtype.type.__module__ == "numpy"

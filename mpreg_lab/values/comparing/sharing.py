@@ -12,7 +12,7 @@ from typing import Any
 
 from mpreg_lab.support.frames import without_collections
 from mpreg_lab.values.copies.class_rules import adapter, package_of, rules_of
-from mpreg_lab.values.inspection.libraries import module_of
+from mpreg_lab.values.inspection.libraries import imported, module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.findings import Path
 
@@ -106,7 +106,7 @@ def occurrences_in(value: Any, closed: Collection[int] = ()) -> Iterator[tuple[A
 def _searched_parts(value: Any) -> list[tuple[Any, Any]]:
     kind = type(value)
     if kind in CONTAINERS or has_cells(value):
-        return parts_of(value)
+        return parts_of(value, skipped=LEAVES if imported("numpy") is None else adapter("numpy").leaves())
     if kind in LEAVES or issubclass(kind, _NOT_DATA) or rules_of(kind).is_container:
         return []
     return parts_of(value, with_attributes=not _is_drawing(kind))

@@ -10,6 +10,7 @@ from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.values.adapters import pandas as pandas_adapter
 from mpreg_lab.values.comparing import arrays
 from mpreg_lab.values.comparing.fingerprint import fingerprint
+from mpreg_lab.values.comparing.sharing import places_in
 
 FIELDS = [("a", "i1"), ("b", "f8")]
 DTYPES = [
@@ -84,3 +85,11 @@ def test_a_check_of_many_small_values_makes_no_call_for_each():
     for name, make in makers.items():
         values = {name: list(map(make, range(5000)))}
         assert calls_in(lambda given: ChangeCheck(given, process=False).changes(), values) < 2500, name
+
+
+def test_a_search_for_shared_objects_skips_the_numbers_of_numpy():
+    inner = [1]
+    value = [*np.arange(5000.0), inner]
+
+    assert places_in(value)[id(inner)] == (inner, (("item", 5000),))
+    assert calls_in(places_in, value) < 2500
