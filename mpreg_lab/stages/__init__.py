@@ -20,4 +20,5 @@ Before the run, `finding` looks for loops, `division` divides each with the fact
 parts. `items` lists the items and weighs the cost, `splitter` decides, and `fan_outs` adds the steps. On nodes,
 `running` runs them. To everything but the graph and the clock, a split statement must be the step that it would be
 whole: see `split_cell` and `draws` for the cache, `failures` for errors, and `lifting` for the notebook's state.
+`shared_inputs` keeps their checks cheap, and `excerpts` keeps results from travelling that the rest reads only in part.
 """

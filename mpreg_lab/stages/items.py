@@ -23,7 +23,10 @@ ADD, CHECKED, COSTS = "<add>", "<checked>", "<costs>"
 """Variables of the code that lists items."""
 
 STEP_S = 0.002
-"""What a step of a stage costs on a cluster of processes, if its inputs are small."""
+"""The processor time of a step whose call does nothing, in the notebook and on a node process together.
+
+Measured with 450 steps on two processors: 1.5 ms in batches, and 3 ms in chains of three stages.
+"""
 BUDGET_S = 1.0
 """What the steps of a loop may cost in all. Its calls may be brief, and then this time is lost."""
 BRIEF_BUDGET_S = 0.15
@@ -32,7 +35,7 @@ SLOW_BUDGET_S = 10.0
 """The same if it makes a call that usually takes long, such as a fit."""
 _COPIED_BYTES_PER_S = 1e9
 _EFFORT_PER_S = 5e9
-"""A fingerprint reads about 20 GB/s, and the inputs of a stage are read up to four times."""
+"""A fingerprint reads arrays at about 20 GB/s. Loading and comparing objects takes about four times their `effort`."""
 _MOST_ITEM_BYTES = 500_000_000
 """All items exist at once, whereas a plain loop over groups or folds has one at a time."""
 
