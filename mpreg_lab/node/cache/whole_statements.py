@@ -52,9 +52,9 @@ def whole_output(of_rest: str, stages: StagesSeen, keywords: Collection[str]) ->
     kept: list[Findings] = []
     for printed, known in [(of_rest, keywords), *((text, ()) for texts in stages.outputs for text in texts)]:
         for findings in findings_in(printed):
-            slots = {each.slot for each in (*findings.links, *findings.arguments)} - {*known}
+            slots = {each.slot for each in findings.links} | {each.slot for each in findings.arguments}
             # Arguments in angle brackets are results of stages, which the whole statement makes itself.
-            if not all(str(slot).startswith("<") for slot in slots):
+            if not all(str(slot).startswith("<") for slot in slots.difference(known)):
                 return None
             links = tuple([each for each in findings.links if each.slot in known])
             changed = tuple([each for each in findings.arguments if each.slot in known])
