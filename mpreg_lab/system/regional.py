@@ -14,6 +14,8 @@ _zone: tuple[object, list[Any]] = None, []
 """`time.tzname`, which each call of `tzset` creates anew, and the description of its zone."""
 CHANGES = ("datetime zone", "locale")
 """The keys that `changes` can have."""
+CONVERTERS = {"localtime": time.localtime, "gmtime": time.gmtime}
+"""The functions that split a time stamp into its fields, by their names."""
 _CATEGORIES = ("LC_COLLATE", "LC_MONETARY", "LC_NUMERIC", "LC_TIME")
 """Python sets `LC_CTYPE` from the environment when it starts, and these only when the program asks for it."""
 
@@ -21,6 +23,11 @@ _CATEGORIES = ("LC_COLLATE", "LC_MONETARY", "LC_NUMERIC", "LC_TIME")
 def mark() -> object:
     """Return something that is quick to read, and changes with `read`."""
     return _time_zone(), locale.setlocale(locale.LC_ALL)
+
+
+def zone_offsets() -> list[object]:
+    """Return what is equal on two machines whose clocks show the same time."""
+    return [*time.tzname, time.timezone, time.altzone]
 
 
 def _time_zone() -> list[Any]:

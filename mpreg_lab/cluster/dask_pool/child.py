@@ -259,6 +259,6 @@ def _without_log_files(text: str) -> str:
     settings = json.loads(text)
     for logger in settings["logging"]["loggers"].values():
         for handler in logger["handlers"]:
-            if handler["copy"] is not None and handler["copy"][0] not in ("stdout", "stderr"):
+            if handler["copy"] is not None and handler["copy"]["target"] not in ("stdout", "stderr"):
                 handler.update(copy=None, is_prompt=False)
     return json.dumps(settings)

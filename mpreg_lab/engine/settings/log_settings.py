@@ -17,6 +17,7 @@ import sys
 import warnings
 from collections import Counter
 from collections.abc import Callable, Iterator
+from functools import partial
 from operator import attrgetter
 from typing import Any, TypedDict
 from weakref import WeakSet
@@ -26,17 +27,41 @@ from mpreg_lab.engine.step_log import outlet
 from mpreg_lab.engine.tracking.hooks import unreported
 from mpreg_lab.log_records import KEY, relays
 from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.system.regional import CONVERTERS, zone_offsets
 from mpreg_lab.values.copies.step_warnings import issued
+from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.values.packing.record_pickling import pack_record
 
+from . import logger_classes
 from .unfinished_imports import is_importing
 
 _UNUSED_LEVEL = -7
 _STYLES = {logging.StrFormatStyle: "{", logging.StringTemplateStyle: "$"}
 _OF_LOGGER = attrgetter("handlers", "filters", "propagate", "disabled")
 _OF_HANDLER = attrgetter("level", "filters", "formatter")
+_OF_TIMES = attrgetter("converter", "default_time_format", "default_msec_format")
+_FORMAT_METHODS = ("format", "formatTime", "formatMessage", "formatException", "formatStack")
 _OF_NODES = ("mpreg_lab", "websockets", "asyncio")
 """The loggers of a node itself."""
+
+
+class _Copy(TypedDict):
+    """Where a plain handler writes, and its format.
+
+    Attributes:
+        zone: The time zone of its lines. A node in another zone has no copy. None: any zone will do.
+    """
+
+    target: str
+    text: str | None
+    dates: str | None
+    style: Any
+    converter: str
+    time_format: str
+    msec_format: str | None
+    zone: list[object] | None
+    terminator: str
+    errors: str | None
 
 
 class _HandlerSettings(TypedDict):
@@ -49,7 +74,7 @@ class _HandlerSettings(TypedDict):
     address: int
     level: int
     identity: str
-    copy: list[Any] | None
+    copy: _Copy | None
     is_prompt: bool
 
 
@@ -58,6 +83,7 @@ class _LoggerSettings(TypedDict):
 
     Attributes:
         is_own: False for that of a module, whose handlers can have twins.
+        kind: See `logger_classes.pickled`. None: it is a plain logger.
         is_filtered: Whether it has handlers that get the records of a logger with filters.
     """
 
@@ -65,12 +91,13 @@ class _LoggerSettings(TypedDict):
     propagates: bool
     is_disabled: bool
     is_own: bool
+    kind: str | None
     is_filtered: bool
     handlers: list[_HandlerSettings]
 
 
 _UNSET = _LoggerSettings(
-    level=logging.NOTSET, propagates=True, is_disabled=False, is_own=False, is_filtered=False, handlers=[]
+    level=logging.NOTSET, propagates=True, is_disabled=False, is_own=False, kind=None, is_filtered=False, handlers=[]
 )
 
 
@@ -100,7 +127,7 @@ class _Changes:
         return self._count, warnings.showwarning, logging.getLogRecordFactory(), logging.getLevelNamesMapping()
 
     def _watched(self) -> list[tuple[Any, ...]]:
-        return [*map(_OF_LOGGER, self._loggers), *map(_OF_HANDLER, self._handlers)]
+        return [*map(_OF_LOGGER, self._loggers), *map(_OF_HANDLER, self._handlers), *map(_style_of, self._handlers)]
 
     def _watch_anew(self) -> None:
         loggers = _all_loggers().values()
@@ -115,6 +142,12 @@ class _Changes:
 sources = _Changes().sources
 
 
+def _style_of(handler: logging.Handler) -> tuple[Any, ...]:
+    """Return the attributes that programs assign to a handler, to its formatter, or to their classes."""
+    formatter = handler.formatter if type(handler.formatter) is logging.Formatter else logging.Formatter
+    return getattr(handler, "terminator", ""), formatter.formatTime, *_OF_TIMES(formatter)
+
+
 def read() -> dict[str, Any]:
     """Return the settings of this process, for JSON."""
     all_loggers = _all_loggers()
@@ -123,17 +156,18 @@ def read() -> dict[str, Any]:
     loggers = {}
     for name, logger in all_loggers.items():
         is_own = name == "__main__" or name.partition(".")[0] not in sys.modules
-        handlers = [_read_handler(each, is_own=is_own) for each in _handlers_of(logger)]
-        # A library with its own class of loggers must be the one that creates them. But structlog gives its class,
-        # which adds no method, to all later loggers of the program.
+        # structlog gives its class, which adds no method, to all later loggers of the program.
         home = type(logger).__module__
         is_plain = home == "logging" or (is_own and home == "structlog.stdlib")
-        if is_plain and (logger.level or handlers or _is_muted(logger)):
+        # Another class, or the module that sets it, can add handlers on the node too.
+        handlers = [_read_handler(each, is_own=is_own and is_plain) for each in _handlers_of(logger)]
+        if logger.level or handlers or _is_muted(logger) or (is_own and home == "__main__"):
             loggers[name] = _LoggerSettings(
                 level=logger.level,
                 propagates=logger.propagate,
                 is_disabled=logger.disabled,
-                is_own=is_own,
+                is_own=is_own and is_plain,
+                kind=None if is_plain else logger_classes.pickled(type(logger)),
                 is_filtered=bool(handlers) and logger in filtered,
                 handlers=handlers,
             )
@@ -190,7 +224,7 @@ def _identity_of(handler: logging.Handler) -> str:
     return f"{type(handler).__qualname__} {getattr(handler, 'baseFilename', '')}"
 
 
-def _read_copy(handler: logging.Handler) -> list[Any] | None:
+def _read_copy(handler: Any) -> _Copy | None:
     """Return where a handler writes, and its format. None: a copy would not write the same."""
     target = None
     if type(handler) is logging.FileHandler and _can_share_file(handler):
@@ -201,9 +235,22 @@ def _read_copy(handler: logging.Handler) -> list[Any] | None:
     if target is None or handler.filters or type(formatter) is not logging.Formatter:
         return None
     has_own_fields = logging.getLogRecordFactory() is not logging.LogRecord or vars(formatter._style).get("_defaults")
-    if has_own_fields or "converter" in vars(formatter):
+    converter = next((name for name, each in CONVERTERS.items() if formatter.converter is each), None)
+    methods = [*(getattr(formatter, name) for name in _FORMAT_METHODS), handler.format, handler.emit]
+    if has_own_fields or converter is None or any(module_of(method) != "logging" for method in methods):
         return None
-    return [target, formatter._fmt, formatter.datefmt, _STYLES.get(type(formatter._style), "%")]
+    return _Copy(
+        target=target,
+        text=formatter._fmt,
+        dates=formatter.datefmt,
+        style=_STYLES.get(type(formatter._style), "%"),
+        converter=converter,
+        time_format=formatter.default_time_format,
+        msec_format=formatter.default_msec_format,
+        zone=zone_offsets() if converter == "localtime" and formatter.usesTime() else None,
+        terminator=handler.terminator,
+        errors=getattr(handler, "errors", None),
+    )
 
 
 def _can_share_file(handler: logging.FileHandler) -> bool:
@@ -240,9 +287,17 @@ def apply(before: dict[str, Any] | None, now: dict[str, Any]) -> None:
         for level, name in now["levels"]:
             logging.addLevelName(level, name)
     old = {} if before is None else before["loggers"]
-    for name in old.keys() | now["loggers"].keys():
-        if (wanted := now["loggers"].get(name, _UNSET)) != (earlier := old.get(name, _UNSET)):
-            _set_logger(logging.getLogger(name), earlier, wanted)
+    for name in sorted(old.keys() | now["loggers"].keys()):  # Parents come first.
+        wanted = now["loggers"].get(name, _UNSET)
+        earlier = old.get(name, _UNSET)
+        if wanted == earlier:
+            continue
+        is_waiting = logger_classes.is_waiting(name)
+        set_up = partial(_set_logger, earlier=_UNSET if is_waiting else earlier, wanted=wanted)
+        if is_waiting or wanted["kind"] is not None:
+            logger_classes.when_created(name, wanted["kind"] or "", set_up)
+        else:
+            set_up(logging.getLogger(name))
     if now["warnings"]:
         _logged_warnings.hold(_logged_warnings)
     else:
@@ -264,7 +319,11 @@ def _set_logger(logger: logging.Logger, earlier: _LoggerSettings, wanted: _Logge
             handler.close()
         else:
             kept.append(handler)
-    copies = {each["address"]: _copy(each["level"], *each["copy"]) for each in handlers if each["copy"]}
+    copies = {
+        each["address"]: _copy(each["level"], copy)
+        for each in handlers
+        if (copy := each["copy"]) and copy["zone"] in (None, zone_offsets())
+    }
     needs_program = wanted["is_filtered"] or len(copies) < len(handlers)
     forwarders = [_Forwarder(logger, handlers, copies)] if needs_program else []
     logger.handlers = [*forwarders, *kept, *copies.values()]
@@ -376,14 +435,19 @@ class _FileCopy(logging.FileHandler):
             return super()._open()
 
 
-def _copy(level: int, target: str, text: str, dates: str | None, style: Any) -> logging.Handler:
-    handler: logging.Handler
-    if target in ("stdout", "stderr"):
-        handler = logging.StreamHandler(_Stream(target))
+def _copy(level: int, copy: _Copy) -> logging.Handler:
+    handler: logging.StreamHandler[Any]
+    if copy["target"] in ("stdout", "stderr"):
+        handler = logging.StreamHandler(_Stream(copy["target"]))
     else:
-        handler = _FileCopy(target, encoding="utf-8", delay=True)
+        handler = _FileCopy(copy["target"], encoding="utf-8", delay=True, errors=copy["errors"])
+    formatter = logging.Formatter(copy["text"], copy["dates"], copy["style"], validate=False)
+    formatter.converter = CONVERTERS[copy["converter"]]
+    formatter.default_time_format = copy["time_format"]
+    formatter.default_msec_format = copy["msec_format"]
+    handler.terminator = copy["terminator"]
     handler.setLevel(level)
-    handler.setFormatter(logging.Formatter(text, dates, style, validate=False))
+    handler.setFormatter(formatter)
     return handler
 
 

@@ -8,6 +8,7 @@ import logging
 import os
 import sys
 import threading
+import time
 import traceback
 
 import numpy as np
@@ -115,7 +116,9 @@ def test_an_event_that_asks_for_the_current_exception_has_it(cluster, logger):
 
 
 MODULE = """
+import importlib
 import logging
+import time
 def numbered(record):
     record.msg = f"1{record.msg}"
     return True
@@ -224,3 +227,73 @@ def test_a_muted_logger_writes_nothing(cluster, logger, tmp_path, switch, muted)
         cluster.submit(lambda text: noisy.info(text), text).result()
 
     assert (tmp_path / "log").read_text() == "shown\n"
+
+
+def stamp(*_):
+    return "at noon"
+
+
+STYLES = {
+    "converter": (logging.Formatter, "converter", time.gmtime),
+    "own converter": (logging.Formatter, "converter", staticmethod(lambda _: time.gmtime(0))),
+    "time format": (logging.Formatter, "default_time_format", "%Y/%H"),
+    "milliseconds": (logging.Formatter, "default_msec_format", "%s.%03d"),
+    "method": (logging.Formatter, "formatTime", stamp),
+    "terminator": (logging.StreamHandler, "terminator", ";\n"),
+}
+
+
+@pytest.mark.skipif(not hasattr(time, "tzset"), reason="it changes the time zone")
+def test_a_line_of_a_node_has_the_zone_and_the_format_of_the_program(cluster, logger, tmp_path):
+    def log():
+        fields = {"name": "a_job", "levelno": logging.INFO, "msg": "\udc80", "created": 1e9, "msecs": 5}
+        logging.getLogger("a_job").handle(logging.makeLogRecord(fields))
+
+    handler = logging.FileHandler(tmp_path / "log", encoding="utf-8", errors="backslashreplace")
+    handler.setFormatter(logging.Formatter("%(asctime)s %(message)s"))
+    logger.addHandler(handler)
+    try:
+        for name, (owner, attribute, value) in STYLES.items():
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setenv("TZ", "NPT-5:45")
+                time.tzset()
+                patch.setattr(owner, attribute, value)
+                log()
+                cluster.submit(log).result()
+            here, there = (tmp_path / "log").read_text().splitlines()[-2:]
+            assert here == there, name
+    finally:
+        time.tzset()
+    assert len((tmp_path / "log").read_text().splitlines()) == 2 * len(STYLES)
+
+
+def test_a_logger_of_a_class_of_the_notebook_has_its_methods_level_and_handlers(cluster, monkeypatch):
+    names = {"__name__": "__main__", "logging": logging}
+    exec("class Audit(logging.Logger):\n  def audit(self, text): self.info('audit: %s', text)", names)
+    with monkeypatch.context() as patch:
+        patch.setattr(logging.root.manager, "loggerClass", names["Audit"])
+        audited = logging.getLogger("audited")
+    audited.setLevel(logging.INFO)
+    stream = stream_of(audited)
+
+    cluster.submit(lambda: logging.getLogger("audited.part").info("below")).result()
+    cluster.submit(lambda: logging.getLogger("audited").audit("paid")).result()
+
+    del logging.root.manager.loggerDict["audited"]
+    assert stream.getvalue() == "below\naudit: paid\n"
+
+
+def test_a_module_that_sets_the_class_of_its_logger_logs_once_to_each_handler(cluster, tmp_path, monkeypatch):
+    (tmp_path / "own_logging.py").write_text(
+        "import logging\nclass Loud(logging.Logger):\n  def shout(self, text): self.warning(text.upper())\n"
+        "logging.setLoggerClass(Loud)\nlog = logging.getLogger('loud')\nlogging.setLoggerClass(logging.Logger)\n"
+        f"log.addHandler(logging.FileHandler({str(tmp_path / 'log')!r}))\ndef work(): log.shout('hey')"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    module = importlib.import_module("own_logging")
+    stream = stream_of(module.log)
+
+    cluster.submit(module.work).result()
+
+    logging.root.manager.loggerDict.pop("loud").handlers[0].close()
+    assert stream.getvalue() == (tmp_path / "log").read_text() == "HEY\n"
