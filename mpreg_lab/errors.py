@@ -17,9 +17,6 @@ _NOT_THEIRS = (str(Path(__file__).parent), functools.cached_property.__get__.__c
 """This package, and the frames that its cached properties add."""
 _CELL = re.compile(r"[\\/]ipykernel_\d+[\\/]\d+\.py$|^<ipython-input-")
 
-UNSENDABLE_REMEDY = "Create such objects inside the function or with per_node, or give the loop threads=True"
-"""What to do about a lock, a connection or a client that cannot reach another process."""
-
 
 class MpregError(Exception):
     """Base class of all exceptions of this package.

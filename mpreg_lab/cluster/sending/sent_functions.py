@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from mpreg_lab.cluster.spec import NodeSpec
-from mpreg_lab.errors import UNSENDABLE_REMEDY, FunctionError
+from mpreg_lab.errors import FunctionError
 from mpreg_lab.node.functions import Function
 from mpreg_lab.types import FunctionName, Resource
 from mpreg_lab.values.inspection.libraries import module_of
@@ -72,7 +72,7 @@ class SentFunctions:
                 except CannotTravelError as found:
                     raise FunctionError(
                         f"function {name!r} cannot be sent to the process of a node: {found.path} is {found.culprit}. "
-                        f"{UNSENDABLE_REMEDY}"
+                        f"{found.remedy}"
                     ) from None
             raise FunctionError(f"a function cannot be sent to the process of a node: {exc}") from exc
         return payload

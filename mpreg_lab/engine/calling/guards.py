@@ -12,6 +12,7 @@ from mpreg_lab.workflow.steps.wrappers import user_function
 
 from .changed_variables import is_of_module, watch_variables
 from .copied_generators import watch_draws
+from .copied_locks import watch_locks
 from .generators import begin_seeding, end_seeding, seeding_of
 from .known_functions import known_of
 from .seed_watch import SeedWatch
@@ -42,7 +43,7 @@ class Guards:
         check_imports: The part of `after_last` that finds draws after the seed of an import.
     """
 
-    __slots__ = ("_release", "_seeding", "_seeds", "after_each", "after_last", "check_imports")
+    __slots__ = ("_check_locks", "_release", "_seeding", "_seeds", "after_each", "after_last", "check_imports")
 
     def __init__(
         self, function: Any, run: RunId, step: StepName, copies: Copies, takes_turns: bool, is_async: bool = False
@@ -52,6 +53,7 @@ class Guards:
         self.after_each: Callable[[], None] | None = None
         self.after_last: Callable[[], None] | None = None
         self.check_imports: Callable[[], None] | None = None
+        self._check_locks: Callable[[], None] | None = None
         if is_checked(function):
             self._seeding = None
             self._release = use_connections(function, known)
@@ -59,6 +61,7 @@ class Guards:
         if copies in ("all", "announced") or (copies == "sent" and _is_copy(user_function(function))):
             self.after_each = watch_draws(function, known, run, is_announced=copies == "announced")
             self.check_imports = watch_draws_after_imports(function)
+            self._check_locks = watch_locks(function, known)
             self.check_at_end(watch_variables(function, known, run, step, only_sent=copies == "sent"))
         self._seeding = None if takes_turns else seeding_of(function, known, run, step)
         # Last, because nothing would release the connections if one of the others raised.
@@ -66,7 +69,7 @@ class Guards:
 
     def check_at_end(self, check: Callable[[], None] | None) -> None:
         """Set the part of `after_last` that checks the variables."""
-        self.after_last = partial(_call_each, check, self.check_imports)
+        self.after_last = partial(_call_each, check, self.check_imports, self._check_locks)
 
     def begin(self) -> None:
         """Note that the function runs."""

@@ -32,6 +32,7 @@ from mpreg_lab.workflow.record import Failure
 from mpreg_lab.workflow.steps.blocks import AFTER, without_waits
 from mpreg_lab.workflow.steps.wrappers import WRAPPER_CODE, user_function
 
+from .copied_locks import warn_of_locks_in
 from .foreign_clients import remedy_for
 from .guards import Copies, Guards
 from .interrupt import interruptible
@@ -157,6 +158,10 @@ async def invoke_async(
             function = partial(call_seeded, function, seed, False)
     try:
         guards.begin()
+        if variables is None:
+            warn_of_locks_in(function, args, kwargs)
+        else:
+            variables.run(warn_of_locks_in, function, args, kwargs)
         compare = None
         if how.watched and variables is not None:
             watch = StepWatch(function, how.watched, how.copies)

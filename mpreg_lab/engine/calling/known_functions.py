@@ -28,6 +28,10 @@ class Known:
     code_address: int = 0
     calls_without_connection: int = 0
 
+    # The same for copies of locks.
+    lock_code_address: int = 0
+    calls_without_lock: int = 0
+
     # Whether it reaches generators, and in which run, in which copy and at which `reducers.arrivals` that was found.
     has_generators: bool = False
     generators_run: RunId | None = None

@@ -70,18 +70,23 @@ def _release(call: object, found: dict[int, Any]) -> None:
 def _connections(function: FunctionType, owner: object) -> dict[int, tuple[str, object, str]]:
     """Return the connections of a function and its helpers by address, with name and noun. None if it has a lock."""
     found: dict[int, tuple[str, object, str]] = {}
+    for user, name, value in reached_variables(function, owner):
+        if type(value).__name__ in _LOCKS:
+            return {}
+        if noun := _noun(value, user.__code__.co_names):
+            found[id(value)] = name, value, noun
+    return found
+
+
+def reached_variables(function: FunctionType, owner: object) -> Iterator[tuple[FunctionType, str, Any]]:
+    """Yield the variables of a function and of its helpers, each with the function that names it."""
     functions = [function]
     for each in functions:
         for name, value in _variables(each, owner if each is function else None):
-            kind = type(value)
-            if kind is FunctionType:
-                if value not in functions and len(functions) < _MOST_HELPERS and not is_library(module_of(value)):
-                    functions.append(value)
-            elif kind.__name__ in _LOCKS:
-                return {}
-            elif noun := _noun(value, each.__code__.co_names):
-                found[id(value)] = name, value, noun
-    return found
+            if type(value) is not FunctionType:
+                yield each, name, value
+            elif value not in functions and len(functions) < _MOST_HELPERS and not is_library(module_of(value)):
+                functions.append(value)
 
 
 def _variables(function: FunctionType, owner: object) -> Iterator[tuple[str, Any]]:

@@ -11,7 +11,6 @@ import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import (
-    UNSENDABLE_REMEDY,
     MpregError,
     ProtocolError,
     RemoteError,
@@ -333,7 +332,7 @@ class Sender:
             own = error
             if isinstance(cause := _obstacle(chain) or error.__cause__, CannotTravelError):
                 text = str(cause).replace("value[0][0]", "its function", first.function == SENT_FUNCTION)
-                text = f"step {first.step!r}: {text}. {UNSENDABLE_REMEDY}"
+                text = f"step {first.step!r}: {text}. {cause.remedy}"
                 own = UnserialisableArgumentError(text, step=first.step)
             outcomes += failed_calls(Calls(calls.run, (chain,)), own)
         self.runs.take_outcomes(calls.run, name, outcomes)

@@ -16,6 +16,7 @@ from weakref import WeakKeyDictionary
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.calling.copied_locks import warn_of_locks_in
 from mpreg_lab.engine.calling.guards import Copies
 from mpreg_lab.engine.calling.import_times import take_import_s
 from mpreg_lab.engine.calling.invoke import (
@@ -85,7 +86,10 @@ _TOO_BRIEF_S = 0.00005
 
 def _call_sent_function(function: Function, /, *args: Any, **kwargs: Any) -> Any:
     result = function(*args, **kwargs)
-    return asyncio.run(result) if type(result) is CoroutineType else result
+    if type(result) is not CoroutineType:
+        return result
+    warn_of_locks_in(function, args, kwargs)
+    return asyncio.run(result)
 
 
 def _get_earlier_result(step: str) -> None:

@@ -37,6 +37,16 @@ class CannotTravelError(TypeError):
         super().__init__(f"{culprit} at {path} cannot be sent to another process{reason and ': '}{reason}")
         self.culprit, self.path = culprit, path
 
+    @property
+    def remedy(self) -> str:
+        """What to do about a lock, a connection or a client that the function of a loop has."""
+        if "asyncio.locks." in self.culprit:
+            return "It belongs to one event loop. To limit the calls, remove it, and give the loop limit=N"
+        if "._loop" in self.path:  # The node of `threads=True` has another loop too.
+            return "It belongs to one event loop. Create such objects inside the function or with per_node"
+        remedy = "Create such objects inside the function or with per_node, or give the loop threads=True"
+        return f"{remedy}. To limit the calls, use limit=N instead" if self.culprit.startswith("a lock") else remedy
+
 
 def check_serialisable(value: Any, name: str = "value") -> None:
     """Check quickly whether a value can be pickled. Large plain data is sampled, arrays and DataFrames are not checked.
@@ -159,7 +169,7 @@ def _culprit(value: Any) -> tuple[Any, tuple[str, ...]]:
         if not todo:
             break
         part, steps = found = todo.popleft()
-        children = () if _refuses(part) else _children(part)
+        children = () if _refuses(part) or module_of(type(part)) == "asyncio.locks" else _children(part)
         failing = ((step, child) for step, child in children if id(child) in seen or why_not(child) is not None)
         if not (branches := list(islice(failing, _MOST_BRANCHES))):
             return found
