@@ -99,13 +99,8 @@ def write(text: str, stream: TextIO | None = None) -> None:
     Args:
         stream: None: standard output, except for the parts that a step has written to standard error, and its figures.
     """
-    if stream is None and DISPLAY_MARK in text and (display := _notebook_display()) is not None:
-        while found := DISPLAYED.search(text):
-            write(text[: found.start()])
-            forms = json.loads(b64decode(found[1]))
-            options = {"metadata": forms.pop("metadata")} if "metadata" in forms else {}
-            display({**forms, "text/plain": found[2]}, raw=True, **options)
-            text = text[found.end() :]
+    if stream is None and DISPLAY_MARK in text and (display := _shell_display()) is not None:
+        text = _write_displayed(text, display)
     if stream is None and FIGURE_MARK in text:
         for position, part in enumerate(FIGURE.split(text)):
             if position % 2:
@@ -120,6 +115,21 @@ def write(text: str, stream: TextIO | None = None) -> None:
     if stream is not None:  # Programs without a console have none.
         encoding = _encoding(stream)
         stream.write(text if text.isascii() else text.encode(encoding, _ERRORS).decode(encoding))
+
+
+def _write_displayed(text: str, display: Any) -> str:
+    """Write a text up to its last displayed value, and return the rest."""
+    is_in_notebook = _notebook_display() is not None
+    start = 0
+    for found in DISPLAYED.finditer(text):
+        if found[2] and not is_in_notebook:  # A terminal shows its text. A chart of plotly has none.
+            continue
+        write(text[start : found.start()])
+        forms = json.loads(b64decode(found[1]))
+        options = {"metadata": forms.pop("metadata")} if "metadata" in forms else {}
+        display({**forms, "text/plain": found[2]}, raw=True, **options)
+        start = found.end()
+    return text[start:]
 
 
 def without_repeats(printed: str, notes: set[str]) -> str:
@@ -154,6 +164,12 @@ def _show_figure(image: str) -> None:
 
 def _why_not_shown() -> str:
     return _NO_NOTEBOOK if _notebook_display() is None else _TOO_MANY
+
+
+def _shell_display() -> Any:
+    """Return the function `display` of IPython. None without its shell."""
+    get_shell = getattr(sys.modules.get("IPython"), "get_ipython", None)
+    return None if get_shell is None or get_shell() is None else getattr(builtins, "display", None)
 
 
 def _notebook_display() -> Any:

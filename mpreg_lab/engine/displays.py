@@ -50,7 +50,8 @@ def display(*values: Any, raw: bool = False, metadata: Mapping[str, Any] | None 
             sys.stderr.write("a node process cannot display a widget. Create it in a cell without the magic\n")
         is_rich = bool(forms.keys() - {"text/plain"})
         if not (is_rich and _add(forms, {**details, **(metadata or {})}, painter.display_key)):
-            sys.stdout.write(f"{forms.get('text/plain', '')}\n")
+            missing = f"[{next(iter(forms))} is not shown]" if is_rich else ""  # A chart of plotly has no text.
+            sys.stdout.write(f"{forms.get('text/plain', missing)}\n")
 
 
 @contextmanager

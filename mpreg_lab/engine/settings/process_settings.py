@@ -28,7 +28,7 @@ from mpreg_lab.values.packing.code_pickling import code_pickler
 from mpreg_lab.values.unpickling import load_with
 from mpreg_lab.workflow.steps.text import DISPLAY_KEY
 
-from . import log_settings, structlog_settings, unfinished_imports
+from . import log_settings, plotly_settings, structlog_settings, unfinished_imports
 from .assignments import assignments
 from .unfinished_imports import is_importing as is_importing
 
@@ -45,6 +45,7 @@ def read() -> str:
     parameters = {} if matplotlib is None else adapter("matplotlib").parameters()
     of_logging = log_settings.sources()
     of_structlog = structlog_settings.read()
+    of_plotly = plotly_settings.read()
     imports = assignments.texts, len(unfinished_imports.withheld)
     of_jax = {} if imported("jax") is None else adapter("jax").options()
     if not of_jax and imported("jax") is not None:
@@ -59,6 +60,7 @@ def read() -> str:
         of_jax,
         float_format,
         of_structlog,
+        of_plotly,
     )
     formats = current_formats()
     region = regional.mark()
@@ -69,6 +71,7 @@ def read() -> str:
             "warnings": [_read_filter(*each) for each in sources[0]],
             "matplotlib": {} if matplotlib is None else adapter("matplotlib").changed_parameters(parameters),
             "jax": of_jax,
+            "plotly": of_plotly,
             "float_format": _pickled_format(float_format),
             "display": sources[3] and DISPLAY_KEY,
             "kernel": is_in_kernel(),
@@ -122,6 +125,7 @@ class Follower:
         after_import("jax", self._set_jax)
         after_import("pandas", self._set_float_format)
         self._structlog = structlog_settings.StructlogFollower()
+        self._plotly = plotly_settings.PlotlyFollower()
         _filters_of_imports.hold(self)
 
     def apply(self, text: str) -> None:
@@ -135,6 +139,7 @@ class Follower:
             unfinished_imports.stand_in(module, folders)
         log_settings.apply(before.get("logging"), now["logging"])
         self._structlog.apply(now.get("structlog"))
+        self._plotly.apply(now.get("plotly"), can_display=bool(now["display"]))
         if now["warnings"] != before.get("warnings"):
             _set_filters(now["warnings"])
         if now["matplotlib"] != before["matplotlib"] and self._matplotlib is not None:
