@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from operator import attrgetter
-from types import FunctionType, MappingProxyType
+from types import FunctionType, MappingProxyType, MethodType
 from typing import Any
 
 from mpreg_lab.errors import FunctionError
@@ -107,12 +108,22 @@ def describe(function: Function, name: FunctionName, resources: Iterable[Resourc
         )
         for p in signature.parameters.values()
     )
-    if type(function) is FunctionType and "__wrapped__" in vars(function) and "__signature__" not in vars(function):
-        # A decorator can supply arguments or accept others, so the signature is only a hint.
+    if not _has_exact_signature(function):
         kinds = {p.kind for p in parameters}
         more = [Parameter(name, kind, False) for name, kind in _ANY_ARGUMENTS.items() if kind not in kinds]
         parameters = tuple(sorted([*(Parameter(p.name, p.kind, False) for p in parameters), *more], key=_kind_of))
     return FunctionInfo(name, tuple(sorted(resources)), parameters, _readable(signature), doc, takes_slot)
+
+
+def _has_exact_signature(function: Any) -> bool:
+    """Whether Python enforces the signature. A decorator or C code, such as `np.arange`, can accept other arguments."""
+    kind = type(function)
+    if kind is FunctionType:
+        return "__wrapped__" not in vars(function) or "__signature__" in vars(function)
+    if kind is MethodType or issubclass(kind, partial):
+        return _has_exact_signature(function.__func__ if kind is MethodType else function.func)
+    methods = (function.__init__, function.__new__) if issubclass(kind, type) else (kind.__call__,)
+    return any(type(method) is FunctionType and _has_exact_signature(method) for method in methods)
 
 
 def _readable(signature: inspect.Signature) -> str:

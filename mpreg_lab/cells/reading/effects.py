@@ -95,6 +95,7 @@ class Effects:
         compares_with_module: Whether one of these variables is that of a module.
         registers_callback: Whether it gives an object of a library a callback that changes something.
         is_incomplete: Whether it reaches more functions than were read.
+        unread: A function that it calls, and that is nested too deeply to be read. Empty: there is none.
         is_opaque: Whether it calls something that may use files, although its name does not say so.
     """
 
@@ -124,6 +125,7 @@ class Effects:
     compares_with_module: bool = False
     registers_callback: bool = False
     is_incomplete: bool = False
+    unread: str = ""
     is_opaque: bool = False
 
 
@@ -261,9 +263,7 @@ class Reader:
     def _compound(self, node: ast.stmt) -> None:
         match node:
             case ast.If():
-                self._value(node.test)
-                both = self._branch(node.body) & self._branch(node.orelse)
-                self._effects.certain |= both
+                self._branches(node)
             case ast.For() | ast.AsyncFor() | ast.While():
                 source = self._value(node.test if isinstance(node, ast.While) else node.iter)
                 self._accesses_of_method(source, "__iter__", [], {})
@@ -296,6 +296,18 @@ class Reader:
                         self._run(case.body)
             case _ if isinstance(alias := getattr(node, "name", None), ast.Name):  # `type X = ...`
                 self._bind(alias.id, new())
+
+    def _branches(self, node: ast.If) -> None:
+        """Read an `if` and its `elif`s. Each is inside the one before, so recursion would fail for some hundreds."""
+        self._value(node.test)
+        certain, rest = self._branch(node.body), node.orelse
+        with self._conditional():
+            while len(rest) == 1 and isinstance(following := rest[0], ast.If):
+                self._value(following.test)
+                certain &= self._branch(following.body)
+                rest = following.orelse
+            certain &= self._branch(rest)
+        self._effects.certain |= certain
 
     def _with(self, node: ast.With | ast.AsyncWith) -> None:
         settings = set(self._effects.settings)
@@ -916,7 +928,7 @@ class Reader:
             self._guess(code, given)
         else:
             self._pass(code.node.args, args, keywords, frozenset(function.parts))
-            self._run([ast.Return(code.node.body)] if isinstance(code.node, ast.Lambda) else code.node.body)
+            self._body(code, code.node, given)
         self._calls.pop()
         result, self._frame = self._frame.result, outer
         if not self._calls:
@@ -924,6 +936,20 @@ class Reader:
         if isinstance(code.node, ast.AsyncFunctionDef) or not has(result, Trait.LOCAL):
             return result
         return result | new(parts=[function])  # A generator reads its global variables later.
+
+    def _body(self, code: Code, node: Definition, given: Value) -> None:
+        """Read the body of a function, or give up on one that is nested too deeply, such as a sum of 900 terms."""
+        before = self._effects, self._frame, self._own_call, set(self._effects.certain)
+        try:
+            self._run([ast.Return(node.body)] if isinstance(node, ast.Lambda) else node.body)
+        except RecursionError:
+            if self._calls[0] is not code:
+                raise  # The outermost call has room on the stack.
+            self._effects, self._frame, self._own_call, certain = before
+            del self._calls[1:]
+            self._effects.certain = certain
+            self._effects.unread = getattr(node, "name", "lambda")
+            self._guess(code, given)
 
     def _pass(self, parameters: ast.arguments, args: list[Value], keywords: dict[str, Value], defaults: Value) -> None:
         positional = [each.arg for each in (*parameters.posonlyargs, *parameters.args)]

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from functools import cached_property, partial, reduce
 from inspect import iscoroutinefunction
 from types import FunctionType, MethodType
+from typing import Any
 
 from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.effects import Effects, Reader
@@ -33,6 +34,8 @@ from .refitting import (
 from .rewriting import Written, call_place, is_definition, is_fan_out_with_work, only_looks_up
 from .stated_waits import Stated
 from .syntax import Wait
+
+_FEW_PARTS = 100
 
 
 @dataclass(eq=False)
@@ -256,6 +259,7 @@ class Flow:
             ]
         self._check_place(statement)
         self._check_values(statement)
+        self._check_unread(statement)
         self._check_callbacks(statement)
         self._check_logs(statement)
         self._check_identities(statement)
@@ -390,13 +394,38 @@ class Flow:
     def _check_values(self, statement: Statement) -> None:
         """Run a statement in the notebook if pickle refuses one of its variables, although its class is not known."""
         unsendable = self.rules.unsendable
-        if unsendable is None or self.rules.has_only_steps or statement.position < self.rules.here:
+        if unsendable is None or statement.position < self.rules.here:
             return
-        for name in sorted((statement.inputs.keys() | statement.late) - self._values.keys()):
-            if name in self._namespace and unsendable(self._namespace[name], name in statement.inputs):
-                if not any(each.options for each in self._written[: statement.position + 1]):  # They need a step.
+        names, arguments = statement.inputs.keys() | statement.late, statement.inputs.keys()
+        if self.rules.has_only_steps and not statement.is_block:
+            arguments = dict.fromkeys(_sent_names(statement.node)).keys()
+            names = arguments | _names_of(self._code_in(union(map(self._before, arguments))))
+            # A search of large data would slow down each cell.
+            names = {name for name in names if not _is_long(self._namespace.get(name))}
+        for name in sorted(names - self._values.keys()):
+            if name in self._namespace and unsendable(self._namespace[name], name in arguments):
+                if self._can_run_here(statement):
                     self._run_here(statement, f"uses {name!r}, which cannot be sent to a node")
                 return
+
+    def _can_run_here(self, statement: Statement) -> bool:
+        """Whether the notebook can run a statement and those above it. Options need a step."""
+        if any(each.options for each in self._written[: statement.position + 1]):
+            return False
+        steps = (*self.steps, statement) if self.rules.has_only_steps else ()
+        return not any(self.calls_registered(each) or self.calls_async(each) for each in steps)
+
+    def _check_unread(self, statement: Statement) -> None:
+        """Run a statement in order if its effects are unknown."""
+        if not statement.effects.unread:
+            return
+        reason = f"calls {statement.effects.unread}(), which is nested too deeply to be examined"
+        if self._can_run_here(statement):
+            self._run_here(statement, reason)
+        else:
+            self.doubts.append(
+                f"line {statement.node.lineno} {reason}. If it changes a value in place, later lines may not see that"
+            )
 
     def _check_callbacks(self, statement: Statement) -> None:
         """Keep an object with a hook in the notebook. The hook of a copy would change copies of its variables."""
@@ -802,3 +831,21 @@ def _is_data(each: Object) -> bool:
 
 def _names_of(code: Iterable[Object]) -> set[str]:
     return {name for each in code if each.code for name in each.code.names}
+
+
+def _sent_names(node: ast.stmt) -> Iterator[str]:
+    """Yield the variables that a step gets as they are. The notebook evaluates other arguments, as in `f(con.name)`."""
+    call = getattr(*call_place(node)) if isinstance(node, ast.Assign | ast.Expr) else None
+    if not isinstance(call, ast.Call):
+        return
+    items = {name for each in ast.walk(node) if isinstance(each, ast.comprehension) for name in names_in(each.target)}
+    todo: list[ast.AST] = [*ast.walk(call.func), *call.args, *(keyword.value for keyword in call.keywords)]
+    for each in todo:
+        if isinstance(each, ast.List | ast.Tuple | ast.Dict):
+            todo += ast.iter_child_nodes(each)
+        elif isinstance(each, ast.Name) and each.id not in items:
+            yield each.id
+
+
+def _is_long(value: Any) -> bool:
+    return type(value) in (list, tuple, dict, set) and len(value) > _FEW_PARTS

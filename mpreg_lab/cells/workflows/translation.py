@@ -143,7 +143,7 @@ def translate(
         for name, line in early.items()
         if name in namespace and name not in earlier and not callable(namespace[name])
     ]
-    if cell is not None and has_only_steps and _keep_notation(cell, source, namespace, written, doubts):
+    if cell is not None and has_only_steps and _keep_notation(cell, source, namespace, written, doubts, rules):
         return cell
     if cell is None and not stays:
         written = list(with_calls_apart(written, namespace))
@@ -162,12 +162,12 @@ def translate(
     return translated
 
 
-def _keep_notation(cell: Cell, source: Source, namespace: Scope, written: Sequence[Written], doubts: list[str]) -> bool:
+def _keep_notation(
+    cell: Cell, source: Source, namespace: Scope, written: Sequence[Written], doubts: list[str], rules: Rules
+) -> bool:
     """Complete a cell of steps only, unless its lines must be joined or ordered. Return whether it can stay."""
     skipped = {position_of(call) for line in cell.lines.values() for call in line.local_calls}
-    stated = [each.after for each in written if each.after]
-    rules = Rules(assigns=False, has_only_steps=True, skipped=skipped, seeded=source.seeded, stated=stated)
-    flow = _linked_flow(written, namespace, rules)
+    flow = _linked_flow(written, namespace, dataclasses.replace(rules, skipped=skipped, on_nodes=set()))
     if not _must_stay_notation(flow):
         if _needs_repair(flow):
             return False
