@@ -562,6 +562,12 @@ def current_output() -> Printed | None:
     return _PRINTED.get()
 
 
+def are_standard(streams: tuple[Any, Any]) -> bool:
+    """Whether two streams are standard output and standard error, with or without the capture for steps."""
+    both = [each.stream if type(each) is _StepStream else each for each in (*streams, sys.stdout, sys.stderr)]
+    return both[0] is both[2] and both[1] is both[3]
+
+
 def file_behind(stream: Any) -> Any:
     """Return the file to which the current step writes through a stream. None: it is captured, or kept in memory."""
     if not isinstance(stream, _StepStream):

@@ -633,9 +633,7 @@ class _Divider:
 def times_both_stages(division: Division) -> Reason | None:
     """Return the line in the notebook that would be missing from a time which the loop measures, or falsify it."""
     lines = list(lines_in(division.lines))
-    clocks = [
-        position for position, line in enumerate(lines) if CLOCK in line.accesses.reads and line.cost < Cost.HEAVY
-    ]
+    clocks = [position for position, line in enumerate(lines) if _reads_clock(line, division.variables)]
     if len(clocks) == 1:
         times = {CLOCK, *lines[clocks[0]].accesses.assigns}
         for line in lines[clocks[0] :]:
@@ -647,6 +645,17 @@ def times_both_stages(division: Division) -> Reason | None:
         if line.stage is not Stage.WORK and line.reason is not None and (line.cost is Cost.HEAVY or reads_clock):
             return replace(line.reason, text=f"is timed together with the work, and {line.reason.text}")
     return None
+
+
+def _reads_clock(line: Line, variables: LoopVariables) -> bool:
+    """Whether a line reads the clock outside of its slow calls. In `total += f(x)`, `f` only times itself."""
+    if CLOCK not in line.accesses.reads or line.cost is Cost.HEAVY:
+        return False
+    if not line.hoisted:
+        return True
+    hoisted = map(variables.accesses, line.hoisted)
+    brief = [variables.accesses(line.node), *(each for each in hoisted if each.cost < Cost.HEAVY)]
+    return any(CLOCK in each.reads for each in brief)
 
 
 def sets_module(division: Division) -> Reason | None:

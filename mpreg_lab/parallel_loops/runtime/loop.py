@@ -259,7 +259,8 @@ class Loop:
         if reason is None and not reach.addresses.isdisjoint(prepared.changing):
             prediction = self._prediction(prepared)
             reason = None if prediction else Reason(0, "changes the collection that it iterates over", Cause.ITEMS)
-        source = LazySource(items, reach, prepared) if reach.is_lazy and reason is None else None
+        is_lazy = reach.is_lazy and reason is None
+        source = LazySource(items, reach, prepared, self.sources.streams) if is_lazy else None
         if source is not None:
             reason = source.obstacle
             is_untried = not self.planner.done and prediction is None and not self._options.for_each_item

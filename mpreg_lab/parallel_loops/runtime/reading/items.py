@@ -1,17 +1,18 @@
 """The items of one execution of a loop: their number, their progress bars, and what they come from.
 
 Counting never consumes an item, and asks only classes of known packages for their length. A total is a hint for the
-policy and the progress line: a loop ends when its iterator does. A bar of tqdm moves when an iteration has its turn,
-and not when its item is read ahead.
+policy and the progress line: a loop ends when its iterator does. A bar of tqdm or rich moves when an iteration has
+its turn, and not when its item is read ahead.
 """
 
 from __future__ import annotations
 
 import ast
+import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import chain, repeat
-from operator import itemgetter
-from types import FunctionType
+from operator import itemgetter, length_hint
+from types import FunctionType, GeneratorType
 from typing import Any
 
 from mpreg_lab.cells.reading import kinds
@@ -31,12 +32,15 @@ class Sources:
         lengths: The length of each iterable. None: it has none.
         are_own: Whether the items are the rows or groups of a table, which are made for the loop.
         number: How many iterables there are, as in a `zip`.
+        streams: Standard output and standard error before the first item.
     """
 
     def __init__(self) -> None:
         self.lengths: list[int | None] = []
         self.are_own = False
         self.number = 0
+        self.streams = sys.stdout, sys.stderr
+        self._has_rich_bar = False
         self._bars: list[tuple[Any, Any]] = []
         self._ticks: list[Any] = []
         self._is_open = [True]
@@ -49,7 +53,7 @@ class Sources:
     @property
     def has_bar(self) -> bool:
         """Whether the user's code shows a progress bar of the items."""
-        return any(not getattr(bar, "disable", False) for bar, _ in self._bars)
+        return self._has_rich_bar or any(not getattr(bar, "disable", False) for bar, _ in self._bars)
 
     def add(self, items: Any) -> Any:
         """Note an iterable, and return what the loop reads instead. A progress bar must count finished items."""
@@ -60,11 +64,26 @@ class Sources:
             bar.iterable = iter(self._is_open.__len__, 0)
             self._ticks.append(iter(bar))
             self.lengths.append(bar.total if type(bar.total) is int else None)
+        elif _is_new_track(items):
+            items = self._add_track(items)
         package = kinds.package_of(items)
         is_iterrows = getattr(getattr(items, "gi_code", None), "co_qualname", "") == "DataFrame.iterrows"
         self.are_own |= (package == "pandas" and type(items).__name__.endswith("GroupBy")) or is_iterrows
         if package in _WITH_PLAIN_LENGTH and hasattr(type(items), "__len__"):
             self.lengths.append(_length_of(items))
+        return items
+
+    def _add_track(self, track: Any) -> Any:
+        """Call `track` of rich again, with ticks in place of the items. Return the items."""
+        arguments = dict(track.gi_frame.f_locals)
+        function = FunctionType(track.gi_code, track.gi_frame.f_globals)
+        track.close()
+        items = arguments["sequence"]
+        if arguments["total"] is None:
+            arguments["total"] = length_hint(items) or None
+        self._ticks.append(function(**arguments | {"sequence": iter(self._is_open.__len__, 0)}))
+        self._has_rich_bar = not arguments.get("disable")
+        self.lengths.append(arguments["total"] if type(arguments["total"]) is int else None)
         return items
 
     def add_table(self, table: Any, *, has_own_rows: bool) -> None:
@@ -93,6 +112,15 @@ class Sources:
             ticks.close()
         for bar, items in self._bars:
             bar.iterable = items
+
+
+def _is_new_track(items: Any) -> bool:
+    """Whether items come from `track` of rich, which has not begun to read them."""
+    if type(items) is not GeneratorType or items.gi_code.co_name != "track" or items.gi_suspended:
+        return False
+    frame = items.gi_frame
+    is_of_rich = frame is not None and frame.f_globals.get("__name__") == "rich.progress"
+    return is_of_rich and not items.gi_code.co_freevars and {"sequence", "total"} <= {*items.gi_code.co_varnames}
 
 
 def _length_of(items: Any) -> int | None:

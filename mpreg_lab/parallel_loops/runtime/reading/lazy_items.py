@@ -17,6 +17,7 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.engine.calling.change_check import ChangeCheck
+from mpreg_lab.engine.output import are_standard
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.parallel_loops.analysis.accesses import is_own_function
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
@@ -41,10 +42,14 @@ _CHECK_REST = 50
 """The variables are compared again after this multiple of the time that it takes."""
 _ALWAYS_CHECKED = 3
 """They are compared after each of so many first items in any case."""
+_REDIRECTS = Reason(0, "gets its items from code that replaces sys.stdout or sys.stderr", Cause.DEPENDENT)
 
 
 class LazySource:
     """An iterator that runs code for each item.
+
+    Args:
+        streams: Standard output and standard error before its first item.
 
     Attributes:
         obstacle: Why it must not be read ahead at all.
@@ -53,7 +58,7 @@ class LazySource:
         keeps_items: Whether it was seen to keep an object that it has yielded.
     """
 
-    def __init__(self, items: Iterator[Any], reach: Reach, prepared: Prepared) -> None:
+    def __init__(self, items: Iterator[Any], reach: Reach, prepared: Prepared, streams: tuple[Any, Any]) -> None:
         self._items = items
         self.obstacle: Reason | None = None
         self.keeps_items = False
@@ -66,6 +71,10 @@ class LazySource:
         of_globals = Reach(of_code).addresses
         if not of_globals.isdisjoint(prepared.changing):  # The loop may have the object under another name.
             self.obstacle = _reason("reads what the loop changes")
+        # The progress bars of libraries replace the streams too, but pass on what is printed.
+        self._streams = streams if own_code else None
+        if self._has_redirected():
+            self.obstacle = _REDIRECTS
         addresses = reach.addresses | of_globals
         only_reads = _only_reads(reach)
         self.shared = {
@@ -83,6 +92,9 @@ class LazySource:
         self._count = 0
         self._next_check_s = 0.0
 
+    def _has_redirected(self) -> bool:
+        return self._streams is not None and not are_standard(self._streams)
+
     def begin(self) -> None:
         """Note the state of the shared variables and of the settings."""
         if self._files is not None:
@@ -98,6 +110,8 @@ class LazySource:
         """Return what has changed since `begin`. Call it after each item."""
         if self._files is not None and self._files.effect:
             return _reason(self._files.effect)
+        if self._has_redirected():
+            return _REDIRECTS
         if self._check is None and self._settings is None:
             return None
         self._count += 1

@@ -11,16 +11,17 @@ from __future__ import annotations
 import copy
 import io
 import math
+import sys
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, redirect_stdout
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.cells.reading import kinds
-from mpreg_lab.engine.output import capture
+from mpreg_lab.engine.output import current_output
 from mpreg_lab.parallel_loops.analysis.accesses import GENERATORS, Cost
 from mpreg_lab.parallel_loops.analysis.jumps import SKIP, STOP
 from mpreg_lab.parallel_loops.analysis.stages import compile_expression, compile_statement, input_name
@@ -29,6 +30,7 @@ from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
 from mpreg_lab.parallel_loops.worker.places import is_constant
 from mpreg_lab.parallel_loops.worker.rows import Row, RowReader, is_same_constant
 from mpreg_lab.parallel_loops.worker.work import InVariables
+from mpreg_lab.support.patches import Patch
 from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint, only_references
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.comparing.parts import Parts
@@ -431,6 +433,21 @@ def drawn_in_order(name: str) -> Reason:
 
 @contextmanager
 def _printing() -> Iterator[io.StringIO]:
-    """Collect what this thread prints. Without `capture`, steps on other threads would print here too."""
-    with capture(), redirect_stdout(io.StringIO()) as printed:
+    """Collect what this thread prints. The stream stays in place, because a generator may save it or replace it."""
+    printed = io.StringIO()
+    threads = [runtime.current_thread()]
+
+    def collecting(original: Callable[[str], int]) -> Callable[[str], int]:
+        def write(text: str) -> int:
+            is_ours = runtime.current_thread() in threads and current_output() is None
+            return printed.write(text) if is_ours else original(text)
+
+        return write
+
+    with ExitStack() as cleanup:
+        if hasattr(sys.stdout, "__dict__"):
+            patch = Patch(sys.stdout, "write", collecting)
+            patch.apply()
+            cleanup.callback(patch.undo)
+            cleanup.callback(threads.clear)  # Other code may have kept this `write`.
         yield printed
