@@ -254,7 +254,7 @@ class AsyncClient:
         call = SingleCall(self._session.next_id(), step, partial(call_soon, self._session.loop, self._session.cancel))
         call.on_end(partial(contexts.pop, call.id, None))
         context = contexts[call.id] = CallerContext()
-        if context.assigned:
+        if context.depends_on_libraries:
             self.check_assigned(context, (step,))
         self._session.start_call(call)
         return call
@@ -265,7 +265,8 @@ class AsyncClient:
         is_remote = self._session.sends_bytes if functions is None else functions.is_remote
         is_copied = is_remote or (functions is not None and functions.by_code)
         unsent = [each for each in context.assigned if each.digest and not each.pickled]
-        if context.of_loop is not None or not (is_remote or (is_copied and unsent)):
+        is_for_assigned = context.of_loop is None and context.assigned and (is_remote or (is_copied and unsent))
+        if not (is_for_assigned or context.open_contexts):
             return
         try:
             libraries = libraries_in(steps, lambda name: functions and functions.latest(name))
@@ -275,6 +276,13 @@ class AsyncClient:
             if names := ", ".join(sorted({each.name for each in (*unsent, *withheld)})):
                 text = f"the nodes may lack your value of {names}: the search for libraries raised {error!r}"
                 warn_caller(f"{text}. Assign it inside the function", RuntimeWarning, repeats=False)
+        for library in sorted(libraries & context.open_contexts.keys()):
+            text = f"the work uses {library}, but runs on nodes, outside of {context.open_contexts[library]}"
+            warn_caller(
+                f"{text}. Enter that in the function, or call {library} on the results", RuntimeWarning, repeats=False
+            )
+        if not is_for_assigned:
+            return
         if is_remote:
             self._sent_libraries |= libraries
             context.send_only_for(self._sent_libraries)
@@ -473,7 +481,7 @@ class AsyncClient:
         values: dict[int, Payload | RemoteResult] = {}
         plan = with_sent_functions(plan, objects) if objects else plan
         context = context or CallerContext()
-        if context.assigned:
+        if context.depends_on_libraries:
             self.check_assigned(context, plan.workflow.steps)
         contexts[run_id] = context
         run.at_end(partial(contexts.pop, run_id, None))

@@ -25,6 +25,7 @@ MAY_NAME = {
         "values.comparing.sharing",
         "engine.calling.step_watch",
         "engine.settings.caller_context",
+        "engine.settings.open_contexts",
         "engine.settings.process_marks",
         "engine.settings.process_settings",
         "node.execution.process_state",

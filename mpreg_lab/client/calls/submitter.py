@@ -228,7 +228,7 @@ class Submitter:
         step, kept = self._by_name(step) if waits else (step, None)
         if objects := self._prepare((step,), uses_earlier=bool(refs), doing="submit()"):
             step, kept, is_plain = with_sent_functions(_unchecked_plan(step), objects).workflow.steps[0], None, False
-        if context.assigned:
+        if context.depends_on_libraries:
             aio.check_assigned(context, (step,))
         while True:
             run = self._run_for_calls()
@@ -341,7 +341,7 @@ class Submitter:
         self.loop.check_not_here(doing, waits=waits)
         check_arguments(plan.workflow.steps)
         objects = self._prepare(plan.workflow.steps, uses_earlier=bool(plan.earlier), doing=doing)
-        if context.assigned:
+        if context.depends_on_libraries:
             self.aio.check_assigned(context, with_sent_functions(plan, objects).workflow.steps)
         note_functions(run, plan.workflow.steps)
         inputs = {
@@ -489,7 +489,7 @@ class Submitter:
         step = items.step
         objects = self._prepare((step,), uses_earlier=False, doing="map()")
         sent = with_sent_functions(_unchecked_plan(step), objects).workflow.steps[0] if objects else step
-        if context.assigned:
+        if context.depends_on_libraries:
             self.aio.check_assigned(context, chain([sent], map(items.step_at, [0])))
         # As the argument of two steps, the function is sent only once.
         if self._passes_originals(loop):

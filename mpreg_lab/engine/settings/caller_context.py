@@ -28,6 +28,7 @@ from .key_settings import is_needed
 from .library_follower import follower
 from .library_places import assigned_places
 from .library_values import ASSIGNED, OWN_MODULES, USERS, Assigned, of_loop, read_values
+from .open_contexts import open_contexts
 
 Options = Mapping[str, Any]
 
@@ -53,12 +54,13 @@ class CallerContext:
         pandas: The options of pandas that differ from their defaults. They apply to a whole process.
         assigned: The attributes that the program has assigned to libraries. So do these.
         of_loop: Not None if a parallel cell has chosen them.
+        open_contexts: The states of libraries that steps do not get. See `open_contexts`.
         is_received: Whether the caller is in another process.
     """
 
     __slots__ = (
         *("_has_decimal", "_old_numpy", "_options", "_per_thread", "_sent", "_settings", "_users", "_variables"),
-        *("assigned", "is_received", "_regional", "of_loop", "pandas"),
+        *("assigned", "is_received", "_regional", "of_loop", "open_contexts", "pandas"),
     )
 
     def __init__(self, *, with_assigned: bool = True) -> None:
@@ -84,11 +86,17 @@ class CallerContext:
             self.assigned = read_values(assigned_places()) if program.is_here else follower.wanted
         # Nodes follow these for their whole process. They are here for the cache keys.
         self._regional = regional.changes() if with_assigned else {}
+        self.open_contexts = open_contexts() if with_assigned else _NONE
         self.is_received = False
         self._sent = self.assigned
         self._users: Mapping[str, list[str]] | None = None
         self._options: str | None = None
         self._settings: tuple[object, str] = None, ""
+
+    @property
+    def depends_on_libraries(self) -> bool:
+        """Whether it matters which libraries the work uses."""
+        return bool(self.assigned or self.open_contexts)
 
     def send_only_for(self, libraries: Collection[str]) -> None:
         """Withhold the attributes that work with these packages does not use."""

@@ -139,10 +139,15 @@ def libraries_in(steps: Iterable[Step], function_of: Callable[[FunctionName], ob
     `PRINT` is among them if a function names it.
     It runs code of the user's classes, which can raise anything.
     """
+    calls = ((function_of(step.function), [*step.args, *step.kwargs.values()]) for step in steps)
+    return libraries_of((function, substitute(values, lambda _: None)) for function, values in calls)
+
+
+def libraries_of(values: Iterable[object]) -> set[str]:
+    """Like `libraries_in`, for any values."""
     parts = Parts(only_references)
-    for number, step in enumerate(steps):
-        values = substitute([*step.args, *step.kwargs.values()], lambda _: None)
-        parts.add(str(number), (function_of(step.function), values))
+    for number, value in enumerate(values):
+        parts.add(str(number), value)
     functions = [each for each in parts.references if type(each) is FunctionType]
     imports = [module for each in functions for _, module, _ in mentions(each.__code__).imports]
     prints = any("print" in mentions(each.__code__).names for each in functions)

@@ -21,6 +21,8 @@ from mpreg_lab import runtime
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.guards import CHECKS_ITSELF
+from mpreg_lab.engine.settings.library_values import libraries_of
+from mpreg_lab.engine.settings.open_contexts import open_contexts
 from mpreg_lab.engine.tracking.watch import paths_for_native_code
 from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FOLDERS, GENERATORS, is_own_function
 from mpreg_lab.parallel_loops.analysis.division import Division, Stage, divide, lines_in, sets_module, times_both_stages
@@ -128,7 +130,7 @@ class Prepared:
             if (reason := why_in_order(self.division, is_forced=options.always)) is not None:
                 raise StaysError(reason)
             self.outer = self._values(self.division.work.reads)
-            found = self._other_names() or self._incomparable() or self._ordered_sets()
+            found = self._other_names() or self._in_open_context() or self._incomparable() or self._ordered_sets()
             if not found:
                 break
             if found.keys() <= context.learned.keys() or not found.keys() <= self.division.variables.whole.reads:
@@ -140,6 +142,7 @@ class Prepared:
         self.earlier_names = earlier_input_names(self.division) if options.cache else ()
         globals_ = context.scope.notebook
         libraries = self.libraries | self._imported_by_work()
+        self._check_imports_in_contexts()
         if self.is_in_function:
             self._check_function(libraries)
         is_remote = not options.is_on_this_machine(globals_)
@@ -150,6 +153,12 @@ class Prepared:
             reason := self.library_settings.missing_for(libraries) or self.lost_among(self._check.attached)
         ) is not None:
             raise StaysError(reason)
+
+    def _check_imports_in_contexts(self) -> None:
+        """Raise StaysError if the body of the loop itself imports a library whose state only the notebook has."""
+        for library, state in () if self.options.independent else open_contexts().items():
+            if library in self._imported_by_work():
+                raise StaysError(Reason(0, f"may need {state}, and the nodes are outside of that", Cause.CHECK))
 
     def _check_function(self, libraries: frozenset[str]) -> None:
         """Raise StaysError if the loop seems to need this process. The user has not chosen it for the nodes."""
@@ -197,6 +206,15 @@ class Prepared:
             for other in changing:
                 if not addresses.isdisjoint(changing[other]):
                     found[name] = f"uses {name!r}, which the loop changes through {other!r}"
+        return found
+
+    def _in_open_context(self) -> dict[str, str]:
+        """Return the variables of the work that use a library whose state only the notebook has."""
+        found = {}
+        for library, state in () if self.options.independent else open_contexts().items():
+            for name, value in self.outer.items():
+                if library in libraries_of([value]):
+                    found[name] = f"uses {name!r}, which may need {state}, and the nodes are outside of that"
         return found
 
     def _check_modules_and_classes(self) -> None:

@@ -16,6 +16,7 @@ from types import ModuleType
 from typing import Any
 
 from mpreg_lab import earlier_cells
+from mpreg_lab.engine.settings.open_contexts import FOLLOWED
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.scope import Scope
 from mpreg_lab.values.inspection.libraries import is_library, module_of
@@ -27,13 +28,6 @@ _SETTER = re.compile(r"(?m)(?:^|[;:]) *((?:\w+\.)*(?:set(?!attr\b)|register|add_
 _CHANGE = r"(?:\[[^\]]*\]|\.\w+)*(?:(?:\[[^\]]*\]|\.\w+) *[-+*/|]?=(?!=)|\.(?:append|extend|add|update|pop)\()"
 """What follows an object in a statement that changes it."""
 _LEAVES_RESULTS_ALONE = re.compile("seed|thread|log|verbos|progress", re.I)
-_FOLLOWED = frozenset(
-    (
-        *("numpy", "pandas", "matplotlib", "seaborn", "sklearn", "torch", "jax", "decimal", "locale", "logging"),
-        *("random", "sys", "os", "posix", "atexit", "multiprocessing", "IPython", "mpreg_lab"),
-    )
-)
-"""The nodes get the settings of these packages, or have their own."""
 
 
 def active_patch(scope: Scope, file: str) -> Reason | None:
@@ -82,7 +76,7 @@ def called_setter(scope: Scope, file: str, libraries: Collection[str], names: Co
         if not callable(setter) or not all(isinstance(owner, ModuleType) for owner in owners):
             continue
         library = library_of(owners[-1].__name__ if owners else module_of(setter))
-        is_unsent = library not in (*_FOLLOWED, "builtins") and is_library(library)
+        is_unsent = library not in (*FOLLOWED, "builtins") and is_library(library)
         if is_unsent and not users_of(library).isdisjoint(libraries):
             return Reason(0, f"may need the effect of {path}(), which is not sent to the nodes", Cause.CHECK)
     return None

@@ -66,6 +66,8 @@ def remedy_for(reason: Reason) -> str:
         return "Draw the numbers in a line of their own, or make a generator in each iteration"
     if reason.text.startswith("uses the order"):
         return f"Convert the set to a list before the loop, for example with sorted({reason.variable})"
+    if reason.text.endswith("the nodes are outside of that"):
+        return "Call the library in a line of its own, or enter the context inside the slow function"
     if "cannot be checked" in reason.text:
         return _REMEDIES[Cause.CHECK]
     if "cannot be" in reason.text:  # A new widget, file or iterator would not have the state of this one.
