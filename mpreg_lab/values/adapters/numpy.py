@@ -97,7 +97,8 @@ def _reduce_array(array: Any) -> Any:
     if kind is not numpy.ndarray:
         attributes = ({}, {}) if kind is numpy.memmap else attributes_of(array)
         return array_as, (numpy.ndarray.view(array, numpy.ndarray), kind), attributes, None, None, set_attributes
-    if array.dtype.kind in "mM" and not array.dtype.isnative:
+    # NumPy would also copy times into the pickle itself, which is then searched for NaN and for names.
+    if array.dtype.kind in "mM" and (array.nbytes >= _LARGE or not array.dtype.isnative):
         return array_as, (array.view("i8"), array.dtype)
     return (array if array.flags.writeable and array.flags.forc else array.copy(order="K")).__reduce_ex__(5)
 

@@ -21,6 +21,8 @@ from .error_pickling import reduce_contained_error
 from .nans import KeepsNans, dump_plain, has_nan, with_names
 
 NumberOf = Callable[[Any], int | None]
+_SMALL_ARRAY_BYTES = 64_000
+"""Pickling an array a second time takes as long as copying this much. Fitted models have hundreds of smaller ones."""
 
 
 def pack_value(value: Any, inline_bytes: int = 0, number_of: NumberOf | None = None) -> Packed:
@@ -53,7 +55,7 @@ def snapshot(value: Any) -> Packed | None:
     """Pickle a value so that the pickle can take its place, and later changes of the value do not reach it.
 
     Returns:
-        None if the value mainly consists of arrays, or if something outside lasts only as long as the object does.
+        None if it mainly consists of large arrays, or if something outside lasts only as long as the object does.
 
     Raises:
         CannotTravelError: If a part of it cannot be pickled.
@@ -72,7 +74,8 @@ def snapshot(value: Any) -> Packed | None:
         return None
     except Exception as exc:
         raise blame(value, "value") from exc
-    return None if are_mainly_buffers([head], buffers) else (head, tuple(map(bytes, buffers)))
+    has_large_arrays = sum(map(len, buffers)) > _SMALL_ARRAY_BYTES * len(buffers)
+    return None if has_large_arrays and are_mainly_buffers([head], buffers) else (head, tuple(map(bytes, buffers)))
 
 
 def are_mainly_buffers(head: Sequence[bytes | memoryview], buffers: Sequence[bytes | memoryview]) -> bool:

@@ -4,14 +4,18 @@ import cProfile
 import pstats
 from collections import Counter
 
+import pandas as pd
 import pytest
 
+from mpreg_lab.stages.shared_inputs import SharedInputs
+from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from tests.notebook.parallel.comparing import open_notebook
 from tests.notebook.stages.cells import SETUP, compare, fan_outs, last_run, run_cell
 
 ITEMS, NODES = 12, 2
+REST = "(for n in items: …)"
 COUNTED = f"""
-import operator, os
+import operator, os, traceback
 from dataclasses import dataclass
 items = list(range({ITEMS}))
 class Counted:
@@ -19,7 +23,8 @@ class Counted:
         self.name, self.size, self.log, self.notebook = name, size, log, notebook
         self.number = size
     def __getstate__(self):
-        self.note("read")
+        files = [frame.f_code.co_filename for frame, _ in traceback.walk_stack(None)]
+        self.note("compared" if any(file.endswith("change_check.py") for file in files) else "pickled")
         return vars(self)
     def __setstate__(self, state):
         vars(self).update(state)
@@ -68,7 +73,7 @@ def notebook(tmp_path_factory):
 
 
 def passes(notebook, body, flags="", setup=""):
-    """Return how often the steps of each line have read and loaded each value."""
+    """Return how often the steps of each line have compared, pickled and loaded each value."""
     notebook.begin(SETUP + COUNTED + setup)
     run = run_cell(notebook, f"out = {{}}\nfor n in items:\n {body}", flags)
     assert run["out"] == {n: n for n in range(ITEMS)}
@@ -86,14 +91,44 @@ def test_what_the_items_share_is_read_once_for_each_step(notebook, call, flags, 
     found = passes(notebook, f"out[n] = {call}", flags, setup)
 
     assert found["table", "loaded", call] == ITEMS
-    assert ITEMS < found["table", "read", call] <= ITEMS + 2 * NODES
+    assert found["table", "pickled", call] == 0
+    assert ITEMS < found["table", "compared", call] <= ITEMS + 2 * NODES
+
+
+@pytest.mark.parametrize(("rest", "compared"), [("", 2), ("\n kept = [fit, out]", 2 * ITEMS)])
+def test_a_stage_compares_a_result_only_if_another_line_has_it_too(notebook, rest, compared):
+    found = passes(notebook, "fit = made(n)\n out[n] = passed(fit, 0)" + rest)
+
+    assert found["result", "loaded", "passed(fit, 0)"] <= ITEMS
+    assert found["result", "compared", "passed(fit, 0)"] == compared
+
+
+def test_a_result_that_the_rest_reads_whole_is_not_compared(notebook):
+    found = passes(notebook, "fit = made(n)\n out[n] = [fit, out][0].number")
+
+    assert found["result", "loaded", REST] == ITEMS + 1  # It also copies the last one, which it returns.
+    assert not any(what == "compared" for _, what, _ in found)
 
 
 def test_a_result_that_the_rest_reads_in_parts_stays_on_its_node(notebook):
     found = passes(notebook, "fit = made(n)\n out[n] = fit.number")
 
-    assert found["result", "loaded", "(for n in items: …)"] == 1
+    assert found["result", "loaded", REST] == 2  # That of the last item, and its copy.
+    assert not any(what == "compared" for _, what, _ in found)
     assert last_run(notebook)["fit", 3].size == 3
+
+
+def test_a_small_table_is_compared_by_its_pickle(monkeypatch):
+    read = []
+    original = LastingFingerprints.__call__
+    monkeypatch.setattr(LastingFingerprints, "__call__", lambda *args: read.append(1) or original(*args))
+    table = pd.DataFrame({"shop": ["a", "b"], "sold": [1.0, 2.0]})
+    known = SharedInputs()
+
+    for _ in range(ITEMS):
+        assert known.check({"table": table.copy()}, ["table"]).changes() == []
+
+    assert len(read) == 2
 
 
 @pytest.mark.parametrize("flags", ["", "--cache"])
@@ -196,4 +231,4 @@ def test_the_translation_makes_calls_in_proportion_to_the_lines_of_a_loop(notebo
         return pstats.Stats(profile).total_calls
 
     calls(1)
-    assert calls(40) < 8.5 * calls(5)
+    assert calls(30) < 6.5 * calls(5)
