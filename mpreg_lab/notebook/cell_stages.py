@@ -108,15 +108,19 @@ class LoopFailures:
 
         def try_all() -> None:
             untried = list(map(StepName, self._rests.repeatable))
-            failed: list[StepName] = []
+            failed: dict[StepName, Run] = {}
             while (untried or failed) and not over.wait(_SLOW_S):
                 for name in [name for name in untried if _has_first_item(run.record, name)]:
                     untried.remove(name)
-                    if _fails_for_first_item(run, name, over):
-                        failed.append(name)
-                if any(_only_waits_for(run, name) for name in failed):
-                    run.cancel()
-                    return
+                    if (tried := _failure_for_first_item(run, name, over)) is not None:
+                        failed[name] = tried
+                for name, tried in failed.items():
+                    if _only_waits_for(run, name):
+                        # The last stages can end meanwhile. The rest then does not run again for its output.
+                        if not _has_failed_above(run, name):
+                            self.earlier = tried
+                        run.cancel()
+                        return
 
         thread = threading.Thread(
             target=contextvars.copy_context().run, args=(try_all,), name="mpreg-rests", daemon=True
@@ -170,17 +174,18 @@ def _has_first_item(record: RunRecord, rest: StepName) -> bool:
     return is_waiting and all(step.status.succeeded for step in steps[: len(stages)])
 
 
-def _fails_for_first_item(run: Run, name: StepName, over: threading.Event) -> bool:
+def _failure_for_first_item(run: Run, name: StepName, over: threading.Event) -> Run | None:
+    """Run a rest for its first item, and return that run if it has failed."""
     try:
         if (rest := rest_until_failure(run, name, most_items=1)) is None:
-            return False
+            return None
         tried = run._owner.look_up(validate(rest), None).result()
     except MpregError:  # The rest itself will show it.
-        return False
+        return None
     while not tried.done and not over.wait(_EVERY_S):
         pass
     tried.cancel()
-    return tried.done and _has_own_error(tried)
+    return tried if tried.done and _has_own_error(tried) else None
 
 
 def _has_own_error(rest: Run) -> bool:

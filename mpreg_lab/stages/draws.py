@@ -18,7 +18,7 @@ class Place:
     Attributes:
         code: Equal for stages whose calls are equal if their inputs are.
         items: The values of its loop variables. None: they are unknown, or no plain values.
-        collects: The variables in which its statement leaves results. An edit of the statement usually keeps one.
+        collects: The variables in which its statement leaves results. An edit usually only adds or removes some.
         cell: The id of its cell. Empty: the front end sends none.
         draw: The number for its key. 0: the key has none.
     """
@@ -61,6 +61,11 @@ class Places:
 def _earlier_version(place: Place, known: Sequence[Place]) -> Place | None:
     equal = [other for other in known if other.code == place.code]
     found = [other for other in equal if other.collects == place.collects]
-    found += [other for other in equal if not other.collects.isdisjoint(place.collects)]
+    found += [other for other in equal if _differ_by_an_edit(other.collects, place.collects)]
     found += [other for other in equal if place.cell and other.cell == place.cell]
     return found[0] if found else None
+
+
+def _differ_by_an_edit(first: frozenset[str], second: frozenset[str]) -> bool:
+    """Whether variables were only added or removed. Two loops can share a counter, and fill different lists."""
+    return not first.isdisjoint(second) and (first <= second or second <= first)

@@ -143,8 +143,9 @@ def loop_into(name):
         [loop_into("a"), loop_into("b")],
         ["a, b = [], []\nfor n in months:\n a.append(draw(n))\n b.append(draw(n))"],
         ["a = tuple([draw(n) for n in months])", "b = tuple([draw(n) for n in months])"],
+        ["count = 0\n" + loop_into(name) + " count += 1" for name in "ab"],
     ],
-    ids=["loops", "cells", "lines", "arguments"],
+    ids=["loops", "cells", "lines", "arguments", "counter"],
 )
 def test_equal_calls_in_different_places_are_separate_draws_that_stay_cached(notebook, cells):
     notebook.begin(SETUP + FILES + DRAW)
@@ -215,7 +216,9 @@ def test_the_cell_raises_the_error_at_which_python_stops(notebook, texts, error)
     assert (type(plain.error), repr(seen.error)) == (error, repr(plain.error))
 
 
-def test_a_mistake_in_the_rest_does_not_wait_for_all_items(notebook, monkeypatch):
+@pytest.mark.parametrize("for_output_s", [5.0, 1e-6])
+def test_a_mistake_in_the_rest_does_not_wait_for_all_items(notebook, monkeypatch, for_output_s):
+    monkeypatch.setattr(cell_stages, "_AFTER_CANCEL_S", for_output_s)
     monkeypatch.setattr(cell_stages, "_SLOW_S", 0.05)
     notebook.begin(SETUP + "def waiting(n):\n    time.sleep(0.3)\n    return {'score': n}")
 
