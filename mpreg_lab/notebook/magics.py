@@ -164,7 +164,8 @@ class WorkflowCell:
                 return checked
             self._cluster = self._running_cluster(cluster)
             try:
-                workflow = self._build(draft, name, keep, is_dry=check, assign=assign and not check)
+                waits = not (detach or check)
+                workflow = self._build(draft, name, keep, is_dry=check, assign=assign and not check, waits=waits)
             except NotationError as error:
                 raise self._advised(error, draft, self._cluster) from error.__cause__
             is_done = self._outcome.ran_here or (assign and bool(workflow.groups))
@@ -338,7 +339,9 @@ class WorkflowCell:
         except (MpregError, KeyboardInterrupt) as error:
             raise displayed_as(error, error_lines(error, self._text, self._lines)) from None
 
-    def _build(self, draft: Draft, name: str, keep: Keep, *, is_dry: bool, assign: bool = False) -> Workflow:
+    def _build(
+        self, draft: Draft, name: str, keep: Keep, *, is_dry: bool, assign: bool = False, waits: bool = False
+    ) -> Workflow:
         self._lines, begun_s = dict(draft.names), runtime.monotonic()
         scope = None
         if assign:
@@ -352,7 +355,7 @@ class WorkflowCell:
                 backoff_s=settings.current.backoff,
                 scope=scope,
                 is_dry=is_dry,
-                prepare=partial(self._splitter.prepare, keep=keep),
+                prepare=partial(self._splitter.prepare, keep=keep, waits=waits),
             )
         except NotationError as error:
             if isinstance(error.__cause__, NameError) and (missing := error.__cause__.name):

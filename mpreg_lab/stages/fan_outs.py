@@ -63,6 +63,7 @@ class Plan:
         names: The name of the fan-out of each stage.
         options: For each stage, the options of all its steps, or those of each step.
         is_moved: See `lifting`.
+        has_fallback: Whether it is moved, and its cell waits, so that the notebook can still make its calls.
         argument: The name and the code of the step for the argument that has a comprehension. None: it has no step.
         draws: For each stage, see `draws`.
     """
@@ -77,6 +78,7 @@ class Plan:
     names: dict[Stage, StepName] = field(default_factory=dict)
     options: dict[Stage, list[dict[str, Any]]] = field(default_factory=dict)
     is_moved: bool = False
+    has_fallback: bool = False
     argument: tuple[StepName, ast.expr] | None = None
     draws: dict[Stage, int] = field(default_factory=dict)
 
@@ -267,7 +269,7 @@ class StagedScript:
         is_counted = stage.is_needed and not stage.is_kept
         shared, reduces = tuple(sorted(plan.shared_by(stage))), type(stage) is Reduction
         terms = Terms(plan.names[stages[0]], tuple(unchecked), not stage.needs, is_counted, _can_decline(plan))
-        return Hints(terms._replace(is_moved=plan.is_moved, shared=shared, reduces=reduces))
+        return Hints(terms._replace(is_moved=plan.has_fallback, shared=shared, reduces=reduces))
 
     def _step(
         self, plan: Plan, name: str, function: object, inputs: dict[str, Any], options: dict[str, Any], *, waits: bool
@@ -310,9 +312,9 @@ class StagedScript:
         body.__code__ = body.__code__.replace(co_names=(*body.__code__.co_names, *attributes))
 
     def _line_of(self, plan: Plan, stage: Stage) -> CellLine:
-        # A stage without options compares its inputs itself. It only needs the node to notice draws and links.
+        # A stage that can decline or fall back compares its inputs itself. It only needs the node to notice draws and links.
         watched: tuple[str, ...] = (PROCESS,) if self._script.outcome.uses.seeded else ()
-        if self._is_linked(plan) or plan.loop.division.is_asked_for:
+        if self._is_linked(plan) or not (_can_decline(plan) or plan.has_fallback):
             watched = EVERYTHING
         label = ", ".join(stage.outputs) if stage.expression is None else plan.names[stage]
         return CellLine(

@@ -112,8 +112,14 @@ class Splitter:
         operands = [operand for division in divisions for stage in division.stages for _, operand in stage.options]
         return any(each.id == name for operand in operands for each in free_names(operand))
 
-    def prepare(self, line: Line, variables: Callable[[], dict[str, Any]], *, keep: Keep) -> Mapping[str, object]:
-        """See `notation.Prepare`."""
+    def prepare(
+        self, line: Line, variables: Callable[[], dict[str, Any]], *, keep: Keep, waits: bool = False
+    ) -> Mapping[str, object]:
+        """See `notation.Prepare`.
+
+        Args:
+            waits: Whether the cell waits for the end of its run.
+        """
         plans = []
         for candidate in self._candidates.get(line.name, ()):
             is_shown = Act.PRINTS in candidate.statement.effects.acts and not candidate.statement.written.inner_options
@@ -130,6 +136,8 @@ class Splitter:
                     candidate.reason = str(reason)
                 except WorkflowError as error:
                     raise self._source.error(loop.written, str(error)) from error
+        for plan in plans:
+            plan.has_fallback = plan.is_moved and waits
         self._plans += plans
         if not plans or plans[0].candidate.form == "block":
             return {}

@@ -286,6 +286,15 @@ def test_the_notebook_makes_the_calls_that_need_its_state_and_says_so(notebook, 
     assert last_run(notebook).record.count("reused") > 0
 
 
+@pytest.mark.parametrize("notebook", ["processes"], indirect=True)
+def test_a_detached_cell_makes_calls_that_change_an_object_in_order_on_a_node(notebook):
+    notebook.begin(SETUP + STATE)
+
+    run = run_cell(notebook, "out = largest([noted(n) for n in months])", "--detach")
+
+    assert run.wait()["out"] == 3
+
+
 @pytest.mark.parametrize("form", MOVED)
 def test_a_call_that_also_fails_in_the_notebook_fails_only_its_item(notebook, form):
     notebook.begin(SETUP + STATE + "def inverse(n):\n    return 1 / (n - 2)")
