@@ -136,8 +136,7 @@ def _facts(cell: Cell, found: Seen, plain: Seen | None, differences: dict[str, s
         width=found.width,
         hits=sorted(name for name, is_hit in found.hits.items() if is_hit),
         messages=sorted(messages),
-        # The plugin reads the metadata of new outputs only.
-        outputs=[{key: value for key, value in each.items() if key != "metadata"} for each in found.outputs],
+        outputs=found.outputs,
     )
 
 
@@ -166,7 +165,7 @@ def _changes(cell: Cell, outcome: Outcome, then: Facts) -> list[tuple[str, str]]
         now.outputs
         and then.outputs
         and not is_corrected
-        and (difference := nbval_difference(cell.code, seen.outputs, then.outputs))
+        and (difference := nbval_difference(cell.code, seen, then.outputs))
     ):
         changes.append(("nbval", difference))
     return changes
@@ -193,9 +192,10 @@ class _SavedCell(IPyNbCell):
         self.difference = f"{key}: {new[start : start + 160]!r} instead of {saved[start : start + 160]!r}"
 
 
-def nbval_difference(code: str, new: list[Output], saved: list[Output]) -> str:
+def nbval_difference(code: str, seen: Seen, saved: list[Output]) -> str:
     """Return why nbval, with the plugin of the package, fails a cell. Empty: it passes."""
     cell = type.__call__(_SavedCell, code)  # pytest reserves the ordinary call for its collectors.
+    new = [output | {"metadata": seen.metadata} for output in seen.outputs]
     if cell.compare_outputs(nbformat.from_dict(new), nbformat.from_dict(saved)):
         return ""
     return cell.difference or cell.comparison_traceback[0]

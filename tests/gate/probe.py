@@ -80,13 +80,14 @@ def observe(names_in_run: list[str]) -> None:
     namespace = get_ipython().user_ns
     values = {name: value for name, value in namespace.items() if name not in _start["names"] and name[0] != "_"}
     run = values.pop("run", None)
-    steps = []
+    steps, metadata = [], {}
     if run is not _last_run[0] and hasattr(run, "record"):
         _last_run[0] = run
         values |= _results(run, names_in_run)
         steps = _steps(run.record)
+        metadata = _metadata_under_nbval(run)
     variables = {name: _shortened(describe(value)) for name, value in values.items() if not isinstance(value, _CODE)}
-    _answer({"variables": variables, "files": _files(), "steps": steps})
+    _answer({"variables": variables, "files": _files(), "steps": steps, "metadata": metadata})
 
 
 def describe(value: Any, depth: int = 0) -> str:
@@ -158,6 +159,16 @@ def _results(run: Any, names: list[str]) -> dict[str, object]:
         except Exception:  # noqa: BLE001  # Not a name of the run, or its step has failed.
             continue
     return results
+
+
+def _metadata_under_nbval(run: Any) -> dict[str, Any]:
+    """Return what the output of a run tells the plugin. The cells themselves run as they do for users."""
+    os.environ["PYTEST_CURRENT_TEST"] = "gate.ipynb::Cell 1"
+    try:
+        bundle = run._repr_mimebundle_()
+    finally:
+        del os.environ["PYTEST_CURRENT_TEST"]
+    return bundle[1] if isinstance(bundle, tuple) else {}
 
 
 def _steps(record: Any) -> list[dict[str, Any]]:

@@ -43,6 +43,7 @@ class Seen:
         variables: Descriptions of all variables after it. Without `--assign`, these include the results of its run.
         files: The same for the files in the folder of the program.
         steps: Those of its run: see `probe`.
+        metadata: What the saved view of that run has under nbval.
     """
 
     error: str = ""
@@ -53,6 +54,7 @@ class Seen:
     variables: dict[str, str] = field(default_factory=dict)
     files: dict[str, str] = field(default_factory=dict)
     steps: list[dict[str, Any]] = field(default_factory=list)
+    metadata: dict[str, Any] = field(default_factory=dict)
 
     @property
     def lines(self) -> list[str]:
@@ -138,7 +140,7 @@ def _run_cell(cell: Cell, code: str, kernel: Kernel) -> Seen:
             seen.messages += output["text"]
         elif output.get("name") == "stdout":
             seen.printed += output["text"]
-        elif flags is None:
+        elif flags is None and output["display_id"] is None:  # A slow loop leaves its view there.
             seen.printed += output["data"].get("text/plain", "") + "\n"
     # Tracebacks differ between versions of Python.
     if flags is not None and not (cell.prints_times or cell.is_repeat or seen.error):
@@ -182,4 +184,4 @@ def _as_saved(outputs: list[Output]) -> Iterable[Output]:
     for output in sorted(outputs, key=_is_saved_view):
         if "data" in output:
             texts = {kind: text for kind, text in output["data"].items() if kind.startswith("text/")}
-            yield {"output_type": "display_data", "data": texts, "metadata": output["metadata"]}
+            yield {"output_type": "display_data", "data": texts}
