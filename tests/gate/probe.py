@@ -86,6 +86,8 @@ def observe(names_in_run: list[str]) -> None:
         values |= _results(run, names_in_run)
         steps = _steps(run.record)
         metadata = _metadata_under_nbval(run)
+    elif type(shown := get_ipython().last_execution_result.result).__module__.startswith("mpreg_lab."):
+        metadata = _metadata_under_nbval(shown)  # That of a dry run.
     variables = {name: _shortened(describe(value)) for name, value in values.items() if not isinstance(value, _CODE)}
     _answer({"variables": variables, "files": _files(), "steps": steps, "metadata": metadata})
 
@@ -165,7 +167,7 @@ def _metadata_under_nbval(run: Any) -> dict[str, Any]:
     """Return what the output of a run tells the plugin. The cells themselves run as they do for users."""
     os.environ["PYTEST_CURRENT_TEST"] = "gate.ipynb::Cell 1"
     try:
-        bundle = run._repr_mimebundle_()
+        bundle = getattr(run, "_repr_mimebundle_", getattr(run, "_repr_html_", dict))()
     finally:
         del os.environ["PYTEST_CURRENT_TEST"]
     return bundle[1] if isinstance(bundle, tuple) else {}
