@@ -140,7 +140,7 @@ def _run_cell(cell: Cell, code: str, kernel: Kernel) -> Seen:
             seen.messages += output["text"]
         elif output.get("name") == "stdout":
             seen.printed += output["text"]
-        elif flags is None and output["display_id"] is None:  # A slow loop leaves its view there.
+        elif flags is None and not _is_saved_view(output):  # Calls show their run only if they are slow.
             seen.printed += output["data"].get("text/plain", "") + "\n"
     # Tracebacks differ between versions of Python.
     if flags is not None and not (cell.prints_times or cell.is_repeat or seen.error):
