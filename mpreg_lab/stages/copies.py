@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterable, Iterator
 from enum import Enum
 from itertools import combinations
@@ -32,6 +33,8 @@ def why_no_copy(result: Any, inputs: Iterable[object]) -> str:
     if type(result) is Missing or not (_is_data(result) or why_not(result) is None):
         return "a result cannot be sent from its node"
     parts = list(_parts_in([result]))
+    if not all(map(_can_be_made_again, {type(part): part for part in parts if _is_own(part)}.values())):
+        return "a result cannot be sent from its node"
     if any(map(attached_to, parts)):
         return "a copy of a table would lack the attributes that were set on it"
     if _have_views_in_common(filter(is_array, parts)):
@@ -41,6 +44,17 @@ def why_no_copy(result: Any, inputs: Iterable[object]) -> str:
     if compared and not compared.isdisjoint(map(id, _parts_in(inputs))):
         return "a result contains an existing object, which its copy would not equal"
     return ""
+
+
+def _can_be_made_again(value: object) -> bool:
+    """Whether pickle can load an object as well. A `__getattr__` or the `__init__` of an exception can prevent that."""
+    if not (hasattr(type(value), "__getattr__") or isinstance(value, BaseException)):
+        return True
+    try:
+        copy.copy(value)
+    except Exception:  # noqa: BLE001  # It runs code of the user's class.
+        return False
+    return True
 
 
 def _is_data(value: object) -> bool:

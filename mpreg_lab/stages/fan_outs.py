@@ -312,7 +312,7 @@ class StagedScript:
         body.__code__ = body.__code__.replace(co_names=(*body.__code__.co_names, *attributes))
 
     def _line_of(self, plan: Plan, stage: Stage) -> CellLine:
-        # A stage that can decline or fall back compares its inputs itself. It only needs the node to notice draws and links.
+        # A stage that can decline or fall back compares its inputs itself. The node notices draws and links.
         watched: tuple[str, ...] = (PROCESS,) if self._script.outcome.uses.seeded else ()
         if self._is_linked(plan) or not (_can_decline(plan) or plan.has_fallback):
             watched = EVERYTHING

@@ -40,7 +40,8 @@ class SplitCell:
         self._plans: dict[StepName, list[Plan]] = {}
         for plan in plans:
             self._plans.setdefault(plan.line.name, []).append(plan)
-        self._shapes = {name: _shapes_of(of_line)[0] for name, of_line in self._plans.items()}
+        # Only the cache needs steps for arguments. One step also copes with values that cannot be copied.
+        self._shapes: dict[StepName, Shape] = dict.fromkeys(self._plans, "line")
         self._is_cached = False
 
     @property
@@ -81,6 +82,7 @@ class SplitCell:
             cached: Returns the steps of a script for which the cache has current results.
         """
         self._is_cached = True
+        self._shapes = {name: _shapes_of(plans)[0] for name, plans in self._plans.items()}
         self._number_draws(places, cell, is_dry=is_dry)
         others = {name: _shapes_of(plans)[1:] for name, plans in self._plans.items()}
         if not any(others.values()):
@@ -110,7 +112,7 @@ class SplitCell:
 
 
 def _shapes_of(plans: Sequence[Plan]) -> list[Shape]:
-    """Return the shapes that a line can have, the usual one first."""
+    """Return the shapes that a line can have with the cache, the usual one first."""
     first = plans[0]
     shapes: list[Shape] = ["line"]  # Release 1.1.0 has cached all lines in this shape.
     if all(plan.argument is not None for plan in plans):

@@ -8,7 +8,7 @@ from __future__ import annotations
 import copy
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, cast
 
 from mpreg_lab.client.runs.nbval_hints import HINTS
 from mpreg_lab.terminal import is_advice
@@ -36,18 +36,34 @@ _RAN_HERE = re.compile(
     re.MULTILINE,
 )
 """What a cell says about calls that have no stages."""
+_OF_STAGES = re.compile(
+    r"^(?:`for .*` has run .* one after another, because "
+    r"|line \d+: the notebook has made the calls inside the arguments"
+    r"|not cached: its result has [\d,.]+ MiB).*\n",
+    re.MULTILINE,
+)
+"""What it says about stages that were of no use."""
 
 
 def without_advice(compare: Callable[..., bool]) -> Callable[..., bool]:
     """Return a comparison of the outputs of a cell that ignores advice. A pattern cannot remove a whole output."""
 
     def kept(outputs: Iterable[Output]) -> list[Output]:
-        return [output for output in outputs if not is_advice(output.get("data", {}))]
+        others = [_without_text(output, _OF_STAGES) for output in outputs if not is_advice(output.get("data", {}))]
+        return [output for output in others if output.get("text") != ""]
 
     def compare_others(new: Iterable[Output], saved: Iterable[Output], *args: Any, **kwargs: Any) -> bool:
         return compare(kept(new), kept(saved), *args, **kwargs)
 
     return compare_others
+
+
+def _without_text(original: Output, pattern: re.Pattern[str]) -> Output:
+    if original.get("name") != "stdout":
+        return original
+    output: Any = copy.copy(original)  # nbval reads its keys as attributes.
+    output["text"] = pattern.sub("", output["text"])
+    return cast("Output", output)
 
 
 def without_stages(compare: Callable[..., bool], source: str) -> Callable[..., bool]:
@@ -105,8 +121,7 @@ def _with_views(outputs: Sequence[Output], views: Mapping[int, SavedView]) -> li
         output: Any = copy.copy(original)  # nbval reads its keys as attributes.
         if position in views:
             output["data"] = {views[position].mime_type: views[position].text()}
-        elif output.get("name") == "stdout":
-            output["text"] = _RAN_HERE.sub("", output["text"])
+        output = _without_text(output, _RAN_HERE)
         if output.get("text") != "":
             kept.append(output)
     return kept

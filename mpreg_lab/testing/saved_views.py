@@ -139,7 +139,7 @@ def _match_rows(view: SavedView, other: SavedView) -> None:
         if partner is None:
             continue
         # `train([load(n) for n in names])` has the function `train`, or else its whole text.
-        has_loop = bool(re.search(r"\bfor |…$", row.function))
+        has_loop = bool(re.search(r"\bfor |\bmap\(|…$", row.function))
         if has_loop and partner.function in row.function:
             row.function, row.attempts = partner.function, partner.attempts
         if partner.state in states_of_stages and _STATE_OF_OWNER.get(partner.state) == row.state:

@@ -60,7 +60,8 @@ class Seen:
     def lines(self) -> list[str]:
         """What a notebook shows of `printed`, without empty lines. A progress line can leave one."""
         lines = [line.rstrip().rpartition("\r")[2] for line in self.printed.split("\n")]
-        return [line for line in lines if line]
+        # The calls of a library get a view only if they take longer than a moment.
+        return [line for line in lines if line and not line.startswith("OpenRun(")]
 
     @property
     def message_kinds(self) -> set[str]:

@@ -67,6 +67,7 @@ _KEEP_S = 0.02
 _RERUN = Reason(ReasonKind.REQUESTED, "a rerun started from it")
 _NO_OUTPUT = Notice(NoticeKind.NO_OUTPUT, (), "the result was cached with no output")
 _ABOUT_ONE_RUN = (NoticeKind.COSTLY_COPIES, NoticeKind.IMPORTED_MODULES)
+_ABOUT_STAGES = (NoticeKind.DECLINED_ITEMS, NoticeKind.NOT_CACHED)
 _CERTIFICATES = Notice(
     NoticeKind.NOT_IN_KEY,
     ("TLS certificates",),
@@ -491,7 +492,7 @@ class CachedCall:
         key, keywords = self._whole
         if (output := whole_output(about.output, stages, keywords)) is None:
             return
-        output = without_notices(output, lambda notice: notice.kind in (*_ABOUT_ONE_RUN, NoticeKind.DECLINED_ITEMS))
+        output = without_notices(output, lambda notice: notice.kind in (*_ABOUT_ONE_RUN, *_ABOUT_STAGES))
         seen = joined([stages.observed, Observed(about.files, about.untracked)])
         ran_s = about.ran_s + stages.ran_s
         about = replace(about, files=seen.files, untracked=seen.untracked, output=output, ran_s=ran_s)

@@ -109,6 +109,13 @@ class Place:
 places = [Place()]
 def nearest(places):
     return places[0]
+class Settings:
+    def __init__(self, values):
+        self._values = values
+    def __getattr__(self, name):
+        return self._values[name]
+def settings(n):
+    return Settings({"rate": n})
 def named(n):
     table = load(n)
     table.name = n
@@ -121,6 +128,7 @@ def named(n):
     [
         ("x = nearest(places)\n out += x in places", "existing object"),
         ("x = Grid(2)\n x.inner[0] = out + 1\n out = x.all[2]", "share their memory"),
+        ("x = settings(n)\n out = x.rate + 0 * out\n del x", "cannot be sent"),
         ("x = named(n)\n out = x.name + 0 * out", "lack the attributes"),
     ],
 )
