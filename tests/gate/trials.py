@@ -60,8 +60,7 @@ class Seen:
     def lines(self) -> list[str]:
         """What a notebook shows of `printed`, without empty lines. A progress line can leave one."""
         lines = [line.rstrip().rpartition("\r")[2] for line in self.printed.split("\n")]
-        # The calls of a library get a view only if they take longer than a moment.
-        return [line for line in lines if line and not line.startswith("OpenRun(")]
+        return [line for line in lines if line]
 
     @property
     def message_kinds(self) -> set[str]:
