@@ -154,7 +154,7 @@ class LoopFailures:
             return None
         # A value that the notebook has computed can fail too, if it cannot be sent.
         moved = [name for name in self._rests.moved if not is_computed(run, name)]
-        if (with_result := computed_in_notebook(run, moved)) is None:
+        if (with_result := computed_in_notebook(run, moved, self._rests.lines)) is None:
             return None
         first = next(step for step in run.record.failed if step.fallback is None)
         assert first.failure is not None

@@ -6,7 +6,7 @@ that were moved out of the notebook may only have lacked its state, so the noteb
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from contextlib import redirect_stderr, redirect_stdout
 from functools import partial
 from io import StringIO
@@ -19,12 +19,12 @@ from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import NodeLostError, RoutingError, StepTimeoutError
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.cell_lines import CellLines
-from mpreg_lab.workflow.model import Ref, Step, Workflow, follow, references, with_references
+from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step, Workflow, follow, references, with_references
 from mpreg_lab.workflow.plan import function_name
 from mpreg_lab.workflow.stage_output import steps_in_turn
 from mpreg_lab.workflow.steps.blocks import STAGES
 
-from .running import LINKED_STAGES, NeedsNotebookError, computed
+from .running import LINKED_STAGES, NeedsNotebookError, NeedsOriginalError, computed
 
 _UNCACHED: dict[str, Any] = {"cache": False, "always_run": True}
 
@@ -74,11 +74,11 @@ def rest_until_failure(run: Run, name: StepName, *, most_items: int | None = Non
     return Workflow([with_references(step, earlier)], cell=CellLines({name: replace(line, stages=())}))
 
 
-def computed_in_notebook(run: Run, moved: Collection[str]) -> Callable[[Step], Step] | None:
+def computed_in_notebook(run: Run, moved: Collection[str], lines: Mapping[str, Step]) -> Callable[[Step], Step] | None:
     """If only moved calls have failed, and only because they ran on nodes, make them in this process.
 
     Args:
-        moved: See `Rests`.
+        moved, lines: See `Rests`.
 
     Returns:
         A function that gives the steps of these calls their results. None: the run has failed for another reason.
@@ -101,7 +101,10 @@ def computed_in_notebook(run: Run, moved: Collection[str]) -> Callable[[Step], S
         return None
     results: dict[str, Any] = {}
     for name in first:
-        if record.cell.lines[name].stages:
+        if name in lines and isinstance(run.errors[first[name]], NeedsOriginalError):
+            results |= dict.fromkeys([*steps[name], *chain(*loops[name])])
+            results[lines[name].name] = _result_of(run, lines[name])
+        elif record.cell.lines[name].stages:
             results |= dict.fromkeys([*steps[name], *chain(*loops[name])])
             results[name] = _result_of(run, _without_stages(run.workflow.step(name)))
         else:
@@ -112,7 +115,8 @@ def computed_in_notebook(run: Run, moved: Collection[str]) -> Callable[[Step], S
             return step
         function = partial(computed, results[step.name])
         vars(function)["__name__"] = function_name(step)
-        return replace(step, args=(function,), **_UNCACHED)
+        args = step.args[1:] if step.function == SENT_FUNCTION else step.args
+        return replace(step, function=SENT_FUNCTION, args=(function, *args), **_UNCACHED)
 
     return with_result
 

@@ -269,7 +269,10 @@ class StagedScript:
         is_counted = stage.is_needed and not stage.is_kept
         shared, reduces = tuple(sorted(plan.shared_by(stage))), type(stage) is Reduction
         terms = Terms(plan.names[stages[0]], tuple(unchecked), not stage.needs, is_counted, _can_decline(plan))
-        return Hints(terms._replace(is_moved=plan.has_fallback, shared=shared, reduces=reduces))
+        is_argument = plan.has_fallback and self._rests[plan] != plan.line.name
+        return Hints(
+            terms._replace(is_moved=plan.has_fallback, shared=shared, reduces=reduces, is_argument=is_argument)
+        )
 
     def _step(
         self, plan: Plan, name: str, function: object, inputs: dict[str, Any], options: dict[str, Any], *, waits: bool

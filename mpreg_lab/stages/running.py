@@ -51,6 +51,7 @@ class Terms(NamedTuple):
         is_counted: See MOST_WAITING_BYTES.
         can_decline: False: it has options, which the rest would not follow, or there is no rest.
         is_moved: Whether the notebook would make its calls, with the original objects, if the statement were whole.
+        is_argument: Whether it is moved, and its rest passes the results on to a call in another step.
         shared: The variables that are the same for all items.
         reduces: Whether it only makes an excerpt of its argument, which changes nothing.
     """
@@ -63,6 +64,7 @@ class Terms(NamedTuple):
     is_moved: bool = False
     shared: tuple[str, ...] = ()
     reduces: bool = False
+    is_argument: bool = False
 
 
 @dataclass
@@ -91,6 +93,10 @@ class Declined:
 
 class NeedsNotebookError(MpregError):
     """The calls of a stage must be made one after another, with the objects of the notebook."""
+
+
+class NeedsOriginalError(NeedsNotebookError):
+    """The call that takes the results of a stage would notice that it has copies."""
 
 
 class Stop(BaseException):
@@ -123,6 +129,8 @@ def run_stage(body: FunctionType, output: str, /, **inputs: Any) -> Any:
     result = _run_or_decline(body, output, terms, inputs)
     if terms.is_moved and type(result) is Declined and result.affects_later:
         raise NeedsNotebookError(result.reason)
+    if terms.is_argument and type(result) is Declined:
+        raise NeedsOriginalError(result.reason)
     return result
 
 
@@ -172,7 +180,7 @@ def _can_change(value: object) -> bool:
     return type(value) not in CONSTANTS and value is not vars(builtins)
 
 
-def computed(value: object, /, **_inputs: object) -> object:
+def computed(value: object, /, *_args: object, **_inputs: object) -> object:
     """Return a value that the notebook has computed in place of a step."""
     return value
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from types import MappingProxyType
 from typing import NamedTuple
 
 from mpreg_lab.cells.workflows.notation import Script
@@ -11,10 +12,12 @@ from mpreg_lab.cells.workflows.syntax import Source
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS
 from mpreg_lab.workflow.cell_lines import CellLine
+from mpreg_lab.workflow.model import SENT_FUNCTION, Step
 
 from .code import stage_code
 from .draws import Place, Places
 from .fan_outs import Plan, Shape, StagedScript, keywords_of
+from .lifting import assignment_of, block_of
 
 Built = tuple[Script, dict[str, CellLine]]
 
@@ -25,10 +28,12 @@ class Rests(NamedTuple):
     Attributes:
         moved: The rests and lifted arguments whose calls the notebook would make.
         repeatable: The rests that can run for their first item ahead of time, because that is brief and leaves nothing.
+        lines: For each moved rest of an argument, a step that evaluates all of its line.
     """
 
     moved: tuple[str, ...] = ()
     repeatable: tuple[str, ...] = ()
+    lines: Mapping[str, Step] = MappingProxyType({})
 
 
 class SplitCell:
@@ -40,8 +45,11 @@ class SplitCell:
         self._plans: dict[StepName, list[Plan]] = {}
         for plan in plans:
             self._plans.setdefault(plan.line.name, []).append(plan)
-        # Only the cache needs steps for arguments. One step also copes with values that cannot be copied.
-        self._shapes: dict[StepName, Shape] = dict.fromkeys(self._plans, "line")
+        # One step also copes with values that cannot be copied. A step for an argument needs the notebook for that.
+        self._shapes: dict[StepName, Shape] = {
+            name: _shapes_of(of_line)[0] if all(plan.has_fallback for plan in of_line) else "line"
+            for name, of_line in self._plans.items()
+        }
         self._is_cached = False
 
     @property
@@ -65,14 +73,23 @@ class SplitCell:
         """Describe the stages of the script that `build` returns."""
         moved: list[str] = []
         repeatable: list[str] = []
+        lines: dict[str, Step] = {}
         for name, shape in self._shapes.items():
             plans = self._plans[name] if shape != "whole" else []
             for plan in plans:
                 if plan.is_moved:
                     moved += plan.names.values() if plan.line.is_group else [plan.rest(shape)]
+                if plan.is_moved and plan.rest(shape) != name:
+                    lines[plan.rest(shape)] = self._as_one_step(plan)
             if plans and not plans[0].line.is_group and all(plan.is_repeatable for plan in plans):
                 repeatable += [plan.rest(shape) for plan in plans]
-        return Rests(tuple(dict.fromkeys(moved)), tuple(dict.fromkeys(repeatable)))
+        return Rests(tuple(dict.fromkeys(moved)), tuple(dict.fromkeys(repeatable)), lines)
+
+    def _as_one_step(self, plan: Plan) -> Step:
+        statement = plan.candidate.statement
+        body = assignment_of(statement.node, vars(statement.node)["value"])
+        function, inputs = block_of(self._source, plan.line.text, body, statement.inputs, plan.variables)
+        return Step(plan.line.name, SENT_FUNCTION, (function,), inputs)
 
     def use_cache(self, places: Places, cell: str, cached: Callable[[Built], set[StepName]], *, is_dry: bool) -> None:
         """Number the draws, and give up the stages of each statement whose result the cache only has without them.

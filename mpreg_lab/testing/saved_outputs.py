@@ -39,10 +39,11 @@ _RAN_HERE = re.compile(
 _OF_STAGES = re.compile(
     r"^(?:`for .*` has run .* one after another, because "
     r"|line \d+: the notebook has made the calls inside the arguments"
+    r"|line \d+: the items .*, so they are one step"
     r"|not cached: its result has [\d,.]+ MiB).*\n",
     re.MULTILINE,
 )
-"""What it says about stages that were of no use."""
+"""What it says about stages that were of no use, and what 1.0.0 said in their place."""
 
 
 def without_advice(compare: Callable[..., bool]) -> Callable[..., bool]:

@@ -295,6 +295,23 @@ def test_a_detached_cell_makes_calls_that_change_an_object_in_order_on_a_node(no
     assert run.wait()["out"] == 3
 
 
+@pytest.mark.parametrize("flags", ["", "--cache"])
+def test_a_call_that_would_notice_copies_of_its_items_gets_the_originals(notebook, flags):
+    functions = """
+def named(n):
+    table = load(n)
+    table.name = n
+    return table
+def names_of(tables, more):
+    return [table.name for table in tables] + [more]
+"""
+    notebook.begin(SETUP + functions)
+
+    run = run_cell(notebook, "k = loud(3)\nout = names_of([named(n) for n in months], k)", flags)
+
+    assert run["out"] == [1, 2, 3, 4]
+
+
 @pytest.mark.parametrize("form", MOVED)
 def test_a_call_that_also_fails_in_the_notebook_fails_only_its_item(notebook, form):
     notebook.begin(SETUP + STATE + "def inverse(n):\n    return 1 / (n - 2)")
