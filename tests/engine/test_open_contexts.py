@@ -1,6 +1,7 @@
 """Which `with` statements leave a library in a state that nodes lack."""
 
 import tempfile
+import threading
 
 import dask
 import numpy as np
@@ -32,3 +33,15 @@ def test_an_object_that_its_library_holds_is_a_state(monkeypatch):
 
     with client:
         assert open_contexts() == {"requests": "`with client`"}
+
+
+def test_the_result_of_locals_stays_as_it_is():
+    def sweep(depth, lock):
+        parameters = locals()
+        with lock:
+            open_contexts()
+        return parameters
+
+    lock = threading.Lock()
+
+    assert sweep(3, lock) == {"depth": 3, "lock": lock}

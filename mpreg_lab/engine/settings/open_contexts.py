@@ -10,6 +10,7 @@ A node cannot get that state. The `with` statements around the running lines of 
 from __future__ import annotations
 
 import ast
+import dis
 import gc
 import inspect
 import linecache
@@ -18,6 +19,7 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from contextvars import ContextVar
 from functools import lru_cache
+from itertools import pairwise
 from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, MethodType, ModuleType
 from typing import Any
 
@@ -130,11 +132,21 @@ def _value_of(node: ast.expr, frame: FrameType) -> Any:
     is_function = code.co_flags & inspect.CO_OPTIMIZED
     if not is_function or node.id not in (*code.co_varnames, *code.co_cellvars, *code.co_freevars):
         return frame.f_globals.get(node.id, _ABSENT)
+    if sys.version_info < (3, 13) and _calls_locals(code):
+        return _ABSENT  # The function may hold that dict, and reading `f_locals` changes it.
     variables = frame.f_locals
     value = variables.get(node.id, _ABSENT)
     if type(variables) is dict and frame.f_trace is None:
         variables.clear()  # Before Python 3.13, it is a snapshot that would keep the values alive.
     return value
+
+
+def _calls_locals(code: CodeType) -> bool:
+    """Whether a function calls `locals()`, or `vars()` without an argument."""
+    return any(
+        name.opname == "LOAD_GLOBAL" and name.argval in ("locals", "vars") and "CALL" in following.opname
+        for name, following in pairwise(dis.get_instructions(code))
+    )
 
 
 def _is_held_by(library: str, value: object) -> bool:
