@@ -48,6 +48,14 @@ def fetch(name):
     with open("pages.log", "a") as log:
         log.write(name)
     return pathlib.Path(f"{name}.page").read_text("utf-8")
+def survey(folder, k):
+    found = list(pathlib.Path(folder).glob("*.part"))
+    pathlib.Path(f"{folder}/below/{k}.part").write_text("")
+    return len(found)
+def deep_survey(folder, k):
+    found = list(pathlib.Path(folder).rglob("*.part"))
+    pathlib.Path(f"{folder}/{k}.part").write_text("")
+    return len(found)
 connection = sqlite3.connect(":memory:")
 sql("create table t(n)")
 hidden_open("w")
@@ -135,6 +143,17 @@ def test_a_loop_that_only_appends_warns_if_an_item_looks_for_the_file_of_another
     ):
         assert said(notebook, independent, "--assign -o run") == [], independent
         assert "out[1]" in notebook.user_ns["run"].record.steps
+
+
+def test_a_pattern_finds_the_files_of_other_items_only_in_the_folders_that_it_searches(notebook, tmp_path):
+    (tmp_path / "flat/below").mkdir(parents=True)
+    (tmp_path / "deep/below").mkdir(parents=True)
+    loop = "out = []\nfor k in {}:\n    out.append({})"
+
+    assert said(notebook, loop.format((0, 1), "survey('flat', k)")) == []
+    for items in ((0, 1), ("below/2", "below/3")):
+        (warning,) = said(notebook, loop.format(items, "deep_survey('deep', k)"))
+        assert ".part'" in warning
 
 
 def test_the_graph_tells_waits_from_values_also_between_fan_outs(notebook):

@@ -64,10 +64,17 @@ def _file_between_items(loop: Use, uses: Uses, findings: Mapping[str, list[Findi
     patterns = [path for path in users if "*" in path or "?" in path][:_MOST_PATTERNS]
     for path in sorted(path for path in users if how[path] != {"read"}):
         is_log = how[path] == {"appended"} or (loop.only_inserts and conventions.is_database_file(path))
-        seekers = [users[pattern] for pattern in patterns if fnmatchcase(path, pattern)]
+        seekers = [users[pattern] for pattern in patterns if _matches(path, pattern)]
         if len(users[path].union(*seekers)) > 1 and not is_log:
             return path
     return ""
+
+
+def _matches(path: str, pattern: str) -> bool:
+    """Whether `glob` finds a path. Unlike in `fnmatch`, only `**` crosses folders."""
+    path, pattern = path.replace("\\", "/"), pattern.replace("\\", "/")
+    has_its_depth = "**" in pattern or path.count("/") == pattern.count("/")
+    return has_its_depth and fnmatchcase(path, pattern.replace("**/", "*"))
 
 
 def _visits(uses: Uses, findings: Mapping[str, list[Findings]], record: RunRecord) -> dict[str, dict[int, _Visit]]:

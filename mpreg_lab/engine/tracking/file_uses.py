@@ -62,7 +62,7 @@ class FileUses:
         """Take an audit event."""
         if event in _GLOBS:
             if self._sees_looks:
-                self._note_look(args[0] if event == "glob.glob" else os.path.join(*map(path_of, args)), frame)
+                self._note_look(_pattern_of(event, args), frame)
             return
         if len(self._uses) + len(self._databases) >= _MOST_FILES:
             return
@@ -87,6 +87,13 @@ class FileUses:
             absolute = os.path.abspath(name)
             if absolute.isprintable():
                 self._uses[absolute, "read"] = None
+
+
+def _pattern_of(event: str, args: tuple[Any, ...]) -> object:
+    if event == "glob.glob":
+        return args[0]
+    folder, pattern = map(path_of, args)
+    return os.path.join(folder, "**" if event == "pathlib.Path.rglob" else "", pattern)
 
 
 def _use_of(flags: int) -> FileUse:
