@@ -139,6 +139,13 @@ def test_secrets_are_masked_also_among_words_and_in_results():
     assert "4711" not in str(result_preview({"user": "me", "port": 5432, "password": 4711}))
 
 
+def test_a_password_or_a_login_is_masked_although_it_consists_of_words():
+    secrets = {"pwd": "OpenSesame!", "auth": "ann:meadow", "cookie": "user=admin"}
+    for name, secret in {**secrets, "Authorization": "Bearer meadow"}.items():
+        assert Mask()(secret, name) == "•••", name
+    assert Mask().column(["OpenSesame!", "meadow", "garden"], "pwd")[0] == "•••"
+
+
 def test_masking_can_be_turned_off(cell, shell):  # noqa: F811
     run(shell, SETUP)
 

@@ -24,14 +24,15 @@ _MOST_SETTINGS = 30
 """A longer list or dict of the notebook is data, which would take too long to search for each label."""
 
 _WORDS = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
-_NAMES: dict[Literal["password", "secret", "credential", "token", "key"], re.Pattern[str]] = {
+_NAMES: dict[Literal["password", "secret", "credential", "pwd", "token", "key"], re.Pattern[str]] = {
     "password": re.compile(r"(pass(word|wd|phrase)s?|_pwd|(db|smtp|user)_pass)$"),
     "secret": re.compile(
         r"(secret|(api|access|secret|private|license|subscription|signing)_?key"
         r"|(api|access|auth|bearer|refresh|session|secret|bot|hf|github)_?token)s?$"
     ),
     "credential": re.compile(r"(credential|authorization|account_?key)s?$"),
-    "token": re.compile(r"(^|_)(tokens?|auth|cookie|pwd)$"),
+    "pwd": re.compile(r"^pwd$"),
+    "token": re.compile(r"(^|_)(tokens?|auth|cookie)$"),
     "key": re.compile(r"(^|_)(keys?|sig|signature)$"),
 }
 _ALWAYS_SECRET = ("password", "secret", "credential")
@@ -40,6 +41,8 @@ _ORDINARY = re.compile(r"\W*[^\W\d]?[^\W\dA-Z_]{0,14}('[a-z]+)?\W*|.{0,5}|[-+.,\
 """A word, a number, a list, a path, or a token of a language model."""
 _TERM = re.compile(r"[A-Z]{1,6}[- ]?\d{1,6}|0x[\da-fA-F]{40}")
 """An abbreviation with a number, such as COVID-19 or A-1001, or the public address of a coin."""
+_LOGIN = re.compile(r"Bearer \S+|[^\W\d]\w+[:=]\w\S+")
+"""A header, a user with a password, or a cookie."""
 _TAG = re.compile(r"[A-Za-z]{1,5}")
 _PLACEHOLDER = re.compile(r"(?i)secret|token|passw|key")
 _CONSONANTS = re.compile(r"(?i)[b-df-hj-np-tv-xz]{5}")
@@ -180,7 +183,7 @@ def _in_settings(settings: Any, path: str, depth: int) -> Iterator[tuple[str, st
             continue
         if type(value) is str:
             # Lists named `keys` and `tokens` are mostly data.
-            is_named = _kind(name) in _ALWAYS_SECRET or (_kind(name) == "token" and _looks_random(value))
+            is_named = _kind(name) in _ALWAYS_SECRET or (_kind(name) in ("pwd", "token") and _looks_random(value))
             if is_named and _is_secret(name, value) and _is_distinctive(value):
                 yield value, f"{path}.{key}"
         elif depth > 1 and type(value) in (dict, list, tuple):
@@ -206,6 +209,8 @@ def _is_secret(name: str, text: str) -> bool:
         return False
     if kind == "key":
         return _looks_random(text) and not _FILE.fullmatch(text)  # The files of a bucket have keys.
+    if kind == "pwd":  # A password, or the working folder.
+        return _looks_random(text) or not _ORDINARY.fullmatch(text)
     if kind == "token":
         return not _is_language(text)
     if kind == "credential":  # "M.D." and "Required", but not "swordfish".
@@ -217,7 +222,7 @@ def _is_language(text: str) -> bool:
     """Whether a text consists of words and terms, as a token of a tokenizer does."""
     if _TERM.fullmatch(text):
         return True
-    if _looks_random(text):
+    if _looks_random(text) or _LOGIN.fullmatch(text):
         return False
     return bool(_ORDINARY.fullmatch(text)) or all(map(_is_word, text.split()))
 
