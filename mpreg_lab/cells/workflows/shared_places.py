@@ -25,6 +25,8 @@ from .rewriting import call_place
 from .syntax import Wait
 
 _PATH = re.compile(r"\S*\.[A-Za-z]\w*")
+_WITHOUT_CONTENT = ("connect", "isdir", "is_dir")
+"""Calls that name a path, but read nothing that an earlier item of a loop has written there."""
 _WITHOUT_ROWS = frozenset((LOCKS, COMMITS, "begin", "pragma", "set"))
 _READS = frozenset((Act.READS_FILE, Act.LISTS_FILES))
 
@@ -151,7 +153,7 @@ def has_ordered_calls(statement: Statement) -> bool:
 def file_of_all_items(statement: Statement) -> str:
     """Return a file with a fixed path that each item of a loop may read and write. Empty: its code shows none."""
     effects = statement.effects
-    uses = [each for each in effects.paths if GAP not in each.address and each.verb != "connect"]
+    uses = [each for each in effects.paths if GAP not in each.address and each.verb not in _WITHOUT_CONTENT]
     uses += [each._replace(writes=False) for each in effects.accesses if each.place is Place.PROGRAMS]
     uses += [each for each in effects.accesses if each.place is Place.DATABASE and each.verb not in _WITHOUT_ROWS]
     read, written = ({each.address for each in uses if each.writes == writes} for writes in (False, True))

@@ -48,7 +48,8 @@ _PLACEHOLDER = re.compile(r"(?i)secret|token|passw|key")
 _CONSONANTS = re.compile(r"(?i)[b-df-hj-np-tv-xz]{5}")
 _DIGEST = re.compile(r"(?i)[\da-f]{12,}…?|[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}")
 _OF_SERVICE = re.compile(
-    r"(^|_)(ai|openai|app|auth|client|consumer|service|master|(en|de)crypt(ion)?|crypto|cipher|aes|hmac|ssh)_keys?$"
+    r"(^|_)(ai|openai|app|auth|client|consumer|service|master|(en|de)crypt(ion)?|crypto|cipher|aes|hmac|ssh"
+    r"|session|jwt|deploy|wallet|licen[cs]e|webhook|stream)_keys?$"
 )
 _MEASURED = re.compile(r"-?\d+\.\d+|-?\d(\.\d+)?e[-+]\d+|\d{1,3}|nan")
 """A result such as `cost_per_token`, or the count of the word "password" in a text."""
