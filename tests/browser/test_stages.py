@@ -8,12 +8,19 @@ from tests.browser.lab import ROOT, notebook_of
 from tests.docs.pages import blocks
 
 WHOLE = "%%mpreg\nsold = 0\nfor name in 'abc':\n    sold += total(sales_of(name))\n    if sold > 6:\n        break"
+TIMED = """%%mpreg_workflow --assign
+import time
+start = time.time()
+sums = {}
+for name in "abc":
+    sums[name] = total(sales_of(name))
+print(sums, time.time() - start)"""
 
 
 def test_a_loop_has_a_box_for_each_item_of_each_stage(lab):
     start, *others = (block.text for block in blocks(ROOT / "docs/guide/workflows.md"))
     function, loop = (text for text in others if "sales_of" in text)
-    lab.open("stages.ipynb", notebook_of([start, function, loop, WHOLE]))
+    lab.open("stages.ipynb", notebook_of([start, function, loop, WHOLE, TIMED]))
     assert lab.run_all()
     view = lab.output(2).locator(".mpreg-run")
 
@@ -21,6 +28,9 @@ def test_a_loop_has_a_box_for_each_item_of_each_stage(lab):
     expect(lab.output(2)).to_contain_text(re.compile(r"a 5\s+b 2\s+c 9"))
     expect(view.get_by_role("button", name="amount[2]").first).to_be_visible()
     expect(lab.output(3).locator(".mpreg-run")).to_contain_text("one step: it has `break`")
+    expect(lab.output(4).locator(".mpreg-headline")).to_contain_text("9 steps: 9 done")
+    expect(lab.output(4)).to_contain_text(re.compile(r"'a': .*5.*'b': .*2.*'c': .*9"))
+    lab.screenshot("loop_timed", lab.cell(4))
     lab.screenshot("loop_stages", view)
     lab.screenshot("loop_whole", lab.cell(3))
 

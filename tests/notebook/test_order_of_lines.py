@@ -12,7 +12,7 @@ shell = test_magics.shell
 
 # The reader of cells cannot see what `getattr` returns.
 NOTEBOOK = """
-import contextlib, pathlib, sqlite3, subprocess, sys, time
+import contextlib, pathlib, shutil, sqlite3, subprocess, sys, time
 def sql(text):
     with contextlib.closing(sqlite3.connect("shop.db")) as db, db:
         return db.execute(text).fetchall()
@@ -42,6 +42,10 @@ def resume(name, k):
     time.sleep(0.1)
     pathlib.Path(f"{name}{k}.state").write_text("")
     return has_state
+def backed_up(name):
+    if pathlib.Path("copies").is_dir():
+        shutil.copy(f"{name}.page", "copies")
+    return name
 def fetch(name):
     if not pathlib.Path(f"{name}.page").exists():
         pathlib.Path(f"{name}.page").write_text(name, "utf-8")
@@ -139,6 +143,7 @@ def test_a_loop_that_only_appends_warns_if_an_item_looks_for_the_file_of_another
         "out = [resume('b', k) for k in (0, 1)]",
         "out = []\nfor k in (0, 1):\n    out.append(resume('c', k)) | retries(1)",
         "out = []\nfor name in 'xyz':\n    out.append(fetch(name))",
+        "out = []\nfor name in 'xyz':\n    out.append(backed_up(name))",
         "out = []\nfor k in (0, 1):\n    out.append(insert(k))",
     ):
         assert said(notebook, independent, "--assign -o run") == [], independent

@@ -163,6 +163,14 @@ def test_the_note_on_a_failed_item_lacks_its_password():
     assert "'me', '•••'" in str(item_note(step))
 
 
+@pytest.mark.parametrize("column", ["session_key", "jwt_key", "deploy_key", "wallet_key"])
+def test_a_digest_is_no_id_in_the_column_of_a_key_for_a_service(column):
+    digests = ["cfcd208495d565ef66e7dff9f98764da", "c4ca4238a0b923820dcc509a6f75849b"]
+
+    assert "cfcd208495d5" not in repr(result_preview(pd.DataFrame({column: digests})))
+    assert "cfcd208495d5" in repr(result_preview(pd.DataFrame({"customer_key": digests})))
+
+
 def test_a_pin_is_no_count():
     assert Mask().column([1000, "1000"], "password") == ["•••", "•••2"]
 

@@ -246,10 +246,10 @@ STYLES = {
 @pytest.mark.skipif(not hasattr(time, "tzset"), reason="it changes the time zone")
 def test_a_line_of_a_node_has_the_zone_and_the_format_of_the_program(cluster, logger, tmp_path):
     def log():
-        fields = {"name": "a_job", "levelno": logging.INFO, "msg": "\udc80", "created": 1e9, "msecs": 5}
+        fields = {"name": "a_job", "levelno": logging.INFO, "msg": "é", "created": 1e9, "msecs": 5}
         logging.getLogger("a_job").handle(logging.makeLogRecord(fields))
 
-    handler = logging.FileHandler(tmp_path / "log", encoding="utf-8", errors="backslashreplace")
+    handler = logging.FileHandler(tmp_path / "log", encoding="ascii", errors="backslashreplace")
     handler.setFormatter(logging.Formatter("%(asctime)s %(message)s"))
     logger.addHandler(handler)
     try:
