@@ -74,7 +74,8 @@ class DeletedVariables:
                 if release is not None and not self._senders and self._versions.replaced(name):
                     with suppress(MpregError):  # The next call of the function reports it.
                         await release(name)
-        if self.has_garbage and (collect := self._collect()) is not None:
+        # While a function is being sent, its nodes still hold the old one.
+        if self.has_garbage and not self._senders and (collect := self._collect()) is not None:
             self.has_garbage = False
             with suppress(MpregError):  # A node has ended.
                 await collect()
