@@ -47,8 +47,8 @@ def why_no_copy(result: Any, inputs: Iterable[object]) -> str:
 
 
 def _can_be_made_again(value: object) -> bool:
-    """Whether pickle can load an object as well. A `__getattr__` or the `__init__` of an exception can prevent that."""
-    if not (hasattr(type(value), "__getattr__") or isinstance(value, BaseException)):
+    """Whether pickle can load an object as well. A `__getattr__` that needs attributes can prevent that."""
+    if not hasattr(type(value), "__getattr__"):
         return True
     try:
         copy.copy(value)
