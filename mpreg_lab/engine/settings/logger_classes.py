@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import io
 import logging
+import warnings
 from base64 import b64decode, b64encode
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 
 from mpreg_lab.values.packing.code_pickling import code_pickler
@@ -27,9 +27,15 @@ def pickled(kind: type) -> str:
     file = io.BytesIO()
     try:
         code_pickler()(file).dump(kind)
-    except Exception:  # noqa: BLE001  # It can refer to any object.
+    except Exception as error:  # noqa: BLE001  # It can refer to any object.
+        _warn_of_plain_logger(f"the class {kind.__name__}", error)
         return ""
     return b64encode(file.getvalue()).decode()
+
+
+def _warn_of_plain_logger(subject: str, error: Exception) -> None:
+    text = f"{subject} cannot be sent to the nodes, which log without its methods: {error}"
+    warnings.warn(f"{text}. Define it in a module", RuntimeWarning, stacklevel=1)
 
 
 def when_created(name: str, kind: str, set_up: Callable[[logging.Logger], None]) -> None:
@@ -60,8 +66,10 @@ class _Factory(logging.Logger):
             logging.getLogger(parent)
         kind = logging.getLoggerClass()
         if sent:
-            with suppress(Exception):  # Unpickling can raise anything. A plain logger still passes on its records.
+            try:
                 kind = load_with(b64decode(sent), ())
+            except Exception as error:  # noqa: BLE001  # Unpickling can raise anything.
+                _warn_of_plain_logger(f"the class of the logger {name!r}", error)
         logger = kind(name)
         if set_up is not None:
             set_up(logger)

@@ -283,6 +283,24 @@ def test_a_logger_of_a_class_of_the_notebook_has_its_methods_level_and_handlers(
     assert stream.getvalue() == "below\naudit: paid\n"
 
 
+def test_a_logger_class_that_cannot_be_sent_gets_a_warning(cluster, monkeypatch):
+    names = {"__name__": "__main__", "logging": logging}
+    exec("class Numbered(logging.Logger):\n  numbers = (n for n in range(9))", names)
+    with monkeypatch.context() as patch:
+        patch.setattr(logging.root.manager, "loggerClass", names["Numbered"])
+        numbered = logging.getLogger("numbered")
+    numbered.setLevel(logging.INFO)
+    stream = stream_of(numbered)
+
+    try:
+        with pytest.warns(RuntimeWarning, match="Numbered cannot be sent"):
+            cluster.submit(lambda: logging.getLogger("numbered").info("paid")).result()
+    finally:
+        del logging.root.manager.loggerDict["numbered"]
+
+    assert stream.getvalue() == "paid\n"
+
+
 def test_a_module_that_sets_the_class_of_its_logger_logs_once_to_each_handler(cluster, tmp_path, monkeypatch):
     (tmp_path / "own_logging.py").write_text(
         "import logging\nclass Loud(logging.Logger):\n  def shout(self, text): self.warning(text.upper())\n"
