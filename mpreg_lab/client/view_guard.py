@@ -45,7 +45,7 @@ class ViewGuard:
         return self._attempt(partial(function, *args, **kwargs))
 
     def write(self, text: Callable[[], T]) -> T | None:
-        """The same for text, which is also tried after another view has failed."""
+        """Return the text form of a view, or None if that fails. It is also tried after another view has failed."""
         return self._attempt(text)
 
     def raise_if_strict(self) -> None:

@@ -392,7 +392,7 @@ class RunFeed:
         show: Called with the record, and with the results at the end. If it returns True, it has put off some work,
             and is called again although the run has not changed.
         wants_results: Returns whether `show` should receive the results so far before the end too.
-        guard: That of the view. None: that of the run.
+        guard: Catches the errors of the view. None: the guard of the run does.
     """
 
     def __init__(
@@ -690,7 +690,7 @@ def watch(
         detach: Whether to return without waiting. The run and its view continue.
         cell: See Run.cell.
         shown: The view of the workflow, if there is one already.
-        loops: Those of the cell that has just started the run.
+        loops: Handles failures in the loops of the cell that has just started the run.
 
     Raises:
         Exception: The exception of the run, shown with the line of its step and without our own frames.

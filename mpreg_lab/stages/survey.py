@@ -94,7 +94,7 @@ def _may_write(call: LibraryCall) -> bool:
     """Whether a call may change a file in a way that `cells.reading` does not take for a write."""
     if any(each.text in ("r+", "w+", "rb+", "r+b") for each in call.given):
         return True
-    if call.name in ("replace", "rename"):  # Those of texts and tables take more arguments, or keywords.
+    if call.name in ("replace", "rename"):  # These methods of texts and tables take more arguments, or keywords.
         return len(call.args) == 1 and not call.keywords and call.is_unused
     if call.name == "extract":  # Not that of `column.str`, of NumPy, or of a tag.
         return bool(call.args or call.keywords) and call.accessor != "str" and not names.extracts_items(call.origin)

@@ -283,7 +283,7 @@ reads_place = _names(
     distinct options table collection bucket blob aggregate project order sort asc desc in_ dicts tuples _asdict
     df pl arrow json isoformat strftime pipeline execution_options acquire (get|put)conn release"""
 )
-"""Those that only read, besides `only_reads` and `asks`. Any other method may write."""
+"""Methods of clients that only read, besides `only_reads` and `asks`. Any other method may write."""
 asks = _names("chat complete converse embed.* generate parse predict")
 creates_reply = _names("post create invoke.* send_.* sendmail")
 """Requests that change nothing which other such requests read, if their replies are kept."""

@@ -98,8 +98,8 @@ class _Earlier:
     """What is certain about the statements so far. Each number has a bit for the position of each statement in it.
 
     Attributes:
-        ended: Those that have ended when a statement has, with itself.
-        outdating: Those after whose run a statement runs again, with itself.
+        ended: For each statement, itself and the statements that end before it.
+        outdating: For each statement, itself and the statements whose run outdates it.
     """
 
     def __init__(self) -> None:

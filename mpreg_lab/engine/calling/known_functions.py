@@ -28,7 +28,7 @@ class Known:
     code_address: int = 0
     calls_without_connection: int = 0
 
-    # The same for copies of locks.
+    # How often the code at an address was called without a copy of a lock.
     lock_code_address: int = 0
     calls_without_lock: int = 0
 

@@ -78,7 +78,7 @@ def _items_around(frame: FrameType) -> list[ast.withitem]:
     items: list[ast.withitem] = []
     while node is not None:
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.name == frame.f_code.co_name:
-            items.clear()  # Those around its definition belong to another frame.
+            items.clear()  # The contexts around its definition belong to another frame.
         elif isinstance(node, ast.With | ast.AsyncWith) and node.body[0].lineno <= line:
             items += node.items
         node = next((each for each in _blocks_in(node) if each.lineno <= line <= (each.end_lineno or 0)), None)
