@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import contextlib
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from types import FunctionType, ModuleType
@@ -17,6 +18,7 @@ from mpreg_lab.cells.workflows.notation import Script
 from mpreg_lab.cells.workflows.statements import free_name
 from mpreg_lab.cells.workflows.syntax import Line, Source
 from mpreg_lab.errors import InvalidStepError
+from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS
 from mpreg_lab.workflow.cell_lines import CellLine
@@ -47,6 +49,7 @@ from .running import LEFT_OUT, LINKED_STAGES, Hints, Terms, run_rest, run_stage
 
 _NO_COSTS = Costs(0.0, {}, None)
 _DRAW = "<draw>"
+_LONGEST_CODE = 200
 
 Shape = Literal["line", "arguments", "whole"]
 """The rest of a loop is the step of its line, or that of an argument of the line. Or the line has no stages."""
@@ -320,11 +323,13 @@ class StagedScript:
         if self._is_linked(plan) or not (_can_decline(plan) or plan.has_fallback):
             watched = EVERYTHING
         label = ", ".join(stage.outputs) if stage.expression is None else plan.names[stage]
+        is_brief = stage.expression is not None and not stage.is_work
         return CellLine(
             f"line {stage.statements[0].lineno}",
             label,
-            _title_of(stage) if stage.expression is None else "",
-            is_helper=stage.expression is not None and not (stage.is_work or stage.is_kept),
+            _code_of(stage, self._source),
+            is_helper=is_brief and not stage.is_kept,
+            owner=plan.names[stage.needs[0]] if is_brief and stage.is_kept and stage.needs else "",
             is_code=True,
             watched=watched,
             is_stage=not plan.line.is_group,
@@ -430,6 +435,21 @@ def _skips(options: dict[str, Any]) -> bool:
 def _head_of(plan: Plan) -> str:
     head = plan.loop.division.listing[0].statements[0]
     return free_name(ast.unparse(head).partition("\n")[0].removesuffix(":"), ())
+
+
+def _code_of(stage: Stage, source: Source) -> str:
+    """Return what a stage computes, such as `clean(df)`."""
+    nodes = [line.value if isinstance(line, ast.Assign | ast.Expr) else line for line in stage.statements]
+    return "; ".join(_as_written(node, source) for node in nodes)[:_LONGEST_CODE]
+
+
+def _as_written(node: ast.stmt | ast.expr, source: Source) -> str:
+    """Return code with the quotes of its author, unless it was rewritten, as the calls of `map` are."""
+    code, written = ast.unparse(node), source.segment(node)
+    with contextlib.suppress(SyntaxError):
+        if ast.unparse(parse_module(written)) == code:
+            return written
+    return " ".join(code.split())
 
 
 def _title_of(stage: Stage) -> str:

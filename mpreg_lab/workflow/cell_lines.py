@@ -16,13 +16,15 @@ class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
     Attributes:
         place: Such as `line 3`, or `lines 3, 5` for a step of several.
         label: What the line assigns, or else its code.
-        below: The code of the assigned value, or the lines that a step of several has. May be empty.
+        below: The code of the assigned value, or the lines that a step of several has. May be empty. For a stage, the
+            code that it runs for each item.
         title: The code as one text. Empty: the name of the step is that of the user.
         is_helper: Whether only the translation needs it, so that views leave it out.
         is_part: Whether it is a helper that only takes a variable out of the result of several statements.
         items: The parameters of its items, if it is a list comprehension that is one step. They may be unknown.
         watched: What its node compares before and after it: see `findings.EVERYTHING`.
-        owner: For a helper that computes an argument, the step or fan-out that receives it.
+        owner: For a helper that computes an argument, the step or fan-out that receives it. For a stage that is a
+            brief expression, such as `scores.std()`, the stage whose result it reads.
         is_code: Whether its function is the code of the line, so that the parameters are variables of the cell.
         arguments: Otherwise, the code of the arguments that use variables, by their positions from 0 or their keywords.
         waits: Why it waits for lines whose results it does not use, such as `line 3 may write a database`.

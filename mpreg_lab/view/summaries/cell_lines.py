@@ -35,7 +35,7 @@ def variable_of(record: RunRecord, name: str) -> str:
         return name
     found = record.cell.lines.get(name) if record.cell is not None else None
     is_dict = found is not None and found.below.startswith("{") and record.group(name) is not None
-    return found.label if found is not None and is_dict else code_of(record, name)
+    return found.label if found is not None and is_dict and not found.is_stage else code_of(record, name)
 
 
 def code_of(record: RunRecord, step: str) -> str:

@@ -173,6 +173,18 @@ def test_the_box_of_a_whole_loop_has_its_reason(notebook):  # noqa: F811
     assert ">one step: it has `break`<" in svg(page_scene(record), record)
 
 
+def test_a_stage_has_its_code_as_written_and_a_brief_one_has_its_source(notebook):  # noqa: F811
+    cell = 'out = []\nfor n in months:\n t = load(int("1") * n)\n t = clean(t)\n out.append(t["sold"].sum())'
+
+    lines = compare(notebook, cell).record.cell.lines.values()
+
+    assert [(line.below, line.owner) for line in lines if line.is_stage] == [
+        ('load(int("1") * n)', ""),
+        ("clean(t)", ""),
+        ('t["sold"].sum()', "each t (2)"),
+    ]
+
+
 def test_a_model_is_made_and_fitted_in_one_stage(notebook):  # noqa: F811
     setup = "from sklearn.linear_model import Ridge\nX, y = np.arange(8.0).reshape(4, 2), np.arange(4.0)"
     cell = "out = {}\nfor alpha in months:\n model = Ridge(alpha)\n model.fit(X, y)\n out[alpha] = model.score(X, y)"
