@@ -33,7 +33,7 @@ from mpreg_lab.workflow.model import (
     Workflow,
     references,
 )
-from mpreg_lab.workflow.parameters import parameters_of
+from mpreg_lab.workflow.parameters import parameters_of_stage
 from mpreg_lab.workflow.plan import function_name
 from mpreg_lab.workflow.steps.blocks import ALIASES, STAGES, VALUE, WHOLE, body_of, is_detached
 from mpreg_lab.workflow.steps.findings import EVERYTHING, PROCESS
@@ -193,7 +193,7 @@ class StagedScript:
             items = Ref(self._add_listing(plan))
             item = Ref(items.step, (EACH,))
             rows = [{name: item[at] if len(variables) > 1 else item for at, name in enumerate(variables)}]
-        parameters = parameters_of({name: [row[name] for row in rows] for name in variables}, self._groups)
+        parameters = parameters_of_stage({name: [row[name] for row in rows] for name in variables}, self._groups)
         results: dict[int, Any] = {}
         last: dict[int, Ref] = {}
         for index, stage in enumerate(division.stages):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence, Sized
 from datetime import date, time, timedelta
 from enum import Enum
@@ -19,6 +20,9 @@ from .steps.attributes import attribute_of, signature_of
 
 _LONGEST = 40
 """The maximum number of characters of a value. Longer texts are numbered."""
+_LONGEST_PATH = 120
+_PATH = re.compile(r"[^?@=\n]*[/\\][^?@=/\\\n]*\.\w{1,8}")
+"""Matches the path or the URL of a file, without a query or a password."""
 _MOST_ITEMS = 8
 _MOST_OBJECTS = 200
 """If a parameter has more than this many values other than numbers and short strings, they are simply numbered."""
@@ -108,8 +112,31 @@ def distinguishing(calls: Sequence[Mapping[str, ParameterValue]]) -> dict[str, t
     return found
 
 
+def parameters_of_stage(
+    columns: Mapping[str, Sequence[Any]], fan_outs: Iterable[Group] = ()
+) -> dict[str, tuple[ParameterValue, ...]]:
+    """Same as `parameters_of`. If nothing else names the items, long paths do, without their common folders."""
+    if found := parameters_of(columns, fan_outs):
+        return found
+    names = {name: _file_names(values) for name, values in columns.items() if not name.startswith("_")}
+    return {name: column for name, column in names.items() if column}
+
+
+def _file_names(values: Sequence[Any]) -> tuple[ParameterValue, ...]:
+    """Return the shortest ends that tell paths apart. Empty for other values, which may be secrets."""
+    if not all(isinstance(value, PurePath) or (type(value) is str and _PATH.fullmatch(value)) for value in values):
+        return ()
+    paths = [re.split(r"[/\\]", str(value)) for value in values]
+    count = len(set(map(tuple, paths)))
+    for depth in range(1, max(map(len, paths), default=0) + 1):
+        ends = tuple(["/".join(parts[-depth:]) for parts in paths])
+        if len(set(ends)) == count:
+            return ends if all(len(end) <= _LONGEST_PATH and end.isprintable() for end in ends) else ()
+    return ()
+
+
 def described_items(
-    items: Sequence[Any], variables: Sequence[str]
+    items: Sequence[Any], variables: Sequence[str], is_stage: bool = False
 ) -> tuple[int, dict[str, tuple[ParameterValue, ...]]]:
     """Return the number of items of a fan-out over a result, and its parameters.
 
@@ -117,7 +144,8 @@ def described_items(
         variables: The names of the loop variables. If there are several, each item is a tuple of their values.
     """
     columns = zip(*items, strict=True) if len(variables) > 1 else [items]
-    return len(items), parameters_of(dict(zip(variables, columns, strict=False)))
+    describe = parameters_of_stage if is_stage else parameters_of
+    return len(items), describe(dict(zip(variables, columns, strict=False)))
 
 
 def step_with(group: Group, key: Sequence[object]) -> StepName:

@@ -71,8 +71,7 @@ def test_the_loop_of_the_readme_has_two_stages(lab: Lab):
     view = lab.output(2).locator(".mpreg-run")
 
     expect(view.locator(".mpreg-headline")).to_contain_text("7 steps: 7 done")
-    for step in ("predicted[2]", "wrong[2]"):
-        expect(view.get_by_role("button", name=step).first).to_be_visible()
+    expect(view.get_by_role("gridcell", name="C=10: done")).to_have_count(2)
     lab.screenshot("readme_stages", view)
 
 

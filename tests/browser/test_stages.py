@@ -17,7 +17,7 @@ for name in "abc":
 print(sums, time.time() - start)"""
 
 
-def test_a_loop_has_a_box_for_each_item_of_each_stage(lab):
+def test_a_loop_has_a_cell_for_each_item_of_each_stage(lab):
     start, *others = (block.text for block in blocks(ROOT / "docs/guide/workflows.md"))
     function, loop = (text for text in others if "sales_of" in text)
     lab.open("stages.ipynb", notebook_of([start, function, loop, WHOLE, TIMED]))
@@ -26,7 +26,7 @@ def test_a_loop_has_a_box_for_each_item_of_each_stage(lab):
 
     expect(view.locator(".mpreg-headline")).to_contain_text("7 steps: 7 done")
     expect(lab.output(2)).to_contain_text(re.compile(r"a 5\s+b 2\s+c 9"))
-    expect(view.get_by_role("button", name="amount[2]").first).to_be_visible()
+    expect(view.get_by_role("gridcell", name="total(part), shop=c: done")).to_be_visible()
     expect(lab.output(3).locator(".mpreg-run")).to_contain_text("one step: it has `break`")
     expect(lab.output(4).locator(".mpreg-headline")).to_contain_text("9 steps: 9 done")
     expect(lab.output(4)).to_contain_text(re.compile(r"'a': .*5.*'b': .*2.*'c': .*9"))

@@ -168,7 +168,8 @@ class GrowingRun(OpenRun):
         if not self._record.table.status[key].succeeded:
             return NO_ITEMS
         if (length := self._lengths.get(fan_out.items)) is None:
-            arguments = Ref(fan_out.items, run=self), fan_out.variables
+            line = self._record.cell and self._record.cell.of(fan_out.items)
+            arguments = Ref(fan_out.items, run=self), fan_out.variables, bool(line and line.lists_for)
             length = self._lengths[fan_out.items] = self._submitter.submit_call(described_items, arguments, {})
             length.on_end(self._changes.set)
         if not length.done():

@@ -9,6 +9,8 @@
  * @typedef {{ up: Link[], down: Link[] }} Links The links of one box: to what it needs, and to what needs it.
  */
 
+const ROWS_OF_A_PAGE_KEY = 10;
+
 /**
  * The links of each box.
  *
@@ -100,4 +102,30 @@ export function edgesAlong(edges, path) {
 export function scrollInto(low, high, start, end) {
   if (low < start) return low - start;
   return high > end ? Math.min(high - end, low - start) : 0;
+}
+
+/**
+ * The row and the column of a table to which a key moves the focus. null: it is another key, or leads out of the table.
+ *
+ * @param {number[]} lengths The number of cells in each row.
+ * @param {number[]} place
+ * @param {string} key
+ */
+export function nextCell(lengths, [row, column], key) {
+  const last = lengths.length - 1;
+  /** @type {Record<string, number[]>} */
+  const places = {
+    ArrowLeft: [row, column - 1],
+    ArrowRight: [row, column + 1],
+    ArrowUp: [row - 1, column],
+    ArrowDown: [row + 1, column],
+    Home: [row, 0],
+    End: [row, lengths[row] - 1],
+    PageUp: [Math.max(0, row - ROWS_OF_A_PAGE_KEY), column],
+    PageDown: [Math.min(last, row + ROWS_OF_A_PAGE_KEY), column],
+  };
+  if (!Object.hasOwn(places, key)) return null;
+  const [toRow, toColumn] = places[key];
+  if (toRow < 0 || toRow > last || toColumn < 0 || toColumn >= lengths[row]) return null;
+  return [toRow, Math.min(toColumn, lengths[toRow] - 1)];
 }

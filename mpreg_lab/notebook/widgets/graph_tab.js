@@ -4,6 +4,7 @@
 import { arrowHeads, createButton, element, onActivationKey, setText, statusMark, svgElement } from "./dom.js";
 import { createFoot } from "./fan_out_foot.js";
 import { edgesAlong, linksOf, nextBox, related, scrollInto } from "./graph_geometry.js";
+import { LoopTableView } from "./loop_table.js";
 import { boxStatus, longest, SUCCEEDED } from "./steps.js";
 import { countsText, failureText, formatClock, formatDuration } from "./text.js";
 
@@ -89,6 +90,7 @@ export class GraphTab {
       8,
     );
     this.boxes = this.scene.nodes.map((node, i) => this.createBox(node, i));
+    this.tables = this.boxes.flatMap(({ table }) => table ?? []);
     this.edges = this.scene.edges.map((edge) => this.createEdge(edge));
     const frames = this.scene.folds.flatMap((fold) => (fold.frame ? [this.createFrame(fold, fold.frame)] : []));
     this.width = this.scene.width + 2 * MARGIN;
@@ -99,6 +101,7 @@ export class GraphTab {
         class: "mpreg-graph",
         viewBox: `${-MARGIN} ${-MARGIN - TOP} ${this.width} ${this.height}`,
         role: "group",
+        tabindex: "-1", // Chromium would stop here, because it listens for the focus.
         "aria-label": "Dependency graph",
       },
       this.arrows.element,
@@ -165,27 +168,30 @@ export class GraphTab {
     const foot = tiles ? createFoot(node, tiles) : null;
     const unfold = () => this.run.toggleFold(index);
     const canUnfold = this.scene.folds.some((fold) => fold.closed && fold.steps[0] === node.steps[0]);
-    const group = svgElement(
-      "g",
-      {
-        class: `mpreg-node${tiles ? " mpreg-folded" : ""}${tiles && tiles.size_px < DENSE_PX ? " mpreg-dense" : ""}`,
-        tabindex: "0",
-        role: "button",
-        "data-node": index,
-        style: tiles ? `--tile:${tiles.size_px}px` : null,
-      },
-      title,
-      svgElement("rect", { class: "mpreg-box", x, y, width, height, rx: 7 }),
-      mark,
-      ...lines.map(createLine),
-      ...squares.map((square) => square.element),
-      foot?.element,
-      canUnfold ? foldSign("M-4 0H4M0 -4V4", x + width - 14, y + 13, "Show these steps", unfold) : null,
-      tiles ? null : progress,
-      clock,
-    );
+    const border = svgElement("rect", { class: "mpreg-box", x, y, width, height, rx: 7 });
+    const table = node.table && new LoopTableView(this.run, index, node.table);
+    const group = svgElement("g", { class: "mpreg-node", "data-node": index }, border);
+    if (table) {
+      group.classList.add("mpreg-loop");
+      group.setAttribute("role", "group");
+      group.append(table.element, clock);
+    } else {
+      group.setAttribute("tabindex", "0");
+      group.setAttribute("role", "button");
+      group.prepend(title);
+      group.append(mark, ...lines.map(createLine), ...squares.map((square) => square.element));
+      group.append(foot?.element ?? progress);
+      if (canUnfold) group.append(foldSign("M-4 0H4M0 -4V4", x + width - 14, y + 13, "Show these steps", unfold));
+      group.append(clock);
+    }
+    if (tiles) {
+      group.classList.add("mpreg-folded");
+      group.classList.toggle("mpreg-dense", tiles.size_px < DENSE_PX);
+      group.style.setProperty("--tile", `${tiles.size_px}px`);
+    }
     return {
       group,
+      table,
       mark,
       clock,
       progress,
@@ -283,7 +289,7 @@ export class GraphTab {
       const box = boxAt(event);
       const square = this.squareAt(event);
       if (square) this.run.openStep(square.step);
-      else if (box !== null) this.run.openBox(box);
+      else if (box !== null && !this.boxes[box].table) this.run.openBox(box);
     });
     this.svg.addEventListener("keydown", (event) => {
       const box = boxAt(event);
@@ -417,6 +423,10 @@ export class GraphTab {
     this.boxes.forEach(({ group }, i) => {
       group.classList.toggle("mpreg-on-path", path.includes(i));
     });
+    for (const table of this.tables) {
+      table.critical = new Set(this.showsCriticalPath ? steps : []);
+      table.showMarked();
+    }
     this.edges.forEach((edge, i) => {
       edge.isCritical = edges.has(i);
     });
@@ -431,10 +441,23 @@ export class GraphTab {
   }
 
   showOpened() {
+    for (const table of this.tables) table.showMarked();
     if (this.openedBox === this.run.openedBox) return;
     if (this.openedBox !== null) this.boxes[this.openedBox].group.classList.remove("mpreg-opened");
     this.openedBox = this.run.openedBox;
     if (this.openedBox !== null) this.boxes[this.openedBox].group.classList.add("mpreg-opened");
+  }
+
+  /**
+   * The number of steps by status, for the panel of several steps. undefined: the page must count them.
+   *
+   * @param {number[]} steps
+   */
+  countsOf(steps) {
+    const box = this.run.index.boxOf[steps[0]];
+    const { table } = this.boxes[box] ?? {};
+    const isBox = this.scene.nodes[box]?.steps.join() === steps.join();
+    return table?.columnCounts(steps) ?? (isBox ? this.run.state.members[box] : undefined);
   }
 
   // --- scale and place ---
@@ -446,9 +469,14 @@ export class GraphTab {
   /** The scale that fits the whole graph, or else its width. It is at most 1, and keeps the text readable. */
   readableScale() {
     const width = Math.min(this.greatestScale, ((this.pane.clientWidth || this.run.width) - 2) / this.width);
+    const tall = TALL_HEIGHT / this.height;
+    // The text of a table is small already. Beside the panel, or if it is long, it is scrolled.
+    if (this.tables.length && this.boxes.length <= FEW_BOXES) {
+      const least = this.run.width ? Math.min(TALL_SCALE, (this.run.width - 2) / this.width) : TALL_SCALE;
+      return Math.max(least, tall >= TALL_SCALE ? Math.min(width, tall) : width);
+    }
     const whole = Math.min(width, MAX_HEIGHT / this.height);
     if (whole >= SMALL_SCALE) return whole;
-    const tall = TALL_HEIGHT / this.height;
     // A small graph is never clipped by a narrow window. A large one would be unreadable, so it is scrolled.
     const least = this.boxes.length <= FEW_BOXES ? (this.run.width - 2) / this.width : LEAST_SCALE;
     return Math.max(
@@ -492,24 +520,50 @@ export class GraphTab {
   resize() {
     this.svg.style.width = `${this.width * this.currentScale}px`;
     this.svg.style.height = `${this.height * this.currentScale}px`;
-    const isTall = this.height * this.readableScale() <= TALL_HEIGHT + 1;
-    this.pane.style.maxHeight = `${Math.max(MAX_HEIGHT, isTall ? this.height * this.readableScale() : 0) + 4}px`;
+    const height = this.height * this.readableScale();
+    const scrolledHeight = this.tables.length ? TALL_HEIGHT : 0;
+    this.pane.style.maxHeight = `${Math.max(MAX_HEIGHT, height <= TALL_HEIGHT + 1 ? height : scrolledHeight) + 4}px`;
   }
 
   /** @param {number} box */
   focus(box) {
-    this.boxes[box].group.focus({ preventScroll: true });
-    this.reveal(box);
+    const { group, table } = this.boxes[box];
+    (table?.current ?? group).focus({ preventScroll: true });
+    this.revealElement(table?.current ?? group);
   }
 
   /**
-   * Scrolls a box into sight within the pane; the page does not scroll.
+   * Gives the focus to the box or the cell that had it in another graph.
    *
-   * @param {number} index
+   * @param {GraphTab} previous
    */
-  reveal(index) {
+  focusAs(previous) {
+    const box = previous.boxes.findIndex(({ group }) => group.contains(document.activeElement));
+    if (!(box in this.boxes)) return;
+    const { group, table } = this.boxes[box];
+    table?.moveTo(previous.boxes[box].table?.place ?? table.place);
+    (table?.current ?? group).focus({ preventScroll: true });
+  }
+
+  /** @param {number} box */
+  reveal(box) {
+    const { group, table } = this.boxes[box];
+    const { scrollTop } = this.pane;
+    this.revealElement(group);
+    if (!table) return;
+    // The names of the items should be in sight, but a long table must not jump to its top.
+    this.pane.scrollTop = scrollTop;
+    this.revealElement(table.attended);
+  }
+
+  /**
+   * Scrolls a box or a cell into sight within the pane; the page does not scroll.
+   *
+   * @param {Element} target
+   */
+  revealElement(target) {
     const pane = this.pane.getBoundingClientRect();
-    const box = this.boxes[index].group.getBoundingClientRect();
+    const box = target.getBoundingClientRect();
     this.pane.scrollLeft += scrollInto(box.left - 12, box.right + 12, pane.left, pane.right);
     this.pane.scrollTop += scrollInto(box.top - 12, box.bottom + 12, pane.top, pane.bottom);
   }
@@ -531,9 +585,10 @@ export class GraphTab {
   // --- updates: only what has changed is drawn ---
 
   update() {
-    const alone = this.scene.nodes.flatMap((node) => (node.tiles ? [] : node.steps));
+    const alone = this.scene.nodes.flatMap((node) => (node.tiles || node.table ? [] : node.steps));
     const fanOuts_s = Object.values(this.run.detail.fan_outs).map(({ took_s }) => took_s);
-    this.longest_s = longest(this.run.state.steps.ran_s, alone, Math.max(TIMED_FROM_S, ...fanOuts_s));
+    const cells_s = Object.values(this.run.state.tables).map(({ longest_s }) => longest_s);
+    this.longest_s = longest(this.run.state.steps.ran_s, alone, Math.max(TIMED_FROM_S, ...fanOuts_s, ...cells_s));
     this.outdated = new Set(this.run.state.outdated);
     this.warned = new Set(this.run.state.warned);
     this.scene.nodes.forEach((node, i) => {
@@ -557,8 +612,9 @@ export class GraphTab {
     const { ran_s } = state.steps;
     const box = this.boxes[index];
     const status = boxStatus(this.scene, state, index);
-    const counts = node.tiles && new Map(Object.entries(state.members[index] ?? {}));
-    if (counts) this.updateTiles(index);
+    const counts = (node.tiles || node.table) && new Map(Object.entries(state.members[index] ?? {}));
+    if (node.tiles) this.updateTiles(index);
+    box.table?.update(state.tables[index]);
     const fanOut = counts ? this.run.detail.fan_outs[node.steps[0]] : undefined;
     box.foot?.show(fanOut);
     const progress = counts ? null : state.progress[node.steps[0]];
@@ -581,7 +637,7 @@ export class GraphTab {
       box.look = look;
     }
     box.group.querySelector(".mpreg-warned")?.remove();
-    if (hasWarned) box.group.append(warningSign(node));
+    if (hasWarned && !box.table) box.group.append(warningSign(node));
     setText(box.title, text);
     box.group.setAttribute("aria-label", box.canUnfold ? `${text}. F unfolds` : text);
     if (counts) {
@@ -690,6 +746,7 @@ export class GraphTab {
   }
 
   tick() {
+    for (const table of this.tables) table.tick();
     for (const box of this.runningBoxes) {
       setText(this.boxes[box].clock, formatClock(this.run.elapsed_s(this.scene.nodes[box].steps[0])));
     }

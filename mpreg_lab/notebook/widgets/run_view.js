@@ -538,7 +538,6 @@ export class RunView {
   replaceGraph(scene) {
     const previous = this.graph;
     const hadFocus = previous.element.contains(document.activeElement);
-    const focused = previous.boxes.findIndex(({ group }) => group === document.activeElement);
     this.scene = scene;
     this.index = this.createIndex();
     this.findOpenedBox();
@@ -552,7 +551,7 @@ export class RunView {
     previous.element.before(this.graph.element);
     if (this.foldedStep === null) {
       this.graph.scrollAs(previous);
-      this.graph.boxes[focused]?.group.focus({ preventScroll: true });
+      this.graph.focusAs(previous);
     }
     previous.element.remove();
     this.graph.tick();

@@ -14,8 +14,16 @@ from typing import Any
 import msgspec
 import traitlets
 
-from mpreg_lab.view.drawing.graph import LIVE_STATES, PAGE_BOXES, WIDE_PX, Drawing, is_too_wide, page_scene, picture
-from mpreg_lab.view.drawing.legend import LOOKS, outdated_results
+from mpreg_lab.view.drawing.graph import (
+    LIVE_STATES,
+    WIDE_PX,
+    Drawing,
+    depends_on_page,
+    is_too_wide,
+    page_scene,
+    picture,
+)
+from mpreg_lab.view.drawing.legend import LOOKS, outdated_results, shown_states
 from mpreg_lab.view.formats.style import counted, line, view_css
 from mpreg_lab.view.formats.tracebacks import trace_parts
 from mpreg_lab.view.formats.values import encodable
@@ -91,6 +99,7 @@ class RunView(View):
     _esm = script("run_view.js")
     # Text, because anywidget keeps every widget whose style is a file.
     _css = "".join(map(source, ("run_view.css", "results_tab.css", "latency_tab.css", "fan_out_foot.css")))
+    _css += source("loop_table.css")
     _css += view_css(".mpreg-run", {state: LOOKS[state].colours for state in LIVE_STATES})
 
     _last_page_px = WIDE_PX
@@ -257,8 +266,7 @@ class RunView(View):
         with self._lock:
             has_changed = page_px != self._page_px
             RunView._last_page_px = self._page_px = page_px
-            # The layout of one box, or of very many, hardly depends on the page.
-            if has_changed and not self._is_closed and self._drawn and 1 < len(self._drawn.nodes) <= PAGE_BOXES:
+            if has_changed and not self._is_closed and self._drawn and depends_on_page(self._drawn):
                 headline = self.state["headline"]  # It may say what the cell does before its run begins.
                 with self.hold_sync():
                     self._place_again()
@@ -393,14 +401,18 @@ class RunView(View):
         self._drawn = page_scene(record, self._chosen, self._drawn, self._page_px)
         workflow = self._workflow() if self._count <= _SMALL_STEPS and not self._withholds_values else None
         self.scene = self._sendable(picture(record, workflow, self._drawn))
-        self._folded = {i: box.steps for i, box in enumerate(self._drawn.nodes) if box.tiles}
+        self._folded = {i: box.steps for i, box in enumerate(self._drawn.nodes) if box.tiles or box.table}
         self._squares = {}
 
     def _show_state(self) -> None:
         table = self._record.table
         boxes = () if self._drawn is None else self._drawn.nodes
+        loops = {} if self._drawn is None else self._drawn.loops
+        states = shown_states(self._record) if loops else ()
+        tables = {str(box): each.of(self._record, states) for box, each in loops.items()}
         if self._count > MOST_LISTED:
             rows = {box.steps[0] for box in boxes}.union(map(int, self.detail.get("plans", ())))
+            rows.update(step for each in tables.values() for row in each.rows for step in row.steps)
             self.base, steps = None, step_columns(table, sorted(row for row in rows if row < len(table)))
         else:
             for_graph = not any(view.steps or "Steps" in view.parts for view in self._wanted.values())
@@ -413,7 +425,7 @@ class RunView(View):
         outdated = set(outdated_results(self._record))
         squares = {str(i): each.of(table, outdated) for i, each in self._squares.items()}
         widths = [box.width for box in boxes]
-        state = summary.state(self._record, self._folded, widths, steps, self._estimated, squares)
+        state = summary.state(self._record, self._folded, widths, steps, self._estimated, squares, tables)
         if self._record.status is RunStatus.RUNNING:
             state["now_s"] += round(time.monotonic() - self._updated_s, 1)  # Clocks on the page go on from here.
         self.state = self._sendable(state)

@@ -363,8 +363,8 @@ export class StepPanel {
    * @returns {Section[]}
    */
   groupSections(steps) {
-    const { openedBox, openedFold, scene, state } = this.run;
-    const members = state.members[openedBox ?? -1];
+    const { graph, openedFold, scene, state } = this.run;
+    const members = graph.countsOf(steps);
     const text = countsText(
       members ? new Map(Object.entries(members)) : countStatuses(state.steps.status, steps),
       scene.noun,

@@ -16,6 +16,8 @@ _HEIGHT_PX, _TALL_PX = 410.0, 730.0
 """The usual and the greatest height of a graph. graph_tab.js has them with their margins."""
 _READABLE = 0.7
 """The least scale at which the text of a box is easy to read."""
+_READABLE_TABLE = 0.85
+"""The same for a table, whose text is smaller."""
 _MOST_LINES = 3
 _WORD = re.compile(r".*?(?:(?<!@) +|[(\[]+|\.(?!\d)|$)")
 """Matches a piece of code after which a line can end."""
@@ -27,12 +29,19 @@ class Needs(NamedTuple):
     least_px: float
     best_px: float
     size_at: Callable[[float], Size]
+    is_table: bool = False
+    """Whether it is the table of a loop. Other boxes do not take on its width, and it can be narrower than it needs."""
 
 
 def fitted(boxes: Sequence[Needs], edges: Sequence[Edge], page_px: float) -> Layout:
     """Return a layout from left to right, unless it would be unreadably small and one from top to bottom is larger."""
     layer = layers(len(boxes), edges)
     right = _from_left(boxes, edges, layer, page_px)
+    if any(box.is_table for box in boxes):
+        # A table is as high in both directions, and can become narrower if it has the width of the page.
+        if right.width <= (page_px / _READABLE_TABLE if edges else page_px):
+            return right
+        return min(right, _from_top(boxes, edges, layer, page_px), key=lambda drawn: drawn.width)
     if edges and min(page_px / right.width, _HEIGHT_PX / right.height) >= _READABLE:
         return right
     down = _from_top(boxes, edges, layer, page_px)
@@ -49,10 +58,15 @@ def _from_left(boxes: Sequence[Needs], edges: Sequence[Edge], layer: Sequence[in
     members = [[box for box, at in zip(boxes, layer, strict=True) if at == n] for n in range(max(layer) + 1)]
     widths = [max((box.least_px for box in each), default=0.0) for each in members]
     best = [max((box.best_px for box in each), default=0.0) for each in members]
+    best_of_others = list(map(_best_without_tables, members))
     gap_px = GAP_Y if sum(best) + GAP_Y * (len(best) - 1) <= page_px else NARROW_GAP
 
     def placed() -> Layout:
-        return layout([box.size_at(widths[at]) for box, at in zip(boxes, layer, strict=True)], edges, "right", gap_px)
+        sizes = [
+            box.size_at(widths[at] if box.is_table else min(widths[at], best_of_others[at]))
+            for box, at in zip(boxes, layer, strict=True)
+        ]
+        return layout(sizes, edges, "right", gap_px)
 
     # Measured, because layers with steep arrows between them are further apart.
     free_px = page_px - placed().width
@@ -66,8 +80,20 @@ def _from_left(boxes: Sequence[Needs], edges: Sequence[Edge], layer: Sequence[in
 def _from_top(boxes: Sequence[Needs], edges: Sequence[Edge], layer: Sequence[int], page_px: float) -> Layout:
     side_by_side = max(Counter(layer).values())
     share_px = (page_px + GAP_X) // side_by_side - GAP_X
-    width = min(share_px, max(box.best_px for box in boxes))
-    return layout([box.size_at(max(width, box.least_px)) for box in boxes], edges, "down", NARROW_GAP + 4)
+    width = min(share_px, _best_without_tables(boxes))
+    widths = [max(width, box.least_px) for box in boxes]
+    # The tables of a layer share what its other boxes leave.
+    for n in {at for box, at in zip(boxes, layer, strict=True) if box.is_table}:
+        members = [i for i, at in enumerate(layer) if at == n]
+        tables = [i for i in members if boxes[i].is_table]
+        free_px = page_px - sum(widths[i] for i in members if i not in tables) - GAP_X * (len(members) - 1)
+        for i in tables:
+            widths[i] = free_px // len(tables)
+    return layout([box.size_at(own) for box, own in zip(boxes, widths, strict=True)], edges, "down", NARROW_GAP + 4)
+
+
+def _best_without_tables(boxes: Sequence[Needs]) -> float:
+    return max((box.best_px for box in boxes if not box.is_table), default=0.0)
 
 
 def wrapped(text: str, limit_px: float, size_px: float, *, breaks_names: bool = True) -> list[str]:

@@ -1,4 +1,4 @@
-"""The dependency graph of a run: its boxes, with large fan-outs folded, as SVG and as data for the live view."""
+"""The dependency graph of a run: its boxes, with loops as tables and large fan-outs folded, as SVG and as data."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ from mpreg_lab.view.formats.style import (
 )
 from mpreg_lab.view.formats.values import Argument, arguments
 from mpreg_lab.view.summaries.cell_lines import code_of, masked_step, why_it_waits
+from mpreg_lab.view.summaries.loops import Loop, loops_of
 from mpreg_lab.view.summaries.outlook import Freshness
 from mpreg_lab.view.summaries.reasons import reason_on_box
 from mpreg_lab.view.summaries.row_texts import warned_rows
@@ -40,6 +41,9 @@ from .fan_outs import FOOT_PX, HISTOGRAM_PX, FanOutFacts, fan_out_facts
 from .fitting import NARROW_GAP, Needs, fitted, wrapped
 from .layout import Box, Direction, Edge, Layout, Point, Size, depths, extended, layers, layout, topological
 from .legend import EARLIER_OUTDATED, LOOKS, Shape, State, explained, shown_states, tally
+from .loop_rows import TableRows, TableState
+from .loop_svg import TABLE_STYLE, table_parts
+from .loop_tables import ALL_ROWS, MOST_ROWS, LoopTable, TableContent
 
 # --- boxes --------------------------------------------------------------------------------------------------------
 
@@ -56,18 +60,23 @@ class Fold(msgspec.Struct, frozen=True):
     Attributes:
         name: The name of the step or the fan-out. For similar steps, it consists of the first and the last one.
         similar: Whether the steps are similar, but not a fan-out.
+        loop: The loop whose steps they are. It is always one box.
     """
 
     name: str
     steps: Sequence[int]
     similar: bool = False
+    loop: Loop | None = None
 
 
-def folds(record: RunRecord) -> list[Fold]:
+def folds(record: RunRecord, *, has_tables: bool = False) -> list[Fold]:
     """Return the folds of a run: all fan-outs and, if more than 40 boxes would remain, groups of similar steps.
 
     Similar steps call the same function and are equally far from the start. If more than 300 boxes would remain, the
     steps of one or more layers form a fold.
+
+    Args:
+        has_tables: Whether the fan-outs of a loop are one fold.
     """
     items = record.items
     if items is not None and len(items) == len(record.table) > MOST_LISTED:
@@ -76,7 +85,10 @@ def folds(record: RunRecord) -> list[Fold]:
     members = (
         (group.name, tuple(position[name] for name in group.steps if name in position)) for group in record.groups
     )
-    fan_outs = [Fold(name, steps) for name, steps in members if len(steps) > 1]
+    loops = loops_of(record) if has_tables else []
+    in_loops = {name for loop in loops for name in loop.fan_outs}
+    fan_outs = [Fold(name, steps) for name, steps in members if len(steps) > 1 and name not in in_loops]
+    fan_outs += [Fold(loop.fan_outs[0], loop.steps, loop=loop) for loop in loops]
     found = fan_outs
     for most, key in _KEYS.items():
         if len(position) <= most or len(boxes(record, found)) <= most:
@@ -115,6 +127,19 @@ def edges_between(record: RunRecord, boxes: Sequence[Fold]) -> list[Edge]:
     box_of = {step: i for i, box in enumerate(boxes) for step in box.steps}
     edges = {(box_of[need], box_of[step]) for step, needs in enumerate(record.table.needs) for need in needs}
     return sorted((source, target) for source, target in edges if source != target)
+
+
+def _without_bypasses(boxes: Sequence[Fold], edges: list[Edge]) -> list[Edge]:
+    """Leave out the arrows past a table. The statement of a loop reads again what its stages have read."""
+    if not any(box.loop for box in boxes):
+        return edges
+    box_of = {box.steps[0]: i for i, box in enumerate(boxes)}
+    every, bypasses = set(edges), set[Edge]()
+    for source, table in edges:
+        loop = boxes[table].loop
+        rests = [box_of.get(rest) for rest in loop.rests] if loop else []
+        bypasses.update((source, rest) for rest in rests if rest is not None and (table, rest) in every)
+    return [edge for edge in edges if edge not in bypasses]
 
 
 def _waits_between(record: RunRecord, boxes: Sequence[Fold]) -> set[Edge]:
@@ -232,6 +257,7 @@ class PictureNode(msgspec.Struct, frozen=True):
         head: The height of the part with the text. The tiles of a fold are below.
         steps: The positions of its steps in the workflow. In the Picture of a large run, only of the first ones.
         count: The number of its steps.
+        table: The places in the box of a loop, which has no other texts.
     """
 
     name: str
@@ -245,6 +271,7 @@ class PictureNode(msgspec.Struct, frozen=True):
     steps: Sequence[int]
     count: int
     tiles: Tiles | None
+    table: LoopTable | None = None
 
 
 class PictureEdge(msgspec.Struct, frozen=True):
@@ -279,6 +306,8 @@ class Drawing(Scene, frozen=True):
     folds: list[Fold]
     page_px: float | None
     """See `page_scene`."""
+    loops: dict[int, TableRows]
+    """What fills each table, by the position of its node."""
 
 
 def page_scene(
@@ -292,27 +321,33 @@ def page_scene(
     Args:
         folded: Whether the folds with these names are closed. Others are closed if they have more than 12 steps, or if
             the graph would have more than 40 boxes. If it still has more than 300, the first ones are closed, too.
+            A closed loop shows only some of its items.
         before: The previous scene. If the run has only grown since then, its boxes stay where they are.
-        page_px: The width of the page. Texts then use its free space, and boxes have room for times. None: the plain
-            layout, which must not change between releases, because nbval compares its picture in saved notebooks.
+        page_px: The width of the page. Texts then use its free space, boxes have room for times, and loops are tables.
+            None: the plain layout, which must not change between releases, because nbval compares its picture in saved
+            notebooks.
     """
-    found = folds(record)
+    folded = folded or {}
+    found = folds(record, has_tables=page_px is not None)
     for least in _FOLD_FROM:
-        closed = [fold for fold in found if (folded or {}).get(fold.name, len(fold.steps) >= least)]
+        closed = [fold for fold in found if fold.loop or folded.get(fold.name, len(fold.steps) >= least)]
         every = boxes(record, closed)
         if len(every) <= PAGE_BOXES:
             break
-    order = {name: i for i, name in enumerate(folded or ())}
+    order = {name: i for i, name in enumerate(folded)}
     opened = sorted((fold for fold in found if fold not in closed), key=lambda fold: order.get(fold.name, -1))
     while len(every) > _MOST_BOXES and opened:
         closed.append(opened.pop(0))
         every = boxes(record, closed)
-    edges = edges_between(record, every)
-    contents = [_content(record, box) for box in every]
-    if page_px is not None:
-        contents = [msgspec.structs.replace(content, is_fitted=True) for content in contents]
+    edges = _without_bypasses(every, edges_between(record, every))
+    contents = [
+        TableContent(record, box.loop, is_unfolded=not folded.get(box.name, True))
+        if box.loop
+        else msgspec.structs.replace(_content(record, box), is_fitted=page_px is not None)
+        for box in every
+    ]
     if before and _has_grown(before, every) and not _is_crowded(before, contents):
-        width = min(node.width for node in before.nodes)
+        width = min((node.width for node in before.nodes if not node.table), default=0.0)
         sizes = [content.size(max(width, min(content.needs().best_px, _WRAPPED_PX))) for content in contents]
         drawing = extended(before.layout, sizes, edges)
     elif page_px is not None and 0 < len(contents) <= PAGE_BOXES:
@@ -320,8 +355,14 @@ def page_scene(
     else:
         drawing = _placed(contents, edges)
     nodes = tuple(
-        _node(record, fold, content, box) for fold, content, box in zip(every, contents, drawing.boxes, strict=True)
+        _table_node(fold, content, box) if isinstance(content, TableContent) else _node(record, fold, content, box)
+        for fold, content, box in zip(every, contents, drawing.boxes, strict=True)
     )
+    loops = {
+        i: TableRows(content, node.table)
+        for i, (content, node) in enumerate(zip(contents, nodes, strict=True))
+        if isinstance(content, TableContent) and node.table
+    }
     direction = drawing.direction
     places = [(node.y, node.x) if direction == "down" else (node.x, node.y) for node in nodes]
     waits = _waits_between(record, every)
@@ -339,7 +380,13 @@ def page_scene(
         drawing,
         found,
         page_px,
+        loops,
     )
+
+
+def depends_on_page(scene: Drawing) -> bool:
+    """Return whether another width of the page needs another layout. That of one box or of very many hardly does."""
+    return len(scene.nodes) <= PAGE_BOXES and (len(scene.nodes) > 1 or bool(scene.loops))
 
 
 def is_too_wide(scene: Drawing) -> bool:
@@ -353,25 +400,34 @@ def _has_grown(before: Drawing, every: Sequence[Fold]) -> bool:
     return (
         0 < len(before.nodes) == len(pairs)
         and len(every) <= _MOST_BOXES
-        and all(old.steps[0] == new.steps[0] and bool(old.tiles) == (len(new.steps) > 1) for old, new in pairs)
+        and all(_is_same_box(old, new) for old, new in pairs)
+        and not any(new.loop for new in every[len(pairs) :])  # The width of a table depends on all other boxes.
     )
 
 
-def _is_crowded(before: Drawing, contents: Sequence[_Content]) -> bool:
+def _is_same_box(old: PictureNode, new: Fold) -> bool:
+    if old.table or new.loop:
+        return bool(old.table and new.loop) and old.steps == new.steps
+    return old.steps[0] == new.steps[0] and bool(old.tiles) == (len(new.steps) > 1)
+
+
+def _is_crowded(before: Drawing, contents: Sequence[_Content | TableContent]) -> bool:
     """Return whether a fan-out has grown so much that its tiles would have less than half of their normal size."""
     return any(
         content.columns and content.tile_px(node.width, node.height) < min(_TILE_PX, _TILES_PX / content.columns) / 2
         for node, content in zip(before.nodes, contents, strict=False)
+        if isinstance(content, _Content)
     )
 
 
-def _placed(contents: Sequence[_Content], edges: Sequence[Edge]) -> Layout:
+def _placed(every: Sequence[_Content | TableContent], edges: Sequence[Edge]) -> Layout:
     """Return the layout that needs less scaling, preferably the left-to-right one."""
+    contents = [content for content in every if isinstance(content, _Content)]
     # Code is only shortened if the graph would not fit the page otherwise.
     width = _width([msgspec.structs.replace(content, is_code=False) for content in contents], _WIDTHS)
-    sizes = [content.size(width) for content in contents]
+    sizes = [content.size(width if isinstance(content, _Content) else content.needs().least_px) for content in every]
     layer = layers(len(sizes), edges)
-    if len(sizes) > PAGE_BOXES:
+    if len(sizes) > PAGE_BOXES:  # Smaller graphs with tables are fitted to their page.
         # Without trying both: boxes are wider than high, and pages are scrolled down.
         counts = Counter(layer)
         return layout(sizes, edges, "right" if max(counts.values()) > len(counts) else "down")
@@ -585,6 +641,13 @@ def _node(record: RunRecord, fold: Fold, content: _Content, box: Box) -> Picture
     )
 
 
+def _table_node(fold: Fold, content: TableContent, box: Box) -> PictureNode:
+    table = content.table(box, MOST_LINKS)
+    name = line(", ".join(column.code for column in table.columns), 500)
+    place = box.x, box.y, box.width, box.height
+    return PictureNode(name, (), (), *place, table.top - box.y, fold.steps, len(fold.steps), None, table)
+
+
 def box_facts(record: RunRecord, scene: Scene) -> dict[int, FanOutFacts]:
     """Return the facts of each box of several steps, by its first row."""
     return {
@@ -680,17 +743,19 @@ def svg(scene: Drawing, record: RunRecord, *, title: str = "Workflow", states: S
     is_timed = scene.page_px is not None
     facts = box_facts(record, scene) if is_timed else {}
     top = _MARGIN + _TIME_PX * is_timed
+    others = [(node, count) for node, count in zip(scene.nodes, counts, strict=True) if not node.table]
     parts = [
         '<svg xmlns="http://www.w3.org/2000/svg" role="img" aria-labelledby="t d" '
         f'width="{width}" height="{height}" viewBox="{-_MARGIN:g} {-top:g} {width} {height}">',
         f'<title id="t">{escape(plain(title))}</title><desc id="d">{escape(description)}</desc>',
-        f"<style>{_STYLE}{_colours(counts)}</style>",
+        f"<style>{_STYLE}{TABLE_STYLE * bool(scene.loops)}{_colours(counts)}</style>",
         '<defs><marker id="a" viewBox="0 0 8 8" refX="7" refY="4" markerWidth="8" markerHeight="8" '
         f'markerUnits="userSpaceOnUse" orient="auto"><path d="M0 .5L7.5 4L0 7.5Z" fill="{EDGE}"/></marker></defs>',
         *(_svg_edge(edge, is_pending=w) for edge, w in zip(scene.edges, waits, strict=True)),
-        *(_svg_node(node, count, record, states) for node, count in zip(scene.nodes, counts, strict=True)),
-        *(_svg_times(node, record, facts.get(node.steps[0])) for node in scene.nodes if is_timed),
-        *(_svg_warning(node) for node in scene.nodes if warned and not warned.isdisjoint(node.steps)),
+        *(_svg_node(node, count, record, states) for node, count in others),
+        *(_svg_table(scene.nodes[i], counts[i], rows.of(record, states)) for i, rows in scene.loops.items()),
+        *(_svg_times(node, record, facts.get(node.steps[0])) for node, _ in others if is_timed),
+        *(_svg_warning(node) for node, _ in others if warned and not warned.isdisjoint(node.steps)),
         *legend,
         "</svg>",
     ]
@@ -740,6 +805,20 @@ def _svg_node(node: PictureNode, counts: Counter[State], record: RunRecord, stat
             ),
             f'<text class="n r" {above}>{text}</text>' if (text := box_tally(counts, node.width)) else "",
             *(_svg_tiles(node.tiles, [states[step] for step in node.steps]) if node.tiles else ()),
+            "</g>",
+        ]
+    )
+
+
+def _svg_table(node: PictureNode, counts: Counter[State], state: TableState) -> str:
+    assert node.table is not None
+    place = f'x="{_number(node.x)}" y="{_number(node.y)}" width="{_number(node.width)}" height="{_number(node.height)}"'
+    return "".join(
+        [
+            f"<g><title>{escape(node.name)}: {_states(counts)}</title>",
+            f'<rect class="g" {place} rx="{_ROUND:g}" fill="#fff" stroke="{EDGE}"/>',
+            _svg_text(box_tally(counts, node.width), "n r", (node.x + node.width, node.y - 3.5)),
+            *table_parts(node.table, state),
             "</g>",
         ]
     )
@@ -940,7 +1019,7 @@ def picture(record: RunRecord, workflow: Workflow | None = None, scene: Drawing 
     if len(rows) > MOST_LISTED:
         nodes = tuple([msgspec.structs.replace(node, steps=tuple(node.steps[:MOST_LINKS])) for node in nodes])
         rows = range(0)
-    small_folds = [fold for fold in scene.folds if len(fold.steps) <= _MOST_BOXES - PAGE_BOXES]
+    small_folds = [fold for fold in scene.folds if not fold.loop and len(fold.steps) <= _MOST_BOXES - PAGE_BOXES]
     node_of = _nodes_of(scene, {step for fold in small_folds for step in fold.steps})
     colours = function_colours(value_counts(record.table.functions))
     values: dict[str, Any] = msgspec.to_builtins(
@@ -953,7 +1032,10 @@ def picture(record: RunRecord, workflow: Workflow | None = None, scene: Drawing 
             text_left=TEXT_LEFT,
             line_px=LINE_PX,
             noun=record.noun,
-            folds=[_fold(fold, {node_of[step] for step in fold.steps}, scene) for fold in small_folds],
+            folds=[
+                *(_fold(fold, {node_of[step] for step in fold.steps}, scene) for fold in small_folds),
+                *_table_folds(scene),
+            ],
             steps=picture_steps(record, scene, rows, workflow),
             colours=[(function, colour, ink_on(colour)) for function, colour in colours.items()],
             marks={state: LOOKS[state].mark for state in LIVE_STATES},
@@ -969,6 +1051,14 @@ def _fold(fold: Fold, nodes: set[int], scene: Scene) -> PictureFold:
     label = shorten_end(label, min(scene.nodes[i].width for i in nodes) - _BESIDE_LABEL, SUBLABEL_PX)
     frame = None if len(nodes) == 1 else _frame(nodes, scene)
     return PictureFold(fold.name, label, tuple(fold.steps), len(nodes) == 1, frame)
+
+
+def _table_folds(scene: Drawing) -> Iterable[PictureFold]:
+    """Yield a fold for each table that can show both some of its items and all. It lists only the first step."""
+    names = {fold.steps[0]: fold.name for fold in scene.folds if fold.loop}
+    for node in scene.nodes:
+        if node.table and ALL_ROWS < node.table.items <= MOST_ROWS:
+            yield PictureFold(names[node.steps[0]], "", (node.steps[0],), node.table.rows < node.table.items, None)
 
 
 def _frame(nodes: set[int], scene: Scene) -> tuple[float, float, float, float] | None:

@@ -41,6 +41,7 @@ from mpreg_lab.view.summaries.cell_lines import code_of, variable_of
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
 from mpreg_lab.view.summaries.incidents import incidents
 from mpreg_lab.view.summaries.iterations import IterationsRecord
+from mpreg_lab.view.summaries.loops import loops_of
 from mpreg_lab.view.summaries.outlook import FRESHNESS_MARK, Outlook, reason_rows
 from mpreg_lab.view.summaries.reasons import reason_of, reasons_without_time, time_saved
 from mpreg_lab.view.summaries.tables import data_frame, event_rows, labelled_results
@@ -224,7 +225,8 @@ def _graph(record: RunRecord, outlook: Outlook | None, *, is_timed: bool) -> str
     names = record.table.names[:50]
     first = [f"{line(code_of(record, name))} {state}" for name, state in zip(names, states, strict=False)]
     told = listed([*first, *record.table.names[50:]], 50, "step")
-    picture = data_uri(svg(page_scene(record, page_px=_PAGE_PX if is_timed else None), record, states=states))
+    is_fitted = is_timed or bool(outlook and loops_of(record))
+    picture = data_uri(svg(page_scene(record, page_px=_PAGE_PX if is_fitted else None), record, states=states))
     marked = 'class="mpreg-timing" ' * is_timed
     return f'<div style="margin-top:4px"><img {marked}alt="Dependency graph: {escape(told)}" src="{picture}"></div>'
 

@@ -34,6 +34,7 @@ from mpreg_lab.view.drawing.graph import (
 from mpreg_lab.view.drawing.latency import Latency, latency
 from mpreg_lab.view.drawing.layout import neighbours, topological
 from mpreg_lab.view.drawing.legend import outdated_results
+from mpreg_lab.view.drawing.loop_rows import TableState
 from mpreg_lab.view.drawing.sweeps import SweepChart
 from mpreg_lab.view.formats.style import clip, counted, duration, line, listed
 from mpreg_lab.view.formats.tracebacks import TracePart, own_frame, trace_parts
@@ -156,6 +157,7 @@ class RunState(msgspec.Struct, frozen=True):
         tallies: The text above each of these boxes, such as `1 done, 39 cached`.
         members: The number of steps in each of these boxes, by status.
         squares: The squares of each of these boxes.
+        tables: The rows of those that are loops.
     """
 
     status: RunStatus
@@ -177,6 +179,7 @@ class RunState(msgspec.Struct, frozen=True):
     tallies: dict[str, str]
     members: dict[str, dict[str, int]]
     squares: dict[str, list[Square]]
+    tables: dict[str, TableState]
     outdated: list[int]
     """The rows of results of earlier runs that are outdated."""
     warned: list[int]
@@ -334,6 +337,7 @@ def state(
     steps: StepColumns | None = None,
     estimated: Callable[[RunRecord], Estimate | None] | None = None,
     squares: dict[str, list[Square]] | None = None,
+    tables: dict[str, TableState] | None = None,
 ) -> dict[str, Any]:
     """Return the current state of a run as plain JSON: a RunState.
 
@@ -369,6 +373,7 @@ def state(
             folded={str(box): group_status(inside) for box, inside in boxes.items()},
             members={str(box): {status.value: n for status, n in inside.items()} for box, inside in boxes.items()},
             squares=squares or {},
+            tables=tables or {},
             outdated=outdated_results(record),
             warned=_warned(record, folded or {}),
             tallies={str(box): box_tally(inside, widths[box]) for box, inside in boxes.items() if widths},

@@ -4,6 +4,7 @@ import {
   edgesAlong,
   linksOf,
   nextBox,
+  nextCell,
   related,
   scrollInto,
 } from "../../../mpreg_lab/notebook/widgets/graph_geometry.js";
@@ -60,4 +61,15 @@ test("scrolling shows all of a range, or its beginning if it is too long", () =>
   assert.equal(scrollInto(-20, 30, 0, 100), -20);
   assert.equal(scrollInto(90, 130, 0, 100), 30);
   assert.equal(scrollInto(50, 300, 0, 100), 50);
+});
+
+test("keys move within a table, and arrow keys leave it at its borders", () => {
+  const lengths = [3, 3, 3, 1];
+  assert.deepEqual(nextCell(lengths, [1, 1], "ArrowRight"), [1, 2]);
+  assert.deepEqual(nextCell(lengths, [2, 2], "ArrowDown"), [3, 0]);
+  assert.deepEqual(nextCell(lengths, [2, 2], "PageUp"), [0, 2]);
+  assert.deepEqual(nextCell(lengths, [1, 0], "End"), [1, 2]);
+  assert.equal(nextCell(lengths, [1, 2], "ArrowRight"), null);
+  assert.equal(nextCell(lengths, [0, 1], "ArrowUp"), null);
+  assert.equal(nextCell(lengths, [1, 1], "Enter"), null);
 });

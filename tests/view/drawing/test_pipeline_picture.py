@@ -23,12 +23,13 @@ SVG = "{http://www.w3.org/2000/svg}"
 STAGES = {"raw": "load", "tidy": "clean", "feats": "features"}
 
 
-def pipeline(files: int = 40, lines: int = 7) -> RunRecord:
-    """Three fan-outs over files, followed by a chain."""
+def pipeline(files: int = 40, lines: int = 7, shift: int = 0) -> RunRecord:
+    """Three fan-outs over files, followed by a chain. With a shift, they do not follow each other item by item."""
     plans, groups = [], []
     for before, (name, function) in zip([None, *STAGES], STAGES.items(), strict=False):
         groups.append(Group(name, tuple(f"{name}[{i}]" for i in range(files))))
-        plans += [plan(f"{name}[{i}]", function, *([f"{before}[{i}]"] if before else [])) for i in range(files)]
+        inputs = [[f"{before}[{(i + shift) % files}]"] if before else [] for i in range(files)]
+        plans += [plan(f"{name}[{i}]", function, *inputs[i]) for i in range(files)]
     needs = groups[-1].steps
     for name, function in [("table", "combine"), ("model", "fit_model"), ("scores", "evaluate"), ("rep", "report")]:
         plans.append(plan(name, function, *needs))
@@ -51,7 +52,7 @@ def test_a_pipeline_of_seven_lines_fits_the_width_of_a_cell(files: int):
 
 
 def test_a_graph_that_has_grown_too_wide_is_laid_out_again_when_the_run_ends():
-    view, whole = RunView(pipeline(lines=3)), pipeline()
+    view, whole = RunView(pipeline(lines=3, shift=1)), pipeline(shift=1)
     view.update(whole)
     grown = view.scene["width"]
     whole.end(RunStatus.DONE, 1.0)

@@ -1,0 +1,232 @@
+"""Fills the table of a loop: which items its rows show, the state and time in each cell, and the band of the others."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from heapq import nlargest
+from itertools import chain, compress, islice, repeat
+from operator import is_
+from statistics import median
+
+import msgspec
+
+from mpreg_lab.view.formats.style import BOLD, duration, line, shorten_end, text_width
+from mpreg_lab.view.summaries.loops import LoopColumn
+from mpreg_lab.view.summaries.outlook import Freshness
+from mpreg_lab.view.summaries.row_texts import warned_rows
+from mpreg_lab.workflow.columns import read
+from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus, StepTable
+
+from .legend import LOOKS, State
+from .loop_tables import INSET_PX, SMALL_PX, LoopTable, TableContent
+
+_MARK_PX = 18.0
+"""The space in a cell for the symbol of its state."""
+_TEXT_END_PX = 70.0
+"""Times end here, so that they are aligned, and stay beside their symbols in a wide column."""
+_NOTABLE: tuple[State, ...] = (StepStatus.FAILED, StepStatus.RETRYING, StepStatus.RUNNING, Freshness.OUTDATED)
+"""Items with these states get rows first, in this order."""
+_SHADED_FROM_S = 0.01
+
+TableCell = tuple[int, str, str, int, float]
+"""The row of a step in the record, its state, its text, where that ends in px, and its share of the longest time."""
+
+
+class TableRow(msgspec.Struct, frozen=True):
+    """An item.
+
+    Attributes:
+        title: Its variables in full, such as `data=wine, model=svc`.
+        names: The text for each variable. Empty if an outer loop has the same value as in the row above.
+        steps: The rows of all its steps in the record, also of those without a cell.
+    """
+
+    title: str
+    names: list[str]
+    cells: list[TableCell]
+    steps: list[int]
+
+
+class BandCell(msgspec.Struct, frozen=True):
+    """The steps of a column that have no row: a text, and their number by state."""
+
+    text: str
+    counts: dict[str, int]
+
+
+class TableState(msgspec.Struct, frozen=True):
+    """What a table shows now.
+
+    Attributes:
+        band: Empty if all items have rows.
+        counts: The number of steps of each column, by state.
+        longest_s: The longest time in a cell.
+        retried, warned: The steps of the cells that have had several attempts, and that have warned.
+    """
+
+    rows: list[TableRow]
+    band: list[BandCell]
+    counts: list[dict[str, int]]
+    longest_s: float
+    retried: list[int]
+    warned: list[int]
+
+
+class TableRows:
+    """Fills one table, as often as its run changes."""
+
+    def __init__(self, content: TableContent, table: LoopTable) -> None:
+        self._loop, self._names, self._table = content.loop, content.names, table
+        columns = self._loop.columns
+        brief = [(row, item) for column in columns for item, rows in column.brief.items() for row in rows]
+        self._brief_rows, self._brief_items = [row for row, _ in brief], [item for _, item in brief]
+        self._item_of = dict(brief) | {row: item for column in columns for item, row in enumerate(column.steps)}
+        self._texts: dict[int, tuple[str, list[str]]] = {}
+
+    def of(self, record: RunRecord, states: Sequence[State]) -> TableState:
+        """Return the content of the table, given the state in which each step of the run is drawn."""
+        steps, columns = record.table, self._loop.columns
+        of_columns = [read(states, column.steps) for column in columns]
+        counts = [Counter(each) for each in of_columns]
+        warned = set(warned_rows(steps))
+        items: Sequence[int] = range(len(self._loop))
+        band = []
+        if self._table.rows < len(items):
+            times_s = [_times_s(steps, column.steps) for column in columns]
+            notable = self._notable(of_columns, read(states, self._brief_rows), [*warned, *steps.earlier.copy()])
+            items = _first(chain(notable, _slowest(times_s, self._table.rows), items), self._table.rows)
+            for place, own, count, own_s in zip(self._table.columns, of_columns, counts, times_s, strict=True):
+                for item in items:
+                    own_s[item] = 0.0
+                others = count - Counter(own[item] for item in items)
+                band.append(_band_cell(others, own_s, place.width - 2 * INSET_PX))
+        shown = [[_shown_step(column, item, states) for column in columns] for item in items]
+        ran_s = {row: StepRecord(steps, row).ran_s or 0.0 for own in shown for row in own}
+        longest_s = max(_SHADED_FROM_S, *ran_s.values())
+        rows = self._rows(steps, states, dict(zip(items, shown, strict=True)), ran_s, longest_s)
+        flagged = [
+            (cell[0], [column.steps[item], *column.brief.get(item, ())])
+            for item, row in zip(items, rows, strict=True)
+            for column, cell in zip(columns, row.cells, strict=True)
+            if warned or steps.earlier
+        ]
+        return TableState(
+            rows,
+            band,
+            list(map(_by_name, counts)),
+            round(longest_s, 6),
+            [step for step, own in flagged if any(row in steps.earlier for row in own)],
+            [step for step, own in flagged if not warned.isdisjoint(own)],
+        )
+
+    def _notable(
+        self, of_columns: Sequence[Sequence[State]], of_brief: Sequence[State], flagged: Collection[int]
+    ) -> Iterator[int]:
+        every = [*((range(len(own)), own) for own in of_columns), (self._brief_items, of_brief)]
+        for state in _NOTABLE:
+            found = (compress(items, map(is_, own, repeat(state))) for items, own in every if state in own)
+            yield from sorted(chain.from_iterable(found))
+        yield from sorted(self._item_of[row] for row in flagged if row in self._item_of)
+
+    def _rows(
+        self,
+        steps: StepTable,
+        states: Sequence[State],
+        shown: Mapping[int, Sequence[int]],
+        times_s: Mapping[int, float],
+        longest_s: float,
+    ) -> list[TableRow]:
+        """Return the rows of some items, given the steps of their cells."""
+        columns = self._loop.columns
+        rows = []
+        for item, own in shown.items():
+            cells: list[TableCell] = []
+            for row, place in zip(own, self._table.columns, strict=True):
+                text, end_px = _cell_text(steps, row, states[row], times_s[row], place.width - INSET_PX)
+                cells.append((row, str(states[row]), text, int(end_px), round(times_s[row] / longest_s, 2)))
+            every = [row for column in columns for row in (column.steps[item], *column.brief.get(item, ()))]
+            title, names = self._texts_of(item)
+            if len(shown) == len(self._loop):
+                names = self._without_repeats(item, names)
+            rows.append(TableRow(title, names, cells, every))
+        return rows
+
+    def _texts_of(self, item: int) -> tuple[str, list[str]]:
+        if item not in self._texts:
+            named = zip(self._loop.variables, self._names, strict=True)
+            title = ", ".join(f"{line(variable)}={names.whole(item)}" for variable, names in named)
+            places = zip(self._names, self._table.variables, strict=True)
+            self._texts[item] = title.replace("#=", "item "), [names.fitted(item, at.width) for names, at in places]
+        return self._texts[item]
+
+    def _without_repeats(self, item: int, texts: list[str]) -> list[str]:
+        """Name each value of an outer loop once, so that its items read as a group."""
+        texts = texts.copy()
+        for position, values in enumerate(islice(self._loop.variables.values(), len(texts) - 1)):
+            if not item or values[item] != values[item - 1]:
+                break
+            texts[position] = ""
+        return texts
+
+
+def _shown_step(column: LoopColumn, item: int, states: Sequence[State]) -> int:
+    """Return the step of a line, unless a brief one after it needs attention."""
+    own = column.steps[item]
+    if states[own] in _NOTABLE:
+        return own
+    return next((row for row in column.brief.get(item, ()) if states[row] in _NOTABLE), own)
+
+
+def _cell_text(steps: StepTable, row: int, state: State, ran_s: float, last_px: float) -> tuple[str, float]:
+    """Return the time, the type of the error or the state, and where it ends."""
+    failure = steps.failure.get(row) if state is StepStatus.FAILED else None
+    text = line(failure.type_name) if failure else "" if state is StepStatus.WAITING else str(state)
+    if state is StepStatus.DONE:
+        text = duration(ran_s)
+    size_px = SMALL_PX * (BOLD if failure else 1.0)
+    text = shorten_end(text, last_px - _MARK_PX + 2, size_px)
+    return text, min(last_px, max(_TEXT_END_PX, _MARK_PX + text_width(text, size_px)))
+
+
+def _times_s(steps: StepTable, rows: Sequence[int]) -> list[float]:
+    pairs = zip(read(steps.started_s, rows), read(steps.ended_s, rows), strict=True)
+    return [0.0 if start_s is None or end_s is None else end_s - start_s for start_s, end_s in pairs]
+
+
+def _slowest(times_s: Sequence[Sequence[float]], count: int) -> list[int]:
+    totals_s = list(map(sum, zip(*times_s, strict=True)))
+    return nlargest(count, range(len(totals_s)), key=totals_s.__getitem__)
+
+
+def _first(items: Iterator[int], count: int) -> list[int]:
+    """Return so many different items."""
+    found: dict[int, None] = {}
+    for item in items:
+        found[item] = None
+        if len(found) == count:
+            break
+    return list(found)
+
+
+def _band_cell(counts: Counter[State], times_s: Sequence[float], room_px: float) -> BandCell:
+    """Describe the steps without a row: their failures, or else their progress, or else their usual time."""
+    total = counts.total()
+    ended = sum(count for state, count in counts.items() if not isinstance(state, StepStatus) or state.ended)
+    state = next((state for state in (StepStatus.FAILED, Freshness.OUTDATED) if counts[state]), None)
+    state = state or counts.most_common(1)[0][0]
+    texts = [f"{counts[state]:,} {state}", str(state)]
+    if ended < total and state is not StepStatus.FAILED:
+        texts = [f"{ended:,} of {total:,}", f"{ended / total:.0%}"]
+    elif state is StepStatus.DONE and any(times_s):
+        usual = duration(median(filter(None, times_s)))
+        texts = [f"~{usual} each", f"~{usual}"]
+    return BandCell(
+        next((text for text in texts if text_width(text, SMALL_PX) <= room_px), texts[-1]), _by_name(counts)
+    )
+
+
+def _by_name(counts: Counter[State]) -> dict[str, int]:
+    """Return the counts in the order of a progress bar."""
+    states = sorted(filter(counts.get, LOOKS), key=lambda state: isinstance(state, StepStatus) and not state.ended)
+    return {str(state): counts[state] for state in states}
