@@ -16,6 +16,8 @@ from typing import Any, TextIO
 from mpreg_lab.inline_figures import current_formats, displayed_forms
 from mpreg_lab.log_records import deliver
 from mpreg_lab.step_context import is_in_step
+from mpreg_lab.support import remarks
+from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.values.copies.step_warnings import issuing
 from mpreg_lab.workflow.steps.notices import LOG_MARK, LOGGED, NOTICE_MARK, is_repeat, parts_of, without_notices
 from mpreg_lab.workflow.steps.text import (
@@ -53,6 +55,10 @@ _ADVICE = (
     '<div class="mpreg-advice tex2jax_ignore mathjax_ignore" '
     'style="margin:4px 0;padding:2px 10px;border-left:3px solid #56b4e9;font-size:13px">{}</div>'
 )
+_WARNING = (
+    '<div class="mpreg-warning tex2jax_ignore mathjax_ignore" role="alert" style="margin:4px 0;padding:4px 10px;'
+    'border-left:3px solid #e69f00;background:rgba(230,159,0,0.16);font-size:13px;white-space:pre-wrap">{}</div>'
+)
 _NOT_ASCII = re.compile("[^ -~]")
 
 message_keepers: list[Callable[[str, Callable[[], object]], None]] = []
@@ -76,14 +82,33 @@ def advise(text: str) -> None:
     """Give advice. A notebook shows standard error in red, which is for errors and for results that may be wrong."""
     if sys.stdout is not None:
         sys.stdout.flush()  # What the program has printed comes first.
-    display = _notebook_display()
-    if display is None:
+    if _notebook_display() is None:
         say(text, sys.stderr)
-        return
+    else:
+        _display_message(text, _ADVICE)
+
+
+def warn(text: str) -> None:
+    """Say that a result may differ from plain Python's, and let the header of the cell show that."""
+    remarks.note_doubt(plain(text))
+    highlight(text)
+
+
+def highlight(text: str) -> None:
+    """Write a warning to standard output. A notebook shows it apart from the prints."""
+    # Code that redirects the stream expects it there, and so does nbval in the notebooks of earlier releases.
+    if _notebook_display() is None or not hasattr(sys.stdout, "set_parent") or is_in_nbval():
+        say(text)
+    else:
+        sys.stdout.flush()
+        _display_message(text, _WARNING)
+
+
+def _display_message(text: str, html: str) -> None:
     from html import escape  # Nodes do not need it.
 
     text = plain(text)
-    show = partial(display, {"text/plain": text, "text/html": _ADVICE.format(escape(text))}, raw=True)
+    show = partial(_notebook_display(), {"text/plain": text, "text/html": html.format(escape(text))}, raw=True)
     _keep(text, show)
     show()
 
@@ -91,6 +116,11 @@ def advise(text: str) -> None:
 def is_advice(data: Mapping[str, object]) -> bool:
     """Return whether `advise` has made an output of a notebook, given its data by MIME type."""
     return str(data.get("text/html")).startswith(_ADVICE.partition("{}")[0])
+
+
+def is_warning(data: Mapping[str, object]) -> bool:
+    """The same for `highlight`."""
+    return str(data.get("text/html")).startswith(_WARNING.partition("{}")[0])
 
 
 def write(text: str, stream: TextIO | None = None) -> None:
@@ -194,6 +224,8 @@ def _replay(printed: str) -> None:
         for part, notice in parts_of(printed) if NOTICE_MARK in printed else ():
             if notice is not None:
                 _keep(part, partial(_write_streams, part))
+                if notice.is_doubt:
+                    remarks.note_doubt(notice.text)
         _write_streams(printed)
 
 

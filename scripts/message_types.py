@@ -15,13 +15,14 @@ from mpreg_lab.view import cluster
 from mpreg_lab.view.drawing import graph
 from mpreg_lab.view.formats import values
 from mpreg_lab.view.reports import results_tab, state
-from mpreg_lab.view.summaries import progress
+from mpreg_lab.view.summaries import alerts, progress
 
 __all__ = ["declarations", "main"]
 
 FOLDER = Path(widgets.__file__).parent
 MESSAGES: dict[str, tuple[type[msgspec.Struct], ...]] = {
     "run_messages.d.ts": (
+        alerts.Alert,
         graph.Picture,
         state.RunState,
         state.RunDetail,

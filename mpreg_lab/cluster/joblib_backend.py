@@ -149,7 +149,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
                 'the joblib backend "mpreg" does not apply `inner_max_num_threads`. A node process limits libraries to '
                 "its share of the processors. To change that, set variables such as OMP_NUM_THREADS before it starts"
             )
-            warn_caller(message, repeats=False)
+            warn_caller(message, repeats=False, is_doubt=False)
         self._jobs = jobs
         self._is_limited = jobs < self._cluster._max_workers
         if self._is_limited:

@@ -17,6 +17,7 @@ from mpreg_lab.cells.workflows.uses import Uses
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.earlier_cells import note_seeds, observed_seeds
 from mpreg_lab.errors import UnserialisableResultError
+from mpreg_lab.support.remarks import may_advise
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.inspection.libraries import module_of
@@ -64,7 +65,7 @@ def final_steps(outcome: Outcome) -> dict[str, str]:
 def say_lost_changes(observed: Observed, outcome: Outcome) -> None:
     """Warn of the changes that plain Python would have kept, and note the seeds that the notebook has taken over."""
     for warning in LostChanges(observed, final_steps(outcome), outcome.results.keys(), observed_seeds()).warnings():
-        terminal.say(warning)
+        terminal.warn(warning)
     for findings in observed.findings.get(outcome.generators.step, ()) if outcome.generators else ():
         note_seeds([name for name, kind in findings.others if kind == "seed"])
 
@@ -76,7 +77,7 @@ def say_overtaking(run: Run, uses: Uses) -> None:
     table = run.record.table
     findings = {str(table.names[row]): findings_in(printed) for row, printed in table.printed.copy().items()}
     for warning in overtaking_warnings(uses, findings, run.record):
-        terminal.say(warning)
+        terminal.warn(warning)
 
 
 def cannot_be_sent(value: object) -> bool:
@@ -121,7 +122,7 @@ def _slow_loop(line: int, caption: CellLine | None) -> str:
 
 @contextmanager
 def naming_slow_loops(run: Run, uses: Uses) -> Iterator[None]:
-    """While the cell waits in this context, name each slow line whose loop or `apply` is a single step."""
+    """While the cell waits in this context, name a slow line whose loop or `apply` is a single step."""
     lines = {use.group: use.line for use in reversed(uses.statements) if use.is_serial}
     templates = [fan_out.step.name for fan_out in run.template.fan_outs] if run.template else []
     captions = run.record.cell.lines if run.record.cell is not None else {}
@@ -144,7 +145,9 @@ def naming_slow_loops(run: Run, uses: Uses) -> Iterator[None]:
                 if group in lines and name in steps and steps[StepName(name)].status is StepStatus.RUNNING:
                     now_s = runtime.monotonic()
                     if now_s - since_s.setdefault(name, now_s - _EVERY_S) >= SLOW_LOOP_S:
-                        terminal.say(_slow_loop(lines.pop(group), captions.get(name)))
+                        text = _slow_loop(lines.pop(group), captions.get(name))
+                        if may_advise():
+                            terminal.say(text)
 
     # The context identifies the cell for the kernel.
     thread = threading.Thread(target=contextvars.copy_context().run, args=(follow,), name="mpreg-loops", daemon=True)

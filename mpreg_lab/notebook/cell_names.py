@@ -6,7 +6,7 @@ import builtins
 import re
 import sys
 import weakref
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cache, partial
 from types import ModuleType
@@ -22,6 +22,7 @@ from mpreg_lab.client.history import Runs
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import MagicError, MpregError
 from mpreg_lab.stages.draws import Places
+from mpreg_lab.support.remarks import noting_doubts
 from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.blocks import Missing
@@ -29,6 +30,7 @@ from mpreg_lab.workflow.steps.blocks import Missing
 from .cell_findings import final_steps, observed_in, rest_after, say_lost_changes, say_overtaking
 from .cell_stages import kept_result
 from .earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
+from .lineage import Execution, Lineage
 from .remote_names import RemoteNames
 from .step_output import line_of
 
@@ -43,6 +45,8 @@ class BuiltCell:
     Attributes:
         history: The runs of its cluster. None: it has no steps.
         out_of_order: Its steps that it uses above their lines. The next time, they still mean its own steps.
+        execution: What the other cells know of its first run.
+        doubts: See `RunRecord.doubts`.
         withheld: Its constants below a failed line, which a rerun can still assign.
         resumes: Whether its magic is waiting, and can run the lines whose values cannot leave their nodes.
         rest: These lines and those that are left, if its run has failed in that way.
@@ -52,6 +56,8 @@ class BuiltCell:
     assigns: bool
     history: weakref.ref[Runs] | None
     out_of_order: Collection[str]
+    execution: Execution
+    doubts: list[str]
     withheld: set[str] = field(default_factory=set)
     resumes: bool = False
     rest: Rest | None = None
@@ -93,6 +99,11 @@ def cell_names(variables: dict[str, Any]) -> CellNames:
     return found
 
 
+def has_cell_names(variables: Mapping[str, object]) -> bool:
+    """Return whether `cell_names` would add no variable."""
+    return _VARIABLE in variables
+
+
 class CellNames:
     """The names of the workflow cells in one notebook."""
 
@@ -102,25 +113,36 @@ class CellNames:
         self._running: list[_Source] = []
         self._unassigned: dict[str, _Source] = {}
         """The latest cell that has each name. Like a variable, it keeps the results."""
+        self._assigned: dict[str, tuple[Execution, tuple[int, int]]] = {}
+        """Where the variables come from that such cells have assigned, and what identifies their values."""
         self.places = Places()
+        self.lineage = Lineage()
 
     def add(self, cell: BuiltCell, run: Run | None) -> None:
         """Note that a cell has started."""
+        self.lineage.follow(cell.execution, run, cell.outcome)
+        self._add(cell, run)
+
+    def _add(self, cell: BuiltCell, run: Run | None) -> None:
         ids = {name: id(self._variables.get(name)) for name in cell.outcome.names}
         self._running.append(_Source(cell, run, ids))
         if run is not None:
             self._cells[run] = cell
+            run.record.doubts = cell.doubts
             run._assigned_parts = cell.outcome.parts() if cell.assigns else {}
 
     def add_rerun(self, first: Run, rerun: Run) -> None:
         """Note that a run has started again. Has no effect unless it is that of a cell."""
         if first in self._cells:
             self._cells[first].rest = None
-            self.add(self._cells[first], rerun)
+            self.lineage.follow_rerun(first, rerun, self._cells[first].outcome)
+            self._add(self._cells[first], rerun)
 
     def switch(self, run: Run, rerun: Run) -> None:
         """Note that a cell goes on with another run, before it has taken any names from the first."""
         self._cells[rerun] = self._cells[run]
+        rerun.record.doubts = run.record.doubts
+        self.lineage.follow_rerun(run, rerun, self._cells[run].outcome)
         self._running = [each._replace(run=rerun) if each.run is run else each for each in self._running]
 
     def outcome_of(self, run: Run) -> Outcome | None:
@@ -133,10 +155,14 @@ class CellNames:
 
     def update(self) -> None:
         """Take the names of the runs that have ended. Called between cells, so that no variable changes during one."""
-        for source in [each for each in self._running if each.run is None or each.run.done]:
+        ended = [each for each in self._running if each.run is None or each.run.done]
+        self.lineage.settle()
+        for source in ended:
             self._running = [each for each in self._running if each is not source]
             if source.run is None or not is_refused(source.run):
-                self._take(source)
+                with noting_doubts(source.cell.doubts):
+                    self._take(source)
+        self._assigned = {name: each for name, each in self._assigned.items() if each[1] == self._identity(name)}
         for name, source in list(self._unassigned.items()):
             history = source.cell.history
             if source.run is not None and history is not None and source.run not in (history() or ()):
@@ -148,7 +174,7 @@ class CellNames:
             try:
                 outcome.finish(source.run.__getitem__)
             except MpregError as error:
-                terminal.say(f"The random generators of the notebook do not continue from this cell: {error}")
+                terminal.warn(f"The random generators of the notebook do not continue from this cell: {error}")
         observed = None if source.run is None else observed_in(source.run, outcome, self._variables)
         if observed is not None:
             say_lost_changes(observed, outcome)
@@ -158,11 +184,28 @@ class CellNames:
             self._unassigned.pop(name, None)
         if source.cell.assigns:
             self._assign(source, observed)
+            execution = self._execution_of(source)
+            has_failed = source.run is not None and source.run.status is not RunStatus.DONE
+            for name in execution.versions.keys() & self._variables.keys():
+                if not has_failed or id(self._variables[name]) != source.variables.get(name):
+                    self.note_assigned({name: execution})
             return
         self._unassigned |= dict.fromkeys([*outcome.values, *outcome.results], source)
         if hidden := [name for name in outcome.names if self._has_other_value(name, source)]:
             remedy = self._remedy(hidden[0], source)
-            terminal.say(f"The notebook keeps its old {listed(map(repr, hidden), 8)}. For the new value, {remedy}")
+            terminal.warn(f"The notebook keeps its old {listed(map(repr, hidden), 8)}. For the new value, {remedy}")
+
+    def note_assigned(self, origins: Mapping[str, Execution]) -> None:
+        """Note where the present values of some variables come from."""
+        self._assigned |= {name: (execution, self._identity(name)) for name, execution in origins.items()}
+
+    def _identity(self, name: str) -> tuple[int, int]:
+        """Return what changes if a variable is assigned again. A reference would keep its old value in memory."""
+        value = self._variables.get(name, self)
+        return id(value), id(type(value))
+
+    def _execution_of(self, source: _Source) -> Execution:
+        return (source.run is not None and self.lineage.execution_of(source.run)) or source.cell.execution
 
     def _has_other_value(self, name: str, source: _Source) -> bool:
         if name not in self._variables or name == "_" or self._variables[name] is source.run:
@@ -227,7 +270,7 @@ class CellNames:
             messages.append(f"Not assigned: {listed(missing, 8)}. {cause}")
         outcome.started = {}
         for message in messages:
-            terminal.say(message)
+            (terminal.warn if run.status is RunStatus.DONE else terminal.say)(message)
 
     def _assign_versions(self, versions: Mapping[str, str], final: Mapping[str, Any], run: Run) -> None:
         """Assign the variables of the lines that have succeeded, so that the other lines can follow."""
@@ -292,8 +335,22 @@ class CellNames:
             is_older = id(self._variables[name]) == source.variables[name]
             if is_older and name not in assigned and self._has_other_value(name, source):
                 said = f"{name!r} is the old variable of the notebook. For the value of the earlier cell"
-                terminal.say(f"{said}, {self._remedy(name, source)}")
+                terminal.warn(f"{said}, {self._remedy(name, source)}")
         return found
+
+    def origins(self, names: Iterable[str], earlier: Collection[str]) -> dict[str, Execution]:
+        """Return the executions of workflow cells from which some names have their values.
+
+        Args:
+            earlier: The names that `values_for` has found. The others are variables of the notebook.
+        """
+        found = {}
+        for name in sorted(names):
+            if name in earlier and (source := self._source_of(name)) is not None:
+                found[name] = self._execution_of(source)
+            elif name in self._assigned and self._assigned[name][1] == self._identity(name):
+                found[name] = self._assigned[name][0]
+        return {name: execution for name, execution in found.items() if not execution.is_replaced(name)}
 
     def _source_of(self, name: str) -> _Source | None:
         running = [each for each in self._running if name in each.cell.outcome.names]
@@ -317,7 +374,7 @@ class CellNames:
             raise MagicError(f"{name!r} is a step of an earlier cell, but has no result. {cause}") from None
         used.add(run, step)
         if number := outcome.unseen.get(name):
-            terminal.say(
+            terminal.warn(
                 f"{name!r} does not have the change in line {number} of its cell. To keep that change, add --assign "
                 "to that cell"
             )

@@ -87,17 +87,22 @@ def hint_for(name: str, variables: Mapping[str, object], records: Iterable[RunRe
 
 
 class UsedResults:
-    """The results of earlier runs that a cell uses."""
+    """The results of earlier runs that a cell uses.
+
+    Attributes:
+        reasons: Why `check` has found each of them outdated. Empty for the others.
+    """
 
     def __init__(self) -> None:
         self._keys: dict[Run, dict[str, None]] = {}
+        self.reasons: dict[tuple[Run, str], str] = {}
 
     def add(self, run: Run, key: str) -> None:
         """Note that the cell uses `run[key]`."""
         self._keys.setdefault(run, {})[key] = None
 
     def check(
-        self, client: Client, variables: Mapping[str, object]
+        self, client: Client, variables: Mapping[str, object], timeout: float | None = None
     ) -> tuple[list[str], dict[tuple[Run, StepName], CacheNote]]:
         """Return a line for each outdated result, and why each of their steps is outdated."""
         texts: list[str] = []
@@ -109,13 +114,13 @@ class UsedResults:
                 each for cluster in running_clusters() if cluster.runs is client.runs for each in cluster._submitters()
             ]
             submitter = next((each for each in of_cluster if each.has_run(run)), client.submitter)
-            found = outdated_results(submitter, run, [step for members in steps.values() for step in members])
+            found = outdated_results(submitter, run, [step for members in steps.values() for step in members], timeout)
             notes |= {(run, step): note for step, note in found.items()}
             variable = variable_of(run, variables)
             for key, members in steps.items():
                 reasons = {reason: None for step in members if step in found for reason in found[step].reasons}
+                why = self.reasons[run, key] = line(CacheNote(reasons=tuple(reasons)).why, 300)
                 if reasons:
-                    why = line(CacheNote(reasons=tuple(reasons)).why, 300)
                     written = item_of(variable, key) if variable else repr(key)
                     texts.append(f"{line(written)} is outdated: {why}. Run its cell again")
         return texts, notes

@@ -15,6 +15,7 @@ from IPython.core import magic as ipython
 from IPython.core.magic import Magics, cell_magic, line_magic, magics_class
 
 from mpreg_lab import earlier_cells
+from mpreg_lab.support import remarks
 from mpreg_lab.support.frames import importing_much
 
 from . import settings
@@ -165,15 +166,18 @@ class _CellHooks:
         for event, hook in (("pre_run_cell", self._before), ("post_run_cell", self._after)):
             self._shell.events.register(event, hook)
             undo.callback(self._shell.events.unregister, event, hook)
+        undo.callback(remarks.end_cell)
 
     def _before(self, info: ExecutionInfo) -> None:
         released = begin_cell(getattr(info, "cell_id", None))
         if rebinding := self._rebinding_if_needed():
             rebinding.before_cell(released)
+        remarks.begin_cell()
 
     def _after(self, result: ExecutionResult | None) -> None:
         if rebinding := self._rebinding_if_needed():
             rebinding.after_cell(result)
+        remarks.end_cell()
 
     def _rebinding_if_needed(self) -> Rebinding | None:
         # No cluster and no run exists before this module is imported, so there is nothing to clean up.

@@ -21,12 +21,12 @@ import msgspec
 from mpreg_lab import runtime, terminal
 from mpreg_lab.cells.workflows.notation import Draft, Nested, parse
 from mpreg_lab.cells.workflows.outcome import Outcome
-from mpreg_lab.cells.workflows.resuming import Rest
 from mpreg_lab.cells.workflows.rewriting import import_ahead
 from mpreg_lab.cells.workflows.syntax import WITH_ITEMS
 from mpreg_lab.client.cache.outdated import mark_outdated
 from mpreg_lab.client.cache.prediction import Prediction
 from mpreg_lab.client.calls.advice import advise
+from mpreg_lab.client.history import Runs
 from mpreg_lab.client.loop.cookie_watch import CookieWatch
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.runs.run_results import is_modified
@@ -38,6 +38,8 @@ from mpreg_lab.errors import MagicError, MpregError, NotationError
 from mpreg_lab.stages.split_cell import Built, SplitCell
 from mpreg_lab.stages.splitter import Splitter
 from mpreg_lab.support.parsing import parse_module
+from mpreg_lab.support.remarks import Advice, Note, may_advise, noting_doubts
+from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.types import StepName
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
@@ -61,8 +63,9 @@ from .cell_names import BuiltCell, cell_names
 from .cell_stages import LoopFailures, cached_steps, nodes_of, without_stages
 from .clusters import AnyCluster, Notebook, client_of, cluster_for, has_only_threads, members, running_cluster
 from .command_line import PARAMETERS, Command, Parameter, in_columns, signed, typed_line
-from .earlier_runs import UsedResults, hint_for, names_of_cell
+from .earlier_runs import UsedResults, hint_for, item_of, names_of_cell, variable_of
 from .errors import displayed_as, error_lines, interrupt_lines
+from .lineage import Execution
 from .parallel.magic import PARALLEL, run_as_magic
 from .remote_names import RemoteNames
 from .run_display import WorkflowPreview, importing_widgets, shown_if_slow, watch
@@ -81,12 +84,20 @@ class WorkflowCell:
 
     Args:
         stays: Why its statements must all run in the notebook. Empty: they need not.
+        continues: The cell whose remaining lines it has. None: it is a whole cell.
     """
 
     _splitter: Splitter
     _split: SplitCell
 
-    def __init__(self, notebook: Notebook, text: str, stays: str = "") -> None:
+    def __init__(self, notebook: Notebook, text: str, stays: str = "", continues: BuiltCell | None = None) -> None:
+        self._continues = continues
+        self.doubts = [] if continues is None else continues.doubts
+        """See `RunRecord.doubts`."""
+        self._origins: dict[str, Execution] = {}
+        """Where the names come from that it uses from other workflow cells."""
+        self._items: list[tuple[Run, str]] = []
+        """The results that it uses as in `run["rows"]`."""
         self._notebook = notebook
         # Replace the line of the magic by an empty line, so that errors contain the line numbers of the cell.
         self._text = "\n" + text
@@ -154,7 +165,7 @@ class WorkflowCell:
             if draft.is_empty:
                 return None
             for doubt in self._splitter.doubts:
-                notebook.say(doubt)
+                _say_doubt(doubt)
             if dry_run:
                 checked = self._dry_run(draft, name, keep, cluster, cache=cache)
                 if not notebook.silent and self._cluster is not None:
@@ -172,7 +183,7 @@ class WorkflowCell:
             if is_done and not check and not any(every_step(workflow)):
                 empty = self._outcome.end_without_steps()
                 notebook.names.update(empty if assign else {})
-                cell_names(notebook.names).add(BuiltCell(self._outcome, assign, None, self._out_of_order), None)
+                cell_names(notebook.names).add(self._built(name, assign, None), None)
                 cell_names(notebook.names).update()
                 return self._outcome.last if self._outcome.has_value else None
             with importing_widgets(notebook):
@@ -191,10 +202,10 @@ class WorkflowCell:
                 if out:
                     notebook.names[out] = found
                 return found
-            built = BuiltCell(self._outcome, assign, weakref.ref(target.runs), self._out_of_order)
-            built.resumes = assign and not detach
             preview = WorkflowPreview(workflow)
             outdated = self._outdated_inputs(workflow, target)
+            built = self._built(name, assign, weakref.ref(target.runs))
+            built.resumes = assign and not detach
             if not notebook.silent:
                 self._say_what_ran_here(draft, target, caches=cache or client_of(target).caches)
             out = out or settings.current.variable
@@ -221,12 +232,39 @@ class WorkflowCell:
             watched = watch(notebook, run, out, detach=detach, cell=cell, shown=shown, loops=LoopFailures(rests))
         if built.rest is not None:
             options: dict[str, Any] = {"cluster": cluster, "out": out, "timeout": timeout, "keep": keep, "cache": cache}
-            return self._resume(built.rest, run, name, plain=plain, jobs=jobs, threads=threads, **options)
+            return self._resume(built, run, name, plain=plain, jobs=jobs, threads=threads, **options)
         if not notebook.silent:
             may_use_threads = not (threads or jobs) and can_use_threads(workflow, target)
             kinds = ("step",) if threads else ()  # The other remedies are clusters, which --threads would not use.
             advise(run.record, may_use_threads=may_use_threads, kinds=kinds, in_magic=True)
         return watched
+
+    def _built(self, name: str, assigns: bool, history: weakref.ref[Runs] | None) -> BuiltCell:
+        """Return the cell as later cells know it, and warn of the outdated names that it uses."""
+        execution = self._execution(name) if self._continues is None else self._continues.execution
+        return BuiltCell(self._outcome, assigns, history, self._out_of_order, execution, self.doubts)
+
+    def _execution(self, name: str) -> Execution:
+        variables = self._notebook.names
+        names = cell_names(variables)
+        lineage = names.lineage
+        in_functions = {used for use in self._outcome.uses.statements for used in use.names}
+        origins = names.origins(in_functions - self._outcome.names.keys(), ()) | self._origins
+        written = {(used, source): repr(used) for used, source in origins.items()}
+        for run, key in self._items:
+            # Who keeps the run of an earlier execution means that one.
+            if (source := lineage.execution_of(run)) is not None and source is source.cell.latest:
+                written[key, source] = item_of(variable_of(run, variables) or "run", key)
+        execution = lineage.begin(self._text, name, current_cell.number(variables), self._outcome.names, written)
+        said = {(lineage.execution_of(run), step) for (run, step), why in self._used.reasons.items() if why}
+        by_cause: dict[str, list[str]] = {}
+        for used, source in filter(written.__contains__, execution.inputs):
+            if (source, source.steps.get(used, used)) not in said and (why := lineage.why_outdated(used, source)):
+                by_cause.setdefault(why, []).append(line(written[used, source]))
+        # nbval would fail the notebooks of earlier releases.
+        for why, outdated in () if is_in_nbval() else by_cause.items():
+            terminal.highlight(f"{listed(outdated, 8)} {'are' if len(outdated) > 1 else 'is'} outdated: {why}")
+        return execution
 
     @contextlib.contextmanager
     def _watching_cookies(self, workflow: Workflow, target: AnyCluster, *, waits: bool) -> Iterator[None]:
@@ -241,13 +279,18 @@ class WorkflowCell:
         finally:
             cookies.end()
 
-    def _resume(self, rest: Rest, run: Run, name: str, **options: Any) -> object:
+    def _resume(self, built: BuiltCell, run: Run, name: str, **options: Any) -> object:
         """Run the lines that are left after a value could not leave its node, and return the value of the cell."""
+        rest = built.rest
+        assert rest is not None
         reason = f"line {rest.line} must run once more, because its value cannot be sent from the node"
-        value = WorkflowCell(self._notebook, rest.in_notebook[1:], reason).run(assign=True, cluster=options["cluster"])
+        in_notebook = WorkflowCell(self._notebook, rest.in_notebook[1:], reason, built)
+        value = in_notebook.run(assign=True, cluster=options["cluster"])
         if rest.on_nodes.strip():
             ending = "" if rest.has_last else "\npass"
-            value = WorkflowCell(self._notebook, rest.on_nodes[1:] + ending).run(name, assign=True, **options)
+            value = WorkflowCell(self._notebook, rest.on_nodes[1:] + ending, "", built).run(
+                name, assign=True, **options
+            )
         return value if rest.has_last else self._outcome.value(run.__getitem__)
 
     def _running_cluster(self, wanted: str | None) -> AnyCluster | None:
@@ -262,6 +305,7 @@ class WorkflowCell:
         self._read = mentioned.read
         remote = RemoteNames(lambda: None if assign or self._on_threads else self._running_cluster(cluster))
         self._earlier = cell_names(names).values_for(mentioned, self._used, remote)
+        self._origins = cell_names(names).origins(mentioned.read, self._earlier)
         self._out_of_order = (mentioned.assigned & mentioned.read) - self._earlier.keys()
         return remote.parse(
             lambda: self._draft(cluster, assign=assign), self._earlier, lambda name: self._splitter.reads(name)
@@ -325,8 +369,11 @@ class WorkflowCell:
     def _outdated_inputs(self, workflow: Workflow, cluster: AnyCluster) -> dict[StepName, CacheNote]:
         """Say which results of earlier runs are outdated. Return why, by their names in the run of the workflow."""
         texts, notes = self._used.check(client_of(cluster), self._notebook.names)
-        for text in texts:
-            self._notebook.say(text)
+        lineage = cell_names(self._notebook.names).lineage
+        lineage.note_changes(self._used.reasons)
+        for text, run in zip(texts, [run for (run, _), why in self._used.reasons.items() if why], strict=True):
+            # The header has one alert for it: it calls the cell outdated if the run is that of another cell.
+            (terminal.warn if lineage.execution_of(run) is None else terminal.highlight)(text)
         inputs = with_earlier_results(workflow)[1] if notes else {}
         return {name: notes[source] for name, source in inputs.items() if source in notes}
 
@@ -348,6 +395,7 @@ class WorkflowCell:
             # Functions of the cell get the global variables of the notebook, so what they use must be there too.
             scope = self._notebook.names
             scope.update(self._earlier)
+            cell_names(scope).note_assigned(self._origins)
         try:
             script = draft.build(
                 self._evaluate,
@@ -428,13 +476,16 @@ class WorkflowCell:
         """Report calls in the notebook that were slow, bypass the cache in a fan-out, or the cluster could make."""
         names = self._notebook.names
         nested = [call for call in draft.nested() if call.root in names]
-        if nested and self._build_s > _SLOW_S:
-            self._notebook.say(f"The arguments took {duration(self._build_s)} before the run, one after another:")
-        else:
+        is_slow = self._build_s > _SLOW_S
+        if not is_slow:
             # `pd.DataFrame(...)` is usually an argument, even if the cluster has the function from an earlier step.
             own = [call for call in nested if not _is_of_library(names[call.root])]
             reported = {*_of_cluster(own, cluster), *(draft.nested(repeated=True) if caches and own else ())}
             nested = [call for call in own if call in reported]
+        if not nested or not may_advise():
+            return
+        if is_slow:
+            self._notebook.say(f"The arguments took {duration(self._build_s)} before the run, one after another:")
         first = {call.function: call for call in reversed(nested)}
         for call in reversed(first.values()):
             advice = "".join(f"\n    {written}" for written in draft.advice(call, {**names, **self._earlier}))
@@ -453,6 +504,7 @@ class WorkflowCell:
         return {key: self._result(variable, key) for key in keys} if isinstance(variable, Run) else variable
 
     def _result(self, run: Run, key: str) -> object:
+        self._items.append((run, key))
         if key in run.constants:
             return run[key]
         cluster = self._cluster
@@ -461,6 +513,14 @@ class WorkflowCell:
             return run[key]
         modified = key in run.taken and is_modified(run[key], run.taken[key])
         return run[key] if modified else run.ref(key)
+
+
+def _say_doubt(text: str) -> None:
+    """Show a message of the translation."""
+    if not isinstance(text, Advice | Note):
+        terminal.warn(text)
+    elif isinstance(text, Note) or may_advise():
+        terminal.say(text)
 
 
 def _uses_cache(workflow: Workflow, cluster: AnyCluster) -> bool:
@@ -628,7 +688,9 @@ def run_workflow(shell: InteractiveShell, line: str, cell: str) -> Any:
     if kept_output.current is not None:
         kept_output.current.record()  # A re-run from the view writes the cell again.
     with _without_traceback():
-        return _run(WORKFLOW, line, WorkflowCell(_notebook(shell, cell), cell))
+        workflow = WorkflowCell(_notebook(shell, cell), cell)
+        with noting_doubts(workflow.doubts):
+            return _run(WORKFLOW, line, workflow)
 
 
 def run_parallel(shell: InteractiveShell, line: str, cell: str) -> Any:

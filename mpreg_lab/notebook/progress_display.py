@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextvars
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -14,10 +14,15 @@ from IPython.display import display
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.calls.progress import EVERY_S, Progress
 from mpreg_lab.client.view_guard import ViewGuard
+from mpreg_lab.support import remarks
 from mpreg_lab.support.frames import importing_much
+from mpreg_lab.view.drawing.sweeps import SweepChart
+from mpreg_lab.view.formats.values import encodable
 from mpreg_lab.view.reports.html import note_html
+from mpreg_lab.view.reports.results_tab import saved_chart
+from mpreg_lab.view.summaries.alerts import doubt_alerts
 from mpreg_lab.view.summaries.gain import Verdict
-from mpreg_lab.view.summaries.iterations import total_of
+from mpreg_lab.view.summaries.iterations import IterationsRecord, total_of
 from mpreg_lab.view.summaries.progress import ProgressLine
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.text import plain
@@ -38,6 +43,8 @@ _NO_STORE = "without a store, the cache ends with the kernel: see store= or MPRE
 _NO_STORE_IN_MAGIC = "the cache ends with the kernel, unless %mpreg start has --store"
 _MOST_EARLIER = 4
 """The number of other loops of a cell that keep their counts. Loops with the same name replace each other."""
+_MOST_CHARTS = 6
+"""The number of loops of a cell whose charts are saved."""
 _said: set[str] = set()
 """The hints that a line has shown. Each appears in one cell."""
 
@@ -45,7 +52,7 @@ _said: set[str] = set()
 def show_progress(progress: Progress, shell: InteractiveShell) -> None:
     """Show some progress in the line of the current cell, until its calls have ended."""
     if not _current:
-        if progress.loop is not None and _would_split_prints(shell):
+        if progress.loop is not None and _would_split_prints():
             return  # `conclude` shows it below them.
         shown = ProgressDisplay(progress)
 
@@ -53,6 +60,7 @@ def show_progress(progress: Progress, shell: InteractiveShell) -> None:
             shell.events.unregister("post_run_cell", end)
             _current.clear()
             shown.update()  # Programs that execute notebooks may not wait for the next update.
+            shown.complete()
 
         shell.events.register("post_run_cell", end)
         _current.append(shown)
@@ -61,13 +69,10 @@ def show_progress(progress: Progress, shell: InteractiveShell) -> None:
     _current[0].follow(progress)
 
 
-def _would_split_prints(shell: InteractiveShell) -> bool:
+def _would_split_prints() -> bool:
     """Whether the cell has printed for a program such as nbclient, which shows nothing until the cell has ended."""
     kept = kept_output.current
-    if kept is None or not kept.has_printed or current_cell.cell_id is not None:
-        return False
-    request = shell.kernel.get_parent()  # type: ignore[attr-defined]  # Only a kernel keeps output.
-    return not request.get("content", {}).get("allow_stdin", True)
+    return kept is not None and kept.has_printed and current_cell.is_run_by_program()
 
 
 def conclude(verdict: Verdict, loops: Mapping[str, Progress]) -> None:
@@ -80,6 +85,7 @@ def conclude(verdict: Verdict, loops: Mapping[str, Progress]) -> None:
         shown.conclude(verdict, loops)
         release_with_cell(shown.release)
         _display_in_cell(shown)
+        shown.complete()
 
 
 def _display_in_cell(shown: ProgressDisplay) -> None:
@@ -124,6 +130,8 @@ class ProgressDisplay:
         self._details: RunDisplay | LoopDetails | None = None
         self.verdict: Verdict | None = None
         self._hint = ""
+        self._doubts: Sequence[str] = () if remarks.doubts is None else remarks.doubts
+        self._charts: dict[str, SweepChart] = {}
         self._guard = ViewGuard()
         self._guard.draw(self._open)
 
@@ -208,6 +216,20 @@ class ProgressDisplay:
         with self._lock:
             self._update()
 
+    def complete(self) -> None:
+        """Add what is only known at the end of the cell: its last warnings, and the charts for saved notebooks."""
+        with self._lock:
+            if not self._is_released and (self._loops or self._doubts):
+                self._guard.draw(self._complete)
+
+    def _complete(self) -> None:
+        logs = [each.loop for each in self._loops.values() if each.loop is not None]
+        for log in logs[-_MOST_CHARTS:]:
+            if (chart := saved_chart(IterationsRecord(log).item_table())) is not None:
+                self._charts[log.title] = chart
+        self._saved_status = ""
+        self._update_widgets()
+
     def _line(self) -> ProgressLine:
         line = self._progress.line()
         if self.verdict is None:
@@ -234,6 +256,7 @@ class ProgressDisplay:
 
     def _update_widgets(self) -> None:
         line = self._with_hint(self._line())
+        self.view.alerts = encodable(msgspec.to_builtins(doubt_alerts(self._doubts)))
         if line.status is not RunStatus.RUNNING and line.headline == self.view.line["headline"] == self._saved_status:
             return
         self.view.line = msgspec.to_builtins(line)
@@ -281,7 +304,7 @@ class ProgressDisplay:
             self._saved.show(in_progress(line.headline), awaits=self.view)
         else:
             text = self._text_of(line)
-            ended = {"text/plain": text, "text/html": note_html(text)}
+            ended = {"text/plain": text, "text/html": note_html(text, doubt_alerts(self._doubts), self._charts)}
             self._saved.show(ended)
             self.view.offer_saved(lambda: ended)
 

@@ -15,10 +15,11 @@ from mpreg_lab.client.runs.run import Run
 from mpreg_lab.cluster.local import Launched, running_clusters
 from mpreg_lab.values.inspection.libraries import imported
 
+from . import current_cell
 from .current_cell import release_with_cell
 
 if TYPE_CHECKING:
-    from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
+    from IPython.core.interactiveshell import ExecutionInfo, ExecutionResult, InteractiveShell
 
 
 def _active_calls() -> list[CallFuture]:
@@ -70,7 +71,7 @@ class Rebinding:
                     if call not in self._calls and call.thread == runtime.current_thread().ident:
                         call.cancel()
             _clear_our_frames(result.error_in_exec)
-        self._update_names(None if result is None else result.error_in_exec)
+        self._update_names(None if result is None else result.error_in_exec, getattr(result, "info", None))
         if result is not None and isinstance(result.result, Run):
             release_with_cell(weakref.ref(result.result))
         cell = getattr(getattr(result, "info", None), "cell_id", None)
@@ -81,12 +82,17 @@ class Rebinding:
         if cell and made:
             self._made[cell] = [weakref.ref(cluster) for cluster in made]
 
-    def _update_names(self, error: BaseException | None = None) -> None:
+    def _update_names(self, error: BaseException | None = None, ended: ExecutionInfo | None = None) -> None:
         """Take the names of the workflow cells that have ended. A notebook without such cells imports nothing."""
         if module := imported("mpreg_lab.notebook.cell_names"):
             names = module.cell_names(self._shell.user_ns)
             names.explain(error)
             names.update()
+            if ended is not None:
+                is_plain = "mpreg" not in (ended.raw_cell or "")
+                names.lineage.remove(current_cell.deleted_cells(), has_lost_magic=is_plain)
+        if module := imported("mpreg_lab.notebook.run_display"):
+            module.show_alerts()
 
     def _let_go(self, held: weakref.ref[Launched], wanted: set[int]) -> None:
         cluster = held()

@@ -165,10 +165,24 @@ class RunDisplay:
     def _show(self, update: Callable[..., bool], record: RunRecord, results: dict[str, object] | None) -> bool:
         is_behind = update(record, results)
         variables = vars(self).get("_variables")  # A display that was released has none.
+        if record.cell is not None and record.status is not RunStatus.RUNNING and variables is not None:
+            _settle(vars(self).get("_names", {}))
+        self.show_alerts()
         is_small_cell = record.cell is not None and len(record.table) <= _MOST_PRELOADED
         if variables is not None and is_small_cell and record.status is RunStatus.DONE and not record.faults:
             variables.items.tables(by_lines(record))
         return is_behind
+
+    def show_alerts(self) -> None:
+        """Update the alerts of the header, if they may have changed."""
+        known = vars(self).copy()  # Another thread can release the display.
+        if "view" not in known:
+            return
+        record = known["_run"].record
+        facts = record.began_at, record.status, len(record.doubts), record.outdated
+        if facts != known.get("_alerted"):
+            self._alerted = facts
+            known["guard"].draw(known["view"].show_alerts, record)
 
     def switch_to(self, run: Run) -> None:
         """Show another run, if the one in the view has ended."""
@@ -341,6 +355,21 @@ class RunDisplay:
 _MOST_PRELOADED = 50
 """A cell with at most so many steps loads the rows of its tab Results at once. A later cell may stop the cluster."""
 _displayed = WeakSet[RunDisplay]()
+
+
+def show_alerts() -> None:
+    """Update the headers of all views. Warnings can follow the end of a run, and a cell can outdate others."""
+    for live in tuple(_displayed):
+        live.show_alerts()
+
+
+def _settle(names: dict[str, Any]) -> None:
+    """Show what the end of a run means for other cells. A detached run or a re-run ends while no cell is executing."""
+    from .cell_names import cell_names, has_cell_names
+
+    if has_cell_names(names):
+        cell_names(names).lineage.settle()
+        show_alerts()
 
 
 def _execution() -> int | None:
@@ -751,6 +780,7 @@ def watch(
     if run.done:
         undo_if_refused()
         cell_names(notebook.names).update()
+        show_alerts()
     else:
         run.at_end(undo_if_refused)
     if run.done and (error := run.exception) and not cell_names(notebook.names).is_resumed(run):

@@ -16,6 +16,7 @@ from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.runs.saved_run import DRAWING
 from mpreg_lab.log_records import deliver
+from mpreg_lab.support.remarks import may_advise
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.workflow.model import Ref
@@ -203,7 +204,9 @@ class StepOutput:
         return output_of(self._run.record, key, output)
 
     def _show(self, printed: str) -> None:
-        for position, part in enumerate(FIGURE.split(terminal.without_repeats(printed, self._notes))):
+        printed = terminal.without_repeats(printed, self._notes)
+        printed = without_notices(printed, lambda notice: notice.is_advice and not may_advise())
+        for position, part in enumerate(FIGURE.split(printed)):
             if position % 2:
                 terminal.write(figure_mark(part))
             elif self._room >= 0:

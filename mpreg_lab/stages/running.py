@@ -25,7 +25,7 @@ from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.stage_output import turn_mark
 from mpreg_lab.workflow.steps.blocks import STAGES, WHOLE, Missing, run_block, runs_block
-from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
+from mpreg_lab.workflow.steps.notices import REPEATED_CALLS, Notice, NoticeKind
 
 from .copies import why_no_copy
 from .excerpts import is_excerpt
@@ -303,7 +303,8 @@ class Replay:
             text = f"`{self._head}` has run its items one after another, because {self._items.reason}"
         else:
             return
-        output.add_notice(Notice(NoticeKind.DECLINED_ITEMS, (self._head,), text))
+        values = (self._head,) if self._declined is None else (self._head, REPEATED_CALLS)
+        output.add_notice(Notice(NoticeKind.DECLINED_ITEMS, values, text))
 
     def _compute(self) -> bool:
         if self._stop is not None:

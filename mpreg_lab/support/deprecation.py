@@ -10,6 +10,8 @@ from importlib import import_module
 from types import FrameType
 from typing import Any, NamedTuple
 
+from . import remarks
+
 _NOT_OF_USERS = frozenset(("mpreg_lab", "asyncio", "concurrent", "contextlib", "importlib", "threading", "joblib"))
 """This package, and those that stand between it and the line of the user."""
 _shown: dict[Any, Any] = {}
@@ -26,9 +28,9 @@ class UserLine(NamedTuple):
     line: int
     shown: dict[Any, Any]
 
-    def warn(self, text: str, category: type[Warning] = RuntimeWarning) -> None:
+    def warn(self, text: str, category: type[Warning] = RuntimeWarning, *, is_doubt: bool = True) -> None:
         """Issue a warning at this line. Filters see this package as its module."""
-        warnings.warn_explicit(text, category, self.file, self.line, __name__, self.shown)
+        warn_at(text, category, self.file, self.line, __name__, self.shown, is_doubt=is_doubt)
 
 
 started_at: ContextVar[UserLine | None] = ContextVar("mpreg_user_line", default=None)
@@ -45,23 +47,57 @@ def user_line(frame: FrameType | None = None) -> UserLine:
 
 def warn_deprecated(what: str, *, instead: str) -> None:
     """Issue a DeprecationWarning for the innermost caller outside this package."""
-    warn_caller(f"{what} is deprecated. Use {instead} instead", DeprecationWarning, repeats=False)
+    warn_caller(f"{what} is deprecated. Use {instead} instead", DeprecationWarning, repeats=False, is_doubt=False)
 
 
-def warn_caller(text: str, category: type[Warning] = UserWarning, *, repeats: bool = True, module: str = "") -> None:
+def warn_caller(
+    text: str, category: type[Warning] = UserWarning, *, repeats: bool = True, module: str = "", is_doubt: bool = True
+) -> None:
     """Issue a warning for the same caller.
 
     Args:
         repeats: Whether Python shows it each time, also for the same line.
         module: What filters see as its module. Empty: that of the caller.
+        is_doubt: See `warn_at`.
     """
     frame = _of_user(sys._getframe())
     if frame is None:
-        user_line()._replace(shown={} if repeats else _shown).warn(text, category)
+        user_line()._replace(shown={} if repeats else _shown).warn(text, category, is_doubt=is_doubt)
         return
     module = module or frame.f_globals.get("__name__", "")
     registry = None if repeats else frame.f_globals.setdefault("__warningregistry__", {})
-    warnings.warn_explicit(text, category, frame.f_code.co_filename, frame.f_lineno, module, registry)
+    warn_at(text, category, frame.f_code.co_filename, frame.f_lineno, module, registry, is_doubt=is_doubt)
+
+
+def warn_at(
+    text: str,
+    category: type[Warning],
+    file: str,
+    line: int,
+    module: str,
+    shown: dict[Any, Any] | None,
+    *,
+    is_doubt: bool = True,
+) -> None:
+    """Same as `warnings.warn_explicit`.
+
+    Args:
+        is_doubt: Whether it is about results, so that the header of the cell shows it unless a filter ignores it.
+    """
+    warnings.warn_explicit(text, category, file, line, module, shown)
+    if is_doubt and remarks.doubts is not None and not _is_ignored(text, category, module, line):
+        remarks.note_doubt(text)
+
+
+def _is_ignored(text: str, category: type[Warning], module: str, line: int) -> bool:
+    def matches(pattern: Any, subject: str) -> bool:
+        # The default filters of Python have texts in place of patterns.
+        return pattern is None or bool(pattern == subject if isinstance(pattern, str) else pattern.match(subject))
+
+    for action, message, kind, place, number in tuple(warnings.filters):
+        if issubclass(category, kind) and number in (0, line) and matches(message, text) and matches(place, module):
+            return action == "ignore"
+    return False
 
 
 def _of_user(frame: FrameType | None) -> FrameType | None:

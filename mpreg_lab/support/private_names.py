@@ -21,7 +21,7 @@ def warn_of_missing(library: str, name: str, consequence: str) -> None:
     _said.add((library, consequence))
     version = _version_of(library)
     text = f"{library} {version} lacks {name}, so {consequence}. Upgrade mpreg_lab, or use another version of {library}"
-    warn_caller(text, RuntimeWarning, repeats=False, module=__name__)
+    warn_caller(text, RuntimeWarning, repeats=False, module=__name__, is_doubt=False)
 
 
 def _version_of(library: str) -> str:

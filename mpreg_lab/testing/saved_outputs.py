@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, cast
 
 from mpreg_lab.client.runs.nbval_hints import HINTS
-from mpreg_lab.terminal import is_advice
+from mpreg_lab.terminal import is_advice, is_warning
 
 from .saved_views import ADDED, SavedView, leave_out_stages, read_view
 
@@ -23,6 +23,8 @@ PATTERNS = {
     rf'{ADDED}|<img class="mpreg-spread"[^>]*>': "",
     # `%mpreg status` has this line only on some machines.
     r"a template process prepares the next nodes.*\n?": "",
+    # Commands that the help of earlier releases lacks.
+    r"  graph +Draw the workflow cells.*\n": "",
     r'<span data-rounded="([^"]*)">[^<]*</span>': r"\1",
     # Messages whose words have changed.
     r"(belongs to a workflow cell, and is not a variable\.) To use it, .*": r"\1",
@@ -30,12 +32,15 @@ PATTERNS = {
 }
 """Regular expressions and their replacements."""
 
-_RAN_HERE = re.compile(
+_ADVICE = re.compile(
     r"^The arguments took .* before the run, one after another:\n"
-    r"|^line \d+: .* ran here, in the notebook.*\n(?:    .*\n)*",
+    r"|^line \d+: .* ran here, in the notebook.*\n(?:    .*\n)*"
+    r"|^line \d+(?: is one step, so its items| has slow calls that are no|: the loop is one step,) .*\n",
     re.MULTILINE,
 )
-"""What a cell says about calls that have no stages."""
+"""Advice on speed. Earlier releases gave several pieces in one cell."""
+_OUTDATED = re.compile(r"^.* (?:is|are) outdated: .*\. Run (?:cell \S+|that cell) again.*\n", re.MULTILINE)
+"""The warning about a cell that has run again. Under nbval, each cell runs once."""
 _OF_STAGES = re.compile(
     r"^(?:`for .*` has run .* one after another, because "
     r"|line \d+: the notebook has made the calls inside the arguments"
@@ -50,20 +55,37 @@ def without_advice(compare: Callable[..., bool]) -> Callable[..., bool]:
     """Return a comparison of the outputs of a cell that ignores advice. A pattern cannot remove a whole output."""
 
     def kept(outputs: Iterable[Output]) -> list[Output]:
-        others = [_without_text(output, _OF_STAGES) for output in outputs if not is_advice(output.get("data", {}))]
+        others = [output for output in outputs if not is_advice(output.get("data", {}))]
+        for pattern in (_OF_STAGES, _ADVICE, _OUTDATED):
+            others = [_without_text(output, pattern) for output in others]
         return [output for output in others if output.get("text") != ""]
 
-    def compare_others(new: Iterable[Output], saved: Iterable[Output], *args: Any, **kwargs: Any) -> bool:
+    def compare_others(new: Sequence[Output], saved: Sequence[Output], *args: Any, **kwargs: Any) -> bool:
+        new, saved = _without_same_warnings(new, saved)
         return compare(kept(new), kept(saved), *args, **kwargs)
 
     return compare_others
 
 
-def _without_text(original: Output, pattern: re.Pattern[str]) -> Output:
+def _without_same_warnings(new: Sequence[Output], saved: Sequence[Output]) -> tuple[list[Output], list[Output]]:
+    """Remove the warnings that a notebook has as outputs of their own, and that a kernel under nbval has printed."""
+    printed, others = list(new), []
+    for output in saved:
+        if is_warning(data := output.get("data", {})):
+            text = f"{data['text/plain']}\n"
+            same = re.compile(re.escape(text))
+            before, printed = printed, [_without_text(each, same, count=1) for each in printed]
+            if printed != before or _OUTDATED.match(text):
+                continue
+        others.append(output)
+    return printed, others
+
+
+def _without_text(original: Output, pattern: re.Pattern[str], count: int = 0) -> Output:
     if original.get("name") != "stdout":
         return original
     output: Any = copy.copy(original)  # nbval reads its keys as attributes.
-    output["text"] = pattern.sub("", output["text"])
+    output["text"] = pattern.sub("", output["text"], count)
     return cast("Output", output)
 
 
@@ -122,7 +144,5 @@ def _with_views(outputs: Sequence[Output], views: Mapping[int, SavedView]) -> li
         output: Any = copy.copy(original)  # nbval reads its keys as attributes.
         if position in views:
             output["data"] = {views[position].mime_type: views[position].text()}
-        output = _without_text(output, _RAN_HERE)
-        if output.get("text") != "":
-            kept.append(output)
+        kept.append(output)
     return kept

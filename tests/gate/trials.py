@@ -132,7 +132,7 @@ def _run_cell(cell: Cell, code: str, kernel: Kernel) -> Seen:
     reads_run = flags is not None and not {"--assign", "--dry-run"} & set(flags)
     state = kernel.ask("observe", sorted(words_of(code)) if reads_run else [])
     seen = Seen(**_steady(state, kernel))
-    outputs = _steady([output for output in outputs if not _depends_on_time(output)], kernel)
+    outputs = _steady([_as_under_nbval(output) for output in outputs if not _depends_on_time(output)], kernel)
     for output in outputs:
         if output["output_type"] == "error":
             seen.error, seen.error_text = output["ename"], output["evalue"]
@@ -157,6 +157,14 @@ def _depends_on_time(output: Output) -> bool:
     html = output.get("data", {}).get("text/html", "")
     is_progress = output.get("display_id") is not None and not _is_saved_view(output)
     return is_progress or html.startswith('<div class="mpreg-advice')
+
+
+def _as_under_nbval(output: Output) -> Output:
+    """Return a highlighted warning as the print that it is under nbval, and was in earlier releases."""
+    data = output.get("data", {})
+    if not data.get("text/html", "").startswith('<div class="mpreg-warning'):
+        return output
+    return {"output_type": "stream", "name": "stdout", "text": data["text/plain"] + "\n"}
 
 
 def _is_saved_view(output: Output) -> bool:

@@ -22,6 +22,7 @@ from mpreg_lab.cells.reading.scopes import assigned_names, free_names, names_in,
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.errors import NotationError
 from mpreg_lab.support.parsing import parse_expression
+from mpreg_lab.support.remarks import Advice, Note
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref
 from mpreg_lab.workflow.steps.blocks import (
@@ -218,7 +219,7 @@ def _flow_with_fan_outs(source: Source, written: Sequence[Written], namespace: S
                 changed = [*first.changed, *first.changed_globals]
                 kept[loop] = f"its items may change {changed[0]!r}" if changed else "its items depend on other lines"
                 if not first.is_here and (reason := why_loop_stays(first, Groups(flow).of(first))):
-                    doubts.append(f"line {loop.lineno}: the items {reason}, so they are one step")
+                    doubts.append(Advice(f"line {loop.lineno}: the items {reason}, so they are one step"))
             elif not first.effects.called:
                 listed.add(loop)
             else:  # Only its author knows whether the items of a generator are still valid after it has ended.
@@ -227,7 +228,7 @@ def _flow_with_fan_outs(source: Source, written: Sequence[Written], namespace: S
                     "parallel: write "
                     f"`all_items = list({ast.unparse(loop.iter)})`, and loop over that"
                 )
-                doubts.append(f"line {loop.lineno}: the loop is one step, because {kept[loop]}")
+                doubts.append(Advice(f"line {loop.lineno}: the loop is one step, because {kept[loop]}"))
 
 
 def _seen_by_functions(flow: Flow) -> set[ast.For]:
@@ -488,7 +489,7 @@ class _Translation:
             self.cell.first.append((each, self._compiled([node], "cell")))
         if rules.here:
             last = self._flow.here[rules.here - 1].node.end_lineno
-            self._source.doubts.append(f"{rules.reason}, so the cell runs in the notebook up to line {last}")
+            self._source.doubts.append(Note(f"{rules.reason}, so the cell runs in the notebook up to line {last}"))
 
     def _add_group(self, group: list[Statement], number: int) -> None:
         before = len(self.cell.lines)
@@ -713,7 +714,7 @@ class _Translation:
         options = self._options(group)
         for each in group:
             if reason := why_not_apart(each, group):
-                self._source.doubts.append(f"line {each.node.lineno}: the items {reason}, so they are one step")
+                self._source.doubts.append(Advice(f"line {each.node.lineno}: the items {reason}, so they are one step"))
         value = with_options(at(anchor, call), options)
         self._add(at(anchor, _assignment(VALUE, value)), self._seen(group, inputs), {VALUE: step})
         self.cell.lines[step].body = body

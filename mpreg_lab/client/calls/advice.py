@@ -6,6 +6,7 @@ from collections.abc import Collection
 
 from mpreg_lab import terminal
 from mpreg_lab.step_context import is_in_step
+from mpreg_lab.support.remarks import may_advise
 from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.view.summaries.slowness import SHORTEST_S, mostly_waited, why_not_faster
 from mpreg_lab.workflow.record import RunRecord
@@ -37,6 +38,6 @@ def advise(
         found = mostly_waited(record)
     if found is None or (kinds and found.kind not in kinds):
         return
-    if (found.kind, found.function) not in _said:
+    if (found.kind, found.function) not in _said and may_advise():
         _said.add((found.kind, found.function))
         terminal.advise(found.text_for_magic(usable_processors()) if in_magic else found.text)

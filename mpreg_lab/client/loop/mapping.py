@@ -223,7 +223,7 @@ class MapLoop:
         if self._client.with_cache(call.options).get("cache"):
             self._cookies = CookieWatch({"the function": call.called(self._owner)}, waits=program.turn() is not None)
             for text in self._cookies.warnings:
-                warn_caller(text, RuntimeWarning)
+                warn_caller(text, RuntimeWarning, is_doubt=False)
 
     def results(self) -> Generator[Any, None, None]:
         """Yield the results in order, and print the output of their calls. At the end, cancel the remaining calls."""

@@ -5,12 +5,11 @@ from __future__ import annotations
 import functools
 import inspect
 import os
-import warnings
 from collections.abc import Callable
 from types import CellType, FunctionType, MemberDescriptorType
 from typing import Any
 
-from mpreg_lab.support.deprecation import user_line
+from mpreg_lab.support.deprecation import user_line, warn_at
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Part, Parts, global_names, parts_of
 from mpreg_lab.values.copies import copying
@@ -172,7 +171,7 @@ def _warn_of_variables(function: FunctionType) -> None:
 def _warn_at(function: FunctionType, text: str) -> None:
     """Warn at the first line of a function. The line that has sent it may be on another thread."""
     code = function.__code__
-    warnings.warn_explicit(text, UserWarning, code.co_filename, code.co_firstlineno, __name__, shown_warnings)
+    warn_at(text, UserWarning, code.co_filename, code.co_firstlineno, __name__, shown_warnings)
 
 
 def _warn_of_process(function: FunctionType) -> None:

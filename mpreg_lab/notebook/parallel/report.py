@@ -12,6 +12,7 @@ from mpreg_lab import runtime
 from mpreg_lab.notebook import kept_output
 from mpreg_lab.parallel_loops.runtime import loop
 from mpreg_lab.support.frames import importing_much
+from mpreg_lab.support.remarks import may_advise
 from mpreg_lab.support.timed_output import is_in_nbval, is_wanted
 
 from .sampling import Sampler, Stack
@@ -71,11 +72,11 @@ class Report:
             _advise(str(verdict))
         if verdict.is_gain or cell.is_explained or took_s < 2 * loop.SLOW_S:
             return
-        if gain.took_s >= took_s / 2:
-            _advise(f"line {cell.slowest_line}: {gain.why_none()}")
-        else:
+        if gain.took_s < took_s / 2:
             others = {stack: time_s for stack, time_s in samples.items() if not _is_parallel(stack)}
             self._explain(cell, others, took_s)
+        elif may_advise():
+            _advise(f"line {cell.slowest_line}: {gain.why_none()}")
 
     def _explain(self, cell: Cell, samples: dict[Stack, float], took_s: float) -> None:
         busy = (runtime.process_time() - self._processor_s) / took_s
@@ -94,7 +95,7 @@ class Report:
             cell.stayed_s,
             cell.callees.rewritten(),
         )
-        if not is_in_nbval() and (text := explain(slow)):
+        if not is_in_nbval() and (text := explain(slow)) and may_advise():
             _advise(text)
 
 

@@ -45,6 +45,8 @@ class View(anywidget.AnyWidget):
 
     saved = traitlets.Dict().tag(sync=True)
     """Changes when there is a new output for saved notebooks. See `offer_saved`."""
+    alerts = traitlets.List(traitlets.Dict()).tag(sync=True)
+    """The Alerts of its header."""
     _comm_id = traitlets.Unicode().tag(sync=True)
     """The `model_id`, which anywidget hides from scripts. See slow_page.js."""
     _code = traitlets.Instance(_Code, allow_none=True).tag(sync=True, **ipywidgets.widget_serialization)

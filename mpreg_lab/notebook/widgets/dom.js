@@ -117,6 +117,23 @@ export function setText(target, text) {
 }
 
 /**
+ * Shows the alerts of a header in an element of it, and gives its view the colour of a warning.
+ *
+ * @param {HTMLElement} target
+ * @param {import("./run_messages.d.ts").Alert[]} alerts
+ */
+export function showAlerts(target, alerts) {
+  const key = JSON.stringify(alerts);
+  if (target.dataset.shown === key) return;
+  target.dataset.shown = key;
+  target.hidden = !alerts.length;
+  target.closest(".mpreg-run, .mpreg-wait")?.classList.toggle("mpreg-alerted", alerts.length > 0);
+  target.replaceChildren(
+    ...alerts.map(({ text, details }) => element("span", { class: "mpreg-alert", title: details }, text)),
+  );
+}
+
+/**
  * The symbol of a status, from the `marks` of a scene.
  *
  * @template {string} Status

@@ -141,8 +141,8 @@ export function hideSavedOutputs(root, name) {
     // Some hosts put the view into the page only after it was drawn.
     if (!root.isConnected) frame = requestAnimationFrame(start);
     const own = root.closest(".jp-OutputArea-child");
-    // Below a progress line, that line hides the outputs, also after its details are closed.
-    if (!own?.parentElement || root.matches(".mpreg-details .mpreg-run")) return;
+    // Below a progress line or the graph of the notebook, that view hides the outputs, also after its details are closed.
+    if (!own?.parentElement || root.matches(".mpreg-details .mpreg-run, .mpreg-notebook > * + * .mpreg-run")) return;
     observer = new MutationObserver(() => update(own));
     observer.observe(own.parentElement, { childList: true, subtree: true });
     update(own);

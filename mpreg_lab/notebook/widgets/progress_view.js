@@ -1,16 +1,16 @@
 // @ts-check
 // One line with the progress of a wait. Python computes its texts (see view/summaries/progress.py), and adds the full view below.
 
-import { createButton, element, setText, statusMark } from "./dom.js";
+import { createButton, element, setText, showAlerts, statusMark } from "./dom.js";
 import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
 import { keepSavedOutput } from "./saved_output.js";
 import { tolerateSlowPage } from "./slow_page.js";
 
 /** @import { Model } from "./notebook_page.js" */
-/** @import { ProgressLine, RunStatus } from "./run_messages.d.ts" */
+/** @import { Alert, ProgressLine, RunStatus } from "./run_messages.d.ts" */
 
 /** @typedef {{ lines?: string[][], note?: string, titles?: string[], title?: string }} LoopLines */
-/** @typedef {{ line: ProgressLine, marks: Record<RunStatus | "outdated", string>, loop: LoopLines, is_open: boolean, stack: string }} LineTraits */
+/** @typedef {{ line: ProgressLine, alerts?: Alert[], marks: Record<RunStatus | "outdated", string>, loop: LoopLines, is_open: boolean, stack: string }} LineTraits */
 
 /**
  * The lines of a parallel loop, each with its stages.
@@ -48,6 +48,7 @@ function createLine(model, parent) {
   const mark = element("span", { class: "mpreg-head-mark" });
   const headline = element("span", { class: "mpreg-headline", role: "status" });
   const pace = element("span", { class: "mpreg-pace" });
+  const alerts = element("span", { class: "mpreg-alerts", role: "status", hidden: true });
   const earlier = element("div", { class: "mpreg-earlier" });
   const [done, failed] = ["done", "failed"].map((status) => element("i", { class: `mpreg-${status}` }));
   /** @param {object} content */
@@ -73,7 +74,7 @@ function createLine(model, parent) {
     "div",
     { class: "mpreg-wait tex2jax_ignore mathjax_ignore", "data-lm-suppress-shortcuts": "true" },
     earlier,
-    element("div", { class: "mpreg-header" }, mark, headline, pace, details, cancel),
+    element("div", { class: "mpreg-header" }, mark, headline, pace, alerts, details, cancel),
     stuck,
     bar,
     stages,
@@ -81,7 +82,9 @@ function createLine(model, parent) {
   const update = () => {
     const line = model.get("line");
     // The triangle is a warning sign.
-    const sign = line.is_gain ? line.status : "outdated";
+    const found = model.get("alerts") ?? [];
+    const sign = !line.is_gain || (line.status === "done" && found.length) ? "outdated" : line.status;
+    showAlerts(alerts, found);
     if (mark.dataset.sign !== sign) mark.replaceChildren(statusMark(model.get("marks"), sign));
     mark.dataset.sign = sign;
     bar.hidden = !line.has_bar;
@@ -105,7 +108,7 @@ function createLine(model, parent) {
   showStages();
   const stops = [
     onChange(model, ["loop"], showStages),
-    onChange(model, ["line", "is_open", "stack"], update),
+    onChange(model, ["line", "alerts", "is_open", "stack"], update),
     followTheme(root),
     hideSavedOutputs(root, "mpreg-wait").show,
   ];

@@ -4,7 +4,7 @@
 // custom messages.
 
 import { percent, TimelineTab } from "./chart_tabs.js";
-import { createButton, element, setText, statusMark, withCode } from "./dom.js";
+import { createButton, element, setText, showAlerts, statusMark, withCode } from "./dom.js";
 import { GraphTab, pageWidth } from "./graph_tab.js";
 import { LatencyTab } from "./latency_tab.js";
 import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
@@ -19,7 +19,7 @@ import { capitalized, formatClock, formatTimeLeft } from "./text.js";
 
 /** @import { Model } from "./notebook_page.js" */
 /** @import { StepStates } from "./steps.js" */
-/** @import { Picture, Rendered, ResultsPage, RunDetail, RunState, TracePart } from "./run_messages.d.ts" */
+/** @import { Alert, Picture, Rendered, ResultsPage, RunDetail, RunState, TracePart } from "./run_messages.d.ts" */
 
 /** @typedef {{ json?: string }} Encoded */
 
@@ -30,6 +30,8 @@ import { capitalized, formatClock, formatTimeLeft } from "./text.js";
  * @property {Encoded} state A RunState.
  * @property {Encoded} detail A RunDetail.
  * @property {string[]} actions
+ * @property {Alert[]} [alerts]
+ * @property {number | null} [opened_cell] Only of NotebookView.
  * @property {keyof typeof TABS} [first_tab]
  * @property {boolean} folds_when_done
  * @property {{ count?: number, text?: string, outdated?: boolean }} reruns
@@ -157,6 +159,7 @@ export class RunView {
     this.headline = element("span", { class: "mpreg-headline", role: "status" });
     this.clock = element("span", { class: "mpreg-elapsed" });
     this.incidents = element("span", { class: "mpreg-incidents", hidden: true });
+    this.alerts = element("span", { class: "mpreg-alerts", role: "status", hidden: true });
     this.timeLeft = element("span", { class: "mpreg-time-left" });
     this.rerunNote = element("span", { class: "mpreg-time-left", hidden: true });
     this.outdatedButton = createButton("mpreg-button mpreg-small-button", "Re-run outdated", () =>
@@ -215,6 +218,7 @@ export class RunView {
         this.clock,
         this.timeLeft,
         this.incidents,
+        this.alerts,
         this.rerunNote,
         this.outdatedButton,
         this.continueButton,
@@ -245,7 +249,7 @@ export class RunView {
     };
     this.stopListening = onChange(
       model,
-      ["scene", "base", "state", "detail", "actions", "reruns"],
+      ["scene", "base", "state", "detail", "actions", "reruns", "alerts", "opened_cell"],
       this.scheduleUpdate,
     );
     model.on("msg:custom", this.handleMessage);
@@ -289,6 +293,11 @@ export class RunView {
     return !this.scene.steps.length;
   }
 
+  /** Whether its steps are the cells of a notebook. Python then shows the one that is opened, in a view of its own. */
+  get isNotebook() {
+    return this.actions.includes("open");
+  }
+
   createIndex() {
     return indexScene(this.scene, this.isLarge ? this.detail.plans : this.scene.steps);
   }
@@ -325,12 +334,21 @@ export class RunView {
       this.findOpenedBox();
     }
     this.updateRerun();
+    if (this.isNotebook) this.updateOpenedCell();
     this.updateHeader();
     this.updateFolded();
     this.tab.update();
     this.panel.update();
     this.lastResult.update();
     this.updateTimer();
+  }
+
+  updateOpenedCell() {
+    this.root.classList.add("mpreg-cells");
+    this.openedBox = this.index.boxOf[this.model.get("opened_cell") ?? -1] ?? null;
+    const name = this.openedBox === null ? "" : this.scene.nodes[this.openedBox].name;
+    this.rerunNote.hidden = false;
+    setText(this.rerunNote, name ? `below: ${name}` : "click one to see its steps");
   }
 
   /** A rerun replaces the run in this view, so answers about the previous run no longer apply. */
@@ -370,8 +388,12 @@ export class RunView {
     counts.done = (counts.done ?? 0) + share;
     counts.running = Math.max(0, (counts.running ?? 0) - share);
     const isRunning = status === "running";
+    const alerts = this.model.get("alerts") ?? [];
+    showAlerts(this.alerts, alerts);
     // The triangle is a warning sign.
-    this.statusMark.replaceChildren(statusMark(this.scene.marks, partial ? "outdated" : runStatus(this.state)));
+    const hasOutdatedCell = this.isNotebook && this.state.outdated.length > 0;
+    const warns = partial || (status === "done" && (alerts.length > 0 || hasOutdatedCell));
+    this.statusMark.replaceChildren(statusMark(this.scene.marks, warns ? "outdated" : runStatus(this.state)));
     setText(this.partial, partial);
     this.partial.hidden = !partial;
     setText(this.headline, headline);
@@ -583,6 +605,10 @@ export class RunView {
    * @param {string | null} fold
    */
   open(steps, box, fold) {
+    if (this.isNotebook) {
+      this.request({ kind: "open", step: steps[0] }, ({ hint }) => hint && this.showKernelNote(hint));
+      return;
+    }
     if (!this.openedSteps) this.focusBefore = document.activeElement;
     this.openedSteps = steps;
     this.openedBox = box;

@@ -30,6 +30,7 @@ from mpreg_lab.view.formats.values import encodable
 from mpreg_lab.view.reports import state as summary
 from mpreg_lab.view.reports.results_tab import ResultsPage, ResultsQuery
 from mpreg_lab.view.reports.state import Estimate, Wanted
+from mpreg_lab.view.summaries.alerts import alerts
 from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.view.summaries.step_states import MOST_LISTED, Squares, StepChanges, step_columns
 from mpreg_lab.view.summaries.stretches import value_counts
@@ -237,6 +238,12 @@ class RunView(View):
         with self._lock:
             self._is_closed = True
         super().close()
+
+    def show_alerts(self, record: RunRecord) -> None:
+        """Update the alerts of the header. They change after the end too, so pass the record itself and no copy."""
+        with self._lock:
+            if not self._is_closed:
+                self.alerts = encodable(msgspec.to_builtins(alerts(record)))
 
     def shows(self, tab: str) -> bool:
         """Return whether a page has this tab open."""

@@ -452,7 +452,7 @@ class Loop:
         if self._missing and self._private is None and (missing := sorted({*self._missing} - self._variables.keys())):
             text = f"{', '.join(map(repr, missing))} stayed on a node, and the notebook has no value for it"
             if error is None:
-                messages.say(self._origin.line, f"{text}, because it cannot be sent")
+                messages.warn(self._origin.line, f"{text}, because it cannot be sent")
             else:
                 from mpreg_lab.values.packing.error_pickling import add_note
 

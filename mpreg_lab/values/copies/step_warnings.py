@@ -38,7 +38,9 @@ def warn_of_step(
             warnings.warn_explicit(text, category, file, line, "mpreg_lab.values.step_warnings")
         else:
             # Each copy of a value would repeat it. For the other kinds, the callers decide.
-            warn_caller(text, category, repeats=kind is not NoticeKind.INCOMPLETE_COPY, module=__name__)
+            repeats = kind is not NoticeKind.INCOMPLETE_COPY
+            # The header finds it in the output. Another cell may be executing by now.
+            warn_caller(text, category, repeats=repeats, module=__name__, is_doubt=False)
 
 
 @contextmanager

@@ -37,12 +37,14 @@ from mpreg_lab.view.formats.values import (
     result_preview,
     rounded_preview,
 )
+from mpreg_lab.view.summaries.alerts import Alert, alerts
 from mpreg_lab.view.summaries.cell_lines import code_of, variable_of
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
 from mpreg_lab.view.summaries.incidents import incidents
 from mpreg_lab.view.summaries.iterations import IterationsRecord
 from mpreg_lab.view.summaries.loops import loops_of
-from mpreg_lab.view.summaries.outlook import FRESHNESS_MARK, Outlook, reason_rows
+from mpreg_lab.view.summaries.notebook_cells import NotebookRecord
+from mpreg_lab.view.summaries.outlook import FRESHNESS_MARK, Freshness, Outlook, reason_rows
 from mpreg_lab.view.summaries.reasons import reason_of, reasons_without_time, time_saved
 from mpreg_lab.view.summaries.tables import data_frame, event_rows, labelled_results
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord, StepStatus, consequential
@@ -182,7 +184,7 @@ def run_html(
     time_and_incidents = " · ".join(filter(None, (took(record), incidents(record))))
     time = f" {timing(time_and_incidents)}" if time_and_incidents else ""
     head = outlook.headline if outlook else headline(record) if begun else planned(record)
-    first_line = f"<b>{escape(head)}</b>{time}"
+    first_line = f"<b>{escape(head)}</b>{time}{alerts_html(alerts(record)) if has_additions else ''}"
     parts = [
         f'<div style="{_WARNING}">{escape(lacking)}</div>' if (lacking := partial_line(record)) else "",
         _why(record) if begun else "",
@@ -215,9 +217,41 @@ def run_html(
     return single_line(f'<div class="mpreg-run-static">{without_math(body + HIDE_WIDGET_ERRORS)}</div>')
 
 
+def alerts_html(found: Sequence[Alert]) -> str:
+    """Return the lines that stand for the alerts of a header in a saved notebook."""
+    mark = FRESHNESS_MARK[Freshness.OUTDATED]
+    lines = (
+        f'<div class="mpreg-alert" style="{_WARNING}" title="{escape(each.details)}">{mark} {escape(each.text)}</div>'
+        for each in found
+    )
+    return _added("".join(lines)) if found else ""
+
+
 def timing(text: str) -> str:
     """Mark a text that differs between runs, such as a duration."""
     return f'<span class="mpreg-timing">{escape(text)}</span>'
+
+
+def notebook_html(record: NotebookRecord, pictures: Mapping[RunRecord, str]) -> str:
+    """Render the graph of the cells of a notebook, and below it that of each cell, collapsed. nbval compares nothing.
+
+    Args:
+        pictures: The result of `graph_html` for the record of each cell.
+    """
+    picture = data_uri(svg(page_scene(record, page_px=_PAGE_PX), record, title="Notebook"))
+    parts = [f"<div><b>{escape(record.summary)}</b></div>", f'<img alt="{escape(record.text())}" src="{picture}">']
+    for title, cell in zip(record.titles, record.cells, strict=True):
+        summary = ", ".join(filter(None, (f"{title}: {cell.state}", cell.outdated)))
+        parts.append(_folded(summary, pictures.get(cell.record, "")) if cell.record is not None else "")
+    return single_line(
+        f'<div class="mpreg-run-static">{_added(without_math("".join(parts)))}{HIDE_WIDGET_ERRORS}</div>'
+    )
+
+
+def graph_html(record: RunRecord) -> str:
+    """Render only the headline and the graph of a run."""
+    graph = _graph(record, None, is_timed=True) if len(record.table) else ""
+    return f"<div>{escape(headline(record))} {timing(took(record))}</div>{graph}"
 
 
 def _graph(record: RunRecord, outlook: Outlook | None, *, is_timed: bool) -> str:
@@ -511,9 +545,14 @@ display a `<style>` element as text.
 """
 
 
-def note_html(text: str) -> str:
-    """Return a line that stands for the live view above it in a saved notebook. It may be empty."""
-    lines = without_math(escape(text)).replace("\n", "<br>")
+def note_html(text: str, found: Sequence[Alert] = (), charts: Mapping[str, SweepChart] = {}) -> str:
+    """Return a line that stands for the live view above it in a saved notebook. It may be empty.
+
+    Args:
+        charts: Those of its loops, by their titles.
+    """
+    below = alerts_html(found) + "".join(_sweep(title, chart, has_title=True) for title, chart in charts.items())
+    lines = without_math(escape(text).replace("\n", "<br>") + single_line(below))
     return f'<div class="mpreg-saved-note">{lines}{_hiding(".mpreg-saved-note")}</div>'
 
 

@@ -137,7 +137,7 @@ def reason_of(step: StepRecord) -> str:
 def reason_on_box(record: RunRecord, rows: Sequence[int]) -> str:
     """Return the most frequent reason why these steps ran. Empty before the end, when boxes must not move."""
     table = record.table
-    if record.status is RunStatus.RUNNING or not table.cache:
+    if (record.status is RunStatus.RUNNING and record.noun != "cell") or not table.cache:
         return ""
     notes = (table.cache.get(row) for row in rows if table.status[row] is not StepStatus.CACHED)
     texts = Counter(note.reasons[0].text for note in notes if note and note.reasons and note != ALWAYS_RUNS)

@@ -50,6 +50,17 @@ class NoticeKind(StrEnum):
     """A line of any warning that Python shows only once in a process. Its values identify the line."""
 
 
+_DOUBTS = frozenset(
+    (
+        *(NoticeKind.CHANGED_VARIABLE, NoticeKind.CHANGED_ARGUMENT, NoticeKind.CHANGED_PROCESS),
+        *(NoticeKind.REPEATED_DRAWS, NoticeKind.SHARED_GENERATORS),
+        *(NoticeKind.COMPARED_COPY, NoticeKind.SHARED_VALUE, NoticeKind.INCOMPLETE_COPY),
+    )
+)
+REPEATED_CALLS = "repeated calls"
+"""A value of a notice about declined items. Without it, they have only taken longer."""
+
+
 class Notice(msgspec.Struct, frozen=True, omit_defaults=True):
     """Something that the user should know about a step.
 
@@ -73,6 +84,18 @@ class Notice(msgspec.Struct, frozen=True, omit_defaults=True):
     def subject(self) -> str:
         """A text that is equal for notices that repeat each other, whatever their words are."""
         return repr((str(self.kind), self.values, self.file, self.line))
+
+    @property
+    def is_doubt(self) -> bool:
+        """Whether it says that a result may differ from plain Python's."""
+        return self.kind in _DOUBTS
+
+    @property
+    def is_advice(self) -> bool:
+        """Whether it is only about speed."""
+        if self.kind == NoticeKind.DECLINED_ITEMS:
+            return REPEATED_CALLS not in self.values
+        return self.kind == NoticeKind.COSTLY_COPIES
 
     def as_output(self) -> str:
         """Return the line for the output of a step."""

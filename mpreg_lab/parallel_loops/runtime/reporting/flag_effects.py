@@ -12,6 +12,7 @@ from mpreg_lab import terminal
 from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop
 from mpreg_lab.parallel_loops.runtime.loop import Loop
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
+from mpreg_lab.support.remarks import note_doubt
 from mpreg_lab.support.timed_output import is_in_nbval
 
 
@@ -44,11 +45,12 @@ class FlagEffects:
         for function, count in self._cached.items():
             text = f"{count:,} iteration{'s' * (count > 1)} in {function}() came from the cache"
             if function in self._with_requests:
-                terminal.say(
+                warning = (
                     f"warning: the results may differ from Python's, because {text}, and the requests were not sent "
-                    f"again. For current answers, call {function}() in a cell without the cache.",
-                    sys.stderr,
+                    f"again. For current answers, call {function}() in a cell without the cache."
                 )
+                note_doubt(warning)
+                terminal.say(warning, sys.stderr)
             elif not is_in_nbval():
                 terminal.advise(f"{text}.")
 

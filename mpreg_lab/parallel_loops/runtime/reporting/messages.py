@@ -12,6 +12,7 @@ from mpreg_lab import terminal
 from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FILES, GENERATORS, OUTPUT, PROCESS
 from mpreg_lab.parallel_loops.analysis.rewriting import LineNumber
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.support import remarks
 from mpreg_lab.values.comparing.reached_variables import is_variable_name, shown_name
 
 HOW_TO_DEBUG = "To debug the iteration with its variables, run %mpreg debug in another cell"
@@ -112,7 +113,7 @@ def say_repeated(line: int, reason: Reason, item: str, has_begun: bool) -> None:
 
 def say_may_differ(line: int, reason: Reason, why_not_repeated: str) -> None:
     """Warn that the results of a loop stay, although its iterations are not independent."""
-    _say(
+    _warn(
         f"line {line}: warning: the results may differ from Python's, because {_cause(line, reason, 'the loop')}",
         f"Nothing was repeated, because {why_not_repeated}",
         "For Python's results, run the cell without the magic",
@@ -121,7 +122,7 @@ def say_may_differ(line: int, reason: Reason, why_not_repeated: str) -> None:
 
 def say_earlier_may_differ(line: int, reason: Reason) -> None:
     """Warn that the iterations before a return to the notebook may have been disturbed."""
-    _say(
+    _warn(
         f"line {line}: warning: the results of the earlier iterations may differ from Python's, "
         f"because the loop {reason.text}",
         "For Python's results, run the cell without the magic",
@@ -130,7 +131,7 @@ def say_earlier_may_differ(line: int, reason: Reason) -> None:
 
 def say_kept(line: int, reason: Reason, effect: str) -> None:
     """Warn that some later iterations keep their results, although the loop has returned to the notebook."""
-    _say(
+    _warn(
         f"line {line}: warning: the results may differ from Python's, because {_cause(line, reason, 'the loop')}",
         f"Later iterations that had already {effect} are not repeated",
         "For Python's results, run the cell without the magic",
@@ -140,7 +141,7 @@ def say_kept(line: int, reason: Reason, effect: str) -> None:
 def say_copied_view(line: int, variable: str) -> None:
     """Warn that a result does not share its memory with a variable, an item, or a value that was computed ahead."""
     whole = repr(shown_name(variable)) if variable.isidentifier() or is_variable_name(variable) else "an argument"
-    _say(
+    _warn(
         f"line {line}: warning: a result may be a view of {whole} in Python, but is a copy here",
         "If later changes need not reach it, return a copy. Otherwise, run the cell without the magic",
     )
@@ -149,6 +150,11 @@ def say_copied_view(line: int, variable: str) -> None:
 def say(line: int, text: str) -> None:
     """Say something else about a loop."""
     _say(f"line {line}: {text}")
+
+
+def warn(line: int, text: str) -> None:
+    """Name another way in which a loop has differed from Python."""
+    _warn(f"line {line}: {text}")
 
 
 def _remedy_at(line: int, reason: Reason) -> str:
@@ -164,11 +170,16 @@ def _cause(line: int, reason: Reason, loop: str = "it") -> str:
     return f"{loop if reason.line in (0, line) else f'line {reason.line}'} {reason.text}"
 
 
+def _warn(*sentences: str) -> None:
+    remarks.note_doubt(". ".join(sentences))
+    _say(*sentences)
+
+
 def _say(*sentences: str, is_advice: bool = False) -> None:
     if sys.stdout is not None:
         sys.stdout.flush()  # A kernel sends its two streams separately.
     text = ". ".join(filter(None, sentences)) + "."
-    if is_advice:
-        terminal.advise(text)
-    else:
+    if not is_advice:
         terminal.say(text, sys.stderr)
+    elif remarks.may_advise():
+        terminal.advise(text)

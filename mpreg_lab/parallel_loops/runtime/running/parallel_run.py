@@ -363,7 +363,7 @@ class ParallelRun:
             return True
         if self._player.has_diverged and not self._has_warned:
             self._has_warned = True
-            messages.say(
+            messages.warn(
                 self._line,
                 "a line that runs in order has raised inside try, but the parallel lines below it had already run",
             )

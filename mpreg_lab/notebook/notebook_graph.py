@@ -1,0 +1,175 @@
+"""`%mpreg graph`: the workflow cells of the notebook as one graph, which follows them until its cell runs again."""
+
+from __future__ import annotations
+
+import threading
+from typing import TYPE_CHECKING
+
+from IPython.display import display
+
+from mpreg_lab import runtime
+from mpreg_lab.client.view_guard import ViewGuard
+from mpreg_lab.cluster.local import running_clusters
+from mpreg_lab.support.frames import importing_much
+from mpreg_lab.support.timed_output import is_in_nbval
+from mpreg_lab.view.formats.style import counted
+from mpreg_lab.view.reports.html import graph_html, notebook_html
+from mpreg_lab.view.summaries.cell_lines import by_lines
+from mpreg_lab.view.summaries.notebook_cells import NotebookRecord
+from mpreg_lab.workflow.record import RunRecord, RunStatus
+
+from .cell_names import cell_names
+from .clusters import Notebook
+from .current_cell import release_with_cell
+from .earlier_runs import UsedResults
+from .lineage import Cell, Lineage
+from .run_display import CellOutput, RunDisplay, show_alerts
+
+if TYPE_CHECKING:
+    from .widgets.run_view import RunView
+
+_LOOK_UP_S = 5.0
+
+
+def show_notebook(notebook: Notebook) -> None:
+    """Show the graph in the current cell."""
+    names = cell_names(notebook.names)
+    names.update()
+    lineage = names.lineage
+    if not lineage.cells():
+        notebook.say("No workflow cell has run yet. Begin a cell with %%mpreg_workflow")
+    elif not notebook.silent:
+        _ask_cache(lineage, notebook)
+        if notebook.plain:
+            notebook.say(NotebookRecord([summary for _, summary in lineage.cells()], runtime.time()).text())
+        else:
+            NotebookGraph(lineage).display()
+
+
+def _ask_cache(lineage: Lineage, notebook: Notebook) -> None:
+    """Find the cached cells whose functions or files have changed. As in a dry run, no function is called."""
+    for cluster in running_clusters():
+        if any(record.status is RunStatus.RUNNING for record in cluster.runs.records):
+            continue  # The lookups would wait for its slots.
+        used = UsedResults()
+        for cell, _ in lineage.cells():
+            run = cell.run()
+            if run is not None and cell.latest is not None and run.status is RunStatus.DONE and run in cluster.runs:
+                for step in cell.latest.steps.values():
+                    used.add(run, step)
+        used.check(cluster._client, notebook.names, _LOOK_UP_S)
+        lineage.note_changes(used.reasons)
+    show_alerts()
+
+
+class NotebookGraph:
+    """The live graph, the view of the cell that was clicked, and the output for saved notebooks."""
+
+    def __init__(self, lineage: Lineage) -> None:
+        self._lineage = lineage
+        self._lock = threading.RLock()
+        self._guard = ViewGuard()
+        self._saved = CellOutput()
+        self._cells: list[Cell] = []
+        self._pictures: dict[RunRecord, str] = {}
+        """The graphs of the runs that have ended."""
+        self._opened: tuple[Cell, RunRecord | None] | None = None
+        self._details: RunDisplay | RunView | None = None
+        self._is_released = False
+
+    def display(self) -> None:
+        """Add the graph to the current cell."""
+        release_with_cell(self.release)
+        self._guard.draw(self._display_widget)
+        self.update()
+        if not is_in_nbval():  # It would take an update for an output of a later cell.
+            self._lineage.listeners.append(self.update)
+
+    def _display_widget(self) -> None:
+        with importing_much():
+            from ipywidgets import VBox
+
+            from .widgets.notebook_view import NotebookView
+
+        self.view = NotebookView(self._toggle)
+        self._guard.widgets.add(self.view)
+        self.box = VBox([self.view])
+        self._guard.widgets.add(self.box)
+        self.box.add_class("mpreg-notebook")
+        # It has no text, because the output below has it.
+        view = {"version_major": 2, "version_minor": 0, "model_id": self.box.model_id}
+        display({"application/vnd.jupyter.widget-view+json": view, "text/plain": ""}, raw=True)  # type: ignore[no-untyped-call]
+
+    def update(self) -> None:
+        """Show the cells as they are now. Can be called from any thread."""
+        with self._lock:
+            cells = self._lineage.cells()
+            if self._is_released or not cells:
+                return
+            self._cells = [cell for cell, _ in cells]
+            record = NotebookRecord([summary for _, summary in cells], runtime.time())
+            self._guard.draw(self._draw, record)
+            if self._guard.has_failed:
+                self._saved.show({"text/plain": record.text()})
+
+    def _draw(self, record: NotebookRecord) -> None:
+        self.view.show(record)
+        if self._opened is not None:
+            self._open(self._opened[0] if self._opened[0] in self._cells else None)
+        if record.status is RunStatus.RUNNING and self._saved.is_shown:
+            return  # The end follows, and a cell should not pay for both.
+        ended = [cell.record for cell in record.cells if cell.record and cell.record.status is not RunStatus.RUNNING]
+        self._pictures = {each: self._pictures.get(each) or graph_html(by_lines(each)) for each in ended}
+        text = f"Graph of {counted(len(record.cells), 'workflow cell')}"
+        self._saved.show({"text/plain": text, "text/html": notebook_html(record, self._pictures)})
+
+    def _toggle(self, row: int) -> None:
+        with self._lock:
+            if row in range(len(self._cells)) and not self._is_released:
+                is_open = self._opened is not None and self._opened[0] is self._cells[row]
+                self._guard.draw(self._open, None if is_open else self._cells[row])
+
+    def _open(self, cell: Cell | None) -> None:
+        """Show the latest run of a cell below the graph."""
+        self.view.opened_cell = None if cell is None else self._cells.index(cell)
+        opened = None if cell is None else (cell, cell.record)
+        if opened != self._opened:
+            self._opened = opened
+            self._close_details()
+            self._details = None if cell is None else _view_of(cell)
+        view = self._details.view if isinstance(self._details, RunDisplay) else self._details
+        if view is not None and cell is not None and cell.record is not None:
+            view.show_alerts(cell.record)
+        self.box.children = [self.view] if view is None else [self.view, view]
+
+    def _close_details(self) -> None:
+        details, self._details = self._details, None
+        if isinstance(details, RunDisplay):
+            details.release()
+        elif details is not None:
+            details.close()
+
+    def release(self) -> None:
+        """Close the widgets, which are no longer displayed."""
+        with self._lock:
+            self._is_released = True
+            if self.update in self._lineage.listeners:
+                self._lineage.listeners.remove(self.update)
+            self._close_details()
+            for widget in self._guard.widgets:
+                widget.layout.close()
+                widget.close()
+
+
+def _view_of(cell: Cell) -> RunDisplay | RunView | None:
+    from .widgets.run_view import RunView
+
+    if (run := cell.run()) is None:
+        return None if cell.record is None else RunView(cell.record.copy())
+    live = RunDisplay(run)
+    if live.guard.has_failed:
+        return None
+    # A re-run belongs in the cell itself, which has its output and its variable.
+    live.view.actions = ["cancel", "fetch", "stack", "items"]
+    live.view.folds_when_done = False
+    return live

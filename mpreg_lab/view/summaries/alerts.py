@@ -1,0 +1,47 @@
+"""Why the header of a run that has succeeded is not plain green."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from mpreg_lab.view.formats.style import counted, line
+from mpreg_lab.workflow.record import RunRecord, RunStatus
+from mpreg_lab.workflow.steps.notices import notices_in
+
+from .row_texts import warned_rows
+
+_MOST_SHOWN = 5
+
+
+class Alert(msgspec.Struct, frozen=True):
+    """A few words for the header, and the messages behind them for its tooltip."""
+
+    text: str
+    details: str = ""
+
+
+def alerts(record: RunRecord) -> list[Alert]:
+    """Return whether the cell of a run is outdated, and whether its results may differ from plain Python's."""
+    outdated = [Alert(f"Outdated: {line(record.outdated, 200)}", "Run this cell again")] if record.outdated else []
+    return outdated + doubt_alerts(doubts_of(record))
+
+
+def doubts_of(record: RunRecord) -> list[str]:
+    """Return the messages that results may differ. Those of steps count from the end of the run on."""
+    doubts = list(record.doubts)
+    if record.status is not RunStatus.RUNNING:
+        printed = record.table.printed
+        notices = (notice for row in warned_rows(record.table) for notice in notices_in(printed[row]))
+        doubts += [notice.text for notice in notices if notice.is_doubt]
+    return doubts
+
+
+def doubt_alerts(doubts: Sequence[str]) -> list[Alert]:
+    """Return one alert for all doubts, if there are any."""
+    texts = list(dict.fromkeys(doubts))
+    if not texts:
+        return []
+    details = "\n".join(line(text, 500) for text in texts[:_MOST_SHOWN])
+    return [Alert(f"{counted(len(texts), 'warning')}: results may differ from plain Python", details)]

@@ -1,0 +1,139 @@
+"""The workflow cells of a notebook as the steps of a record, so that the graph of a run can draw them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from mpreg_lab.types import FunctionName, StepName
+from mpreg_lab.view.formats.style import counted, line, listed
+from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
+from mpreg_lab.workflow.cell_lines import CellLine, CellLines
+from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus, StepTable
+from mpreg_lab.workflow.steps.text import ERROR_MARK
+
+from .alerts import doubts_of
+from .cell_lines import LinesRecord
+
+_MOST_NAMES = 3
+
+
+class CellSummary(NamedTuple):
+    """A workflow cell.
+
+    Attributes:
+        number: What the notebook shows beside it.
+        name: The name of its workflow. May be empty.
+        names: Those that it assigns.
+        uses: Its inputs, each with the position of the cell from which it comes.
+        record: None if it has no steps.
+        outdated: Why it is outdated. Empty: it is not.
+    """
+
+    number: int | None
+    name: str
+    names: Sequence[str]
+    uses: Sequence[tuple[str, int]]
+    record: RunRecord | None
+    outdated: str
+
+    @property
+    def status(self) -> StepStatus:
+        """That of its run, as if it were a step."""
+        if self.record is None:
+            return StepStatus.DONE
+        record = self.record
+        is_cached = record.count(StepStatus.CACHED) and not record.count(StepStatus.DONE)
+        return StepStatus.CACHED if is_cached and record.status is RunStatus.DONE else StepStatus(record.status)
+
+    @property
+    def uses_text(self) -> str:
+        """Such as `uses X, y`. May be empty."""
+        names = listed(dict.fromkeys(name for name, _ in self.uses), 2 * _MOST_NAMES)
+        return names and f"uses {line(names, 200)}"
+
+    @property
+    def state(self) -> str:
+        """Its status, or `outdated`."""
+        return "outdated" if self.outdated and self.status.succeeded else self.status.value
+
+
+class NotebookRecord(LinesRecord):
+    """A step for each cell.
+
+    Args:
+        now: The time in seconds since 1970.
+
+    Attributes:
+        titles: The text in the box of each cell.
+    """
+
+    noun = "cell"
+
+    def __init__(self, cells: Sequence[CellSummary], now: float) -> None:
+        self.cells = cells
+        self.titles = [_title(cells, position) for position in range(len(cells))]
+        names = [StepName(f"cell {position + 1}") for position in range(len(cells))]
+        needs = [tuple(sorted({source for _, source in cell.uses})) for cell in cells]
+        # Each has a function of its own, because the graph would fold similar steps.
+        table = StepTable(names, [FunctionName(name) for name in names], needs, [()] * len(cells))
+        lines = {
+            str(name): CellLine(title, title, cell.uses_text, title)
+            for name, title, cell in zip(names, self.titles, cells, strict=True)
+        }
+        super().__init__(table, cell=CellLines(lines))
+        self.now_s = max([0.0, *(_took_s(cell.record, now) for cell in cells)])
+        for row, cell in enumerate(cells):
+            self._fill(row, cell, now)
+        states = [status for status in (RunStatus.RUNNING, RunStatus.FAILED) if StepStatus(status) in table.status]
+        self.status = states[0] if states else RunStatus.DONE
+
+    def _fill(self, row: int, cell: CellSummary, now: float) -> None:
+        table = self.table
+        table.status[row] = cell.status
+        table.started_s[row] = self.now_s - _took_s(cell.record, now)
+        if cell.status.ended:
+            table.ended_s[row] = table.known_s[row] = self.now_s
+        if cell.outdated:
+            table.cache[row] = CacheNote(reasons=(Reason(ReasonKind.INPUT, f"outdated: {cell.outdated}"),))
+        if cell.state == "outdated":
+            table.status[row] = StepStatus.REUSED  # As for an outdated result of an earlier run.
+        if cell.record is not None and (doubts := doubts_of(cell.record)):
+            table.printed[row] = f"{ERROR_MARK}Warning: {doubts[0]}\n"  # As for a step that has warned.
+        if cell.status is StepStatus.FAILED and cell.record is not None:
+            failures = [step.failure for step in cell.record.failed if step.failure and step.fallback is None]
+            if failures:
+                table.failure[row] = failures[0]
+
+    @property
+    def summary(self) -> str:
+        counts = Counter(cell.state for cell in self.cells)
+        states = ", ".join(f"{count:,} {state}" for state, count in counts.items())
+        return f"{counted(len(self.cells), 'workflow cell')}: {states}"
+
+    def text(self) -> str:
+        """Return the summary, and a line for each cell."""
+        lines = [self.summary]
+        for title, cell in zip(self.titles, self.cells, strict=True):
+            uses = cell.uses_text and f", {cell.uses_text}"
+            lines.append(f"  {title}{uses}: {cell.state}{f' ({cell.outdated})' if cell.outdated else ''}")
+        return "\n".join(lines)
+
+
+def _title(cells: Sequence[CellSummary], position: int) -> str:
+    """Name a cell after its number, and what other cells take from it, or else what it assigns last."""
+    cell = cells[position]
+    passed = {name: None for other in cells for name, source in other.uses if source == position}
+    names = listed(passed or reversed(cell.names), _MOST_NAMES)
+    if not names and cell.record is not None and cell.record.cell is not None:
+        names = next((each.label for each in reversed(cell.record.cell.lines.values()) if not each.is_helper), "")
+    number = "" if cell.number is None else f"[{cell.number}] "
+    return line(number + (": ".join(filter(None, (cell.name, names))) or "no steps"), 200)
+
+
+def _took_s(record: RunRecord | None, now: float) -> float:
+    if record is None:
+        return 0.0
+    running_s = max(0.0, now - (record.began_at or now))
+    return record.start_s + (running_s if record.duration_s is None else record.duration_s)
