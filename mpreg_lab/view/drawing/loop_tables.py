@@ -235,12 +235,13 @@ def _of_variable(name: str, names: ValueTexts) -> _Widths:
 def _of_line(column: LoopColumn, facts: Sequence[str]) -> _Widths:
     texts = [(column.code, TEXT_PX * BOLD), *((text, SMALL_PX) for text in facts)]
 
-    def is_whole(width: float, most_lines: int) -> bool:
-        parts = [wrapped(text, _room(width), size_px, breaks_names=False) for text, size_px in texts]
+    def is_whole(width: float, most_lines: int, *, breaks_names: bool = False) -> bool:
+        parts = [wrapped(text, _room(width), size_px, breaks_names=breaks_names) for text, size_px in texts]
         return all(len(lines) <= most_lines and not any(each.endswith("…") for each in lines) for lines in parts)
 
     # A short call is not broken.
-    widths = (width for lines, most in ((1, 136), (2, 180)) for width in range(96, most, 4) if is_whole(width, lines))
-    least_px = next(widths, 180)
+    tried = ((1, 136), (2, 156), (3, 180))
+    least_px = next((width for lines, most in tried for width in range(96, most, 4) if is_whole(width, lines)), 180)
     best_px = next((width for width in range(max(least_px, 100), 320, 4) if is_whole(width, 1)), 320)
-    return _Widths(74.0, least_px, best_px)
+    floor_px = next((width for width in range(74, 96, 2) if is_whole(width, 3, breaks_names=True)), 96)
+    return _Widths(floor_px, least_px, best_px)

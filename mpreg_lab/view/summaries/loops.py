@@ -66,7 +66,7 @@ class Loop:
 def loops_of(record: RunRecord) -> list[Loop]:
     """Return the loops that have more than one step. A fan-out by itself is none, unless it is a stage."""
     lines = {} if record.cell is None else record.cell.lines
-    groups = {group.name: group for group in record.other_groups if group.steps}
+    groups: dict[str, Group] = {group.name: group for group in record.other_groups if group.steps}
     has_stages = any(each.stages for each in lines.values())
     # The fan-outs of futures grow one call at a time, so that they would join and part again.
     if not has_stages and (len(groups) < 2 or (record.cell is None and record.can_grow)):
