@@ -1,10 +1,13 @@
 """Captions, copied rows and downloads say what pandas says about the same table."""
 
+import csv
 import io
 import itertools
 import math
 import random
 import re
+from datetime import timedelta
+from decimal import Decimal
 
 import numpy as np
 import pandas as pd
@@ -15,6 +18,7 @@ import pytest
 from mpreg_lab.view.formats import exports
 from mpreg_lab.view.formats.cells import result_cells
 from mpreg_lab.view.formats.excerpts import TableQuery, excerpt_of
+from mpreg_lab.view.formats.row_queries import matching_rows
 from mpreg_lab.view.formats.spreads import float_text
 from mpreg_lab.view.reports.results_tab import page_of_items
 from mpreg_lab.view.summaries.item_tables import Item, ItemQuery, ItemTable, export_items
@@ -120,13 +124,89 @@ def test_a_page_is_taken_from_the_rows_that_match_in_their_order():
 @pytest.mark.parametrize(("target", "separator"), [("file", ","), ("clipboard", "\t")])
 def test_text_stays_text_in_a_spreadsheet(target, separator):
     misread = ["=1+1", " @SUM(A1)", "-2+3", "+49 30", "00123", "12E3", "'a"]
-    others = ['"=1', "a\n=1", "a\t=1", "a,b;c", "é" * 900]
+    misread += ["004.20", "2.10", "-08", "-0", "5e-2", ".5", "7.", " 12", "1,50", "10-12", "3/4", "0.1234567890123456"]
+    others = ['"=1', "a,b;c", "é" * 900, "-12", "2.5", "0", "2024-03-01", "10.0.0.1", "3;-4;5", "a - b"]
 
     text = exported([{"=name": each, "n": -1.5} for each in misread + others], target).text
 
     read = pd.read_csv(io.StringIO(text), sep=separator)
     assert read["'=name"].tolist() == [f"'{each}" for each in misread] + others
     assert set(read.n) == {-1.5}
+
+
+@pytest.mark.parametrize("separators", [",", ";", "\t"])
+def test_no_formula_begins_inside_a_text_wherever_a_spreadsheet_splits(separators):
+    texts = ["a;=A1;b", "a\n=A1", "a\r\n @B2", 'a;"=A1"', "a\t+A1", "a;;-A1", "a;-1+A1"]
+
+    text = exported([{"n": 1, "x;=A1": each} for each in texts]).text
+
+    cells = [cell for row in csv.reader(io.StringIO(text, newline=""), delimiter=separators) for cell in row]
+    assert [cell for cell in cells if cell.lstrip().startswith(tuple("=+-@"))] == []
+    assert pd.read_csv(io.StringIO(text.replace("'", "")))["x;=A1"].tolist() == texts
+
+
+def test_a_copied_text_has_no_formula_after_a_separator():
+    assert exported([{"x": "a;=A1,=A2"}], "clipboard").text == "x\na;'=A1,'=A2\n"
+
+
+def test_the_export_of_a_loop_has_decimals_as_numbers():
+    table = ItemTable("prices", [Item(0, None, {"code": "2.10"}, result_cells(Decimal("19.90")))], 1)
+
+    assert export_items(table, table, ItemQuery(), "file", "").text.splitlines()[1] == """0,"'2.10",19.90"""
+
+
+def fan_out_of(values):
+    return ItemTable("x", [Item(at, None, {}, result_cells({"x": each})) for at, each in enumerate(values)], 3)
+
+
+def last_column(export):
+    return [row[-1] for row in csv.reader(export.text.splitlines()[1:])]
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [("x>=0.7", ["0.7", "123456792.0"]), ("x<=0.1", ["0.1"]), ("x>0.1 x<1", ["0.7"]), ("x=123456792", ["123456792.0"])],
+)
+def test_a_narrow_float_is_filtered_and_exported_with_the_digits_that_it_shows(words, expected):
+    numbers = np.array([0.1, 0.7, 123456792, np.nan], "float32")
+    frame = pd.DataFrame({"x": numbers})
+    tables = [frame.astype(kind) for kind in ("float32", "Float32", "float32[pyarrow]", "category")]
+    tables += [pl.DataFrame({"x": numbers}), pa.table({"x": numbers}), [{"x": each} for each in numbers]]
+    items = fan_out_of(numbers)
+
+    for table in tables:
+        assert last_column(exported(table, words=words)) == expected, table
+    assert last_column(exported(numbers, words=words.replace("x", "value"))) == expected
+    assert last_column(export_items(items, items, ItemQuery(words), "file", "")) == expected
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        ('x>"4 days"', [0]),
+        ("x>4 days", [0]),
+        ("x>=4d", [0, 2]),
+        ("x=90min", [1]),
+        ("x<10:00:00", [1, 3]),
+        ('x<"1 days 02:00:00" x>-2h', [1, 3]),
+        ("x<0", [3]),
+    ],
+)
+def test_durations_are_filtered_and_sorted_by_their_lengths(words, expected):
+    spans = [timedelta(days=12), timedelta(minutes=90), timedelta(days=4), timedelta(hours=-1)]
+    columns = {"n": range(4), "x": spans}
+    in_order = sorted(expected, key=spans.__getitem__)
+
+    for table, at in [(pd.DataFrame(columns), 2), (pl.DataFrame(columns), 1), (pa.table(columns), 1)]:
+        page = excerpt_of(table, 0, 10, TableQuery(words, at).text)
+        assert [int(row[0]) for row in page.preview.rows] == in_order, table
+    for cells in (spans, pd.to_timedelta(spans), np.array(spans, "m8[ns]")):
+        page = page_of_items(fan_out_of(cells), ItemQuery(words.removesuffix(" days"), "x")).items
+        assert [row.number for row in page.rows] == in_order, cells
+
+
+def test_the_time_of_items_is_filtered_in_any_unit():
+    assert list(matching_rows("time>20ms", ["Time"], lambda _: [0.0128, 0.3], 2)) == [1]
 
 
 @pytest.mark.parametrize(("limit", "value"), [("MOST_ROWS", {"clipboard": 3, "file": 3}), ("MOST_CHARACTERS", 12)])

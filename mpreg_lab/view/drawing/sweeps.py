@@ -15,9 +15,10 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from mpreg_lab.view.formats.colour_maps import colour_at, scale_colours
+from mpreg_lab.view.formats.row_queries import TIME
 from mpreg_lab.view.formats.spreads import is_drawable, number_text
 from mpreg_lab.view.formats.style import counted, shorten, text_width
-from mpreg_lab.view.summaries.item_tables import TIME, ChartQuery, Columns, is_numeric, with_numbers
+from mpreg_lab.view.summaries.item_tables import ChartQuery, Columns, is_numeric, with_numbers
 from mpreg_lab.view.summaries.sweep_columns import (
     MOST_NAMES,
     ChartColumns,

@@ -138,7 +138,20 @@ def _numpy_scalar(value: Any) -> Cell:
         return None
     dtype = getattr(value, "dtype", None)  # A dtype has an empty shape too.
     is_number = dtype is not None and dtype.kind in "biuf" and dtype.char != "g"
-    return cell_of(value.item() if is_number else str(value))
+    return cell_of(as_written(value).item() if is_number else str(value))
+
+
+def as_written(numbers: Any) -> Any:
+    """Return an array or a scalar of NumPy with float64 in place of a narrower float, and with the same digits.
+
+    A conversion would turn 19.99 into 19.989999771118164, which is less than the 19.99 of a filter.
+    """
+    if numbers.dtype.kind != "f" or numbers.dtype.itemsize >= 8:
+        return numbers
+    import numpy as np
+
+    # The text of a large whole number is rounded.
+    return np.where(numbers.round() == numbers, numbers, numbers.astype(str).astype(float))
 
 
 def _model_text(model: Any) -> str:

@@ -12,6 +12,7 @@ import msgspec
 
 from mpreg_lab.workflow.steps.masking import Mask
 
+from .cells import as_written
 from .row_queries import is_missing
 from .style import counted, listed
 
@@ -21,8 +22,16 @@ MOST_ROWS = {"clipboard": 100_000, "file": 1_000_000}
 MOST_CHARACTERS = 50_000_000
 """The text reaches the page in one message."""
 
-_MISREAD = re.compile(r"(?!-\d+(\.\d+)?\Z)\s*[=+\-@]|['\t\r]|(0\d+|\d{16,}|\d+[eE]\d+)\Z")
-"""A spreadsheet would evaluate such a text, or change its digits. An apostrophe before it prevents that."""
+_PLAIN_NUMBER = re.compile(r"(?!-0\Z)-?(?!(\.?\d){16})(0|[1-9]\d*)(\.\d*[1-9])?")
+"""A spreadsheet shows such a text as it is, although it takes it for a number."""
+_MISREAD = re.compile(r"\s*[=+\-@]|['\t\r]|\s*((\d[\d,]*(\.\d*)?|\.\d+)([eE][-+]?\d+)?|\d\d?[-/]\d\d?)\s*\Z")
+"""It would evaluate other texts of this form, or turn them into numbers or dates. An apostrophe prevents that."""
+_FORMULA = r"""(?=[ "]*(?:[=+@]|-(?!\d+(\.\d+)?(;|\Z))))"""
+_INNER_FORMULA = {"file": re.compile(rf"(?<=[;\t\r\n]){_FORMULA}"), "clipboard": re.compile(rf"(?<=[;,]){_FORMULA}")}
+"""Where a formula begins if a spreadsheet splits at other characters than we do, such as semicolons in Germany.
+
+Quotes do not prevent that, because they only count at the beginning of a field.
+"""
 _NEEDS_QUOTES = re.compile(r'["\t\r\n]')
 
 
@@ -75,7 +84,7 @@ def whole_cell(value: Any) -> Any:
     if type(value) in (int, float, str):
         return value
     if type(value).__module__ == "numpy" and hasattr(value, "tolist") and value.dtype.kind not in "mM":
-        value = value.tolist()  # NumPy would round and shorten an array.
+        value = as_written(value).tolist()  # NumPy would round and shorten an array.
     match type(value).__module__.partition(".")[0], type(value).__name__:
         case ("torch", "Tensor"):
             value = value.tolist()
@@ -96,7 +105,7 @@ def _fields(cells: Sequence[Any], target: Target) -> list[str]:
 
 
 def _text_field(text: str, target: Target) -> str:
-    if _MISREAD.match(text):
+    if _MISREAD.match(text) and not _PLAIN_NUMBER.fullmatch(text):
         text = f"'{text}"
-    # In a file, spreadsheets of some countries also split at semicolons.
+    text = _INNER_FORMULA[target].sub("'", text)
     return '"' + text.replace('"', '""') + '"' if target == "file" or _NEEDS_QUOTES.search(text) else text

@@ -6,13 +6,17 @@ import math
 import operator
 import re
 from collections.abc import Callable, Iterator, Sequence
+from datetime import timedelta
 from decimal import Decimal
 from functools import partial
 from numbers import Real
 from typing import Any, NamedTuple
 
+from .durations import DAY_NS, nanoseconds_of
 from .spreads import float_text
 
+TIME = "Time"
+"""The heading of a column whose numbers are seconds."""
 _WORD = re.compile(r'(?:[^\s"]|"[^"]*"?)+')
 _CONDITION = re.compile(r"(.+?)([<>!=]=|[<>=])(.*)")
 _SPACED_SIGN = re.compile(r'("[^"]*")|\s*([<>!=]=|[<>=])(?:\s+|(?=[-.\d]))')
@@ -46,7 +50,7 @@ def matching_rows(
 ) -> Sequence[int]:
     """Return the positions of the rows that match all words, in any case.
 
-    A word is a part of any cell, or a condition such as `C=10`, `price>5` or `city="New York"`.
+    A word is a part of any cell, or a condition such as `C=10`, `price>5`, `city="New York"` or `wait>90min`.
 
     Args:
         column: Returns the cells below the heading at a position.
@@ -69,7 +73,8 @@ def conditions_in(words: str, headings: Sequence[str]) -> Iterator[Condition]:
         word = quoted.replace('"', "")
         condition = _CONDITION.fullmatch(word)
         if condition and (at := positions.get(condition[1], positions.get(condition[1].lower()))) is not None:
-            yield Condition([at], _test(condition[2], condition[3].lower()), skips_numbers=False)
+            test = _test(condition[2], condition[3].lower(), has_seconds=headings[at] == TIME)
+            yield Condition([at], test, skips_numbers=False)
         else:
             word = word.lower()
             yield Condition(range(len(headings)), partial(_contains, word), not _IN_NUMBER.fullmatch(word))
@@ -84,11 +89,22 @@ def sorted_rows(rows: Sequence[int], cells: Sequence[Any], *, descending: bool) 
         cell = cells[row]
         (missing if is_missing(cell) else numbers if _is_number(cell) else others).append(row)
     numbers.sort(key=cells.__getitem__, reverse=descending)
+    keys = _durations(others, cells) or cells
     try:
-        others = sorted(others, key=cells.__getitem__, reverse=descending)
+        others = sorted(others, key=keys.__getitem__, reverse=descending)
     except (TypeError, ValueError):
         others.sort(key=lambda row: str(cells[row]), reverse=descending)
     return [*others, *numbers, *missing] if descending else [*numbers, *others, *missing]
+
+
+def _durations(rows: Sequence[int], cells: Sequence[Any]) -> dict[int, Any]:
+    """Return the lengths of texts such as `10 days`, which a fan-out has for durations. Empty: some are no such."""
+    found = {}
+    for row in rows:
+        if type(cells[row]) is not str or (length_ns := nanoseconds_of(cells[row])) is None:
+            return {}
+        found[row] = length_ns
+    return found
 
 
 def is_missing(cell: object) -> bool:
@@ -110,17 +126,23 @@ def _contains(word: str, cell: object) -> bool:
     return cell is not None and word in _text(cell)
 
 
-def _test(sign: str, wanted: str) -> Callable[[Any], bool]:
+def _test(sign: str, wanted: str, *, has_seconds: bool) -> Callable[[Any], bool]:
     try:
         number = int(wanted) if wanted.removeprefix("-").isdecimal() else float(wanted)
     except ValueError:
         number = math.nan
+    wanted_ns = nanoseconds_of(wanted)
+    if has_seconds and wanted_ns is not None:
+        number = wanted_ns / 1e9
 
     def holds(cell: Any, compare: Callable[[Any, Any], bool]) -> bool:
         if is_missing(cell):
             return False
         if _is_number(cell):
             return compare(float(cell) if type(cell) is Decimal else cell, number)
+        is_duration = isinstance(cell, timedelta) or (type(cell) is str and " " in cell)  # `12:30` may be a time.
+        if (is_duration or wanted_ns is not None) and (cell_ns := nanoseconds_of(cell)) is not None:
+            return compare(cell_ns, number * DAY_NS if wanted_ns is None else wanted_ns)
         return compare(_text(cell).removesuffix(" 00:00:00"), wanted)  # Dates sort as their texts do.
 
     if sign in _COMPARISONS:

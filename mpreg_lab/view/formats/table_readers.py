@@ -7,9 +7,11 @@ from contextlib import suppress
 from itertools import chain
 from typing import Any
 
+from .cells import as_written
 from .row_queries import ABSENT, Condition, conditions_in, matching_rows, sorted_rows
 
 _ROWS_AT_ONCE = 10_000
+_NARROW_FLOATS = {"float32": "f4", "float": "f4", "float16": "f2", "halffloat": "f2"}
 
 
 class TableReader:
@@ -76,6 +78,36 @@ def _indexer(rows: Sequence[int]) -> Any:
     return slice(rows.start, rows.stop) if isinstance(rows, range) else rows
 
 
+def _plain(cell: Any) -> Any:
+    """Return a narrow float or a duration of NumPy in the form in which an array has it."""
+    if type(cell).__module__ != "numpy":
+        return cell
+    if type(cell).__name__ == "timedelta64":
+        return str(cell)
+    return as_written(cell).item() if type(cell).__name__ in ("float32", "float16") else cell
+
+
+def _with_own_digits(cells: list[Any], kind: object) -> list[Any]:
+    """Undo the conversion of narrow floats, given the type of their column in any library. See `as_written`."""
+    name = str(kind).lower().removesuffix("[pyarrow]")
+    narrow = _NARROW_FLOATS.get(name)
+    if narrow is None:
+        return cells
+    try:
+        import numpy as np
+    except ImportError:  # Polars does without it.
+        return cells
+
+    numbers = as_written(np.array([cell if type(cell) is float else 0 for cell in cells], narrow)).tolist()
+    return [number if type(cell) is float else cell for cell, number in zip(cells, numbers, strict=True)]
+
+
+def _cells_of_series(series: Any) -> list[Any]:
+    kind = series.dtype.categories.dtype if series.dtype.name == "category" else series.dtype
+    cells = series.tolist()
+    return list(map(_plain, cells)) if kind.name == "object" else _with_own_digits(cells, kind)
+
+
 class _Pandas(TableReader):
     to_csv = "{value}.to_csv({file})"
 
@@ -91,7 +123,7 @@ class _Pandas(TableReader):
         return self._frame.iloc[:, at - self.labels].iloc[_indexer(rows)]
 
     def cells(self, at: int, rows: Sequence[int]) -> Sequence[Any]:
-        return list(self._series(at, rows).tolist())
+        return _cells_of_series(self._series(at, rows))
 
     def _matching(self, words: str) -> Sequence[int]:
         import numpy as np
@@ -117,7 +149,7 @@ class _Pandas(TableReader):
         if series.dtype != object:  # Objects can be equal and have different texts, as 1 and True have.
             with suppress(TypeError, NotImplementedError):  # Its cells are lists.
                 positions, series = series.factorize(use_na_sentinel=False)
-        return np.fromiter(map(condition.accepts, series.tolist()), bool)[positions]
+        return np.fromiter(map(condition.accepts, _cells_of_series(series)), bool)[positions]
 
     def _sorted(self, at: int, rows: Sequence[int], *, descending: bool) -> Sequence[int]:
         series = self._series(at, rows).set_axis(rows)
@@ -135,7 +167,8 @@ class _Polars(TableReader):
         self.count = frame.height
 
     def cells(self, at: int, rows: Sequence[int]) -> Sequence[Any]:
-        return list(self._frame.to_series(at)[_indexer(rows)].to_list())
+        column = self._frame.to_series(at)
+        return _with_own_digits(column[_indexer(rows)].to_list(), column.dtype)
 
 
 class _Arrow(TableReader):
@@ -148,7 +181,8 @@ class _Arrow(TableReader):
 
     def cells(self, at: int, rows: Sequence[int]) -> Sequence[Any]:
         column = self._table.column(at)
-        return list((column[_indexer(rows)] if isinstance(rows, range) else column.take(rows)).to_pylist())
+        part = column[_indexer(rows)] if isinstance(rows, range) else column.take(rows)
+        return _with_own_digits(part.to_pylist(), column.type)
 
 
 class _Array(TableReader):
@@ -171,7 +205,7 @@ class _Array(TableReader):
             return rows if len(index) == 1 else [", ".join(map(str, each)) for each in zip(*index, strict=True)]
         cells = self._array[(*index, at - 1)]
         # `tolist` turns dates and durations in nanoseconds into integers.
-        return list(map(str, cells) if cells.dtype.kind in "mM" else cells.tolist())
+        return list(map(str, cells) if cells.dtype.kind in "mM" else as_written(cells).tolist())
 
 
 class _Records(TableReader):
@@ -189,8 +223,8 @@ class _Records(TableReader):
 
     def cells(self, at: int, rows: Sequence[int]) -> Sequence[Any]:
         if at < self.labels:
-            return [self._keys[row] for row in rows]
+            return [_plain(self._keys[row]) for row in rows]
         if not self._names:
-            return [self._values[row] for row in rows]
+            return [_plain(self._values[row]) for row in rows]
         name = self._names[at - self.labels]
-        return [self._values[row].get(name, ABSENT) for row in rows]
+        return [_plain(self._values[row].get(name, ABSENT)) for row in rows]

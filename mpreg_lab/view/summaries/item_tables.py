@@ -7,14 +7,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from decimal import Decimal
 from itertools import chain, islice
-from typing import Annotated, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
 from mpreg_lab.view.formats.cells import MOST_COLUMNS, Cell, is_summary
 from mpreg_lab.view.formats.exports import Export, Target, export
-from mpreg_lab.view.formats.row_queries import matching_rows, sorted_rows
+from mpreg_lab.view.formats.row_queries import TIME, matching_rows, sorted_rows
 from mpreg_lab.view.formats.spreads import Spread, float_text, spread_of
 from mpreg_lab.view.formats.style import counted, duration, line
 from mpreg_lab.workflow.record import StepRecord, StepStatus
@@ -120,7 +121,6 @@ class Columns(NamedTuple):
     results: list[str]
 
 
-TIME = "Time"
 _OWN_HEADINGS = ("#", TIME, "Status", "Why")
 _NUMBER = re.compile(r"-?(?:(?:0|[1-9]\d*)(?:\.\d+)?(?:E[+-]\d+)?|NaN|Infinity)|(-?\d+)/([1-9]\d*)", re.ASCII)
 """Matches the text of a Decimal or a Fraction."""
@@ -161,7 +161,8 @@ def export_items(table: ItemTable, whole: ItemTable, query: ItemQuery, target: T
         return Export("", lacking)
     items, cells, _, _ = with_numbers(matching(columns_of(table.items, table.name), query.words))
     mask = Mask()
-    written = columns_of(whole.items, whole.name, mask).cells
+    columns = columns_of(whole.items, whole.name, mask)
+    written = columns.cells | (_with_decimals(columns) if whole is table else {})
     by_number = {row[0]: row for row in zip(*written.values(), strict=True)}
     rows = [by_number[items[at].position] for at in _ordered(items, cells, query)]
     headings = [f"{TIME} (s)" if name == TIME else name for name in written]
@@ -171,6 +172,15 @@ def export_items(table: ItemTable, whole: ItemTable, query: ItemQuery, target: T
     if found.text and (whole.lacks_results or _has_summaries(whole.items, table.items)):
         return Export(found.text, f"{found.note} Long values are shortened or missing. For whole ones: {code}")
     return found
+
+
+def _with_decimals(columns: Columns) -> dict[str, list[Any]]:
+    """Return the results that are texts of Decimals as numbers. As a text, `19.90` would get an apostrophe."""
+    return {
+        name: [Decimal(cell) if type(cell) is str and "/" not in cell else cell for cell in columns.cells[name]]
+        for name in columns.results
+        if _as_numbers(columns.cells[name])
+    }
 
 
 def _has_summaries(items: Sequence[Item], shown: Sequence[Item]) -> bool:

@@ -12,9 +12,10 @@ from datetime import datetime
 import msgspec
 
 from mpreg_lab.view.formats.cells import Cell
+from mpreg_lab.view.formats.row_queries import TIME
 from mpreg_lab.view.formats.spreads import is_drawable
 
-from .item_tables import TIME, ChartQuery, Columns, is_numeric, repeats
+from .item_tables import ChartQuery, Columns, is_numeric, repeats
 
 MOST_NAMES = 30
 """A chart has at most this many bars, and a heat map this many rows and columns."""
