@@ -10,8 +10,9 @@ import re
 import sys
 from base64 import b64decode
 from collections.abc import Callable, Mapping
+from contextvars import ContextVar
 from functools import partial
-from typing import Any, TextIO
+from typing import Any, NamedTuple, TextIO
 
 from mpreg_lab.inline_figures import current_formats, displayed_forms
 from mpreg_lab.log_records import deliver
@@ -65,10 +66,33 @@ message_keepers: list[Callable[[str, Callable[[], object]], None]] = []
 """Each is told of a warning or of advice that is about to be shown, with a function that shows it again."""
 
 
+class Outlet(NamedTuple):
+    """Where the outputs of a cell go that has ended, whatever the running cell captures. None: the current stream."""
+
+    stdout: TextIO | None
+    stderr: TextIO | None
+    display: Callable[..., Any]
+
+
+outlet: ContextVar[Outlet | None] = ContextVar("outlet", default=None)
+
+
+def stdout() -> TextIO:
+    """Return standard output, or what an `Outlet` has in its place."""
+    own = outlet.get()
+    return sys.stdout if own is None or own.stdout is None else own.stdout
+
+
+def stderr() -> TextIO:
+    """The same for standard error."""
+    own = outlet.get()
+    return sys.stderr if own is None or own.stderr is None else own.stderr
+
+
 def say(text: str, stream: TextIO | None = None) -> None:
     """Write a message and a line end. Control codes in it are shown, so the terminal does not execute them."""
-    if stream is not None and stream is sys.stderr:
-        _keep(text, lambda: write(plain(text) + "\n", sys.stderr))
+    if stream is not None and stream is stderr():
+        _keep(text, lambda: write(plain(text) + "\n", stderr()))
     write(plain(text) + "\n", stream)
 
 
@@ -80,10 +104,10 @@ def _keep(text: str, show: Callable[[], object]) -> None:
 
 def advise(text: str) -> None:
     """Give advice. A notebook shows standard error in red, which is for errors and for results that may be wrong."""
-    if sys.stdout is not None:
-        sys.stdout.flush()  # What the program has printed comes first.
+    if stdout() is not None:
+        stdout().flush()  # What the program has printed comes first.
     if _notebook_display() is None:
-        say(text, sys.stderr)
+        say(text, stderr())
     else:
         _display_message(text, _ADVICE)
 
@@ -97,10 +121,10 @@ def warn(text: str) -> None:
 def highlight(text: str) -> None:
     """Write a warning to standard output. A notebook shows it apart from the prints."""
     # Code that redirects the stream expects it there, and so does nbval in the notebooks of earlier releases.
-    if _notebook_display() is None or not hasattr(sys.stdout, "set_parent") or is_in_nbval():
+    if _notebook_display() is None or not hasattr(stdout(), "set_parent") or is_in_nbval():
         say(text)
     else:
-        sys.stdout.flush()
+        stdout().flush()
         _display_message(text, _WARNING)
 
 
@@ -141,7 +165,7 @@ def write(text: str, stream: TextIO | None = None) -> None:
     if stream is None and (ERROR_MARK in text or NOTICE_MARK in text or DISPLAY_MARK in text):
         _replay(text)
         return
-    stream = stream or sys.stdout
+    stream = stream or stdout()
     if stream is not None:  # Programs without a console have none.
         encoding = _encoding(stream)
         stream.write(text if text.isascii() else text.encode(encoding, _ERRORS).decode(encoding))
@@ -189,7 +213,7 @@ def _show_figure(image: str) -> None:
         forms, metadata = displayed_forms(image, current_formats())
         display(forms, raw=True, **({"metadata": metadata} if metadata else {}))
     else:
-        say(_why_not_shown(), sys.stderr)
+        say(_why_not_shown(), stderr())
 
 
 def _why_not_shown() -> str:
@@ -199,7 +223,7 @@ def _why_not_shown() -> str:
 def _shell_display() -> Any:
     """Return the function `display` of IPython. None without its shell."""
     get_shell = getattr(sys.modules.get("IPython"), "get_ipython", None)
-    return None if get_shell is None or get_shell() is None else getattr(builtins, "display", None)
+    return None if get_shell is None or get_shell() is None else _display()
 
 
 def _notebook_display() -> Any:
@@ -207,7 +231,12 @@ def _notebook_display() -> Any:
     get_shell = getattr(sys.modules.get("IPython"), "get_ipython", None)
     if get_shell is None or getattr(get_shell(), "kernel", None) is None:
         return None
-    return getattr(builtins, "display", None)
+    return _display()
+
+
+def _display() -> Any:
+    own = outlet.get()
+    return getattr(builtins, "display", None) if own is None else own.display
 
 
 def _replay(printed: str) -> None:
@@ -231,9 +260,9 @@ def _replay(printed: str) -> None:
 
 def _write_streams(printed: str) -> None:
     # A kernel sends the streams separately, which would change the order of the lines.
-    in_kernel = hasattr(sys.stderr, "set_parent")
+    in_kernel = hasattr(stderr(), "set_parent")
     for position, text in enumerate([printed] if in_kernel else MARKED.split(printed)):
-        if text and (stream := sys.stderr if position % 2 else sys.stdout) is not None:
+        if text and (stream := stderr() if position % 2 else stdout()) is not None:
             write(unmarked(text), stream)
 
 

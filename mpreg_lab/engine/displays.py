@@ -65,6 +65,20 @@ def displays_in_output() -> Iterator[None]:
         _patches.release(holder)
 
 
+class ExceptSteps:
+    """Stands in front of the publisher of `%%capture` until its end, which must not get what steps display."""
+
+    def __init__(self, publisher: Any) -> None:
+        self._publisher = publisher
+
+    def publish(self, data: Any, metadata: Any = None, *args: Any, **options: Any) -> None:
+        """Add the data to the output of the current step, or else pass it on."""
+        _publish_in_steps(type(self._publisher).publish)(self._publisher, data, metadata, *args, **options)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._publisher, name)
+
+
 def _add(forms: Mapping[str, Any], metadata: Mapping[str, Any] | None, key: str) -> bool:
     """Add a value to the output of the current step. Return False if it has no place there."""
     printed = current_output()

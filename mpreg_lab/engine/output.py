@@ -382,7 +382,9 @@ def _redirect_for_steps(contextlib: Any) -> Iterator[Patch]:
     def begin(enter: Callable[..., Any]) -> Callable[..., Any]:
         def method(self: Any) -> Any:
             if _PRINTED.get() is None:
-                return enter(self)
+                target = enter(self)
+                reclaim_streams()
+                return target
             before = _REDIRECTED.get()
             self._old_targets.append(before)
             _REDIRECTED.set({**before, self._stream: self._new_target})
@@ -541,6 +543,16 @@ def install(user: object) -> None:
 def uninstall(user: object) -> None:
     """Remove a user. After the last one, restore everything that other code has not replaced again."""
     _patches.release(user)
+
+
+background_runs: set[object] = set()
+"""A mark for each run whose output belongs to a cell that has ended."""
+
+
+def reclaim_streams() -> None:
+    """Keep the output of such runs on threads out of a stream to which the program has just redirected its own."""
+    if background_runs and not type(sys.stdout) is type(sys.stderr) is _StepStream:
+        _patches.renew("sys")
 
 
 @cache

@@ -193,8 +193,15 @@ def _end(result: ExecutionResult | None) -> None:
         ended.end(has_last_output=result is not None and (not result.success or result.result is not None))
 
 
+def _of_writer() -> KeptOutput | None:
+    """Return `current`, unless the caller writes to a cell that has ended."""
+    from mpreg_lab import terminal  # `%load_ext` does without it.
+
+    return current if terminal.outlet.get() is None else None
+
+
 def _keep(text: str, show: Callable[[], object]) -> None:
-    if (kept := current) is not None:
+    if (kept := _of_writer()) is not None:
         kept.add_message(text, show)
 
 
@@ -207,7 +214,7 @@ def _is_captured() -> bool:
 def _announcing(original: Callable[..., Any], *, is_print: bool = False) -> Callable[..., Any]:
     @wraps(original)
     def output(*args: Any, **options: Any) -> Any:
-        if (kept := current) is not None:
+        if (kept := _of_writer()) is not None:
             if not options.get("update"):
                 kept.before_output()
             kept.note_output(partial(original, *args, **options), is_print=is_print)
@@ -222,7 +229,7 @@ def _noting(original: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(original)
     def clear_output(self: Any, wait: bool = False) -> None:
         original(self, wait)
-        if (kept := current) is not None:
+        if (kept := _of_writer()) is not None:
             kept.note_clear(waits=wait)
 
     return clear_output

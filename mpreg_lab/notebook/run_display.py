@@ -21,9 +21,9 @@ from types import EllipsisType
 from typing import TYPE_CHECKING, Any, cast
 
 from IPython.core.getipython import get_ipython
-from IPython.display import clear_output, display
+from IPython.display import display
 
-from mpreg_lab import runtime
+from mpreg_lab import runtime, terminal
 from mpreg_lab.client.calls.open_run import OpenRun
 from mpreg_lab.client.calls.progress import MOMENT_S, is_wanted
 from mpreg_lab.client.runs.nbval_hints import with_hints
@@ -51,7 +51,7 @@ from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.plan import levels, validate
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
 
-from . import kept_output, settings
+from . import kept_output, outlets, settings
 from .current_cell import release_with_cell, with_output
 
 if TYPE_CHECKING:
@@ -112,7 +112,7 @@ class RunDisplay:
         self._variables = RunVariables(self._run)
         self._out = out
         self._names = {} if names is None else names
-        self._again = CellOutput()
+        self._again = CellOutput(is_late=True)
         self._cell: int | None = None
         self._note = CellOutput()
         self._stop_note: Callable[[], None] = lambda: None
@@ -268,7 +268,7 @@ class RunDisplay:
     def _display_widget(self) -> None:
         bundle, metadata = self.view._repr_mimebundle_()  # type: ignore[misc]  # anywidget has no hints here
         # Omit the text, because the static output below already contains it.
-        display(bundle | {"text/plain": ""}, metadata=metadata, raw=True)  # type: ignore[no-untyped-call]
+        outlets.show(bundle | {"text/plain": ""}, metadata=metadata, raw=True)
 
     def release(self) -> Run:
         """Close the view, which is no longer displayed. Otherwise, it would keep the results of the run."""
@@ -291,14 +291,12 @@ class RunDisplay:
         self._replace("Re-run of the outdated steps", outdated=True)
 
     def _replace(self, said: str, *, step: str | None = None, failed: bool = False, outdated: bool = False) -> None:
-        from mpreg_lab.engine.displays import displays_in_output
-
         from .cell_names import cell_names
 
         has_output = self.view.has_output and self._again.reaches_cell()
         with contextlib.ExitStack() as cleanup:
             if has_output:
-                cleanup.enter_context(displays_in_output())
+                cleanup.enter_context(outlets.apart_from_captures())
             run, reuse = start_rerun(self._run, failed, step, outdated, None)
             run.at_end(cleanup.pop_all().close)
         cell_names(self._names).add_rerun(self._run, run)
@@ -332,14 +330,14 @@ class RunDisplay:
             self._again.show(static)
             output.write_rest(run.record.table.printed.copy())
         else:
-            self._again = CellOutput()
-            clear_output(wait=True)  # type: ignore[no-untyped-call]  # IPython has no hints here
+            self._again = CellOutput(is_late=True)
+            outlets.clear()
             for repeat in self.earlier_outputs:
                 repeat()
             self.add_output()
-            display(static, raw=True)  # type: ignore[no-untyped-call]
+            outlets.show(static, raw=True)
             output.write_rest(run._whole_output())
-        sys.stdout.flush()
+        terminal.stdout().flush()
 
     def _debug_command(self, step: str) -> str:
         """Return the line that debugs a step. The debugger needs a cell: it cannot run in answer to a click."""
@@ -523,12 +521,18 @@ class CellOutput:
     """An output of the current cell that can be replaced later, from any thread but not concurrently.
 
     Notebooks are saved with it, so it is readable without a kernel.
+
+    Args:
+        is_late: Whether it is only shown after the end of the cell, when other cells may be running.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_late: bool = False) -> None:
         # The context identifies the cell for the kernel.
         self._cell = contextvars.copy_context()
-        self._request = _request()
+        self._outlet = outlets.outlet_here()
+        if is_late and self._outlet is not None:
+            self._cell.run(self._outlet.enter)
+        self._request = self._current_request()
         self._handle: Any = None
         self._shown: dict[str, str] = {}
 
@@ -539,7 +543,12 @@ class CellOutput:
 
     def reaches_cell(self) -> bool:
         """Return whether the cell can still get outputs. ipykernel 6 sends them to the latest request instead."""
-        return self._request is not None and self._cell.copy().run(_request) == self._request
+        return self._request is not None and self._cell.copy().run(self._current_request) == self._request
+
+    def _current_request(self) -> str | None:
+        """Return the id of the message to which the kernel attributes outputs here."""
+        header = None if self._outlet is None else self._outlet.publisher.parent_header
+        return header.get("msg_id") if isinstance(header, dict) else None
 
     def show(self, bundle: dict[str, str], awaits: View | None = None) -> None:
         """Display the data by MIME type instead of the previous one.
@@ -552,7 +561,8 @@ class CellOutput:
         if bundle == before:
             return
         if self._handle is None:
-            self._handle = self._cell.copy().run(partial(display, bundle, raw=True, metadata=metadata, display_id=True))
+            show = display if self._outlet is None else self._outlet.display
+            self._handle = self._cell.copy().run(partial(show, bundle, raw=True, metadata=metadata, display_id=True))
             return
         try:
             # Send it as an output of the cell that is currently running. Programs that execute notebooks ignore all
@@ -590,12 +600,6 @@ class CellOutput:
             threading.Thread(target=contextvars.Context().run, args=(finish,), name="mpreg-shown", daemon=True).start()
 
         run.on_end(finish_soon)
-
-
-def _request() -> str | None:
-    """Return the id of the message to which the kernel attributes outputs here."""
-    header = getattr(getattr(get_ipython(), "display_pub", None), "parent_header", None)
-    return header.get("msg_id") if isinstance(header, dict) else None
 
 
 def in_progress(text: str) -> dict[str, str]:

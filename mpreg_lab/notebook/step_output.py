@@ -4,17 +4,13 @@ from __future__ import annotations
 
 import contextvars
 import shlex
-import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 
-from IPython.display import display
-
 from mpreg_lab import terminal
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.runs.run import Run
-from mpreg_lab.client.runs.saved_run import DRAWING
 from mpreg_lab.log_records import deliver
 from mpreg_lab.support.remarks import may_advise
 from mpreg_lab.types import StepName
@@ -28,6 +24,7 @@ from mpreg_lab.workflow.steps.containers import find
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, without_notices
 from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, MARKED, OPEN_FIGURE_MARK, figure_mark, unmarked
 
+from . import outlets
 from .cell_stages import LoopFailures
 from .earlier_runs import expression_for, words_for
 
@@ -129,8 +126,7 @@ class StepOutput:
         if type(value) is Missing:
             terminal.say(f"<a {value.kind}, which cannot be sent from its node>")
         elif value is not None:
-            with DRAWING:
-                display(value)  # type: ignore[no-untyped-call]  # IPython has no hints here
+            outlets.show(value)
 
     def _say_what_is_missing(self) -> None:
         if not self._without_output:
@@ -229,15 +225,15 @@ def _write_streams(printed: str) -> None:
     """Write each part to its stream. A kernel sends the streams separately, so only a flush keeps their order."""
     first, *parts = MARKED.split(printed)
     terminal.write(first)
-    previous = sys.stdout
+    previous = terminal.stdout()
     for position, text in enumerate(parts):
-        stream = sys.stdout if position % 2 else sys.stderr
+        stream = terminal.stdout() if position % 2 else terminal.stderr()
         if text and stream is not previous:
             previous.flush()
             previous = stream
-        if stream is sys.stdout:
+        if stream is terminal.stdout():
             terminal.write(text)
         else:
             terminal.write(unmarked(text), stream)
-    if previous is not sys.stdout:
+    if previous is not terminal.stdout():
         previous.flush()

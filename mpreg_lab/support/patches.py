@@ -140,6 +140,10 @@ class Patches:
                         continue
                 self._apply(name, module)
 
+    def renew(self, name: str) -> None:
+        """Patch again what the program has replaced in one module, if there is a holder."""
+        self._apply(name, sys.modules[name])
+
     def release(self, holder: object) -> None:
         """Remove a holder. After the last one, undo the patches."""
         with _lock:
