@@ -47,6 +47,7 @@ from mpreg_lab.workflow.model import Ref, Step, follow, substitute
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.steps.attributes import signature_of
 from mpreg_lab.workflow.steps.blocks import without_waits
+from mpreg_lab.workflow.steps.keywords import written_kwargs
 from mpreg_lab.workflow.steps.text import whole
 
 from .blocking import user_frames
@@ -79,10 +80,15 @@ class StepCall:
     _seed: Seed | None = None
 
     def __repr__(self) -> str:
-        arguments = ", ".join(f"{name}={reprlib.repr(value)}" for name, value in self.arguments.items())
+        arguments = ", ".join(f"{name}={reprlib.repr(value)}" for name, value in self._shown_arguments())
         called = f"{self.step.step}: {getattr(self.function, '__name__', self.function)}({arguments})"
         error = "" if self.exception is None else f" raised {type(self.exception).__name__}"
         return f"StepCall({called}{error})"
+
+    def _shown_arguments(self) -> Iterator[tuple[str, Any]]:
+        for name, value in self.arguments.items():
+            is_keywords = type(value) is dict and value.keys() == self.kwargs.keys()
+            yield name, dict(written_kwargs(value)) if is_keywords else value
 
     @property
     def arguments(self) -> dict[str, Any]:

@@ -66,7 +66,7 @@ def _title(call: StepCall, record: RunRecord) -> str:
     """Name the step, and the value of a loop's item. The label of a long text or of an object is only its type."""
     name = call.step.step
     item = call_text(Step(name, name, call.args, call.kwargs)) if record.table.has_ranges else ""
-    return f"{name} ({item})" if item else record.title(name)
+    return f"{name} ({item})" if item else record._in_words(name) or record.title(name)
 
 
 def _measured(make_call: Callable[[], object]) -> str:

@@ -7,6 +7,7 @@ import json
 import shlex
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from itertools import chain, count
 from typing import NamedTuple
 
 from mpreg_lab.cells.reading.effects import Reader
@@ -135,14 +136,28 @@ def variable_of(run: Run, variables: Mapping[str, object]) -> str:
     return next((name for name, value in dict(variables).items() if value is run and name[:1] != "_"), "")
 
 
-def expression_for(run: Run, variables: Mapping[str, object]) -> str:
+class RunCode(NamedTuple):
+    """Code that gives a run.
+
+    Attributes:
+        hint: Follows advice that uses `expression`, if a line must run before it.
+    """
+
+    expression: str
+    hint: str = ""
+
+
+def code_for(run: Run, variables: Mapping[str, object]) -> RunCode:
     """Return code that gives a run in the next cell, also if no variable holds it."""
     if variable := variable_of(run, variables):
-        return variable
+        return RunCode(variable)
     for name, value in dict(variables).items():
         if name[:1] != "_" and isinstance(value, AnyCluster) and run in value.runs:
-            return f"{name}.runs[{value.runs.index(run) - len(value.runs)}]"
-    return f"get_ipython().run_line_magic('mpreg', {shlex.join(['run', *words_for(run, variables)])!r})"
+            return RunCode(f"{name}.runs[{value.runs.index(run) - len(value.runs)}]")
+    owner = next((cluster for cluster in running_clusters() if run in cluster.runs), None)
+    number = [] if owner is None or owner.runs[-1] is run else [str(owner.runs.index(run))]
+    free = next(name for name in chain(["run"], map("run{}".format, count(2))) if name not in variables)
+    return RunCode(free, f", after {free} = {shlex.join(['%mpreg', 'run', *number, *words_for(run, variables)])}")
 
 
 def words_for(run: Run, variables: Mapping[str, object]) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 
 from msgspec.structs import replace
@@ -24,15 +25,16 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.types import StepName
 from mpreg_lab.values.packing.error_pickling import notes_of
-from mpreg_lab.view.formats.style import line, listed
+from mpreg_lab.view.formats.style import counted, line, listed
 from mpreg_lab.view.formats.tracebacks import Frame, folded_trace, own_frame, trace_parts
 from mpreg_lab.view.summaries.cell_lines import by_lines
-from mpreg_lab.view.summaries.failures import failure_groups
+from mpreg_lab.view.summaries.failures import failure_groups, name_of, title_of
+from mpreg_lab.workflow.cell_lines import EXCERPT
 from mpreg_lab.workflow.record import StepRecord
 from mpreg_lab.workflow.steps.names import line_of as line_of_step
 from mpreg_lab.workflow.steps.text import plain
 
-from .earlier_runs import words_for
+from .earlier_runs import RunCode, words_for
 from .shell import notebook_shell
 from .step_output import line_of
 
@@ -65,7 +67,7 @@ def error_lines(
     cell: str = "",
     lines: Mapping[StepName, int] | None = None,
     run: Run | None = None,
-    variable: str = "run",
+    variable: RunCode = RunCode("run"),  # noqa: B008  # It is a tuple.
 ) -> list[str]:
     """Return the lines to display for an error of a workflow cell.
 
@@ -99,28 +101,34 @@ def interrupt_lines(error: KeyboardInterrupt) -> list[str]:
     return [_title(error, "the cell was stopped"), *map(plain, notes_of(error))]
 
 
-def _failed(run: Run, cell: str, lines: Mapping[StepName, int], variable: str) -> list[str]:
+def _failed(run: Run, cell: str, lines: Mapping[StepName, int], variable: RunCode) -> list[str]:
     failed = run.record.failed
     error = run.exception
     shown = []
     groups = failure_groups(run.record)
     if isinstance(error, RunFailedError) or len(failed) > 1:
-        shown.append(f"{_RED}{len(failed)} steps failed{_END}: {listed((plain(s.name) for s in failed), 8)}")
+        shown.append(
+            f"{_RED}{len(failed)} steps failed{_END}: {listed((plain(name_of(run.record, s.name)) for s in failed), 8)}"
+        )
         shown += [""] if len(groups) > 1 else []
     for group in groups[:_SHOWN]:
         shown += [*_failed_step(run, StepRecord(run.record.table, group.steps[0]), cell, lines), *group.others, ""]
     if others := sum(len(group.steps) for group in groups[_SHOWN:]):
-        shown += [f"... and {others} more: {variable}.record.failed", ""]
+        shown += [f"... and {others} more: {variable.expression}.record.failed{variable.hint}", ""]
     lines_only = by_lines(run.record)
-    if skipped := [line(lines_only.title(step.name), 60) for step in lines_only.skipped]:
+    if skipped := [
+        line(lines_only.title(step.name), 120 if lines_only._in_words(step.name) else 60) for step in lines_only.skipped
+    ]:
         shown.append(f"Skipped as a result: {listed(skipped, 8)}")
-    advice = run._advice_for(variable)
+    advice = run._advice_for(variable.expression)
+    if len(advice) > 1:
+        advice[0] += variable.hint
     # The advice counts the results of the fan-out that has failed.
-    counted = {line_of_step(step.name) for step in failed} if len(advice) > 1 else set()
-    if len(counted) > 1:
-        counted.clear()
-    if not counted or _succeeded(run, counted):
-        shown.append(_kept(run, counted))
+    advised = {line_of_step(step.name) for step in failed} if len(advice) > 1 else set()
+    if len(advised) > 1:
+        advised.clear()
+    if not advised or _succeeded(run, advised):
+        shown.append(_kept(run, advised))
     shown += map(plain, advice)
     # The debugger cannot show why a result was not sent, or why a reference was wrong.
     # After a timeout, it would call a function that hangs.
@@ -139,7 +147,7 @@ def _failed_step(run: Run, step: StepRecord, cell: str, lines: Mapping[StepName,
     assert step.failure is not None
     where = f" on node {plain(step.node)}" if step.node else ""
     attempts = f", attempt {step.attempts}" if step.attempts > 1 else ""
-    name = f"{_BOLD}{plain(run.record.title(step.name))}{_END}"
+    name = f"{_BOLD}{plain(title_of(run.record, step.name))}{_END}"
     title = f"{_RED}{plain(step.failure.type_name)}{_END} in step {name}{where}{attempts}"
     trace = plain(step.failure.traceback)
     parts = trace_parts(trace)
@@ -197,7 +205,13 @@ def _succeeded(run: Run, without: Collection[str]) -> list[str]:
     """Return the names of the steps with results, without those of some fan-outs."""
     ended = [step.name for step in run.record.steps.values() if step.status.succeeded]
     # Those that begin with "for" only list the items of a fan-out.
-    return [plain(name) for name in ended if not name.startswith("for ") and line_of_step(name) not in without]
+    ended = [name for name in ended if not name.startswith(("for ", EXCERPT)) and line_of_step(name) not in without]
+    cell = run.record.cell
+    counts = Counter(line_of_step(name) if cell is not None and cell.code_of(name) else name for name in ended)
+    return [
+        plain(f"{code} ({counted(count, 'item')})" if cell is not None and (code := cell.code_of(name)) else name)
+        for name, count in counts.items()
+    ]
 
 
 def _kept(run: Run | None, without: Collection[str] = ()) -> str:

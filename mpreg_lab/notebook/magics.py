@@ -441,6 +441,7 @@ class WorkflowCell:
             identities_of(self._text, name, script.outcome.names or built[1]),
             tuple(dict.fromkeys(ref.step for ref in last)),
             shows_results=draft.has_only_steps and not assign and not _READS_KEYS.search(self._text),
+            collected=tuple(dict.fromkeys(script.outcome.uses.collected)),
         )
         return self._workflow_of(built, Workflow((), name=name, keep=keep, cell=cell))
 

@@ -26,6 +26,7 @@ from IPython.display import display
 from mpreg_lab import runtime, terminal
 from mpreg_lab.client.calls.open_run import OpenRun
 from mpreg_lab.client.calls.progress import MOMENT_S, is_wanted
+from mpreg_lab.client.runs.intermediates import computed_again, is_released
 from mpreg_lab.client.runs.nbval_hints import with_hints
 from mpreg_lab.client.runs.previews import early_results
 from mpreg_lab.client.runs.run import Run, start_rerun
@@ -45,6 +46,7 @@ from mpreg_lab.view.formats.values import Rendered, rendered
 from mpreg_lab.view.reports.html import note_html, run_html, timing, without_math
 from mpreg_lab.view.reports.state import headline
 from mpreg_lab.view.summaries.cell_lines import by_lines
+from mpreg_lab.view.summaries.failures import name_of
 from mpreg_lab.view.summaries.step_states import MOST_LISTED
 from mpreg_lab.workflow.growth import sketch
 from mpreg_lab.workflow.model import Workflow
@@ -131,6 +133,8 @@ class RunDisplay:
             workflow=lambda: self._run.workflow,
             cancel=lambda: self._run.cancel(),
             fetch=self._fetch,
+            is_released=lambda step: is_released(self._run, StepName(step)),
+            compute=self._compute,
             rerun=self._rerun,
             debug=self._debug_command,
             rerun_failed=self._rerun_failed,
@@ -229,10 +233,15 @@ class RunDisplay:
         if self._feed is not None:
             self._feed.refresh()
 
-    def _run_code(self) -> str:
-        from .earlier_runs import expression_for
+    def _run_code(self) -> tuple[str, str]:
+        from .earlier_runs import code_for
 
-        return expression_for(self._run, self._names)
+        return code_for(self._run, self._names)
+
+    def _compute(self, step: str) -> Rendered:
+        result = computed_again(self._run, StepName(step))
+        with DRAWING:
+            return rendered(result)
 
     def _fetch(self, step: str) -> Rendered:
         result = self._run[step]
@@ -280,7 +289,7 @@ class RunDisplay:
         return run
 
     def _rerun(self, step: str) -> None:
-        self._replace(f"Re-run from {line(step)}", step=step)
+        self._replace(f"Re-run from {line(name_of(self._run.record, StepName(step)))}", step=step)
 
     def _rerun_failed(self) -> None:
         is_cancelled = self._run.record.status is RunStatus.CANCELLED
@@ -733,7 +742,7 @@ def watch(
     from .cell_findings import naming_slow_loops
     from .cell_names import cell_names
     from .cell_stages import LoopFailures
-    from .earlier_runs import expression_for, is_refused
+    from .earlier_runs import code_for, is_refused
     from .errors import displayed_as, earlier_error_lines, error_lines
     from .step_output import StepOutput
 
@@ -792,7 +801,7 @@ def watch(
             show_end(run, live)
         if loops.earlier is not None and (earlier := loops.earlier.exception):
             raise displayed_as(earlier, earlier_error_lines(loops.earlier, run)) from None
-        raise displayed_as(error, error_lines(error, *cell, run, expression_for(run, notebook.names))) from None
+        raise displayed_as(error, error_lines(error, *cell, run, code_for(run, notebook.names))) from None
     if run.done and live:
         live.wait(LAST_LOOK_S)
     return None if settings.current.view == "none" else run

@@ -14,6 +14,7 @@ from mpreg_lab.cells.reading.scopes import assigned_names
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.cells.workflows.rewriting import Options
 from mpreg_lab.cells.workflows.statements import at
+from mpreg_lab.workflow.cell_lines import EXCERPT
 from mpreg_lab.workflow.steps.blocks import VALUE
 
 from . import names
@@ -543,7 +544,7 @@ class Divider:
             return []
         stage.is_reduced = True
         source = ast.unparse(stage.expression) if stage.expression else ", ".join(stage.outputs)
-        title = at(stage.statements[0], ast.Name(f"excerpt of {source}", ast.Load()))
+        title = at(stage.statements[0], ast.Name(EXCERPT + source, ast.Load()))
         reduction = Reduction([_as_value(title)], outputs=stage.outputs, expression=title, wanted=wanted)
         reduction.follows, reduction.is_needed = [stage], True
         return [reduction]

@@ -22,9 +22,9 @@ from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step, Workflow, follow, references, with_references
 from mpreg_lab.workflow.plan import function_name
 from mpreg_lab.workflow.stage_output import steps_in_turn
-from mpreg_lab.workflow.steps.blocks import STAGES
+from mpreg_lab.workflow.steps.blocks import LINKED_STAGES, STAGES
 
-from .running import LINKED_STAGES, NeedsNotebookError, NeedsOriginalError, computed
+from .running import NeedsNotebookError, NeedsOriginalError, computed
 
 _UNCACHED: dict[str, Any] = {"cache": False, "always_run": True}
 

@@ -35,20 +35,20 @@ from mpreg_lab.workflow.model import (
 )
 from mpreg_lab.workflow.parameters import parameters_of_stage
 from mpreg_lab.workflow.plan import function_name
-from mpreg_lab.workflow.steps.blocks import ALIASES, STAGES, VALUE, WHOLE, body_of, is_detached
+from mpreg_lab.workflow.steps.blocks import ALIASES, DRAW, LINKED_STAGES, STAGES, VALUE, WHOLE, body_of, is_detached
 from mpreg_lab.workflow.steps.findings import EVERYTHING, PROCESS
+from mpreg_lab.workflow.steps.keywords import COSTS
 from mpreg_lab.workflow.steps.step_options import SKIP
 from mpreg_lab.workflow.steps.whole_calls import whole_call
 
 from .code import brief_lines, function_of, listing_code, rest_code, stage_code
 from .division import Head, Piece, Reduction, Stage
 from .finding import Candidate, Loop
-from .items import COSTS, Costs, list_items
+from .items import Costs, list_items
 from .lifting import assignment_of, block_of
-from .running import LEFT_OUT, LINKED_STAGES, Hints, Terms, run_rest, run_stage
+from .running import LEFT_OUT, Hints, Terms, run_rest, run_stage
 
 _NO_COSTS = Costs(0.0, {}, None)
-_DRAW = "<draw>"
 _LONGEST_CODE = 200
 
 Shape = Literal["line", "arguments", "whole"]
@@ -244,7 +244,7 @@ class StagedScript:
         code = stage_code(stage, keywords)
         function, shared = self._call(plan, run_stage, _title_of(stage), code, plan.shared_by(stage))
         if draw := plan.draws.get(stage):
-            shared[_DRAW] = draw
+            shared[DRAW] = draw
         read = sorted(_loop_variables(stage))
         options = [each | {"on_error": LEFT_OUT} if _skips(each) else each for each in plan.options[stage]]
         terms = {is_last: self._terms(plan, stage, keywords, is_last=is_last) for is_last in (False, True)}
@@ -327,7 +327,7 @@ class StagedScript:
         return CellLine(
             f"line {stage.statements[0].lineno}",
             label,
-            _code_of(stage, self._source),
+            _code_of(stage.needs[0] if type(stage) is Reduction else stage, self._source),
             is_helper=is_brief and not stage.is_kept,
             owner=plan.names[stage.needs[0]] if is_brief and stage.is_kept and stage.needs else "",
             is_code=True,

@@ -15,11 +15,12 @@ from mpreg_lab.values.comparing.fingerprint import CONSTANTS, fingerprint
 from mpreg_lab.values.packing.blame import why_not
 from mpreg_lab.workflow.steps.blocks import VALUE, is_local, run_block, runs_block
 from mpreg_lab.workflow.steps.containers import TemporaryList
+from mpreg_lab.workflow.steps.keywords import COSTS
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
 
 from . import names
 
-ADD, CHECKED, COSTS = "<add>", "<checked>", "<costs>"
+ADD, CHECKED = "<add>", "<checked>"
 """Variables of the code that lists items."""
 
 STEP_S = 0.002

@@ -24,7 +24,7 @@ from mpreg_lab.values.comparing.fingerprint import CONSTANTS, fingerprint
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.stage_output import turn_mark
-from mpreg_lab.workflow.steps.blocks import STAGES, WHOLE, Missing, run_block, runs_block
+from mpreg_lab.workflow.steps.blocks import LINKED_STAGES, STAGES, WHOLE, Missing, run_block, runs_block
 from mpreg_lab.workflow.steps.notices import REPEATED_CALLS, Notice, NoticeKind
 
 from .copies import why_no_copy
@@ -32,8 +32,6 @@ from .excerpts import is_excerpt
 from .items import NoItems
 from .shared_inputs import SharedInputs
 
-LINKED_STAGES = "<linked stages>"
-"""The keyword that replaces STAGES if the results may share objects with variables, which nodes then report."""
 LEFT_OUT = "<left out>"
 """The fallback of a stage with `on_error("skip")`. A gap in the list of results would move the later ones."""
 MOST_WAITING_BYTES = 300_000_000

@@ -23,6 +23,7 @@ from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.model import Keep, Ref
 from mpreg_lab.workflow.steps.blocks import VALUE
 from mpreg_lab.workflow.steps.containers import TemporaryList
+from mpreg_lab.workflow.steps.keywords import COSTS
 
 from .code import function_of, listing_code
 from .division import Stage, StaysWhole
@@ -31,7 +32,6 @@ from .finding import Candidate, Loop, candidates_in
 from .items import (
     BRIEF_BUDGET_S,
     BUDGET_S,
-    COSTS,
     SLOW_BUDGET_S,
     STEP_S,
     Costs,

@@ -28,6 +28,7 @@ PATTERNS = {
     r'<span data-rounded="([^"]*)">[^<]*</span>': r"\1",
     # Messages whose words have changed.
     r"(belongs to a workflow cell, and is not a variable\.) To use it, .*": r"\1",
+    r"(characters\. To see all output): .*": r"\1",
     "(cached with no output), (?:as by earlier releases|so any prints and figures are missing here)": r"\1",
 }
 """Regular expressions and their replacements."""

@@ -22,6 +22,8 @@ _COUNTS = re.compile(
     r"|[\d,]+ steps?(?:: (?:[\d,]+ \w+(?:, )?)+)?"
 )
 _ITEM = re.compile(r"(?P<line>.*?)\[\d*\](?: \(.*)?")
+_ITEM_OF_STAGE = re.compile(r".+ for (?:item \d+|(?![^=]* in )[^=]+=.*)")
+"""Such as `clean(df) for f=geneva.csv`. In 1.1.0, it was `each df (2)[6] (geneva.csv)`."""
 _COMPREHENSION = re.compile(r"[\[({].* for .*")
 _CALL = re.compile(r"(?!(?:for|while|with|if|try)\b).*\(.*")
 _STATE_OF_OWNER = {"failed": "skipped", "outdated": "dependent"}
@@ -120,7 +122,10 @@ def _stages(view: SavedView, other: SavedView, lines: Collection[str], source: s
         # What the code lacks is a line that was deleted. The stage of `map(f, xs)` is a call of `f`.
         return _letters(name) in code or f"map{_letters(name.partition('(')[0])}" in code
 
-    return (position for position, name in enumerate(names) if is_stage(name))
+    def is_item(row: Row) -> bool:
+        return row.name not in lines and bool(_ITEM_OF_STAGE.fullmatch(row.name))
+
+    return (position for position, name in enumerate(names) if is_item(view.rows[position]) or is_stage(name))
 
 
 def _letters(code: str) -> str:

@@ -9,6 +9,14 @@ import msgspec
 
 from .steps.names import line_of
 
+KEPT_BYTES = 32_000_000
+"""How much the temporary results of a run may take that stay readable. More would push other results to disk."""
+LEAST_ROOM_BYTES = 16 * 1024
+"""A result of this size needs no weighing by the entry node, so it can return together with others."""
+EXCERPT = "excerpt of "
+"""Begins the names of the stages that only reduce a result, which users do not see."""
+_LONGEST_CODE = 80
+
 
 class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a step or a fan-out is in its cell.
@@ -30,7 +38,7 @@ class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
         waits: Why it waits for lines whose results it does not use, such as `line 3 may write a database`.
         stages: If it is the rest of loops, the fan-outs of each of them. See `mpreg_lab.stages`.
         is_stage: Whether it is such a fan-out.
-        is_temporary: Whether its results are released when the steps that read them have ended.
+        is_temporary: Whether only stages read its results. Large ones are released when these have ended.
         is_reduced: Whether the rest only receives its last result, and excerpts from the next stage.
         has_serial_work: Whether it is a rest that makes calls which may be slow.
         why_whole: Why its loop has no stages. Empty: it has no loop with work.
@@ -65,6 +73,7 @@ class CellLines(msgspec.Struct, frozen=True, omit_defaults=True):
         lines: By the names of the steps and fan-outs.
         identities: Texts by which the cache finds the earlier runs of this cell, the most reliable one first.
         last: The steps and fan-outs whose results are in the value of its last line.
+        collected: The steps with the variables in which its loops collect results.
         shows_results: Whether its view also shows results that it only assigns. They can be secrets.
         jobs: How many of its steps run at once at most. 0: as many as the nodes have slots.
     """
@@ -74,6 +83,7 @@ class CellLines(msgspec.Struct, frozen=True, omit_defaults=True):
     last: tuple[str, ...] = ()
     shows_results: bool = False
     jobs: Annotated[int, msgspec.Meta(ge=0)] = 0
+    collected: tuple[str, ...] = ()
 
     def of(self, step: str) -> CellLine | None:
         """Return the line of a step. None for a result of an earlier run."""
@@ -92,15 +102,51 @@ class CellLines(msgspec.Struct, frozen=True, omit_defaults=True):
             positions.get(line_of(step), []).append(position)
         return sorted(position for of_line in positions.values() for position in of_line[:-1])
 
+    def rooms(self, steps: Iterable[str]) -> dict[str, int]:
+        """Return up to how many bytes the result of each temporary step stays readable, given whole fan-outs.
+
+        The stages, and their items, get equal shares. So it does not matter which of them end first.
+        """
+        members: dict[str, list[str]] = {name: [] for name, line in self.lines.items() if line.is_temporary}
+        for step in steps if members else ():
+            members.get(line_of(step), []).append(step)
+        found: dict[str, int] = {}
+        for of_line in members.values():
+            share_bytes = KEPT_BYTES // len(members)
+            first = of_line[: share_bytes // LEAST_ROOM_BYTES]
+            found |= dict.fromkeys(first, share_bytes // max(1, len(first)))
+        return found
+
     def is_temporary(self, step: str) -> bool:
         """See `CellLine.is_temporary`."""
         found = self.of(step)
         return found is not None and found.is_temporary
 
+    def code_of(self, step: str) -> str:
+        """Return the code of the stage of a step, or of a stage itself. Empty for other steps."""
+        found = self.of(step)
+        if found is None or not (found.is_stage or found.is_temporary):
+            return ""
+        return found.below if len(found.below) <= _LONGEST_CODE else found.below[: _LONGEST_CODE - 1] + "…"
+
     def stage_of(self, variable: str) -> str | None:
-        """Return the last stage that assigns a variable."""
-        stages = [name for name, line in self.lines.items() if line.is_stage and line.label == variable]
+        """Return the last stage that assigns a variable, or has it as its code."""
+        stages = [
+            name
+            for name, line in self.lines.items()
+            if line.is_stage and variable in (line.label, line.below) and not name.startswith(EXCERPT)
+        ]
         return stages[-1] if stages else None
+
+    def name_for_users(self, name: str) -> str:
+        """Return the words of the cell by which `run.frame` finds a fan-out, or else its name."""
+        line = self.lines.get(name)
+        words = (line.label, line.below) if line is not None and line.is_stage else ()
+        return next((word for word in words if self.stage_of(word) == name and not self._is_other(word, name)), name)
+
+    def _is_other(self, word: str, name: str) -> bool:
+        """Whether a word names another line that may be a fan-out."""
+        return word != name and word in self.lines and not self.lines[word].is_helper
 
     def is_part(self, step: str) -> bool:
         """See `CellLine.is_part`."""

@@ -190,6 +190,11 @@ def label(parameters: Mapping[str, ParameterValue]) -> str:
     )
 
 
+def assignments(parameters: Mapping[str, ParameterValue]) -> str:
+    """Return the values with all their names, such as `model=svc, C=10`."""
+    return ", ".join(f"{name}={_number(value)}" for name, value in parameters.items())
+
+
 def differing(group: Group) -> dict[str, tuple[ParameterValue, ...]]:
     """Return the parameters that differ between the steps, or all if none does but the fold."""
     columns = {name: column for name, column in group.parameters.items() if len(set(column)) > 1}

@@ -189,6 +189,7 @@ SEES_ONLY = {
         "workflow.loop_log",
         "workflow.cache_notes",
         "workflow.cell_lines",
+        "workflow.steps.keywords",
         "workflow.steps.masking",
         "workflow.steps.names",
         "workflow.steps.notices",

@@ -106,6 +106,8 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
 
     view.get_by_role("tab", name="Results").click()
     expect(view.get_by_role("tabpanel")).to_contain_text("neighbours")
+    expect(view.locator(".mpreg-value .mpreg-head > b")).to_have_text("ranking")
+    view.get_by_role("option", name=re.compile("^scores")).click()
     expect(view.locator(".mpreg-items").first).to_contain_text("0.8")  # The last cell has stopped the cluster.
     lab.screenshot("first_results", view)
 

@@ -83,6 +83,7 @@ class Uses:
         doubts_draws: See `Flow`.
         drawn_here: The last line that has used each global generator in the notebook, before any step ran.
         followed: For each group, a bit for each one that it needs or waits for, directly or not. With `after()`, all.
+        collected: The steps with the variables in which `for` statements collect results.
         with_files: The groups whose code may use files, each with whether it may change them.
     """
 
@@ -97,6 +98,7 @@ class Uses:
     drawn_here: dict[str, int] = field(default_factory=dict)
     followed: dict[int, int] = field(default_factory=dict)
     with_files: dict[int, bool] = field(default_factory=dict)
+    collected: list[str] = field(default_factory=list)
 
     def may_overtake(self, later: int, earlier: int) -> bool:
         """Whether a group can start before an earlier one has ended, without its author having asked for that."""
@@ -206,6 +208,8 @@ def uses_of(
             only_inserts=only_inserts(statement),
         )
         uses.statements.append(use)
+        for name in _collectors(statement):
+            uses.collected += [steps[flow.latest[name]]] if flow.latest.get(name) in steps else []
     uses.note_addresses(namespace)
     uses.followed = _followed(groups)
     for statement, group in groups.items():
@@ -229,6 +233,22 @@ def _followed(groups: Mapping[Statement, int]) -> dict[int, int]:
         for other in (*statement.waits, *(version.maker for version in statement.inputs.values() if version)):
             followed[group] |= followed[groups[other]] | 1 << groups[other]
     return followed | {group: -1 for statement, group in groups.items() if statement.stated == ()}
+
+
+def _collectors(statement: Statement) -> list[str]:
+    """Return the variables that a loop fills, as in `rows.append(row)`, `best[name] = score` or `total += score`."""
+    found: list[ast.expr] = []
+    for node in ast.walk(statement.node) if isinstance(statement.node, ast.For) else ():
+        match node:
+            case ast.Call(func=ast.Attribute(owner, "append" | "extend" | "add" | "update")):
+                found.append(owner)
+            case ast.Subscript(ctx=ast.Store()) as target:
+                found.append(target)
+            case ast.AugAssign(target=target):
+                found.append(target)
+    # In `groups[key].append(row)`, the variable is the first name.
+    names = [ast.unparse(each).partition("[")[0].partition(".")[0] for each in found]
+    return [name for name in names if name in statement.inputs]
 
 
 def _late_bound(statement: Statement) -> frozenset[str]:

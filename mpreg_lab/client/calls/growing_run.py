@@ -139,7 +139,9 @@ class GrowingRun(OpenRun):
             self.queue.keep_no_results([key for key, step in enumerate(self.queue.steps) if step.name not in kept])
         elif self._whole.cell is not None:
             names, kept = self._record.table.names, {*self._growth.needed, *self.queue.not_kept}
-            self.queue.keep_no_results([key for key in self._whole.cell.temporary(names) if names[key] not in kept])
+            if keys := [key for key in self._whole.cell.temporary(names) if names[key] not in kept]:
+                rooms = self._whole.cell.rooms(step for group in self._growth.groups for step in group.steps)
+                self.queue.keep_no_results(keys, {key: rooms[names[key]] for key in keys if names[key] in rooms})
 
     def _add(self, steps: list[Step]) -> None:
         here = {step.name for step in steps}

@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
-from itertools import islice
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar
 
 from mpreg_lab.client.blocking import NoteOfStep, hide_internal_frames
@@ -21,6 +20,7 @@ from mpreg_lab.values.packing.error_pickling import notes_of
 from mpreg_lab.view.formats.values import item_text, masked_args
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import SENT_FUNCTION
+from mpreg_lab.workflow.steps.keywords import written_kwargs
 from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.wrappers import contents_of
 
@@ -99,11 +99,12 @@ def item_note(step: Step) -> ItemNote | None:
         if not args and not isinstance(function, partial) and hasattr(type(function), "wrapped"):
             args = contents_of(function)[1:]
         args = masked_args(function, tuple(args))
+    kwargs = list(written_kwargs(step.kwargs))
     texts = [item_text(value) for value in args[:_FEW]]
-    texts += [f"{name}={item_text(Mask()(value, name))}" for name, value in islice(step.kwargs.items(), _FEW)]
+    texts += [f"{name}={item_text(Mask()(value, name))}" for name, value in kwargs[:_FEW]]
     if not texts:
         return None
-    if len(args) > _FEW or len(step.kwargs) > _FEW:
+    if len(args) > _FEW or len(kwargs) > _FEW:
         texts.append("...")
     title = "the item" if len(texts) == 1 else "the arguments"
     return ItemNote(f"{title}: {', '.join(texts)}", partial(str, texts[0]))

@@ -41,7 +41,7 @@ class ItemResults:
     def tables(self, record: RunRecord) -> list[ItemTable]:
         """Return a table for each of the last fan-outs of the record that a view shows."""
         until_s = runtime.monotonic() + _LOADING_S
-        names = [record.items.line] if record.items is not None else [group.name for group in record.groups]
+        names = [record.items.line] if record.items is not None else lasting_fan_outs(record)
         return [self.table(record, name, until_s) for name in names[-_MOST_TABLES:]]
 
     def table(self, record: RunRecord, name: str, until_s: float | None = None) -> ItemTable:
@@ -157,6 +157,12 @@ class ItemResults:
     def _load(self, step: StepRecord) -> None:
         value = small_result(self._run, step)
         self._results[step.name] = self._to_cells(_NOT_KEPT if type(value) is Unavailable else value)
+
+
+def lasting_fan_outs(record: RunRecord) -> list[str]:
+    """Return the fan-outs except the middle stages of loops, whose results are only loaded if a user asks."""
+    cell = record.cell
+    return [group.name for group in record.groups if cell is None or not cell.is_temporary(group.name)]
 
 
 def whole_cells(result: object) -> dict[str, Cell]:

@@ -163,8 +163,10 @@ class RowRun(Run):
         if self.queue.keys.get(name, -1) < 0:
             raise self._unknown(name)
         super()._check_result(name)
-        if name in self.queue.not_kept:
-            raise StepNotFinishedError(discarded_result(name, self._record.cell), step=name, run=self)
+        cell = self._record.cell
+        # Only the entry node knows whether a temporary result was small enough to stay.
+        if name in self.queue.not_kept and not (cell is not None and cell.is_temporary(name)):
+            raise StepNotFinishedError(discarded_result(name, cell), step=name, run=self)
 
     # --- adding steps. Return False or None if the run accepts no more ---
 
@@ -439,7 +441,9 @@ class RowRun(Run):
 
     def _show_item(self, error: Exception, name: StepName, step: Step) -> None:
         """Add to an exception the arguments of its step, and the way to debug it."""
-        if (note := item_note(step)) is not None:
+        cell = self._record.cell
+        is_stage = cell is not None and cell.code_of(name)  # Its title names its item.
+        if not is_stage and (note := item_note(step)) is not None:
             set_note(error, note)
         set_note(error, debug_note(partial(self._call_with, name, step)))
 
@@ -451,7 +455,7 @@ class RowRun(Run):
             for name in new:
                 error = self.error_of(self.queue.keys[name])
                 if error is not None and name in skipped:
-                    add_note(error, f"skipped because of it: {listed(skipped[name], 8)}")
+                    add_note(error, f"skipped because of it: {listed(self._shown_names(skipped[name]), 8)}")
             if new:
                 found = sorted(self._exceptions.loaded.copy().items(), key=lambda item: self.queue.keys[item[0]])
                 self._exceptions.loaded = dict(found)

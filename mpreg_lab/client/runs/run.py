@@ -49,7 +49,9 @@ from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
 from mpreg_lab.values.copies.differences import warn_again
 from mpreg_lab.values.payload import Payload, add_note, loaded_error, message_of
 from mpreg_lab.view.formats.style import listed
+from mpreg_lab.view.summaries.failures import name_of
 from mpreg_lab.view.summaries.row_texts import alignment_warnings
+from mpreg_lab.workflow.cell_lines import EXCERPT
 from mpreg_lab.workflow.model import Group, GrowingWorkflow, Ref, Step, Workflow, follow
 from mpreg_lab.workflow.plan import (
     DEFINE,
@@ -406,7 +408,7 @@ class Run(SavedRun):
             if first is not None and (stopped := self._note_on_max_failures(first, self.workflow.steps[first])):
                 return [stopped]
             if first is not None and (good := sum(record.steps[step].status.succeeded for step in group.steps)):
-                name = repr(group.name)
+                name = repr(group.name if record.cell is None else record.cell.name_for_users(group.name))
                 return [
                     f"{good:,} of {len(group.steps):,} steps of {name} have results: {variable}.frame({name})",
                     'To go on without the others, add | on_error("skip") or | on_error(None) (in a Step: on_error=)',
@@ -964,15 +966,21 @@ class Run(SavedRun):
         """Return the note that says where a step has failed."""
         table = self.record.table
         where = f" on node {table.node[key]!r}" if table.node[key] is not None else ""
+        if words := self.record._in_words(name):
+            return f"in step {words}{where}, attempt {max(1, table.attempts[key])}"
         label = f", {text}" if (text := self.record.label(table.names[key])) else ""
         return f"in step {name!r} ({table.functions[key]}{label}){where}, attempt {max(1, table.attempts[key])}"
+
+    def _shown_names(self, steps: Iterable[StepName]) -> list[str]:
+        is_cell = self.record.cell is not None
+        return [name_of(self.record, step) for step in steps if not (is_cell and step.startswith(EXCERPT))]
 
     def _with_notes(
         self, name: StepName, error: Exception, skipped: Mapping[StepName, list[StepName]], *, advises: bool = False
     ) -> Exception:
         notes = [self._place_of(self._plan.keys[name], name)]
         if name in skipped:
-            notes.append(f"skipped because of it: {listed(skipped[name], 8)}")
+            notes.append(f"skipped because of it: {listed(self._shown_names(skipped[name]), 8)}")
         if advises and self.record.steps[name].fallback is None:
             notes += filter(None, [self.advice])
         for note in notes:

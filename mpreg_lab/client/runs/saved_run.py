@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import warnings
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from contextvars import copy_context
 from os import PathLike
 from typing import TYPE_CHECKING, Any
@@ -22,7 +21,7 @@ from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.view.formats.style import line, listed
-from mpreg_lab.view.summaries.cell_lines import by_lines, is_drawn, visible_results
+from mpreg_lab.view.summaries.cell_lines import by_lines, exported, is_drawn, visible_results
 from mpreg_lab.view.summaries.iterations import IterationsRecord
 from mpreg_lab.view.summaries.stretches import slowest
 from mpreg_lab.view.summaries.tables import (
@@ -66,6 +65,13 @@ class Unavailable:
 
     def __repr__(self) -> str:
         return self._cause
+
+
+class Released(Unavailable):
+    """Stands in a table for the result of a stage that was not kept."""
+
+    def __repr__(self) -> str:
+        return "<released>"
 
 
 class SavedRun:
@@ -195,6 +201,7 @@ class SavedRun:
         Args:
             fan_out: The name of a fan-out. The table then has only its steps, and all their results, which are fetched
                 from their nodes if necessary. If the results are dicts with the same keys, each key is a column.
+                A result of a stage that was too large to keep is an object that shows as `<released>`.
 
         Raises:
             UnknownStepError: If the run has no fan-out of this name.
@@ -209,11 +216,16 @@ class SavedRun:
         group = self._fan_out(fan_out)
         known = results_of_steps(self.record, self.loadable_results())
         found: dict[StepName, Any] = {}
-        is_released = self.record.cell is not None and self.record.cell.is_temporary(group.name)
-        for step in () if is_released else group.steps:
+        is_temporary = self.record.cell is not None and self.record.cell.is_temporary(group.name)
+        for step in group.steps:
             if self.record.steps[step].status.succeeded:
-                with suppress(SavedRunError):
+                try:
                     found[step] = known[step] if step in known else self[step]
+                except MpregError as error:
+                    if is_temporary:
+                        found[step] = Released(error)
+                    elif not isinstance(error, SavedRunError):
+                        raise
         return fan_out_frame(self.record, group, found)
 
     @property
@@ -357,7 +369,7 @@ class SavedRun:
         """
         from mpreg_lab.view.drawing.graph import page_scene, svg
 
-        record = self._drawn
+        record = exported(self._still)
         return _written(svg(page_scene(record), record, title=line(record.name) or "Workflow"), path)
 
     def to_html(self, path: AnyPath = None) -> str:
@@ -387,19 +399,19 @@ class SavedRun:
         """Return the dependency graph with the status of the steps, as a Mermaid flowchart for Markdown pages."""
         from mpreg_lab.view.reports.files import mermaid
 
-        return _written(mermaid(self._drawn), path)
+        return _written(mermaid(exported(self._still)), path)
 
     def to_dot(self, path: AnyPath = None) -> str:
         """Return the dependency graph with the status of the steps, in the DOT language of Graphviz."""
         from mpreg_lab.view.reports.files import dot
 
-        return _written(dot(self._drawn), path)
+        return _written(dot(exported(self._still)), path)
 
     def to_trace(self, path: AnyPath = None) -> str:
         """Return a trace as JSON for ui.perfetto.dev, which shows nodes as processes and slots as threads."""
         from mpreg_lab.view.reports.files import trace
 
-        return _written(trace(self._drawn), path)
+        return _written(trace(exported(self._still)), path)
 
     def to_json(self, path: AnyPath = None) -> str:
         """Return the run as JSON, which `Run.from_json` loads.

@@ -145,6 +145,7 @@ class StepQueue:
         self._dropped: list[tuple[SubmittedStep | int, bool]] = []
         self._dropped_from: int | None = None
         self._released: list[int] = []
+        self._rooms: dict[int, int] = {}
         self._held: list[object] = []
         """Rows and runs whose results must exist until the entry node has received the next message."""
         self._sent = 0
@@ -447,9 +448,10 @@ class StepQueue:
             self._dropped_from = first
         self.flush()
 
-    def keep_no_results(self, keys: Sequence[int]) -> None:
-        """Let the nodes discard the results of steps as soon as no other step needs them."""
+    def keep_no_results(self, keys: Sequence[int], rooms: Mapping[int, int] | None = None) -> None:
+        """Let the nodes discard the results of steps as soon as no other step needs them. See `Append.rooms`."""
         with self.lock:
+            self._rooms |= rooms or {}
             self._released += keys
             self.not_kept.update([self.record.table.names[key] for key in keys])
 
@@ -519,10 +521,12 @@ class StepQueue:
                 tuple(self._released),
                 self._must_close,
                 self._dropped_from,
+                self._rooms,
             )
             found.append((message, self._held))
             self._sent += len(found)
             self._added, self._released, self._held, self._must_close = [], [], [], False
+            self._rooms = {}
             self._supplied.clear()
             self._dropped.clear()
             self._dropped_from = None

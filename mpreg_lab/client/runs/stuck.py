@@ -71,6 +71,9 @@ class RunningStep(NamedTuple):
         item = line(call_text(step_at(self.run, self.row)), 80)
         if self.run.record.loop is not None:  # Its name is that of a batch.
             return f"the iteration with {item}"
+        record = self.run.record
+        if words := record._in_words(record.table.names[self.row]):
+            return line(words, 120)
         return f"{name} ({item})" if item else name
 
     def stack(self) -> str:

@@ -42,7 +42,7 @@ from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
 from mpreg_lab.workflow.steps.blocks import Missing
 
-from .item_results import ItemResults, whole_cells
+from .item_results import ItemResults, lasting_fan_outs, whole_cells
 from .previews import ViewedRun
 from .run_results import is_modified
 from .saved_run import DRAWING
@@ -85,20 +85,26 @@ class RunVariables:
         self._rows: dict[str, int] = {}
         """Those of the first items of a loop. Looking one up by its name would make a step of each item."""
 
-    def page(self, record: RunRecord, query: ResultsQuery, run_code: Callable[[], str] = lambda: "run") -> ResultsPage:
+    def page(
+        self, record: RunRecord, query: ResultsQuery, run_code: Callable[[], tuple[str, str]] = lambda: ("run", "")
+    ) -> ResultsPage:
         """Return the list and the chosen variable.
 
         Args:
             record: The record that the view shows, which lacks the helper steps of a cell.
-            run_code: Returns an expression for the run, for advice.
+            run_code: Returns an expression for the run, and what must follow advice that has it.
         """
         if query.target is not None:
-            return ResultsPage([], query.key, export=self._export(record, query, query.target, run_code()))
+            expression, hint = run_code()
+            export = self._export(record, query, query.target, expression)
+            if re.search(rf"\b{re.escape(expression)}[.\[]", export.note):
+                export = replace(export, note=export.note + hint)
+            return ResultsPage([], query.key, export=export)
         if record.items is not None:
             return self._fan_out(record, record.items.line, query, [])
         names = self._names(record)
         variables, is_loading = self._variables(record, _limited(names, self._run._returned))
-        chosen = next((each for each in variables if each.key == query.key), None) or self._best(variables)
+        chosen = next((each for each in variables if each.key == query.key), None) or self._best(record, variables)
         if chosen is None:
             return ResultsPage([], "")
         if chosen.type_name == _FAN_OUT:
@@ -154,7 +160,7 @@ class RunVariables:
         lines = () if record.cell is None else record.cell.lines
         tables = [table for name in lines if (table := self._joined_items(name)) is not None]
         unplotted = []
-        for name in [record.items.line] if record.items is not None else [group.name for group in record.groups]:
+        for name in [record.items.line] if record.items is not None else lasting_fan_outs(record):
             group = None if record.items is not None else record.group(name)
             count = len(record.table) if group is None else len(group.steps)
             if count < 2 or not self.items.may_have_numbers(record, name, until_s):
@@ -227,13 +233,20 @@ class RunVariables:
         status = StepStatus.WAITING if step is None else step.status
         return Variable(name, title, status, heading.type_name, heading.size, None if shown is None else shown._key)
 
-    def _best(self, variables: Sequence[Variable]) -> Variable | None:
-        """Choose a fan-out that is in progress or has failed, else the last figure, fan-out or value."""
+    def _best(self, record: RunRecord, variables: Sequence[Variable]) -> Variable | None:
+        """Choose a fan-out that is in progress or has failed, else what the cell shows last or its loop collects.
+
+        Without these, choose the last figure, fan-out or value.
+        """
+        last, collected = ((), ()) if record.cell is None else (record.cell.last, record.cell.collected)
 
         def rank(each: Variable) -> tuple[bool, ...]:
             is_begun = each.type_name == _FAN_OUT and each.status not in (StepStatus.WAITING, StepStatus.SKIPPED)
             is_picture = each.key in self._headings and self._headings[each.key].is_picture
-            return is_begun and not each.status.succeeded, is_picture, is_begun, each.status.succeeded
+            has_value = each.status.succeeded and each.type_name != "NoneType"
+            is_shown, is_collected = (has_value and each.key in names for names in (last, collected))
+            is_open = is_begun and not each.status.succeeded
+            return is_open, is_shown, is_collected, is_picture, is_begun, each.status.succeeded
 
         best = max(reversed(variables), key=rank, default=None)
         return variables[0] if best is not None and not any(rank(best)) else best
@@ -299,7 +312,8 @@ class RunVariables:
 
     def _export(self, record: RunRecord, query: ResultsQuery, target: Target, run_code: str) -> Export:
         name = query.key
-        code = f'{run_code}.frame({name!r}).to_csv("table.csv")'
+        known = name if record.cell is None else record.cell.name_for_users(name)
+        code = f'{run_code}.frame({known!r}).to_csv("table.csv")'
         if name == record.items.line if record.items is not None else record.group(name) is not None:
             shown, whole = self.items.for_export(record, name, runtime.monotonic() + _REPORTING_S)
             if record.items is not None:  # A loop does not keep the results that it has handed over.

@@ -538,7 +538,7 @@ class ClientRuns:
         if message.withdrawn:
             run.drop(message.withdrawn, unless_started=True)
         if message.released:
-            run.release(message.released)
+            run.release(message.released, message.rooms)
         if message.close:
             run.close()
         if message.cancelled_from is not None:

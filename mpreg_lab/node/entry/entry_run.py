@@ -148,14 +148,15 @@ class EntryRun:
         self._results.wanted.update(plan.wanted)
         self._lazy = set(plan.wanted if submit.lazy else ())
         """The wanted steps whose large results stay on their nodes until they are requested."""
-        self.values = RunValues(submit.u, self._scheduler, sender, memory, lock)
+        self.values = RunValues(submit.u, self._scheduler, sender, memory, lock, submit.workflow.cell)
         self.values.share(submit.shared)
         if reuse is not None:
             self._borrow(plan.keys, submit, sources, reuse)
         if submit.workflow.keep == "returned":
             self.values.keep_only_returned()
         elif submit.workflow.cell is not None and (temporary := submit.workflow.cell.temporary(plan.keys)):
-            self._results.release_unless_failed(temporary)
+            rooms = submit.workflow.cell.rooms(plan.keys)
+            self._results.release_unless_failed(temporary, {plan.keys[StepName(name)]: rooms[name] for name in rooms})
         self._calls = RunCalls(submit, self._scheduler, self.values, sender, history, is_local=is_local)
         self.report = RunReport(submit.u, self._scheduler.record, kept=kept, shared=is_local)
         self.appends = AppendQueue()
@@ -282,9 +283,9 @@ class EntryRun:
         """Cancel all steps from this key on."""
         self._driver.feed([Stopped(self._driver.now_s, first)])
 
-    def release(self, keys: Iterable[int]) -> None:
-        """Note that the client no longer needs the results of these steps."""
-        self._results.release([key for key in keys if 0 <= key < len(self._rows)])
+    def release(self, keys: Iterable[int], rooms: Mapping[int, int] | None = None) -> None:
+        """Note that the client no longer needs the results of these steps. See `Append.rooms`."""
+        self._results.release([key for key in keys if 0 <= key < len(self._rows)], rooms)
 
     def forget(self, steps: Iterable[StepName]) -> None:
         """Same as `release`, by name."""

@@ -114,7 +114,8 @@ class RunCalls:
         self._late: dict[int, Callable[[], tuple[FunctionName, Payload] | None]] = {}
         """See `NewSteps.late`."""
         self._fresh = set(submit.fresh)
-        self._cell = submit.workflow.cell
+        self._cell = cell = submit.workflow.cell
+        self._has_temporary = cell is not None and any(line.is_temporary for line in cell.lines.values())
         self._append_starts = [0]
         """The first key of the workflow, and of each group of steps that was appended."""
         self._settings = submit.settings
@@ -290,6 +291,7 @@ class RunCalls:
             is_alike = caching == first.caching and _seed_of(step) == first.seed and not (needs and caching)
             is_alike = is_alike and self._loop_of(key) == first.loop and not first.is_part
             is_alike = is_alike and (self._cell is None or self._watched(step) == first.watched)
+            is_alike = is_alike and (not self._has_temporary or self._is_weighed(key) == first.is_weighed)
             if is_alike and list(results.shared_with(key)) == shared and not (needs and self._fallbacks):
                 own = item_for(self._arguments[key], needs, self._value_of, name)
             items.append(own or b"")
@@ -366,7 +368,11 @@ class RunCalls:
             self._cell is not None and self._cell.is_part(step.name),
             () if self._cell is None else self._watched(step),
             not self._is_open and key not in self._results.released,
+            self._is_weighed(key),
         )
+
+    def _is_weighed(self, key: int) -> bool:
+        return self._has_temporary and self._cell is not None and self._cell.is_temporary(self._name(key))
 
     def _watched(self, step: Step) -> tuple[str, ...]:
         line = None if self._cell is None else self._cell.of(step.name)
@@ -490,6 +496,8 @@ class RunCalls:
         if value is None:
             value = RemoteResult(node, self.id, self._name(key), 0 if usage is None else usage.out_bytes or 0)
             self._values.are_remote = True
+        if outcome.weight_bytes and self._scheduler.attempts.is_current(key, outcome.attempt):
+            self._results.weights[key] = outcome.weight_bytes
         ended_s = known_s = now_s - outcome.idle_s
         was_sent = self._sent[key] is not _NOT_SENT
         if was_sent:

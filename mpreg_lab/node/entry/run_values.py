@@ -15,6 +15,7 @@ from mpreg_lab.node.state_lock import StateLock
 from mpreg_lab.protocol.messages import Calls, Chain, RemoteResult, SharedArgument, is_mpreg_server
 from mpreg_lab.types import NodeName, RunId, StepName
 from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier
 from mpreg_lab.workflow.scheduling.results import NodeOrders, discarded_result
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
@@ -39,7 +40,15 @@ class RunValues:
         delivered: The results in the last message to the client, which may be sent again.
     """
 
-    def __init__(self, run: RunId, scheduler: RunScheduler, sender: Sender, memory: Memory, lock: StateLock) -> None:
+    def __init__(
+        self,
+        run: RunId,
+        scheduler: RunScheduler,
+        sender: Sender,
+        memory: Memory,
+        lock: StateLock,
+        cell: CellLines | None = None,
+    ) -> None:
         self.run = run
         self.results = scheduler.results
         self.here = _ValuesHere(scheduler.rows.keys, self.results.values)
@@ -52,6 +61,7 @@ class RunValues:
         self._lenders: dict[int, tuple[RunValues, int]] = {}
         """For each borrowed result, the run that has computed it, and its key there."""
         self._is_forgotten = False
+        self._cell = cell
         self.results.on_orders = self._carry_out_soon
 
     def share(self, arguments: Iterable[SharedArgument]) -> None:
@@ -222,8 +232,8 @@ class RunValues:
                 f"the result of step {step!r} is no longer available. Compute it again: run.rerun(from_step={step!r})"
             )
         workflow = self._scheduler.plan.workflow
-        if workflow.keep == "returned" or workflow.cell is not None:
-            return discarded_result(step, workflow.cell)
+        if workflow.keep == "returned" or self._cell is not None:
+            return discarded_result(step, self._cell)
         return f"the result of step {step!r} was released when map() had returned it. Keep it in a variable"
 
     # --- orders ---

@@ -52,6 +52,7 @@ from mpreg_lab.values.copies.copying import (
 )
 from mpreg_lab.values.copies.differences import check_arguments, compares_with_markers, received
 from mpreg_lab.values.copies.originals import Originals
+from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.items import (
     Item,
     ToCopy,
@@ -62,6 +63,7 @@ from mpreg_lab.values.items import (
 )
 from mpreg_lab.values.packing.known_classes import KnownClasses
 from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.cell_lines import LEAST_ROOM_BYTES
 from mpreg_lab.workflow.ranges import pack_offsets
 
 from .caller import Caller
@@ -350,6 +352,7 @@ def _make_quick_calls(
     if job.pack:
         classes = KnownClasses(None if calls.line is None else caller.latest_loop.begin_batch(run, calls.line))
     result_bytes = 0 if entered.loop is None else entered.loop.result_bytes
+    is_weighed = entered.is_weighed
     submitted = entered.submitted
     context = None
     each_variables: Iterator[Context] = iter(())
@@ -437,6 +440,8 @@ def _make_quick_calls(
                 if (ran_s := ended_s - began_s) >= filling_s:
                     grown_bytes = meter.large_growth(ended_s, alone=caller.was_alone(calls.began_s))
                     is_plain = is_plain and grown_bytes is None
+                if is_weighed and estimated_bytes(value) > LEAST_ROOM_BYTES:
+                    is_plain = False
                 if is_plain and (small := small_result_of(value, classes, result_bytes)) is not ...:
                     text = printed.take()
                     if text:

@@ -29,7 +29,7 @@ from mpreg_lab.engine.calling.invoke import (
     reportable,
 )
 from mpreg_lab.engine.memory import Memory
-from mpreg_lab.engine.output import Printed, capture_with
+from mpreg_lab.engine.output import Printed, capture_with, reclaim_streams
 from mpreg_lab.engine.settings.caller_context import context_of
 from mpreg_lab.engine.settings.library_follower import follower
 from mpreg_lab.engine.settings.seeds import seed_of
@@ -71,7 +71,7 @@ from mpreg_lab.workflow.steps.text import whole
 
 from . import awaiting
 from .cached_call import CachedCall
-from .hand_over import Captured, capture
+from .hand_over import TOO_HEAVY_BYTES, Captured, capture, weight_of
 from .jobs import Job
 from .module_copies import modules
 from .process_state import ProcessState
@@ -296,6 +296,7 @@ class Caller:
             variables.run(variable.set, value)
         variables.run(enter_step, job.run, call.step, call.attempt, self.node, printed)
         variables.run(capture_with, printed)
+        reclaim_streams()
         return variables
 
     def leave(self, job: Job, call: Call) -> None:
@@ -327,6 +328,9 @@ class Caller:
         large = job.pack and (found.size_bytes > INLINE_BYTES or type(found) is Deferred)
         value, usage = (None, Usage(out_bytes=found.size_bytes)) if large else (found, None)
         waited_s, found_s = began_s - job.arrived_s, runtime.monotonic() - began_s
+        weight_bytes = 0
+        if call.is_weighed:
+            weight_bytes = found.size_bytes if job.pack else found.packed_bytes or found.memory_bytes
         return CallReturned(
             call.key,
             call.attempt,
@@ -338,6 +342,7 @@ class Caller:
             cached=True,
             usage=usage,
             lookup=cached.lookup(),
+            weight_bytes=weight_bytes,
         )
 
     def _inputs(self, job: Job, call: Call) -> Mapping[StepName, Payload]:
@@ -446,7 +451,10 @@ class Caller:
             self.memory.add(result, job.run, is_kept=_stays_on_node(job, call))
         waited_s = began_s - job.arrived_s
         output = printed.take() if cached is None else cached.output + printed.take()
-        return CallReturned(call.key, call.attempt, waited_s, ran_s, 0.0, payload, output, False, usage, lookup)
+        weight_bytes = weight_of(value) if call.is_weighed else 0
+        return CallReturned(
+            call.key, call.attempt, waited_s, ran_s, 0.0, payload, output, False, usage, lookup, False, weight_bytes
+        )
 
     def _captured(
         self, job: Job, call: Call, result: Captured, began_s: float, ran_s: float, usage: Usage, printed: Printed
@@ -465,7 +473,16 @@ class Caller:
             usage.kept_s += result.took_s
         sent, waited_s = kept if result.size_bytes <= _inline_bytes(call) else None, began_s - job.arrived_s
         return CallReturned(
-            call.key, call.attempt, waited_s, ran_s, 0.0, sent, printed.take(), usage=usage, is_handed_over=kept is None
+            call.key,
+            call.attempt,
+            waited_s,
+            ran_s,
+            0.0,
+            sent,
+            printed.take(),
+            usage=usage,
+            is_handed_over=kept is None,
+            weight_bytes=TOO_HEAVY_BYTES if call.is_weighed else 0,
         )
 
     def raised(

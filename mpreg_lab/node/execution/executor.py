@@ -45,6 +45,7 @@ from mpreg_lab.protocol.messages import (
 from mpreg_lab.step_context import cancel_started, enter_step
 from mpreg_lab.types import FunctionName, NodeName, RunId
 from mpreg_lab.values.items import small_result_in
+from mpreg_lab.workflow.cell_lines import LEAST_ROOM_BYTES
 
 from .batches import BatchCalls, make_batch
 from .caller import Caller, attempt_of
@@ -597,6 +598,8 @@ class Executor:
         if (outcome.usage is not None and outcome.usage.set_ups) or self.caller.shares_values:
             return False
         if outcome.usage is not None and (outcome.usage.memory_bytes or 0) >= LARGE_BYTES:
+            return False
+        if outcome.weight_bytes > LEAST_ROOM_BYTES:
             return False
         if (small := small_result_in(outcome.value, may_repack=outcome.lookup is None)) is ...:
             return False

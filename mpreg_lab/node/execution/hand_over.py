@@ -26,6 +26,8 @@ from .jobs import Job
 
 _LARGE_BYTES, _LARGE_TABLE_BYTES = 200_000, 4_000_000
 """Smaller results are quick to copy. They are then available if the next step fails, whatever the workflow keeps."""
+TOO_HEAVY_BYTES = 1 << 40
+"""A weight for which no run has room."""
 
 
 @dataclass(slots=True)
@@ -72,6 +74,17 @@ def capture(job: Job, call: Call, value: Any, is_held: bool) -> Captured | None:
     took_s = runtime.monotonic() - began_s
     is_own = may_hand_over and owns_parts(value)
     return Captured(value if is_own else None, kept, kept.size_bytes, took_s)
+
+
+def weight_of(value: Any) -> int:
+    """Return the size of a result that may stay readable, or TOO_HEAVY_BYTES if it may be handed over.
+
+    Whether a step is in a chain depends on timing. So such a result is released even if it was not handed over.
+    """
+    size_bytes = estimated_bytes(value)
+    if size_bytes < _LARGE_BYTES or (size_bytes < _LARGE_TABLE_BYTES and is_table(value)):
+        return size_bytes
+    return TOO_HEAVY_BYTES
 
 
 def _next_needs_only_object(job: Job) -> bool:

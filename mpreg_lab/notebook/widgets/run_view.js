@@ -38,7 +38,7 @@ import { capitalized, formatClock, formatTimeLeft } from "./text.js";
  */
 
 /** @typedef {"rerun" | "rerun_failed" | "rerun_outdated"} Rerun */
-/** @typedef {"alive" | "debug" | "printed" | Rerun | "result" | "stack" | "trace"} Question */
+/** @typedef {"alive" | "compute" | "debug" | "printed" | "released" | Rerun | "result" | "stack" | "trace"} Question */
 
 /**
  * What is known of the answer to a question. While the kernel is silent, `hint` says why that may be.
@@ -49,6 +49,7 @@ import { capitalized, formatClock, formatTimeLeft } from "./text.js";
  * @property {string} [error]
  * @property {ResultsPage} [page]
  * @property {Rendered} [result]
+ * @property {boolean} [is_released]
  * @property {string} [printed]
  * @property {string} [stack]
  * @property {TracePart[]} [trace]

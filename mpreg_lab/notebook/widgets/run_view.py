@@ -83,6 +83,8 @@ class RunView(View):
         workflow: Returns the workflow of the run, which provides the arguments of the steps.
         cancel: Called when Cancel is pressed, on the thread that handles widget messages.
         fetch: Fetches and renders the result of a step. Called on a separate thread, like `rerun`.
+        is_released: Returns whether the result of a middle stage was too large to keep.
+        compute: Like `fetch`, but computes such a result again.
         rerun: Runs the workflow again from a step on.
         rerun_failed: Runs the steps again that have not succeeded.
         rerun_outdated: Runs those too whose reused results are outdated.
@@ -133,6 +135,8 @@ class RunView(View):
         workflow: Callable[[], Workflow | None] = lambda: None,
         cancel: Callable[[], object] | None = None,
         fetch: Callable[[str], object] | None = None,
+        is_released: Callable[[str], bool] | None = None,
+        compute: Callable[[str], object] | None = None,
         rerun: Callable[[str], object] | None = None,
         debug: Callable[[str], str] | None = None,
         rerun_failed: Callable[[], object] | None = None,
@@ -147,6 +151,7 @@ class RunView(View):
         self._workflow = workflow
         self._step_of_run = step_at
         self._stack = stack
+        self._is_released, self._compute = is_released, compute
         self._items = items
         self._refresh = refresh
         self._cancel, self._fetch, self._rerun, self._debug = cancel, fetch, rerun, debug
@@ -179,6 +184,7 @@ class RunView(View):
         possible = {
             "cancel": cancel,
             "fetch": fetch,
+            "compute": compute,
             "rerun": rerun,
             "debug": debug,
             "rerun_failed": rerun_failed,
@@ -354,6 +360,10 @@ class RunView(View):
         match what:
             case "result" if self._fetch is not None:
                 return {"result": msgspec.to_builtins(self._fetch(step.name))}
+            case "released" if self._is_released is not None:
+                return {"is_released": self._is_released(step.name)}
+            case "compute" if self._compute is not None:
+                return {"result": msgspec.to_builtins(self._compute(step.name))}
             case "stack" if self._stack is not None:
                 return {"stack": plain(self._stack(self._row_in_run(row)))}
             case "alive":

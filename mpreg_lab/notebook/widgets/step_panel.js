@@ -32,6 +32,7 @@ export class StepPanel {
     /** @type {Map<string, Answer>} */
     this.answers = new Map();
     this.answerCount = 0;
+    this.askedAbout = "";
     this.clock = element("span");
     this.title = element("b", { class: "mpreg-panel-title" });
     this.mark = element("span");
@@ -126,9 +127,10 @@ export class StepPanel {
     const { cache, changes = "" } = detail;
     if (cache) sections.push({ name: "cache", facts: [cache, changes], create: () => createCache(cache, changes) });
     if (SUCCEEDED.has(state.steps.status[step])) {
+      if (detail.may_be_released && !result && actions.includes("compute")) this.askWhetherReleased(step);
       sections.push({
         name: "result",
-        facts: [result, asked("result"), actions],
+        facts: [result, asked("result"), asked("released"), asked("compute"), actions],
         create: () => this.createResult(step, result ?? null),
       });
     }
@@ -290,7 +292,8 @@ export class StepPanel {
    */
   createResult(step, preview, title = "Result") {
     const { actions, state } = this.run;
-    const answer = this.answerTo("result", step);
+    const isReleased = this.answerTo("released", step)?.is_released ?? false;
+    const answer = this.answerTo(isReleased ? "compute" : "result", step);
     const fetched = answer?.result;
     const shown = fetched?.preview ?? preview;
     /** @type {Child[]} */
@@ -300,13 +303,21 @@ export class StepPanel {
       content = [caption, createRendered(fetched)];
     } else if (shown) {
       content = createPreview(shown);
+    } else if (isReleased) {
+      const text = "It was released after the next stage, to save memory.";
+      const title = "Run this item up to this stage again. The results of the cell stay as they are";
+      const button = this.createAskButton("compute", step, "Compute it again", title);
+      content = [element("div", { class: "mpreg-muted" }, text), button];
     } else {
       const text = `It stays on ${state.steps.node[step] ?? "its node"} until it is asked for.`;
       content = [element("div", { class: "mpreg-muted" }, text)];
     }
     if (fetched?.note) content.push(element("div", { class: "mpreg-muted" }, fetched.note));
-    const hasMore = !fetched && (!shown || shown.cut || shown.rich);
+    if (fetched && isReleased) content.push(element("div", { class: "mpreg-muted" }, "It was computed again."));
+    const hasMore = !fetched && !isReleased && (!shown || shown.cut || shown.rich);
     if (hasMore && actions.includes("fetch")) content.push(this.createAskButton("result", step, "Show"));
+    // The kernel does not keep what it has computed again, so it has no rows to copy.
+    if (isReleased) return createSection(title, "", ...content, createNote(answer));
     const key = this.run.index.plans[step]?.key ?? "";
     return createResultSection(this.run, key, title, shown, ...content, createNote(answer));
   }
@@ -401,7 +412,23 @@ export class StepPanel {
     return this.answers.get(`${question} ${step}`);
   }
 
+  /**
+   * Asks again when a later stage ends, because only then is a large result released.
+   *
+   * @param {number} step
+   */
+  askWhetherReleased(step) {
+    const { dependents } = this.run.index;
+    const { status, steps } = this.run.state;
+    const facts = JSON.stringify([step, status, dependents[step]?.map((other) => steps.status[other])]);
+    if (this.askedAbout === facts || this.run.isDisconnected) return;
+    this.askedAbout = facts;
+    // Not now, because an answer updates the panel.
+    queueMicrotask(() => this.run.ask("released", step, (answer) => this.keepAnswer("released", step, answer)));
+  }
+
   forgetAnswers() {
+    this.askedAbout = "";
     this.answers.clear();
   }
 

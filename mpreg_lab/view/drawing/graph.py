@@ -1093,13 +1093,13 @@ def picture_steps(
     if workflow:
         limit = max(20, min(160, _ARGUMENT_CHARS // max(1, len(table))))
         position = {name: i for i, name in enumerate(table.names)}
-        written = {step.name: arguments(masked_step(record, step), position, limit) for step in workflow.steps}
+        written = {step.name: arguments(masked_step(record, step), position, limit, record) for step in workflow.steps}
     node_of = _nodes_of(scene, set(rows))
     found = []
     for row in rows:
         name = table.names[row]
         label = line(record.label(name) or item_at(row), 200)
-        title = line(f"{name} ({label})" if label else code_of(record, name), 200)
+        title = line(record._in_words(name) or (f"{name} ({label})" if label else code_of(record, name)), 200)
         resources = tuple(map(line, sorted(table.resources[row])))
         needs = tuple(filter(node_of.__contains__, table.needs[row]))
         given = written.get(name, ())

@@ -17,6 +17,8 @@ import msgspec
 
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step
+from mpreg_lab.workflow.record import RunRecord
+from mpreg_lab.workflow.steps.keywords import written_kwargs
 from mpreg_lab.workflow.steps.masking import Mask, are_word_counts, may_name_secret
 from mpreg_lab.workflow.steps.text import plain, whole
 
@@ -211,7 +213,7 @@ def call_text(step: Step | None, *, with_results: bool = True) -> str:
     if step is None:
         return ""
     named = [("", value) for value in _written_args(step)[:_FEW_ITEMS]]
-    named += [(f"{name}=", Mask()(value, name)) for name, value in islice(step.kwargs.items(), _FEW_ITEMS)]
+    named += [(f"{name}=", Mask()(value, name)) for name, value in islice(written_kwargs(step.kwargs), _FEW_ITEMS)]
     texts = [name + item_text(value) for name, value in named if with_results or not _shows_result(value)]
     return line(", ".join(texts), _ITEM_WIDTH)
 
@@ -521,18 +523,30 @@ class Argument(msgspec.Struct, frozen=True):
     pieces: tuple[Piece, ...]
 
 
-def arguments(step: Step, index: Mapping[StepName, int], limit: int = 120) -> tuple[Argument, ...]:
+def arguments(
+    step: Step, index: Mapping[StepName, int], limit: int = 120, record: RunRecord | None = None
+) -> tuple[Argument, ...]:
     """Return the arguments of a step, each as text of about `limit` characters.
 
     Long argument lists are truncated.
+
+    Args:
+        record: That of its run, by which the steps of stages have their titles.
     """
-    named = [(str(i), value) for i, value in enumerate(_written_args(step), 1)] + list(step.kwargs.items())
-    shown = tuple(Argument(line(name, 40), _pieces(Mask()(value, name), index, limit)) for name, value in named[:_MOST])
+    named = [(str(i), value) for i, value in enumerate(_written_args(step), 1)] + list(written_kwargs(step.kwargs))
+    shown = tuple(
+        Argument(line(name, 40), _pieces(Mask()(value, name), index, limit, record)) for name, value in named[:_MOST]
+    )
     more = len(named) - _MOST
     return (*shown, Argument("…", (Piece(f"and {more} more"),))) if more > 0 else shown
 
 
-def _pieces(value: Any, index: Mapping[StepName, int], limit: int) -> tuple[Piece, ...]:
+def _text_of(ref: Ref, record: RunRecord | None) -> str:
+    words = "" if record is None or ref.run is not None else record._in_words(ref.step)
+    return words + str(ref).removeprefix(ref.step) if words else str(ref)
+
+
+def _pieces(value: Any, index: Mapping[StepName, int], limit: int, record: RunRecord | None) -> tuple[Piece, ...]:
     found: list[Ref] = []
 
     def stand_in(ref: Ref) -> str:
@@ -542,6 +556,6 @@ def _pieces(value: Any, index: Mapping[StepName, int], limit: int) -> tuple[Piec
     text = line(short_text(value, limit, {Ref: stand_in}), limit)
     refs = {chr(_FIRST + i): ref for i, ref in enumerate(found)}
     return tuple(
-        Piece("".join(part)) if ref is None else Piece(line(str(ref)), index.get(ref.step))
+        Piece("".join(part)) if ref is None else Piece(line(_text_of(ref, record)), index.get(ref.step))
         for ref, part in groupby(text, key=refs.get)
     )

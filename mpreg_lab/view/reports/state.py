@@ -237,6 +237,8 @@ class StepDetail(msgspec.Struct, frozen=True, omit_defaults=True):
     """What later steps receive in place of its result."""
     arguments: tuple[Argument, ...] = ()
     """Only for opened steps of large runs. Otherwise, the picture has them."""
+    may_be_released: bool = False
+    """Whether it is opened, and a middle stage of a loop. Only the kernel knows whether its result was kept."""
 
 
 class Result(msgspec.Struct, frozen=True):
@@ -441,9 +443,13 @@ def detail(
             steps[row] = msgspec.structs.replace(closed, changes="")
     for row in opened:
         steps[row] = _step_detail(record, StepRecord(table, row), of_opened, limit)
+        if record.cell is not None and record.cell.is_temporary(table.names[row]):
+            steps[row] = msgspec.structs.replace(steps[row] or StepDetail(), may_be_released=True)
         if (step := shown_step(row)) is not None:
             position = {table.names[need]: need for need in table.needs[row]}
-            steps[row] = msgspec.structs.replace(steps[row] or StepDetail(), arguments=arguments(step, position))
+            steps[row] = msgspec.structs.replace(
+                steps[row] or StepDetail(), arguments=arguments(step, position, record=record)
+            )
     # The graph shows the path of a run that has ended without being asked, unless it is a single step.
     has_path = wants("Critical path") or (record.status is not RunStatus.RUNNING and has_dependencies(table))
     path = critical_rows(record) if has_path else []
@@ -554,7 +560,7 @@ def _step_detail(record: RunRecord, step: StepRecord, results: Mapping[str, obje
         failure = FailureDetail(line(step.failure.type_name), message, trace_parts(kept), str(own_frame(trace) or ""))
     return StepDetail(
         failure=failure,
-        because=None if step.because is None else line(step.because),
+        because=None if step.because is None else line(code_of(record, step.because)),
         fault=fault_before(record, step),
         printed=clip(text, limit),
         printed_chars=len(text) if len(text) > limit else 0,

@@ -29,6 +29,23 @@ class LinesRecord(RunRecord):
         return super().title(step) if code == step else code
 
 
+class _ExportedRecord(LinesRecord):
+    """The same for files, which programs read. The steps of stages keep their names."""
+
+    def _in_words(self, step: str) -> str:
+        return ""
+
+
+def exported(record: RunRecord) -> RunRecord:
+    """Same as `by_lines`, for a file."""
+    shown = by_lines(record)
+    if type(shown) is not LinesRecord:
+        return shown
+    found = _ExportedRecord()
+    vars(found).update(vars(shown))
+    return found
+
+
 def variable_of(record: RunRecord, name: str) -> str:
     """Return what to call the value of a step or a fan-out: its variable, or else its code."""
     if name.isidentifier():
@@ -40,6 +57,8 @@ def variable_of(record: RunRecord, name: str) -> str:
 
 def code_of(record: RunRecord, step: str) -> str:
     """Return the name of a step, or the code of its line if the user has not given it that name."""
+    if words := record._in_words(step):
+        return words
     found = record.cell.lines.get(step) if record.cell is not None else None
     return found.title if found is not None and found.title else step
 

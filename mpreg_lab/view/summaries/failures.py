@@ -7,6 +7,7 @@ from collections.abc import Hashable
 
 import msgspec
 
+from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import counted, line, listed
 from mpreg_lab.workflow.record import Failure, RunRecord, StepStatus
 from mpreg_lab.workflow.steps.masking import Mask
@@ -43,16 +44,31 @@ def failure_groups(record: RunRecord) -> list[FailureGroup]:
     return [FailureGroup(tuple(rows), _others(record, rows)) for rows in groups.values()]
 
 
+def name_of(record: RunRecord, step: StepName) -> str:
+    """Return the name of a step, or its title if it is that of a stage, whose name is nowhere in the cell."""
+    return record._in_words(step) or step
+
+
+def title_of(record: RunRecord, step: StepName) -> str:
+    """The same with the label of any other item."""
+    return record._in_words(step) or record.title(step)
+
+
+def _short_name(record: RunRecord, step: StepName) -> str:
+    name = name_of(record, step)
+    return line(name, 60 if name == step else 160)
+
+
 def _others(record: RunRecord, rows: list[int]) -> tuple[str, ...]:
     table = record.table
     first, *others = rows
     if not others:
         return ()
     if all(table.failure[row].message == table.failure[first].message for row in others):
-        names = listed((line(table.names[row], 60) for row in others), 4)
+        names = listed((_short_name(record, table.names[row]) for row in others), 4)
         return (f"The same error in {counted(len(others), 'more step')}: {names}",)
     shown = (
-        f"  {line(record.title(table.names[row]))}: {line(Mask()(table.failure[row].message), 160)}"
+        f"  {line(title_of(record, table.names[row]))}: {line(Mask()(table.failure[row].message), 160)}"
         for row in others[:_MESSAGES]
     )
     more = [f"  and {len(others) - _MESSAGES:,} more"] if len(others) > _MESSAGES else []

@@ -61,7 +61,9 @@ def named_steps(record: RunRecord, rows: Sequence[int]) -> str:
         members = [step for step in group.steps if step in names]
         if len(members) > 2:
             part = "" if len(members) == len(group.steps) else f"{len(members):,} of "
-            texts |= dict.fromkeys(members, f"{line(group.name, 60)} ({part}{len(group.steps):,} steps)")
+            texts |= dict.fromkeys(
+                members, f"{line(record._in_words(group.name) or group.name, 60)} ({part}{len(group.steps):,} steps)"
+            )
     return listed(dict.fromkeys(texts.values()), 4)
 
 

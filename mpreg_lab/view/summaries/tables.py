@@ -14,6 +14,7 @@ from mpreg_lab.errors import require
 from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.view.formats.style import counted, duration, line, size
 from mpreg_lab.view.formats.values import SWEEP_ROWS, Sweep
+from mpreg_lab.workflow.cell_lines import EXCERPT
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import MEASURED_S, Attempt, Failure, RunRecord, StepRecord, StepStatus, consequential
 from mpreg_lab.workflow.steps.masking import Mask
@@ -120,7 +121,9 @@ def sweep_frame(record: RunRecord, results: Mapping[str, object]) -> pd.DataFram
     short = {step: value for step, value in results.items() if step in members and isinstance(value, (int, float, str))}
     if short:
         columns["result"] = dict(short)
-    return _with_columns(frame(record), {name: [known.get(s) for s in record.steps] for name, known in columns.items()})
+    steps = [step for name, step in record.steps.items() if record.cell is None or not name.startswith(EXCERPT)]
+    shown = {name: [known.get(step.name) for step in steps] for name, known in columns.items()}
+    return _with_columns(frame(record, steps), shown)
 
 
 def fan_out_frame(record: RunRecord, group: Group, results: Mapping[StepName, Any]) -> pd.DataFrame:

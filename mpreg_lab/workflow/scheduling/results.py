@@ -4,6 +4,7 @@ It has no I/O and no clock. Its methods are events, and `take_orders` returns th
 
 A result is *needed* while one of its dependents has not ended. Afterwards it is *idle*: copies are dropped, and the
 original may move to disk. A result that the client has *released* is discarded instead, unless another run borrows it.
+A released result stays all the same if it fits into the *room* that it was released with.
 A step that is appended or computed again makes its inputs needed again, and those that were discarded count as *lost*.
 
 Most results are small, and the client keeps them until it forgets the run. Their dependents are not counted.
@@ -13,7 +14,7 @@ from __future__ import annotations
 
 from bisect import bisect
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from operator import itemgetter
 from typing import Any
@@ -101,6 +102,7 @@ class Results:
         lost: The steps whose results are no longer available, and have not been computed again.
         released: The steps whose results the client no longer needs.
         handed_over: The released results that their only dependent has taken. It may have modified them.
+        weights: The bytes that temporary results would take if they stayed, as far as nodes have reported them.
         shared: The shared arguments by name.
         loans: The number of results that other runs have borrowed.
         counts: Whether the end of a step can have any effect. Otherwise, `ended` need not be called.
@@ -114,6 +116,7 @@ class Results:
         self.lost: set[int] = set()
         self.released: set[int] = set()
         self.handed_over: set[int] = set()
+        self.weights: dict[int, int] = {}
         self.shared: dict[StepName, Shared] = {}
         self.loans = 0
         self.counts = False
@@ -123,6 +126,7 @@ class Results:
         self._shared_by_items: list[tuple[int, int, list[Shared]]] = []  # the same for ranges: start, stop, these
         self._counted: dict[int, _Counted] = {}
         self._spares_failed = False
+        self._rooms: dict[int, int] = {}
         self._doubtful: set[int] = set()  # results on nodes that could not be reached, but may be alive
         self._misled: set[int] = set()  # steps with an input that has moved since they were last sent
         self._has: dict[NodeName, set[int]] = defaultdict(set)  # results that a node has computed or used
@@ -226,19 +230,27 @@ class Results:
 
     # --- the client and other runs ---
 
-    def release(self, keys: Iterable[int]) -> None:
-        """Note that the client no longer needs these results. Their steps need not have ended."""
+    def release(self, keys: Iterable[int], rooms: Mapping[int, int] | None = None) -> None:
+        """Note that the client no longer needs these results. Their steps need not have ended.
+
+        Args:
+            rooms: For some of them, the size in bytes up to which they stay.
+        """
         self.counts = True
         for key in keys:
+            if rooms and key in rooms:
+                self._rooms[key] = rooms[key]
+            elif self._rooms:
+                self._rooms.pop(key, None)
             self.wanted.discard(key)
             self.released.add(key)
             if self._status[key] in _ENDED:
                 self._settle(key, self._count(key))
 
-    def release_unless_failed(self, keys: Iterable[int]) -> None:
+    def release_unless_failed(self, keys: Iterable[int], rooms: Mapping[int, int] | None = None) -> None:
         """Like `release`, but keep the inputs of steps that do not succeed, for a rerun and for the debugger."""
         self._spares_failed = True
-        self.release(keys)
+        self.release(keys, rooms)
 
     def is_temporary(self, key: int) -> bool:
         """Whether the result of a step will be discarded after one attempt of its only dependent."""
@@ -444,11 +456,14 @@ class Results:
         """Discard a result, or let it become idle, unless it is needed."""
         if counted.users or self._status[key] not in _ENDED:
             return
-        if key in self.released and not counted.borrowers:
+        if key in self.released and not counted.borrowers and not self._fits(key, counted):
             self._discard(key)
         elif counted.size_bytes and not counted.is_idle and key in self.values:
             counted.is_idle = True
             self._put_aside(key, is_lent=counted.borrowers > 0)
+
+    def _fits(self, key: int, counted: _Counted) -> bool:
+        return key in self._rooms and self.weights.get(key, counted.size_bytes) <= self._rooms[key]
 
     def _put_aside(self, key: int, *, is_lent: bool) -> None:
         value, name, orders = self.values[key], self._rows.steps[key].name, self._give_orders()
@@ -506,7 +521,10 @@ class Results:
 def discarded_result(step: StepName, cell: CellLines | None = None) -> str:
     """Return the message for a result that is read although its workflow does not keep it."""
     if cell is not None and cell.is_temporary(step):
-        return f"the result of step {step!r} was released after the next stage. To keep it, append it to a list"
+        return (
+            f"the result of {cell.code_of(step)} for this item was released after the next stage, to save memory. "
+            "Its panel in the graph can compute it again. To keep it, append it to a list"
+        )
     return (
         f'the result of step {step!r} was discarded, because the workflow has keep="returned" (in a cell: --keep '
         "returned). Add the step to the returned ones, or run the workflow without this option"

@@ -3,8 +3,13 @@
 import pytest
 
 from mpreg_lab import MpregError, NotationError, parse_workflow
+from mpreg_lab.client.runs.intermediates import computed_again
+from mpreg_lab.client.runs.variables import RunVariables
+from mpreg_lab.notebook.run_display import RunDisplay
 from mpreg_lab.stages import items, running
 from mpreg_lab.system.machine import usable_processors
+from mpreg_lab.view.reports.results_tab import ResultsQuery
+from mpreg_lab.workflow import cell_lines
 from tests.notebook.stages.cells import SETUP, compare, fan_outs, last_run, reasons, run_cell
 from tests.notebook.stages.cells import notebook as notebook
 
@@ -35,13 +40,74 @@ def test_items_are_named_by_their_loop_values_and_variables_keep_the_last(notebo
     assert run.frame("raw")["node"].tolist()[:2] == run.frame("sold")["node"].tolist()[:2]
 
 
+SIZES = """
+def load(n):
+    return {1: np.ones(30_000), 2: np.ones(600_000), 3: [0] * 9000, 4: [4], 5: np.ones(9)}[n]
+def total(values):
+    return float(sum(values))
+months = [1, 2, 3, 4, 5]
+"""
+
+
+def released(run, stage):
+    return [repr(result) == "<released>" for result in run.frame(stage)["result"]]
+
+
 @pytest.mark.parametrize("cell", [STAGES, OF_RESULT])
-def test_a_result_that_only_the_next_stage_reads_is_released(notebook, cell):
+def test_small_results_of_a_middle_stage_stay_and_large_ones_are_released(notebook, cell):
+    notebook.begin(SETUP + SIZES)
+    run = run_cell(notebook, cell)
+
+    assert (run["raw", 1].sum(), run["raw", 4]) == (30_000, [4])
+    assert released(run, "raw") == [False, True, True, False, False]
+    with pytest.raises(MpregError, match=r"load\(n\).*next stage"):
+        run["raw", 2]
+
+
+@pytest.mark.parametrize("cell", [STAGES, OF_RESULT])
+@pytest.mark.parametrize(
+    ("total_bytes", "expected"), [(1_000_000, [True, True, True, False, False]), (50_000, [True] * 4 + [False])]
+)
+def test_items_share_a_total_equally(notebook, monkeypatch, cell, total_bytes, expected):
+    monkeypatch.setattr(cell_lines, "KEPT_BYTES", total_bytes)
+    notebook.begin(SETUP + SIZES)
+
+    assert released(run_cell(notebook, cell), "raw") == expected
+
+
+@pytest.mark.parametrize("first", ["", "months = sorted(months)\n"])
+def test_the_panel_computes_a_released_result_again_with_those_before_it(notebook, first):
+    notebook.begin(SETUP + SIZES + "def twice(values):\n    return np.add(values, values)")
+    run = run_cell(notebook, first + "out = []\nfor n in months:\n x = load(n)\n x = twice(x)\n out.append(total(x))")
+    live = RunDisplay(run)
+    assert live.wait(30)
+    small, large = (live.view._record.table.names.index(f"each x (2)[{at}]") for at in (0, 1))
+
+    assert [live.view._answer("released", row)["is_released"] for row in (small, large)] == [False, True]
+    assert "600" in str(live.view._answer("compute", large)["result"]["preview"])
+    assert computed_again(run, "each x (2)[1]").sum() == 1_200_000
+    assert last_run(notebook) is run
+    live.release()
+
+
+COLLECTS = "rows = []\nfor n in months:\n t = load(n)\n rows.append({'sum': total(t), 'spread': t['sold'].std()})\n"
+
+
+@pytest.mark.parametrize(
+    ("cell", "key"),
+    [
+        (COLLECTS + "count = len(rows)", "rows"),
+        (COLLECTS + "table = pd.DataFrame(rows)\ntable", "table"),
+        (COLLECTS + "pd.DataFrame(rows).head()", "pd.DataFrame(rows).head()"),
+        (COLLECTS + "print(rows)", "rows"),
+        ("best = {}\nfor n in months:\n if n > 2: break\n best[n] = score(n)\nsize = len(best)", "best"),
+    ],
+)
+def test_results_opens_on_what_the_cell_shows_or_else_collects(notebook, cell, key):
     notebook.begin(SETUP)
     run = run_cell(notebook, cell)
 
-    with pytest.raises(MpregError, match="next stage"):
-        run["raw", 1]
+    assert RunVariables(run).page(run._drawn, ResultsQuery()).key == key
 
 
 @pytest.mark.parametrize("cell", [STAGES, OF_RESULT])
