@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from mpreg_lab.errors import StepNotFinishedError
 from mpreg_lab.types import StepName
-from mpreg_lab.workflow.cell_lines import CellLines
+from mpreg_lab.workflow.cell_lines import CellLine, CellLines
 from mpreg_lab.workflow.model import Ref, Step, Workflow, references, with_references
 from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.steps.names import line_of
@@ -48,8 +48,10 @@ def computed_again(run: Run, name: StepName) -> Any:
         return replace(ref, run=run) if type(found) is Ref else found
 
     add(replace(workflow.step(name), after=()))
-    lines = {line_of(step): replace(line, is_temporary=False) for step in steps if (line := cell.of(step))}
-    again = Workflow([with_references(step, resolved) for step in steps.values()], [name], cell=CellLines({**lines}))
+    lines: dict[str, CellLine] = {
+        line_of(step): replace(line, is_temporary=False) for step in steps if (line := cell.of(step))
+    }
+    again = Workflow([with_references(step, resolved) for step in steps.values()], [name], cell=CellLines(lines))
     repeated: Run = run._owner.look_up(validate(again), None).result()
     repeated._has_output = True  # The cell has shown what these steps log.
     return repeated.wait()[name]
