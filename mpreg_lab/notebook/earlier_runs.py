@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import ast
 import json
-import shlex
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from itertools import chain, count
 from typing import NamedTuple
 
 from mpreg_lab.cells.reading.effects import Reader
@@ -136,28 +134,26 @@ def variable_of(run: Run, variables: Mapping[str, object]) -> str:
     return next((name for name, value in dict(variables).items() if value is run and name[:1] != "_"), "")
 
 
-class RunCode(NamedTuple):
-    """Code that gives a run.
-
-    Attributes:
-        hint: Follows advice that uses `expression`, if a line must run before it.
-    """
-
-    expression: str
-    hint: str = ""
-
-
-def code_for(run: Run, variables: Mapping[str, object]) -> RunCode:
+def expression_for(run: Run, variables: Mapping[str, object]) -> str:
     """Return code that gives a run in the next cell, also if no variable holds it."""
     if variable := variable_of(run, variables):
-        return RunCode(variable)
+        return variable
     for name, value in dict(variables).items():
         if name[:1] != "_" and isinstance(value, AnyCluster) and run in value.runs:
-            return RunCode(f"{name}.runs[{value.runs.index(run) - len(value.runs)}]")
-    owner = next((cluster for cluster in running_clusters() if run in cluster.runs), None)
-    number = [] if owner is None or owner.runs[-1] is run else [str(owner.runs.index(run))]
-    free = next(name for name in chain(["run"], map("run{}".format, count(2))) if name not in variables)
-    return RunCode(free, f", after {free} = {shlex.join(['%mpreg', 'run', *number, *words_for(run, variables)])}")
+            return f"{name}.runs[{value.runs.index(run) - len(value.runs)}]"
+    clusters = running_clusters()
+    owner = next((cluster for cluster in clusters if run in cluster.runs), None)
+    if owner is None:
+        return "run"
+    argument = repr(owner.name) if len(clusters) > 1 else ""
+    return f"mpreg_lab.find_cluster({argument}).runs[{owner.runs.index(run) - len(owner.runs)}]"
+
+
+def line_for(run: Run, variables: Mapping[str, object]) -> str:
+    """The same for the beginning of a line, with the import that it needs."""
+    expression = expression_for(run, variables)
+    needs_import = expression.startswith("mpreg_lab.") and "mpreg_lab" not in variables
+    return f"import mpreg_lab; {expression}" if needs_import else expression
 
 
 def words_for(run: Run, variables: Mapping[str, object]) -> list[str]:

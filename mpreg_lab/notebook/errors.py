@@ -34,7 +34,7 @@ from mpreg_lab.workflow.record import StepRecord
 from mpreg_lab.workflow.steps.names import line_of as line_of_step
 from mpreg_lab.workflow.steps.text import plain
 
-from .earlier_runs import RunCode, words_for
+from .earlier_runs import words_for
 from .shell import notebook_shell
 from .step_output import line_of
 
@@ -67,7 +67,7 @@ def error_lines(
     cell: str = "",
     lines: Mapping[StepName, int] | None = None,
     run: Run | None = None,
-    variable: RunCode = RunCode("run"),  # noqa: B008  # It is a tuple.
+    variable: str = "run",
 ) -> list[str]:
     """Return the lines to display for an error of a workflow cell.
 
@@ -101,7 +101,7 @@ def interrupt_lines(error: KeyboardInterrupt) -> list[str]:
     return [_title(error, "the cell was stopped"), *map(plain, notes_of(error))]
 
 
-def _failed(run: Run, cell: str, lines: Mapping[StepName, int], variable: RunCode) -> list[str]:
+def _failed(run: Run, cell: str, lines: Mapping[StepName, int], variable: str) -> list[str]:
     failed = run.record.failed
     error = run.exception
     shown = []
@@ -114,15 +114,13 @@ def _failed(run: Run, cell: str, lines: Mapping[StepName, int], variable: RunCod
     for group in groups[:_SHOWN]:
         shown += [*_failed_step(run, StepRecord(run.record.table, group.steps[0]), cell, lines), *group.others, ""]
     if others := sum(len(group.steps) for group in groups[_SHOWN:]):
-        shown += [f"... and {others} more: {variable.expression}.record.failed{variable.hint}", ""]
+        shown += [f"... and {others} more: {variable}.record.failed", ""]
     lines_only = by_lines(run.record)
     if skipped := [
         line(lines_only.title(step.name), 120 if lines_only._in_words(step.name) else 60) for step in lines_only.skipped
     ]:
         shown.append(f"Skipped as a result: {listed(skipped, 8)}")
-    advice = run._advice_for(variable.expression)
-    if len(advice) > 1:
-        advice[0] += variable.hint
+    advice = run._advice_for(variable)
     # The advice counts the results of the fan-out that has failed.
     advised = {line_of_step(step.name) for step in failed} if len(advice) > 1 else set()
     if len(advised) > 1:

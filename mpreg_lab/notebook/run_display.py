@@ -233,10 +233,10 @@ class RunDisplay:
         if self._feed is not None:
             self._feed.refresh()
 
-    def _run_code(self) -> tuple[str, str]:
-        from .earlier_runs import code_for
+    def _run_code(self) -> str:
+        from .earlier_runs import expression_for
 
-        return code_for(self._run, self._names)
+        return expression_for(self._run, self._names)
 
     def _compute(self, step: str) -> Rendered:
         result = computed_again(self._run, StepName(step))
@@ -742,7 +742,7 @@ def watch(
     from .cell_findings import naming_slow_loops
     from .cell_names import cell_names
     from .cell_stages import LoopFailures
-    from .earlier_runs import code_for, is_refused
+    from .earlier_runs import is_refused, line_for
     from .errors import displayed_as, earlier_error_lines, error_lines
     from .step_output import StepOutput
 
@@ -801,7 +801,7 @@ def watch(
             show_end(run, live)
         if loops.earlier is not None and (earlier := loops.earlier.exception):
             raise displayed_as(earlier, earlier_error_lines(loops.earlier, run)) from None
-        raise displayed_as(error, error_lines(error, *cell, run, code_for(run, notebook.names))) from None
+        raise displayed_as(error, error_lines(error, *cell, run, line_for(run, notebook.names))) from None
     if run.done and live:
         live.wait(LAST_LOOK_S)
     return None if settings.current.view == "none" else run

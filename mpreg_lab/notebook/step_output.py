@@ -26,7 +26,7 @@ from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, MARKED, OPEN_FIGU
 
 from . import outlets
 from .cell_stages import LoopFailures
-from .earlier_runs import code_for, words_for
+from .earlier_runs import line_for, words_for
 
 MOST_CHARACTERS = 100_000
 """How much text a cell shows. The notebook is saved with it."""
@@ -214,9 +214,9 @@ class StepOutput:
             _write_streams(printed)
         else:
             terminal.write(text[: self._room])
-            run, hint = code_for(self._run, self._variables)
+            run = line_for(self._run, self._variables)
             terminal.say(
-                f"\n[... A cell shows {MOST_CHARACTERS:,} characters. To see all output: {run}.print_output(){hint}]"
+                f"\n[... A cell shows {MOST_CHARACTERS:,} characters. To see all output: {run}.print_output()]"
             )
         self._room -= len(text)
 

@@ -85,21 +85,15 @@ class RunVariables:
         self._rows: dict[str, int] = {}
         """Those of the first items of a loop. Looking one up by its name would make a step of each item."""
 
-    def page(
-        self, record: RunRecord, query: ResultsQuery, run_code: Callable[[], tuple[str, str]] = lambda: ("run", "")
-    ) -> ResultsPage:
+    def page(self, record: RunRecord, query: ResultsQuery, run_code: Callable[[], str] = lambda: "run") -> ResultsPage:
         """Return the list and the chosen variable.
 
         Args:
             record: The record that the view shows, which lacks the helper steps of a cell.
-            run_code: Returns an expression for the run, and what must follow advice that has it.
+            run_code: Returns an expression for the run, for advice.
         """
         if query.target is not None:
-            expression, hint = run_code()
-            export = self._export(record, query, query.target, expression)
-            if re.search(rf"\b{re.escape(expression)}[.\[]", export.note):
-                export = replace(export, note=export.note + hint)
-            return ResultsPage([], query.key, export=export)
+            return ResultsPage([], query.key, export=self._export(record, query, query.target, run_code()))
         if record.items is not None:
             return self._fan_out(record, record.items.line, query, [])
         names = self._names(record)

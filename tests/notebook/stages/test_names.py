@@ -100,11 +100,11 @@ def test_programs_find_a_stage_by_its_name_its_variable_or_its_code(notebook):
 
 
 def test_advice_without_a_variable_for_the_run_can_be_typed(notebook):
-    notebook.begin(SETUP + SHOPS + "run = 'taken'\n_cluster = cluster\ndel cluster")
+    notebook.begin(SETUP + SHOPS + "_cluster = cluster\ndel cluster")
     try:
         said = "\n".join(notebook.run(f"%%mpreg_workflow\n{LOOP}").error._render_traceback_())
-        use, first = re.search(r"have results: (.*), after (.*)", said).groups()
+        first, use = re.search(r"have results: (.*); (.*)", said).groups()
 
-        assert notebook.run(f"{first}\nprint(len({use}), run)").printed == "4 taken\n"
+        assert notebook.run(f"{first}\nprint(len({use}))").printed == "4\n"
     finally:
         notebook.run("cluster = _cluster")
