@@ -332,14 +332,14 @@ orders = list(itertools.islice(itertools.cycle(itertools.product(range(3), range
         """
 criteria = []
 for order in orders:
-    model = SARIMAX(visits, order=order, seasonal_order=(1, 0, 1, 4))
+    model = SARIMAX(visits, order=order, seasonal_order=(1, 0, 0, 4))
     fitted = model.fit(disp=False)
     criteria.append(fitted.aic)
 check = min(criteria)
 """,
         """
 def criterion(order):
-    return SARIMAX(visits, order=order, seasonal_order=(1, 0, 1, 4)).fit(disp=False).aic
+    return SARIMAX(visits, order=order, seasonal_order=(1, 0, 0, 4)).fit(disp=False).aic
 check = min(Parallel(-1)(delayed(criterion)(order) for order in orders))
 """,
         WORKFLOW,
