@@ -15,9 +15,11 @@ from tests.notebook.test_magics import run, shell  # noqa: F401
 SETUP = """
 import os, threading, time
 def meet(x):
-    position = barrier.wait(20)  # A bare call would count as a change, which keeps a loop in order.
+    has_seat = seats.acquire(blocking=False)  # A bare call would count as a change, which keeps a loop in order.
+    position = barrier.wait(20) if x is not None else None
     time.sleep(0.02)
-    return x
+    left = seats.release()
+    return x if has_seat else "one too many"
 def nap(x, seconds=0.03):
     time.sleep(seconds)
     return x
@@ -37,11 +39,6 @@ def said(shell):  # noqa: F811
     return said
 
 
-def most_at_once(done):
-    spans = [(step.started_s, step.ended_s) for step in done.record.steps.values() if (step.ran_s or 0) > 0.01]
-    return max(sum(start <= (a + b) / 2 < end for start, end in spans) for a, b in spans)
-
-
 @pytest.mark.parametrize(
     ("cell", "count"),
     [
@@ -52,11 +49,13 @@ def most_at_once(done):
         ("--threads\nout = [meet(x) | limit(40) for x in range(80)]", 40),
         ("--threads -j 3\nout = [meet(x) | limit(40) for x in range(6)]", 3),
         ("--threads -j 40\nout = [meet(x) | limit(3) for x in range(6)]", 3),
-        ("--jobs 2\nother = [nap(x) for x in range(4)]\nout = [meet(x) for x in range(4)]", 2),
+        ("--jobs 2\nother = [meet(None) for x in range(4)]\nout = [meet(x) for x in range(4)]", 2),
     ],
 )
 def test_so_many_steps_run_at_once_also_in_a_rerun(shell, said, cell, count):  # noqa: F811
-    said(f"%mpreg start 1 --slots 4\nbarrier = threading.Barrier({count})")
+    # The barrier needs so many calls at once, and the semaphore has no room for more. The times in the record cannot
+    # tell: each shifts by as much as a busy machine delays its report.
+    said(f"%mpreg start 1 --slots 4\nbarrier = threading.Barrier({count})\nseats = threading.Semaphore({count})")
 
     said(f"%%mpreg -o done {cell}")
 
@@ -64,7 +63,7 @@ def test_so_many_steps_run_at_once_also_in_a_rerun(shell, said, cell, count):  #
     assert first in shell.ev("cluster.runs")
     for done in (first, first.rerun()):
         assert done["out"] == list(range(2 * count))
-        assert most_at_once(done) == count
+        assert "other" not in cell or done["other"] == [None] * 4
 
 
 def test_threads_call_the_current_functions_of_the_cluster(shell, said):  # noqa: F811
