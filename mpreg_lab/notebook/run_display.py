@@ -418,6 +418,8 @@ EVERY_S = 0.1
 _SLOWEST_S = 0.3
 """A view that is expensive to update rests for up to this time, so that it still moves."""
 _REST = 40
+_LEAST_REST = 10
+"""It rests for this multiple of the processor time of its update in any case. The steps need the processors."""
 _AGAIN_S = 0.5
 
 
@@ -475,7 +477,7 @@ class RunFeed:
         elif self._timer is None:
             loop = asyncio.get_running_loop()
             cost_s = self._copy_s + self._show_s
-            rest_s = max(EVERY_S, min(_SLOWEST_S, _REST * cost_s), _REST / 4 * self._copy_s)
+            rest_s = max(EVERY_S, min(_SLOWEST_S, _REST * cost_s), _LEAST_REST * cost_s)
             self._timer = loop.call_at(max(self._taken_s + rest_s, loop.time()), self._take)
 
     def _take(self) -> None:

@@ -11,7 +11,8 @@ from types import FunctionType
 from typing import Any
 
 from mpreg_lab.errors import WorkflowError
-from mpreg_lab.values.comparing.fingerprint import CONSTANTS, fingerprint
+from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint
+from mpreg_lab.values.comparing.sharing import kinds_without_parts
 from mpreg_lab.values.packing.blame import why_not
 from mpreg_lab.workflow.steps.blocks import VALUE, is_local, run_block, runs_block
 from mpreg_lab.workflow.steps.containers import TemporaryList
@@ -68,7 +69,10 @@ class _Refused(BaseException):
 
 def cost_of(value: object) -> float:
     """Return the seconds that it takes to give a value to a stage: to copy it, and to see that it is unchanged."""
-    found = fingerprint(value)
+    return _cost_of_reading(fingerprint(value))
+
+
+def _cost_of_reading(found: Fingerprint) -> float:
     return found.size_bytes / _COPIED_BYTES_PER_S + found.effort / _EFFORT_PER_S
 
 
@@ -88,11 +92,12 @@ def list_items(body: FunctionType, _outputs: str, /, **inputs: Any) -> list[Any]
     def add(*values: Any) -> None:
         nonlocal spent_s, size_bytes
         spent_s += item_s
-        if not CONSTANTS.issuperset(map(type, values)):
+        if not kinds_without_parts().issuperset(map(type, values)):
             if any(isinstance(value, Iterator) for value in values) or is_local(values) or why_not(values) is not None:
                 raise _Refused("its items cannot be sent")
-            spent_s += cost_of(values)
-            size_bytes += fingerprint(values).size_bytes
+            found = fingerprint(values)
+            spent_s += _cost_of_reading(found)
+            size_bytes += found.size_bytes
         is_costly = costs.budget_s is not None and (spent_s > costs.budget_s or size_bytes > _MOST_ITEM_BYTES)
         if is_costly or len(items) >= MAX_STEPS:
             is_large = spent_s > 10 * STEP_S * (len(items) + 1)

@@ -42,6 +42,10 @@ The function receives the values in a plain tuple as they are, so they are immut
 """
 
 
+OWN_CALL: Item = ()
+"""Stands for a step whose arguments are in a Call, and that is otherwise like the first step of its batch."""
+
+
 class FlatArguments(Sequence[tuple[Any, ...]]):
     """The positional arguments of calls that have `width` each. Unpickling it gives a list.
 

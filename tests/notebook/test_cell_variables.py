@@ -159,6 +159,17 @@ def test_a_brief_cell_says_if_a_chart_has_too_many_items(cell, count, is_saved, 
     assert "ys: result by x" in ran.to_html()
 
 
+@pytest.mark.parametrize(("count", "is_saved"), [(20, True), (21, False)])
+def test_the_same_limit_holds_for_items_that_are_one_step(cell, count, is_saved, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(variables, "_MOST_PLOTTED", 20)
+    ran = cell(f"random.seed(1)\nys = [scale(x, random.choice([3])) for x in range({count})]", "--assign")
+    ran.record.duration_s = 1.0
+    brief = saved_html(ran)
+
+    assert ("ys: result by x" in brief, "chart of ys would take too long" in brief) == (is_saved, not is_saved)
+    assert "ys: result by x" in ran.to_html()
+
+
 def test_a_dict_comprehension_is_listed_once_and_a_parameter_can_be_none(cell):  # noqa: F811
     ran = cell("d = {depth: scale(1, 2 if depth else 1) for depth in (None, 2)}\nn = len(d)")
 

@@ -558,3 +558,15 @@ def test_received_functions_do_not_share_their_variables():
     received.copy()().append(3)
 
     assert received.copy()() == [1, 2]
+
+
+@pytest.mark.parametrize("kind", [np.float64, np.float32, np.int64, np.int32])
+def test_the_numbers_of_numpy_arrive_with_their_class_and_all_their_bits(kind):
+    limits = np.finfo(kind) if issubclass(kind, np.floating) else np.iinfo(kind)
+    drawn = np.frombuffer(np.random.default_rng(0).bytes(8000), kind)  # Some of the floats are NaN.
+    numbers = [*drawn, kind(limits.min), kind(limits.max), kind(-0.0)]
+
+    loaded = Payload.packed(*Payload(numbers).pack()).value()
+
+    assert set(map(type, loaded)) == {kind}
+    assert np.array(loaded).tobytes() == np.array(numbers).tobytes()

@@ -36,8 +36,9 @@ def _parameters(
 ) -> dict[str, tuple[ParameterValue, ...]]:
     """Evaluate the loops once more, if that has no effect."""
     names = list(dict.fromkeys(name for loop in items.generators for name in assigned_names(loop.target)))
-    values = ast.Tuple([ast.Name(name, ast.Load()) for name in names], ast.Load())
-    loops = ast.Expression(ast.copy_location(ast.ListComp(values, items.generators), items))
+    # A list for each variable. A tuple for each of a million items would take longer than many such loops.
+    columns: list[ast.expr] = [ast.ListComp(ast.Name(name, ast.Load()), items.generators) for name in names]
+    loops = ast.Expression(ast.copy_location(ast.Tuple(columns, ast.Load()), items))
     called = [node.func for node in ast.walk(loops) if isinstance(node, ast.Call)]
     if any(ast.unparse(function).rpartition(".")[2] not in _ONLY_LIST for function in called):
         return {}
@@ -47,7 +48,7 @@ def _parameters(
     if any(statement.inputs.get(name) or isinstance(scope.get(name), Iterator) for name in used):
         return {}
     try:
-        rows = eval(compile(ast.fix_missing_locations(loops), "<items>", "eval"), dict(scope))  # noqa: S307
+        values = eval(compile(ast.fix_missing_locations(loops), "<items>", "eval"), dict(scope))  # noqa: S307
     except Exception:  # noqa: BLE001  # The step raises it again, with its line.
         return {}
-    return parameters_of(dict(zip(names, zip(*rows, strict=True), strict=False)), ())
+    return parameters_of(dict(zip(names, values, strict=True)), ()) if any(values) else {}

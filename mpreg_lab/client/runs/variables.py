@@ -151,9 +151,14 @@ class RunVariables:
         """Plot each sweep, and name those that would make the cell wait."""
         until_s = runtime.monotonic() + (_REPORTING_S if is_report else _PLOTTING_S)
         factor = math.inf if is_report else max(1.0, (record.duration_s or 0.0) / _BRIEF_S)
-        lines = () if record.cell is None else record.cell.lines
-        tables = [table for name in lines if (table := self._joined_items(name)) is not None]
+        tables = []
         unplotted = []
+        for name in () if record.cell is None else record.cell.lines:
+            columns = (self._run._joined_items(name) or {}).values()
+            if max(map(len, columns), default=0) > factor * _MOST_PLOTTED:
+                unplotted.append(name)
+            elif (table := self._joined_items(name)) is not None:
+                tables.append(table)
         for name in [record.items.line] if record.items is not None else lasting_fan_outs(record):
             group = None if record.items is not None else record.group(name)
             count = len(record.table) if group is None else len(group.steps)

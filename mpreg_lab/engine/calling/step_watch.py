@@ -20,7 +20,7 @@ from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.reached_variables import is_variable_name, variables_in
 from mpreg_lab.values.comparing.shallow import only_code
-from mpreg_lab.values.comparing.sharing import figure_of, is_entangled, occurrences_in, places_in
+from mpreg_lab.values.comparing.sharing import figure_of, is_entangled, kinds_without_parts, occurrences_in, places_in
 from mpreg_lab.values.copies.class_rules import adapter, package_of
 from mpreg_lab.values.copies.copying import has_other_holders, owns_parts
 from mpreg_lab.values.copies.reducers import is_generator_class
@@ -121,10 +121,11 @@ class StepWatch:
         """Return what to call with the result. None: no argument can change, and it can share no object."""
         given: dict[Slot, Any] = dict([*enumerate(args), *kwargs.items(), *kwargs.get(ALIASES, {}).items()])
         given[OWNER] = self._owner
+        unchanging = kinds_without_parts()
         arguments = {
             slot: value
             for slot, value in given.items()
-            if type(value) not in CONSTANTS and value is not self._called and slot not in _OWN_KEYWORDS
+            if type(value) not in unchanging and value is not self._called and slot not in _OWN_KEYWORDS
         }
         if not arguments:
             return partial(self._compare, None, {}, {}) if self._variables else None
@@ -165,7 +166,7 @@ class StepWatch:
         names = {change.name for change in changes}
         changed = [_described(slot, value, items[slot]) for slot, value in arguments.items() if f"<{slot}>" in names]
         links: list[Link] = []
-        if type(result) not in CONSTANTS:
+        if type(result) not in kinds_without_parts():
             with suppress(Exception):  # It runs code of the values' classes.
                 # Most results are new, and then are no views, and have no objects of variables.
                 is_new = not is_held and owns_parts(result)

@@ -42,11 +42,11 @@ from mpreg_lab.protocol.messages import (
 )
 from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
 from mpreg_lab.values.blocks import LARGEST_BYTES, InBlock, block_of, for_call
-from mpreg_lab.values.items import Item
+from mpreg_lab.values.items import OWN_CALL, Item
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.cache_notes import ALWAYS_RUNS
 from mpreg_lab.workflow.columns import LazyColumn, are_all, compact, fill, read
-from mpreg_lab.workflow.model import Step, references
+from mpreg_lab.workflow.model import Ref, Step, references
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.ranges import ranges_of
 from mpreg_lab.workflow.record import StepStatus
@@ -67,6 +67,7 @@ from mpreg_lab.workflow.scheduling.fallbacks import Shortened, ShortenedLists, f
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 from mpreg_lab.workflow.scheduling.sites import compared_keys, is_one_of_several, sites_in
 from mpreg_lab.workflow.steps.findings import EVERYTHING
+from mpreg_lab.workflow.steps.names import line_of
 
 from .run_batches import ItemArguments, LargeInRanges, item_for, returned_many
 from .run_values import RunValues
@@ -279,7 +280,8 @@ class RunCalls:
         """Return a batch of steps that have arguments of their own. As far as possible, these become items."""
         node, rows, results = item.node, self._rows, self._results
         # Calls of a function that is sent have it as their first argument.
-        shared = list(results.shared_with(item.key)[:1]) if item.step.function == SENT_FUNCTION else []
+        of_first = results.shared_with(item.key) if item.step.function == SENT_FUNCTION else ()
+        shared = [each for each in of_first if _begins_with(first.arguments, each.name)]
         name = shared[0].name if shared else None
         calls = {0: first}
         items: list[Item] = [b""]
@@ -294,12 +296,25 @@ class RunCalls:
             is_alike = is_alike and (not self._has_temporary or self._is_weighed(key) == first.is_weighed)
             if is_alike and list(results.shared_with(key)) == shared and not (needs and self._fallbacks):
                 own = item_for(self._arguments[key], needs, self._value_of, name)
-            items.append(own or b"")
             if own is None:
                 calls[position] = self._call(Execute(step, key, node), self._add_values(message, key, node, ()))
+                own = OWN_CALL if is_alike and self._is_item_of_line(calls[position], first, name) else b""
+            items.append(own)
         self._with_items.update([key for key, own in zip(keys, items, strict=True) if own])
         names = tuple(read(self._scheduler.record.table.names, keys))
         return CallBatch(spans_of(keys), (block_of(items),), names=names, calls=calls, shared=name)
+
+    def _is_item_of_line(self, call: Call, first: Call, function: StepName | None) -> bool:
+        """Whether a call belongs to the same fan-out of a cell as the first, so that a node can watch both together.
+
+        Args:
+            function: The shared argument that is the function of the first call, if it is sent.
+        """
+        if not call.watched or line_of(call.step) != line_of(first.step):
+            return False
+        if call.caching or call.fallbacks or call.shortened or call.is_job:
+            return False
+        return call.function != SENT_FUNCTION or (function is not None and _begins_with(call.arguments, function))
 
     def _value_of(self, step: StepName) -> object:
         return self._results.values.get(self._rows.keys.get(step, -1))
@@ -672,3 +687,11 @@ def _keys_of(item: Execute) -> Sequence[int]:
     if type(item.beside) is range and item.beside.start == item.key + 1:
         return range(item.key, item.beside.stop)
     return compact([item.key, *item.beside])
+
+
+def _begins_with(arguments: Payload, shared: StepName) -> bool:
+    """Whether a shared argument is the first one. Packed arguments are not opened here."""
+    if not arguments.is_loaded:
+        return False
+    args, _ = arguments.value()
+    return bool(args) and type(args[0]) is Ref and args[0] == Ref(shared)

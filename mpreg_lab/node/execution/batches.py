@@ -5,7 +5,8 @@ Each call is still a step, with its own name, output and outcome. Successes with
 The first call is made like any step, unless this process has just run a batch of the same loop (`LatestLoop`). The
 others run in the *quick loop*, each with its own arguments, settings and seed, and with the `Guards` of a single call.
 A call stays in its batch but goes through `Caller.call` if it uses the cache, if the node is short of memory, or if the
-call before it has changed the state of the process.
+call before it has changed the state of the process. So does one whose arguments are more than plain data, unless it
+belongs to a fan-out of a cell, where watching each call by itself would take milliseconds.
 
 A failure does not end the batch, and a retry is sent singly. With `max_failures`, the rest is handed back, because only
 the entry node knows the number of failures. The executor also hands it back if a call or the batch takes long. A batch
@@ -54,6 +55,7 @@ from mpreg_lab.values.copies.differences import check_arguments, compares_with_m
 from mpreg_lab.values.copies.originals import Originals
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.items import (
+    OWN_CALL,
     Item,
     ToCopy,
     arguments_in,
@@ -84,7 +86,8 @@ class BatchCalls(Sequence[Call]):
     Attributes:
         caching: The cache options of the calls that are items.
         line: The name of the loop whose items they are. None: they are rows of their own.
-        others: The calls that are no items, by their positions.
+        others: The calls that the quick loop cannot make, by their positions.
+        with_arguments: Those that it can make although they are no items. Empty until `load` has succeeded.
         todo: The positions of the calls that have not begun. Threads take from it without a lock.
         done: The key, start, end and result of each call that has not been reported, in one flat list. A tuple for
             each would keep the garbage collector busy.
@@ -115,7 +118,8 @@ class BatchCalls(Sequence[Call]):
         self._blocks = Blocks(batch.blocks)
         self._is_of_loop = not batch.names  # Otherwise, its block was made for this batch alone.
         self._calls = dict(batch.calls)
-        self.others = {} if self._is_of_loop else batch.calls
+        self.others = {} if self._is_of_loop else dict(batch.calls)
+        self.with_arguments: dict[int, Call] = {}
         self.line = batch.line if self._is_of_loop else None
 
     def __len__(self) -> int:
@@ -137,6 +141,8 @@ class BatchCalls(Sequence[Call]):
 
     def without_arguments(self, position: int) -> Call:
         """Return a call that is made directly with its item, which could take long to create again."""
+        if position in self.with_arguments:
+            return self.with_arguments[position]
         call = self._calls[position] = self._new_call(position, _NO_ARGUMENTS)
         return call
 
@@ -186,7 +192,18 @@ class BatchCalls(Sequence[Call]):
             if loop is not None and loop.repeated is not None and (payload := job.values.get(loop.repeated)):
                 self.repeated = caller.repeated.get(payload)
             self.items = self._blocks.items(range(start, start + len(self)), load_block)
+        self._find_calls_with_arguments(job, caller)
         self.began_s = runtime.monotonic()
+
+    def _find_calls_with_arguments(self, job: Job, caller: Caller) -> None:
+        items = self.items
+        positions = [] if items is None else [at for at in self.others if items[at] == OWN_CALL]
+        if positions and self.batch.shared is not None:
+            sent = self.sent_function(job, caller)
+            if sent is None or sent.originals is not None:
+                return
+        for at in positions:
+            self.with_arguments[at] = self.others.pop(at)
 
     def sent_function(self, job: Job, caller: Caller) -> SentFunction | None:
         """Return the function that precedes each item. None: there is none, or each call must load it."""
@@ -323,6 +340,8 @@ def _make_quick_calls(
     keys = calls.keys
     steps = calls.steps
     others = calls.others
+    with_arguments = calls.with_arguments
+    given = {} if calls.batch.shared is None else {calls.batch.shared: called}
     are_rows = calls.line is None  # The pickled items of a loop are plain data.
     todo = calls.todo
     printed = job.printed
@@ -398,7 +417,10 @@ def _make_quick_calls(
                     after_last = guards.after_last
                     variables.run(guards.begin)
                 item = items[at]
-                if copies is not None:
+                if with_arguments and at in with_arguments:
+                    args, kwargs = caller.arguments_in_batch(job, with_arguments[at], given)
+                    has_objects = True
+                elif copies is not None:
                     args, kwargs = copies.arguments(item, first, printed)
                     has_objects = True
                 elif type(item) is tuple or (shares and type(item) is ToCopy):

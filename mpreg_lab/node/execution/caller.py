@@ -66,6 +66,7 @@ from mpreg_lab.workflow.record import MEASURED_S, Usage
 from mpreg_lab.workflow.scheduling.fallbacks import aligns, check_lengths, kinds_outside_function, with_fallbacks
 from mpreg_lab.workflow.scheduling.retries import asked_delay_s, kinds_of
 from mpreg_lab.workflow.scheduling.sites import site_of
+from mpreg_lab.workflow.steps.blocks import without_waits
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.text import whole
 
@@ -390,6 +391,20 @@ class Caller:
             check_lengths((*arguments[0], *arguments[1].values()), call.shortened, printed.write)
         assert how.variables is not None
         return arguments if cached is None else cached.watch(arguments, how.variables)
+
+    def arguments_in_batch(self, job: Job, call: Call, given: Mapping[StepName, Any]) -> Arguments:
+        """Return the arguments of a call in the quick loop.
+
+        Args:
+            given: The shared arguments that its batch has loaded, of which it needs no copies.
+        """
+        inputs = None
+        if call.refers:
+            inputs = Inputs(job.values, self.memory, None, stay=not job.pack)
+            inputs.update({name: Handed(value) for name, value in given.items()})
+        args, kwargs = call.arguments.arguments(inputs, False)
+        self._discard_inputs(job, call)
+        return args, without_waits(kwargs)
 
     def _discard_inputs(self, job: Job, call: Call) -> None:
         for step in call.discards:

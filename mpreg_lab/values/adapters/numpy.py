@@ -51,7 +51,10 @@ def rules_for(kind: type) -> Rules | None:
         copy, is_container = share if is_constant else None, hasattr(kind, "__len__")
         if kind.__name__ == "VoidDType":
             return Rules(copy=_copy_fields, is_flat=is_flat, is_container=is_container, is_reliable=True)
-        return Rules(copy=copy, is_flat=is_flat, is_container=is_container, is_reliable=True) if is_own else None
+        if not is_own:
+            return None
+        reduce = _reduce_number if kind in (numpy.float64, numpy.float32, numpy.int64, numpy.int32) else None
+        return Rules(reduce=reduce, copy=copy, is_flat=is_flat, is_container=is_container, is_reliable=True)
     masked = next((base for base in kind.__mro__ if base.__name__ == "MaskedArray"), None)
     has_own_pickling = overrides(kind, masked or numpy.ndarray, PICKLING) or kind in copyreg.dispatch_table
     return Rules(
@@ -80,6 +83,13 @@ def _has_no_objects(value: Any) -> bool:
 def _size(array: Any, of_items: Callable[[Collection[Any]], int]) -> int:
     items = array.flat[:: max(1, array.size // _SAMPLE)].tolist() if array.dtype.kind == "O" else ()
     return int(array.nbytes + of_items(items) * array.size // max(1, len(items)))
+
+
+def _reduce_number(number: Any) -> Any:
+    """NumPy's own way imports a module for each number, and loops collect many thousands of them."""
+    item = float(number) if number.dtype.kind == "f" else int(number)
+    # A conversion can change the bits of a NaN.
+    return (type(number), (item,)) if item == item else NotImplemented
 
 
 def _reduce_array(array: Any) -> Any:

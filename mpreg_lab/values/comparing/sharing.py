@@ -27,6 +27,11 @@ Places = dict[int, tuple[Any, Path | None]]
 """Objects by their addresses, each with its path. None: the way leads through a set or an unusual key."""
 
 
+def kinds_without_parts() -> frozenset[type]:
+    """Return the classes whose objects can neither change nor share anything: numbers, texts and dates."""
+    return LEAVES if imported("numpy") is None else adapter("numpy").leaves()
+
+
 def places_in(value: Any) -> Places:
     """Return a value and its parts, as far as code can change them. Tables have no parts here."""
     is_long = type(value) in CONTAINERS and len(value) >= LONG
@@ -106,7 +111,7 @@ def occurrences_in(value: Any, closed: Collection[int] = ()) -> Iterator[tuple[A
 def _searched_parts(value: Any) -> list[tuple[Any, Any]]:
     kind = type(value)
     if kind in CONTAINERS or has_cells(value):
-        return parts_of(value, skipped=LEAVES if imported("numpy") is None else adapter("numpy").leaves())
+        return parts_of(value, skipped=kinds_without_parts())
     if kind in LEAVES or issubclass(kind, _NOT_DATA) or rules_of(kind).is_container:
         return []
     return parts_of(value, with_attributes=not _is_drawing(kind))
