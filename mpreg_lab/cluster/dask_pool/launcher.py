@@ -194,15 +194,18 @@ class DaskLauncher(Launcher):
         """
         workers = cast(Mapping[WorkerHandle, Awaitable[None]], todo)
         orders = {w: self._node.background.spawn(_after(w.backlog, work)) for w, work in workers.items()}
-        pending = {order for worker, order in orders.items() if not worker.backlog} or set(orders.values())
+        pending = set(orders.values())
+        # The answer of a worker with a backlog counts too: it may catch up while all others are frozen.
+        awaited = {order for worker, order in orders.items() if not worker.backlog} or pending
+        unready = [worker for worker in self.all_workers.values() if not worker.is_ready]
         has_answer = has_failed = False
         try:
-            while pending:
-                timeout_s = _BLOCKED_S if has_answer else None
-                done, pending = await asyncio.wait(pending, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
-                if not done:
+            while pending & awaited:
+                done, pending = await asyncio.wait(pending, timeout=_BLOCKED_S, return_when=asyncio.FIRST_COMPLETED)
+                if has_answer and not done:
                     break
-                has_answer = True
+                # A worker that was still joining gets no order, and receives the same while it becomes ready.
+                has_answer = has_answer or bool(done) or any(worker.is_ready for worker in unready)
             has_failed = True
             await all_done([order for order in orders.values() if order.done()])
             has_failed = False

@@ -13,6 +13,7 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
+import threading
 import time
 import warnings
 from collections.abc import Iterator
@@ -387,6 +388,29 @@ def test_a_worker_that_is_frozen_or_runs_steps_of_another_program_does_not_hold_
             cluster.register(lambda: 3, name="version")
             assert cluster.run(on("b"))["x"] == 3
             other.stop()
+
+
+@pytest.mark.parametrize("is_joining", [False, True])
+def test_a_worker_that_catches_up_takes_the_place_of_one_that_has_frozen_meanwhile(programs, is_joining):
+    for name in "ab":
+        programs.start_worker(name)
+    late, frozen = programs.processes["a"], programs.processes["b"]
+    with DaskCluster(programs.address) as first:
+        until(lambda: len(first.nodes) == 2)
+    if is_joining:
+        late.send_signal(signal.SIGSTOP)
+    with DaskCluster(programs.address) as cluster:
+        late.send_signal(signal.SIGSTOP)
+        cluster.register(lambda: 1, name="version")
+        assert cluster.submit("version").result(60) == 1
+        frozen.send_signal(signal.SIGSTOP)
+        threading.Timer(1, late.send_signal, [signal.SIGCONT]).start()
+        try:
+            cluster.register(lambda: 2, name="version")
+
+            assert cluster.submit("version").result(60) == 2
+        finally:
+            frozen.send_signal(signal.SIGCONT)
 
 
 GUEST = """
