@@ -12,7 +12,6 @@ from mpreg_lab.client.view_guard import ViewGuard
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.support.frames import importing_much
 from mpreg_lab.support.timed_output import is_in_nbval
-from mpreg_lab.view.formats.style import counted
 from mpreg_lab.view.reports.html import graph_html, notebook_html
 from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.view.summaries.notebook_cells import NotebookRecord
@@ -120,7 +119,7 @@ class NotebookGraph:
             return  # The end follows, and a cell should not pay for both.
         ended = [cell.record for cell in record.cells if cell.record and cell.record.status is not RunStatus.RUNNING]
         self._pictures = {each: self._pictures.get(each) or graph_html(by_lines(each)) for each in ended}
-        text = f"Graph of {counted(len(record.cells), 'workflow cell')}"
+        text = "Graph of the workflow cells"  # nbval compares it, and later cells would change any count.
         self._saved.show({"text/plain": text, "text/html": notebook_html(record, self._pictures)})
 
     def _toggle(self, row: int) -> None:

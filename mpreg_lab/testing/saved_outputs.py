@@ -63,15 +63,16 @@ def without_advice(compare: Callable[..., bool]) -> Callable[..., bool]:
 
     def compare_others(new: Sequence[Output], saved: Sequence[Output], *args: Any, **kwargs: Any) -> bool:
         new, saved = _without_same_warnings(new, saved)
+        saved, new = _without_same_warnings(saved, new)  # The kernel cannot always tell that it is under nbval.
         return compare(kept(new), kept(saved), *args, **kwargs)
 
     return compare_others
 
 
-def _without_same_warnings(new: Sequence[Output], saved: Sequence[Output]) -> tuple[list[Output], list[Output]]:
-    """Remove the warnings that a notebook has as outputs of their own, and that a kernel under nbval has printed."""
-    printed, others = list(new), []
-    for output in saved:
+def _without_same_warnings(first: Sequence[Output], second: Sequence[Output]) -> tuple[list[Output], list[Output]]:
+    """Remove the warnings that the second side has as outputs of their own, and that the first one has printed."""
+    printed, others = list(first), []
+    for output in second:
         if is_warning(data := output.get("data", {})):
             text = f"{data['text/plain']}\n"
             same = re.compile(re.escape(text))

@@ -119,5 +119,6 @@ def test_nbval_takes_a_saved_warning_for_the_print_of_its_own_kernel(outputs_of)
     saved = [printed("a\nb\n"), nbformat.v4.new_output("display_data", data)]
 
     assert compare([printed(f"a\n{data['text/plain']}\nb\n")], saved)
+    assert compare(saved, [printed(f"a\n{data['text/plain']}\nb\n")])
     assert not compare([printed("a\nb\n")], saved)
     assert not compare([printed("a\nanother warning\nb\n")], saved)
