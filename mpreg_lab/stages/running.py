@@ -26,6 +26,7 @@ from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.stage_output import turn_mark
 from mpreg_lab.workflow.steps.blocks import LINKED_STAGES, STAGES, WHOLE, Missing, run_block, runs_block
 from mpreg_lab.workflow.steps.notices import REPEATED_CALLS, Notice, NoticeKind
+from mpreg_lab.workflow.steps.wrappers import wrapper
 
 from .copies import why_no_copy
 from .excerpts import is_excerpt
@@ -132,6 +133,7 @@ def run_stage(body: FunctionType, output: str, /, **inputs: Any) -> Any:
     return result
 
 
+@wrapper  # Tracebacks begin after its frame.
 def _run_in_any_case(body: FunctionType, output: str, terms: Terms, inputs: dict[str, Any]) -> Any:
     check = _begin_check(body, terms, inputs) if terms.is_moved and is_in_step() else None
     result = run_block(body, output, **inputs)
@@ -142,6 +144,7 @@ def _run_in_any_case(body: FunctionType, output: str, terms: Terms, inputs: dict
     return result
 
 
+@wrapper
 def _run_or_decline(body: FunctionType, output: str, terms: Terms, inputs: dict[str, Any]) -> Any:
     progress = _progress_of(current_step().run, terms.loop)
     if terms.is_first and progress.declined is not None:
