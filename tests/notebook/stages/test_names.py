@@ -26,7 +26,8 @@ def fit(df):
 LOOP = "out = []\nfor f in files:\n df = read(f)\n df = clean(df)\n model = fit(df)\n out.append(model.aic)"
 FORMS = pytest.mark.parametrize("cell", [LOOP, "files = sorted(files)\n" + LOOP], ids=["known items", "later items"])
 INTERNAL = re.compile(
-    r".{0,60}(each (df|model)|excerpt of|Hints|Terms|running.py|get_ipython|<(df|stages|linked|whole|draw|costs)).{0,60}"
+    r".{0,60}(each (df|model)|excerpt of|Hints|Terms|running.py|get_ipython"
+    r"|<(df|stages|linked|whole|draw|costs)).{0,60}"
 )
 
 
