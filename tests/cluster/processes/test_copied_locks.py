@@ -61,8 +61,8 @@ def test_a_semaphore_that_cannot_be_sent_gets_advice_that_works(cluster):
     used = asyncio.Semaphore(1)
     asyncio.run(wait_at(used))
 
-    for gate, has_threads in ((used, False), (threading.Semaphore(1), True)):
-        with pytest.raises(MpregError, match="limit=N") as raised:
+    for gate, remedy, other in ((used, "limit=N", "threads=True"), (threading.Semaphore(1), "threads=True", "limit=N")):
+        with pytest.raises(MpregError, match=remedy) as raised:
             list(cluster.map(guarded_by(gate), [1]))
-        assert ("threads=True" in str(raised.value)) is has_threads
+        assert other not in str(raised.value)
     assert list(cluster.options(limit=1).map(without_gate, [1])) == [1]
