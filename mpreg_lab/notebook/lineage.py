@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from dataclasses import dataclass, field
 from types import FunctionType, ModuleType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.runs.run import Run
@@ -26,7 +26,7 @@ from mpreg_lab.workflow.steps.names import line_of
 from . import current_cell
 
 _MOST_CELLS = 200
-_MOST_ITEMS = 100
+_MOST_ITEMS = 300
 _MOST_CHARACTERS = 1000
 """Longer constants are not compared."""
 
@@ -323,9 +323,17 @@ def _take_versions(ended: _Running) -> None:
     versions = {}
     for name, value in outcome.values.items():
         is_code = issubclass(type(value), ModuleType | FunctionType | type)
-        if is_code:
+        if is_code or name in outcome.imported:
             execution.constants.add(name)
-        versions[name] = kept.get(name, _code_version(value, execution) if is_code else _constant_version(value))
+        if name in kept:
+            versions[name] = kept[name]
+        elif is_code:
+            versions[name] = _code_version(value, execution)
+        elif _is_brief(value):
+            versions[name] = repr(value)
+        else:
+            # A module keeps its objects, such as `math.sqrt`, so no other one gets their addresses.
+            versions[name] = id(value) if name in outcome.imported else object()
     if run is not None:
         record = run.record
         # Most runs succeed without the cache, and need not look at their rows.
@@ -343,15 +351,21 @@ def _code_version(value: object, execution: Execution) -> Hashable:
     return execution.cell.text if is_defined_here else id(value)
 
 
-def _constant_version(value: object) -> Hashable:
-    items = value if type(value) is list or type(value) is tuple else [value]
-    if type(value) is dict and len(value) <= _MOST_ITEMS:
-        items = [*value, *value.values()]
-    return repr(value) if len(items) <= _MOST_ITEMS and all(map(_is_brief, items)) else object()
-
-
 def _is_brief(value: object) -> bool:
-    if type(value) is str:
+    """Whether a value is a small literal, such as `{"C": [1, 10]}`."""
+    parts: list[Any] = [value]
+    for part in parts:
+        if type(part) in (list, tuple, set, frozenset, dict):
+            if len(parts) + len(part) > _MOST_ITEMS:
+                return False
+            parts += part.items() if type(part) is dict else part
+        elif not _is_brief_scalar(part):
+            return False
+    return True
+
+
+def _is_brief_scalar(value: object) -> bool:
+    if type(value) is str or type(value) is bytes:
         return len(value) <= _MOST_CHARACTERS
     return value.bit_length() <= _MOST_CHARACTERS if type(value) is int else type(value) in (bool, float, type(None))
 

@@ -83,6 +83,18 @@ def test_equal_results_outdate_nothing(cells, flags):
         assert cells.states()[1] == state
 
 
+@pytest.mark.parametrize("flags", ["", "--assign"])
+def test_equal_imports_and_nested_constants_outdate_nothing(cells, flags):
+    first = "from math import sqrt\nfrom os import environ\ngrid = {'C': [1, %d], 'kinds': {('a', b'b')}}"
+    cells.workflow("first", first % 4, flags)
+    cells.workflow("second", "root = max(sqrt(4), len(grid), 'PATH' in environ)", flags)
+
+    cells.workflow("first", first % 4, flags)
+    assert cells.states() == ["done", "done"]
+    cells.workflow("first", first % 5, flags)
+    assert cells.states() == ["done", "outdated"]
+
+
 @pytest.mark.parametrize("flags", FLAGS)
 def test_a_notebook_that_reuses_names_gives_no_warning_from_top_to_bottom(cells, flags):
     notebook = [

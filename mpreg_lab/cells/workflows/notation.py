@@ -404,6 +404,9 @@ class _Evaluation:
             if not name.isidentifier():  # The call in `scores.append(f(x))` has had a line of its own.
                 del scope[name]
         self._outcome.values = {name: value for name, value in self._values.items() if name not in flow.latest}
+        self._outcome.imported = {
+            name for name in self._outcome.values if isinstance(flow.made_here[name].node, ast.Import | ast.ImportFrom)
+        }
         names = names | self._values
         used = sorted(self._cell.free_names & names.keys())
         self._described = described_cell(self._source.text, {name: names[name] for name in used})
