@@ -149,6 +149,13 @@ def test_a_copied_text_has_no_formula_after_a_separator():
     assert exported([{"x": "a;=A1,=A2"}], "clipboard").text == "x\na;'=A1,'=A2\n"
 
 
+def test_a_copied_list_keeps_its_negative_numbers():
+    values = [[1, -2, -3], (0.5, -1.5e-09), [[0, -1], [2, -3.5]], "4,-5,6"]
+
+    assert exported([{"x": each} for each in values], "clipboard").text.splitlines()[1:] == list(map(str, values))
+    assert exported([{"x": "a,-2+A1,-3]+A1;-4,5+A1"}], "clipboard").text == "x\na,'-2+A1,'-3]+A1;'-4,5+A1\n"
+
+
 def test_the_export_of_a_loop_has_decimals_as_numbers():
     table = ItemTable("prices", [Item(0, None, {"code": "2.10"}, result_cells(Decimal("19.90")))], 1)
 

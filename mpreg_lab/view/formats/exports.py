@@ -27,7 +27,12 @@ _PLAIN_NUMBER = re.compile(r"(?!-0\Z)-?(?!(\.?\d){16})(0|[1-9]\d*)(\.\d*[1-9])?"
 _MISREAD = re.compile(r"\s*[=+\-@]|['\t\r]|\s*((\d[\d,]*(\.\d*)?|\.\d+)([eE][-+]?\d+)?|\d\d?[-/]\d\d?)\s*\Z")
 """It would evaluate other texts of this form, or turn them into numbers or dates. An apostrophe prevents that."""
 _FORMULA = r"""(?=[ "]*(?:[=+@]|-(?!\d+(\.\d+)?(;|\Z))))"""
-_INNER_FORMULA = {"file": re.compile(rf"(?<=[;\t\r\n]){_FORMULA}"), "clipboard": re.compile(rf"(?<=[;,]){_FORMULA}")}
+_LISTED_NUMBER = r" *-\d+(\.\d+)?(e[-+]\d+)?[\])}]*(,|\Z)"
+"""A negative number after a comma, as in `[1, -2, -3]`. It is no formula."""
+_INNER_FORMULA = {
+    "file": re.compile(rf"(?<=[;\t\r\n]){_FORMULA}"),
+    "clipboard": re.compile(rf"(?:(?<=;)|(?<=,)(?!{_LISTED_NUMBER})){_FORMULA}"),
+}
 """Where a formula begins if a spreadsheet splits at other characters than we do, such as semicolons in Germany.
 
 Quotes do not prevent that, because they only count at the beginning of a field.
