@@ -30,5 +30,5 @@ class JoinedNodes:
                 if found is not None and found.nodes is None and found.resources <= {*member.resources}:
                     self._warned.add((member.name, member.generation))
                     text = f"{name}() does not run on node {member.name!r}. {JOINED_NODES}"
-                    user_line().warn(text)
+                    user_line().warn(text, is_doubt=False)
                     break

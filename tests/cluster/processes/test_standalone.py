@@ -21,6 +21,7 @@ from mpreg_lab.cluster.base_cluster import status_text
 from mpreg_lab.cluster.standalone import StandaloneNode, read_token, run_node, write_token
 from mpreg_lab.errors import ClusterSpecError, ConnectError, MpregError, RoutingError
 from mpreg_lab.protocol.messages import Described, FunctionInfo, Member
+from mpreg_lab.support.remarks import noting_doubts
 from mpreg_lab.system.permissions import others_can_use
 from mpreg_lab.transport import websocket
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource, Secret
@@ -123,10 +124,15 @@ def test_a_node_that_has_joined_says_that_it_lacks_the_functions_of_the_program(
             assert re.match(r"It offers double, anywhere\. .*DaskCluster", process.stdout.readline())
             cluster.register(own)
 
-            with pytest.warns(RuntimeWarning, match=r"own\(\) does not run on node 'guest'.*DaskCluster") as caught:
+            doubts = []
+            with (
+                pytest.warns(RuntimeWarning, match=r"own\(\) does not run on node 'guest'.*DaskCluster") as caught,
+                noting_doubts(doubts),
+            ):
                 assert [cluster.call("own") for _ in range(3)] == ["first"] * 3
 
             assert len(caught) == 1
+            assert doubts == []  # The results are right, so the header of a cell stays green.
             for place in ({"node": "guest"}, {"resources": {"gpu"}}):
                 with pytest.raises(RoutingError, match=r"--functions.*DaskCluster"):
                     cluster.run(Workflow([Step("s", "own", **place)]))
