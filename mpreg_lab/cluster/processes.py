@@ -92,6 +92,8 @@ _SLOW_S = 0.25
 """If a function takes longer than this to load, a spare process is prepared for the next node restart."""
 _SPARE_AFTER_S = 2.0
 """The pause before that process starts, because steps probably follow the registration of a function."""
+_IDLE_SHARE = 0.25
+"""A program that takes more of a processor during that pause is running a cell, and more steps probably follow."""
 _SPARE_LOOK_S = 0.25
 """How often to look whether a processor has become free for that process."""
 _SPARE_MODULES = 20
@@ -618,7 +620,7 @@ class ProcessLauncher(Launcher):
     async def _start_spare(self, like: ProcessHandle) -> None:
         with contextlib.suppress(ClusterError):
             libraries = await like.libraries()  # Ask now, because its steps may hold the GIL.
-            await asyncio.sleep(_SPARE_AFTER_S)
+            await _pause_of_program()
             await self._free_processor()
             async with self._starting_spare:  # All nodes ask at about the same time, and one process is enough.
                 has_spare = self._spare is not None and self._spare.alive
@@ -851,3 +853,13 @@ def _environment(spec: NodeSpec, hash_seed: str) -> dict[str, str]:
 
 def _ignore(_: Peer, message: Message) -> None:
     """Ignore messages, because the node only sends replies here."""
+
+
+async def _pause_of_program() -> None:
+    """Wait before a spare process starts. Its first import can take seconds, and would go on beside the next steps."""
+    while True:
+        before_s = runtime.process_time()
+        await asyncio.sleep(_SPARE_AFTER_S)
+        is_idle = runtime.process_time() - before_s <= _IDLE_SHARE * max(_SPARE_AFTER_S, _SPARE_LOOK_S)
+        if is_idle or usable_processors() > 2:
+            return

@@ -819,6 +819,21 @@ def test_the_spare_process_starts_only_if_steps_and_program_leave_a_processor(
         until(lambda: launcher._spare)
 
 
+@pytest.mark.parametrize(("processors", "pauses"), [(2, 3), (3, 1)])
+def test_the_spare_process_waits_until_the_program_is_idle_unless_it_has_room(processors, pauses, monkeypatch):
+    # A busy machine would decide how much processor time a real program gets.
+    share_s = processes._IDLE_SHARE * processes._SPARE_LOOK_S
+    readings = [0.0, 1.0, 1.0, 1.0 + 1.1 * share_s, 2.0, 2.0 + 0.9 * share_s]
+    left = iter(readings)
+    monkeypatch.setattr(processes, "runtime", SimpleNamespace(process_time=left.__next__))
+    monkeypatch.setattr(processes, "_SPARE_AFTER_S", 0.0)
+    monkeypatch.setattr(processes, "usable_processors", lambda: processors)
+
+    asyncio.run(processes._pause_of_program())
+
+    assert list(left) == readings[2 * pauses :]
+
+
 def test_the_spare_process_waits_for_a_node_that_is_still_importing(tmp_path, monkeypatch):
     monkeypatch.setattr(processes, "_SLOW_S", float("inf"))
     monkeypatch.setattr(processes, "_SPARE_AFTER_S", 0.0)
