@@ -52,6 +52,10 @@ def fetch(name):
     with open("pages.log", "a") as log:
         log.write(name)
     return pathlib.Path(f"{name}.page").read_text("utf-8")
+def save(k, twice):
+    if k >= twice:
+        pathlib.Path(f"{twice if k == twice + 1 else k}.txt").write_text("")
+    return k
 def survey(folder, k):
     found = list(pathlib.Path(folder).glob("*.part"))
     pathlib.Path(f"{folder}/below/{k}.part").write_text("")
@@ -148,6 +152,14 @@ def test_a_loop_that_only_appends_warns_if_an_item_looks_for_the_file_of_another
     ):
         assert said(notebook, independent, "--assign -o run") == [], independent
         assert "out[1]" in notebook.user_ns["run"].record.steps
+
+
+def test_a_long_loop_warns_if_only_late_brief_items_share_a_file(notebook):
+    loop = "out = []\nfor k in range(400):\n    out.append(save(k, twice=371))"
+
+    (warning,) = said(notebook, loop)
+
+    assert "one has changed '371.txt'" in warning
 
 
 def test_a_pattern_finds_the_files_of_other_items_only_in_the_folders_that_it_searches(notebook, tmp_path):

@@ -94,6 +94,10 @@ class StepWatch:
         """Return a function that also watches the arguments of each call."""
         return partial(_call_watched, function, self)
 
+    def watch_files_again(self) -> None:
+        """Note the files of the next call too. Otherwise, a batch notes only those of its first."""
+        self._watches_files = FILES in self._watched
+
     def call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
         """Call the function, and note what it does with the global generators."""
         seeds = self._seeds
