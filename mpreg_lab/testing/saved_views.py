@@ -169,7 +169,7 @@ def _outcome(headline: str) -> str:
 
 _HTML = re.compile(
     r'(?P<above>.*?)<div class="mpreg-run-static">.*?<b>(?P<headline>.*?)</b>(?P<notes>.*?)'
-    r'alt="Dependency graph: [^>]*></div>(?P<parts>.*?)(?:<details><summary>Details</summary>)?'
+    r'alt="Dependency graph: [^"]*"[^>]*></div>(?P<parts>.*?)(?:<details><summary>Details</summary>)?'
     r'<div style="margin-top:12px"><b>Steps</b></div><table>(?P<table>.*?)</table>(?P<below>.*)'
 )
 ADDED = r'<section class="mpreg-added">.*?</section>'
