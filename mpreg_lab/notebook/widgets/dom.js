@@ -1,6 +1,8 @@
 // @ts-check
 // Creates elements from plain values. Text from users becomes textContent, never markup.
 
+/** @import { Alert } from "./run_messages.d.ts" */
+
 const SVG = "http://www.w3.org/2000/svg";
 // A name in a reason. Other backticks are text of the user, as in the name of a file. Also in view/reports/html.py.
 const NAME =
@@ -120,7 +122,7 @@ export function setText(target, text) {
  * Shows the alerts of a header in an element of it, and gives its view the colour of a warning.
  *
  * @param {HTMLElement} target
- * @param {import("./run_messages.d.ts").Alert[]} alerts
+ * @param {Alert[]} alerts
  */
 export function showAlerts(target, alerts) {
   const key = JSON.stringify(alerts);
