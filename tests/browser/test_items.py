@@ -132,7 +132,9 @@ def test_a_parallel_cell_says_what_it_has_gained_and_shows_its_iterations(lab: L
     expect(lab.notebook.locator('[data-mime-type="application/vnd.jupyter.stderr"]')).to_have_count(1)
     saved = json.dumps(lab.save())
     assert "8 iterations on 2 processes in " in saved
-    assert "13332" not in re.sub("[0-9a-f]{8,}", "", saved)
+    # The saved chart names its highest result. No table of the iterations is saved.
+    assert any("13332" in image for image in re.findall("<img [^>]*>", saved))
+    assert "13332" not in re.sub("<img [^>]*>|[0-9a-f]{8,}", "", saved)
     lab.screenshot(name)
 
     visit_tabs(lab, lab.output(3), f"{name}_cached")

@@ -96,7 +96,8 @@ def test_a_bar_lists_its_calls_by_mouse_and_keyboard_and_without_a_kernel(lab: L
 
     outputs = lab.save().cells[1].outputs
     # The view is not the last output: a warning follows it, because `lookup` changes `tried`.
-    (saved,) = (output["data"]["text/html"] for output in outputs if "text/html" in output.get("data", {}))
+    saved, warning = (output["data"]["text/html"] for output in outputs if "text/html" in output.get("data", {}))
+    assert "tried" in warning
     graph = base64.b64decode(re.findall(r'base64,([^"]+)', saved)[0]).decode()
     assert "2 steps retried" in saved
     assert "2 retried" in graph
