@@ -84,7 +84,7 @@ def stdout() -> TextIO:
 
 
 def stderr() -> TextIO:
-    """The same for standard error."""
+    """Return standard error, or what an `Outlet` has in its place."""
     own = outlet.get()
     return sys.stderr if own is None or own.stderr is None else own.stderr
 
@@ -143,7 +143,7 @@ def is_advice(data: Mapping[str, object]) -> bool:
 
 
 def is_warning(data: Mapping[str, object]) -> bool:
-    """The same for `highlight`."""
+    """Return whether the data of an output is a warning from `highlight`."""
     return str(data.get("text/html")).startswith(_WARNING.partition("{}")[0])
 
 

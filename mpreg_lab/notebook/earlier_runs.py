@@ -150,7 +150,7 @@ def expression_for(run: Run, variables: Mapping[str, object]) -> str:
 
 
 def line_for(run: Run, variables: Mapping[str, object]) -> str:
-    """The same for the beginning of a line, with the import that it needs."""
+    """Return an expression for a run that can begin a line, with the import that it needs."""
     expression = expression_for(run, variables)
     needs_import = expression.startswith("mpreg_lab.") and "mpreg_lab" not in variables
     return f"import mpreg_lab; {expression}" if needs_import else expression

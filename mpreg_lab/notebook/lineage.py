@@ -36,7 +36,7 @@ class Cell:
     """A workflow cell of the notebook, as it has run last.
 
     Attributes:
-        id: That of the front end. None: it has sent none, or the user has deleted the cell.
+        id: The id that the front end has given the cell. None: it has sent none, or the user has deleted the cell.
         name: The name of its workflow. May be empty.
         number: What the notebook shows beside it.
         turn: `current_cell.turn` of its latest execution.
@@ -69,7 +69,7 @@ class Execution:
 
     Attributes:
         inputs: The names that it has used.
-        versions: Those of its names, from its end on.
+        versions: The version of each name that it has assigned. Empty until it has ended.
         steps: The last step of each name that is a result.
         constants: The names that do not depend on inputs, such as imports.
         changes: Why the cache has found a name outdated, such as "`clean` changed".
@@ -199,7 +199,7 @@ class Lineage:
             self._notify()
 
     def execution_of(self, run: Run) -> Execution | None:
-        """Return that of a run. None if it is not the run of a cell."""
+        """Return the execution that has started a run. None if it is not the run of a cell."""
         return self._of_runs.get(run)
 
     def note_changes(self, reasons: Mapping[tuple[Run, str], str]) -> None:

@@ -252,7 +252,7 @@ class WorkflowCell:
         origins = names.origins(in_functions - self._outcome.names.keys(), ()) | self._origins
         written = {(used, source): repr(used) for used, source in origins.items()}
         for run, key in self._items:
-            # Who keeps the run of an earlier execution means that one.
+            # A run that was kept from an earlier execution is used on purpose, so it is not outdated.
             if (source := lineage.execution_of(run)) is not None and source is source.cell.latest:
                 written[key, source] = item_of(variable_of(run, variables) or "run", key)
         execution = lineage.begin(self._text, name, current_cell.number(variables), self._outcome.names, written)

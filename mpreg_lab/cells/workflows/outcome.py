@@ -28,7 +28,7 @@ class Outcome:
     Attributes:
         names: The variables that the cell assigns or changes, with their last lines.
         values: Those whose final values were made in the notebook, such as imports, functions and constants.
-        imported: Those of them that import statements have assigned.
+        imported: The names in `values` that import statements have assigned.
         replaced: What the notebook had under those of these names that only the lines of the cell need, or `Missing`.
         started: The same for the variables that get a first version in the notebook, and further ones from steps.
         results: For other variables, the places to look in order. Those that share objects are parts of one result.

@@ -16,7 +16,7 @@ from .key_parts import EXPRESSION, FUNCTION
 _VERSION = re.compile(r"^(`\w+) \(\d+\)")
 """Matches the name of a step for a variable that the cell assigns again, such as `df (2)`."""
 _OF_STAGE = re.compile(rf"^`(?:each |{EXCERPT}|<)(.+?)(?: \(\d+\))?(?:\[\d+\]|>)?`")
-"""The same for a stage, one of its steps, or the keyword with its result: `each df (2)[6]`, `<df (2)>`."""
+"""Matches the name of a stage, of one of its steps, or of the keyword with its result: `each df (2)[6]`, `<df (2)>`."""
 
 
 def in_words_of_cell(reasons: Iterable[Reason], line: CellLine, arguments: Sequence[KeyArgument]) -> tuple[Reason, ...]:

@@ -87,7 +87,7 @@ class BatchCalls(Sequence[Call]):
         caching: The cache options of the calls that are items.
         line: The name of the loop whose items they are. None: they are rows of their own.
         others: The calls that the quick loop cannot make, by their positions.
-        with_arguments: Those that it can make although they are no items. Empty until `load` has succeeded.
+        with_arguments: The calls that the quick loop makes although they are no items. `load` finds them.
         todo: The positions of the calls that have not begun. Threads take from it without a lock.
         done: The key, start, end and result of each call that has not been reported, in one flat list. A tuple for
             each would keep the garbage collector busy.

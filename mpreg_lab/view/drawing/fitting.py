@@ -17,7 +17,7 @@ _HEIGHT_PX, _TALL_PX = 410.0, 730.0
 _READABLE = 0.7
 """The least scale at which the text of a box is easy to read."""
 _READABLE_TABLE = 0.85
-"""The same for a table, whose text is smaller."""
+"""The least scale at which the smaller text of a table is easy to read."""
 _MOST_LINES = 3
 _WORD = re.compile(r".*?(?:(?<!@) +|[(\[]+|\.(?!\d)|$)")
 """Matches a piece of code after which a line can end."""

@@ -531,7 +531,7 @@ def arguments(
     Long argument lists are truncated.
 
     Args:
-        record: That of its run, by which the steps of stages have their titles.
+        record: The record of the step's run, which has the titles of the steps of stages.
     """
     named = [(str(i), value) for i, value in enumerate(_written_args(step), 1)] + list(written_kwargs(step.kwargs))
     shown = tuple(
