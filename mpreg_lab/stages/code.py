@@ -11,12 +11,12 @@ from types import CodeType, FunctionType
 from typing import Any, cast
 
 from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.cells.workflows.loops.division import Division, Head, Piece, Reduction, Stage
+from mpreg_lab.cells.workflows.loops.finding import Loop
 from mpreg_lab.cells.workflows.statements import at
 from mpreg_lab.workflow.steps.blocks import VALUE
 
-from .division import Division, Head, Piece, Reduction, Stage
 from .excerpts import excerpt_of
-from .finding import Loop
 from .items import ADD, CHECKED
 from .running import replay_name
 

@@ -14,6 +14,8 @@ from msgspec.structs import replace
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.cells.workflows.export import described_cell
+from mpreg_lab.cells.workflows.loops.division import Head, Piece, Reduction, Stage
+from mpreg_lab.cells.workflows.loops.finding import Candidate, Loop
 from mpreg_lab.cells.workflows.notation import Script
 from mpreg_lab.cells.workflows.statements import free_name
 from mpreg_lab.cells.workflows.syntax import Line, Source
@@ -42,8 +44,6 @@ from mpreg_lab.workflow.steps.step_options import SKIP
 from mpreg_lab.workflow.steps.whole_calls import whole_call
 
 from .code import brief_lines, function_of, listing_code, rest_code, stage_code
-from .division import Head, Piece, Reduction, Stage
-from .finding import Candidate, Loop
 from .items import Costs, list_items
 from .lifting import assignment_of, block_of
 from .running import LEFT_OUT, Hints, Terms, run_rest, run_stage

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from types import FunctionType
 from typing import Any
 
+from mpreg_lab.cells.reading import names
 from mpreg_lab.errors import WorkflowError
 from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint
 from mpreg_lab.values.comparing.sharing import kinds_without_parts
@@ -18,8 +19,6 @@ from mpreg_lab.workflow.steps.blocks import VALUE, is_local, run_block, runs_blo
 from mpreg_lab.workflow.steps.containers import TemporaryList
 from mpreg_lab.workflow.steps.keywords import COSTS
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
-
-from . import names
 
 ADD, CHECKED = "<add>", "<checked>"
 """Variables of the code that lists items."""

@@ -13,6 +13,8 @@ from msgspec.structs import replace
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.cells.workflows.loops.division import Stage, StaysWhole
+from mpreg_lab.cells.workflows.loops.finding import Candidate, Loop, candidates_in
 from mpreg_lab.cells.workflows.notation import Draft, Script
 from mpreg_lab.cells.workflows.rewriting import with_options
 from mpreg_lab.cells.workflows.statements import at, free_name
@@ -26,9 +28,7 @@ from mpreg_lab.workflow.steps.containers import TemporaryList
 from mpreg_lab.workflow.steps.keywords import COSTS
 
 from .code import function_of, listing_code
-from .division import Stage, StaysWhole
 from .fan_outs import Plan, shared_names
-from .finding import Candidate, Loop, candidates_in
 from .items import (
     BRIEF_BUDGET_S,
     BUDGET_S,

@@ -59,7 +59,7 @@ MAY_NAME = {
     "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
     "support.global_generators",  # below the adapters; it names the global generators
     # Below the adapters too. They have tables of public names, for reading cells.
-    *("cells.reading.conventions", "cells.reading.objects", "stages.names", "workflow.steps.blocks"),
+    *("cells.reading.conventions", "cells.reading.objects", "cells.reading.names", "workflow.steps.blocks"),
     "stages.shared_inputs",
     # They recognize the public classes and the global generators that decide how a loop is divided and checked.
     *(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from mpreg_lab.cells.reading.conventions import name_patterns
+from .conventions import name_patterns
 
 only_computes = name_patterns(
     r"""_?(abc|array|ast|base64|binascii|bisect|blake2|bz2|calendar|cmath|codecs|collections|copy|csv)(\..*)?

@@ -8,18 +8,17 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 
+from mpreg_lab.cells.reading import names
+from mpreg_lab.cells.reading.attribute_reads import Reads, Wanted
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import Object, Trait, Value, has, reach, union
 from mpreg_lab.cells.reading.scopes import assigned_names
+from mpreg_lab.cells.reading.survey import ANYTHING, FILES, Facts, Surveyor
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.cells.workflows.rewriting import Options
 from mpreg_lab.cells.workflows.statements import at
 from mpreg_lab.workflow.cell_lines import EXCERPT
 from mpreg_lab.workflow.steps.blocks import VALUE
-
-from . import names
-from .excerpts import Reads, Wanted
-from .survey import ANYTHING, FILES, Facts, Surveyor
 
 
 class StaysWhole(Exception):  # noqa: N818  # It is no error.

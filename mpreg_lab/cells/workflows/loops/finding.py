@@ -7,10 +7,12 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, TypeVar
 
+from mpreg_lab.cells.reading import names
 from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import Trait, reach, union
 from mpreg_lab.cells.reading.scopes import assigned_names, free_names
+from mpreg_lab.cells.reading.survey import Facts, Surveyor
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.cells.workflows.flow import Statement
 from mpreg_lab.cells.workflows.rewriting import call_place, has_work, without_bar
@@ -18,9 +20,7 @@ from mpreg_lab.cells.workflows.statements import at
 from mpreg_lab.cells.workflows.syntax import Line
 from mpreg_lab.cells.workflows.translation import Cell
 
-from . import names
 from .division import Divider, Division, StaysWhole, evaluated_parts
-from .survey import Facts, Surveyor
 
 Comprehension = ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp
 N = TypeVar("N", bound=ast.AST)

@@ -9,10 +9,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-from mpreg_lab.cells.reading import conventions
-from mpreg_lab.cells.reading.effects import Effects, Reader
-from mpreg_lab.cells.reading.library_calls import Act, LibraryCall
-from mpreg_lab.cells.reading.objects import (
+from mpreg_lab.values.comparing.snapshots import CONSTANTS
+from mpreg_lab.values.inspection.identity_tests import IDENTITY_FUNCTIONS
+from mpreg_lab.workflow.steps.limits import MAX_STEPS
+
+from . import conventions, names
+from .effects import Effects, Reader
+from .library_calls import Act, LibraryCall
+from .objects import (
     NOTHING,
     Code,
     Existing,
@@ -25,11 +29,6 @@ from mpreg_lab.cells.reading.objects import (
     reach,
     union,
 )
-from mpreg_lab.values.comparing.snapshots import CONSTANTS
-from mpreg_lab.values.inspection.identity_tests import IDENTITY_FUNCTIONS
-from mpreg_lab.workflow.steps.limits import MAX_STEPS
-
-from . import names
 
 FILES, ANYTHING = "files", "anything"
 """Keys of `Facts.side_effects`. The others are the values of `Place`."""

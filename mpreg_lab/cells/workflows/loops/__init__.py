@@ -1,0 +1,1 @@
+"""Decides what becomes of each loop of a workflow cell."""
