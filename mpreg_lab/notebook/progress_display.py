@@ -283,7 +283,7 @@ class ProgressDisplay:
             self.view.loop = {}
             return
         log = self._details.log
-        lines = [[str(each.number), each.stages, plain(each.code), plain(each.why)] for each in log.lines]
+        lines = [[str(each.number), each.parts, plain(each.code), plain(each.why)] for each in log.lines]
         note = ""
         if len(log.iterations) < log.done:
             note = f"The tabs show {len(log.iterations):,} of the {total_of(log):,} iterations."

@@ -2,7 +2,7 @@
 
     notebook                                                               node
     --------                                                               ----
-    cell --analysis.rewriting--> Site --> Loop <--> policy
+    cell --analysis.rewriting--> Site --> LoopExecution <--> policy
                                            |
                in order: the cell's  <-----+
                own body gets the item      |
@@ -16,7 +16,7 @@
     variables <----- Player <--------- Conflicts <--------- BatchResult -------------+
                  (`after` lines)
 
-`analysis` turns the text of a loop into the stage of each line, and generates the code of the stages. `policy` turns
+`analysis` divides a loop into three parts (before, work and after), and generates their code. `policy` turns
 measured costs into the next decision. `runtime` reads items ahead, sends batches and replays their results in order.
 `worker` runs on the nodes, and imports none of the others. The magic itself is in `notebook/parallel`.
 """

@@ -1,6 +1,6 @@
 """Decides from measured costs where the iterations of a loop run, and how they are sent.
 
-All functions are pure. The runtime measures, puts what it knows into `Costs`, and asks again when it knows more.
+All functions are pure. The runtime measures, fills in `RemainingCosts`, and asks again when it knows more.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class Bottleneck(Enum):
 
 
 @dataclass(frozen=True)
-class Costs:
+class RemainingCosts:
     """What the rest of a loop would cost. Time that is already spent does not count.
 
     Attributes:
@@ -130,7 +130,7 @@ class Costs:
         return self.prepare_s + _RUN_OVERHEAD_S + max(of_node_s, of_notebook_s, computed_s / self.processors)
 
 
-def decide(costs: Costs, nodes: NodeState) -> Decision:
+def decide(costs: RemainingCosts, nodes: NodeState) -> Decision:
     """Return what to do with the rest of a loop that runs in the notebook."""
     if not _gains(costs) or costs.prepare_s > budget_s(costs.in_order_s, costs.spare_s):
         return Decision.STAY
@@ -143,7 +143,7 @@ def decide(costs: Costs, nodes: NodeState) -> Decision:
     return Decision.START
 
 
-def _is_worth_start(costs: Costs) -> bool:
+def _is_worth_start(costs: RemainingCosts) -> bool:
     if _INVESTMENT * costs.in_order_s < _MARGIN * _START_OVERHEAD_S:
         # A loop this brief would notice a start in vain, and no batch has confirmed the cost of its data yet.
         notebook_s, node_s, load_s = map(_with_margin, (costs.notebook_s, costs.node_s, costs.load_s))
@@ -156,27 +156,27 @@ def _with_margin(cost_s: float) -> float:
     return cost_s + (_MARGIN - 1) * of_data_s
 
 
-def should_return(costs: Costs) -> bool:
+def should_return(costs: RemainingCosts) -> bool:
     """Whether the rest of a loop that runs on nodes would be faster in the notebook."""
     # The last iterations never gain, and their number says nothing about the loop.
     endless = replace(costs, left=max(costs.left, costs.slots * BATCHES_PER_SLOT * _full_batch(costs)))
     return endless.parallel_s > endless.in_order_s
 
 
-def should_read_ahead(costs: Costs, nodes: NodeState) -> bool:
+def should_read_ahead(costs: RemainingCosts, nodes: NodeState) -> bool:
     """Whether to keep iterations ready for the nodes while the notebook runs one, which may prove long."""
     is_cheap = costs.notebook_s <= _INVESTMENT * costs.work_s
     return not should_return(costs) and (is_cheap or decide(costs, nodes) is not Decision.STAY)
 
 
-def can_read_blindly(costs: Costs) -> bool:
+def can_read_blindly(costs: RemainingCosts) -> bool:
     """The same before the first iteration. Large items are only worth their copies if the work is known to be long."""
     return costs.notebook_s < max(FIRST_BATCH_S, costs.work_s)
 
 
-def bottleneck(costs: Costs) -> Bottleneck | None:
+def bottleneck(costs: RemainingCosts) -> Bottleneck | None:
     """Return why a loop stays in the notebook. None: it has too little work left, or it need not stay."""
-    ideal = Costs(costs.left, costs.slots, costs.processors, costs.work_s, costs.busy)
+    ideal = RemainingCosts(costs.left, costs.slots, costs.processors, costs.work_s, costs.busy)
     if not _gains(ideal):
         has_one = min(costs.slots, costs.processors) == 1
         return Bottleneck.PROCESSORS if has_one and _gains(replace(ideal, slots=2, processors=2)) else None
@@ -210,22 +210,22 @@ def is_few(left: int | None, slots: int) -> bool:
     return left is None or left <= BATCHES_PER_SLOT * slots
 
 
-def _gains(costs: Costs) -> bool:
+def _gains(costs: RemainingCosts) -> bool:
     return costs.left > 1 and costs.parallel_s <= (1 - LEAST_GAIN) * costs.in_order_s
 
 
 # --- batches ---
 
 
-def _full_batch(costs: Costs) -> int:
+def _full_batch(costs: RemainingCosts) -> int:
     return _iterations_in(max(BATCH_S, _WORK_PER_CHECK * costs.check_s), costs)
 
 
-def _iterations_in(duration_s: float, costs: Costs) -> int:
+def _iterations_in(duration_s: float, costs: RemainingCosts) -> int:
     return max(1, int(duration_s / max(costs.work_s + costs.node_s, 1e-6)))
 
 
-def batch_size(costs: Costs, *, returned: int, unsent: int | None, iteration_bytes: int) -> int:
+def batch_size(costs: RemainingCosts, *, returned: int, unsent: int | None, iteration_bytes: int) -> int:
     """Return the number of iterations for the next batch.
 
     Args:

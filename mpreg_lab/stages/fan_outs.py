@@ -56,7 +56,7 @@ Shape = Literal["line", "arguments", "whole"]
 
 
 @dataclass(eq=False)
-class Plan:
+class StagePlan:
     """A loop that gets its stages.
 
     Attributes:
@@ -111,7 +111,7 @@ def shared_names(pieces: Iterable[Piece]) -> set[str]:
     return {name for piece in pieces for name in piece.reads - piece.inputs.keys() if name.isidentifier()}
 
 
-def keywords_of(plan: Plan) -> dict[Stage, str]:
+def keywords_of(plan: StagePlan) -> dict[Stage, str]:
     """Return the argument in which a stage receives the result of each other one."""
     return {stage: f"<{name.removeprefix('each ')}>" for stage, name in plan.names.items()}
 
@@ -132,7 +132,7 @@ class StagedScript:
     def __init__(self, script: Script, lines: dict[str, CellLine], source: Source, *, is_cached: bool) -> None:
         self._script, self._lines, self._source = script, lines, source
         self._is_cached = is_cached
-        self._rests: dict[Plan, StepName] = {}
+        self._rests: dict[StagePlan, StepName] = {}
         workflow = script.workflow
         self._steps = {step.name: step for step in workflow.steps}
         self._added: dict[StepName, list[Step]] = {}
@@ -140,9 +140,9 @@ class StagedScript:
         self._groups = list(workflow.groups)
         self._fan_outs = list(workflow.fan_outs) if isinstance(workflow, GrowingWorkflow) else []
         self._numbers = dict(script.lines)
-        self._linked: dict[Plan, bool] = {}
+        self._linked: dict[StagePlan, bool] = {}
 
-    def add(self, plans: Sequence[Plan], shape: Shape) -> None:
+    def add(self, plans: Sequence[StagePlan], shape: Shape) -> None:
         """Add the stages of the loops of one line."""
         line = plans[0].line
         self._rests |= {plan: plan.rest(shape) for plan in plans}
@@ -177,13 +177,13 @@ class StagedScript:
                 before.setdefault(plan.line.name, {})[name] = None
         return [each for name in written if name in self._steps for each in (*before.get(name, ()), name)]
 
-    def _owner(self, plan: Plan) -> Step:
+    def _owner(self, plan: StagePlan) -> Step:
         """Return the step of the statement, or the first one of its fan-out."""
         return self._steps[StepName(f"{plan.line.name}[0]") if plan.line.is_group else self._rests[plan]]
 
     # --- stages ---
 
-    def _add_stages(self, plan: Plan) -> dict[str, Any]:
+    def _add_stages(self, plan: StagePlan) -> dict[str, Any]:
         """Add the fan-outs of a loop, and return the arguments of its `Replay`."""
         division = plan.loop.division
         variables = division.variables
@@ -225,7 +225,7 @@ class StagedScript:
             "last": last,
         }
 
-    def _add_listing(self, plan: Plan) -> StepName:
+    def _add_listing(self, plan: StagePlan) -> StepName:
         division = plan.loop.division
         name = free_name(_head_of(plan) + ":", self._lines)
         names = shared_names(division.listing) | plan.costs.readers.keys() | plan.awaited
@@ -238,7 +238,7 @@ class StagedScript:
         self._note(plan, name, line, [step])
         return name
 
-    def _steps_of(self, plan: Plan, stage: Stage, rows: Sequence[dict[str, Any]]) -> list[Step]:
+    def _steps_of(self, plan: StagePlan, stage: Stage, rows: Sequence[dict[str, Any]]) -> list[Step]:
         """Return the step of each item, or the one that stands for all if they are not known yet."""
         keywords = keywords_of(plan)
         code = stage_code(stage, keywords)
@@ -262,7 +262,7 @@ class StagedScript:
                 raise self._source.error(stage.options[0][1], str(error), step=name) from error
         return steps
 
-    def _terms(self, plan: Plan, stage: Stage, keywords: dict[Stage, str], *, is_last: bool) -> Hints:
+    def _terms(self, plan: StagePlan, stage: Stage, keywords: dict[Stage, str], *, is_last: bool) -> Hints:
         stages = plan.loop.division.stages
         changed = [stage.inputs.get(name) for name in stage.changed]
         unchecked = []
@@ -278,7 +278,14 @@ class StagedScript:
         )
 
     def _step(
-        self, plan: Plan, name: str, function: object, inputs: dict[str, Any], options: dict[str, Any], *, waits: bool
+        self,
+        plan: StagePlan,
+        name: str,
+        function: object,
+        inputs: dict[str, Any],
+        options: dict[str, Any],
+        *,
+        waits: bool,
     ) -> Step:
         owner = self._owner(plan)
         if waits and owner.after:
@@ -290,7 +297,7 @@ class StagedScript:
         return Step(name, SENT_FUNCTION, (function,), inputs, **options)
 
     def _call(
-        self, plan: Plan, runner: Callable[..., Any], title: str, body: list[ast.stmt], names: Collection[str]
+        self, plan: StagePlan, runner: Callable[..., Any], title: str, body: list[ast.stmt], names: Collection[str]
     ) -> tuple[Callable[..., Any], dict[str, Any]]:
         """Return a function that runs statements, and its arguments. They get their variables as the rest does."""
         owner = self._owner(plan)
@@ -307,7 +314,9 @@ class StagedScript:
         self._complete(function.args[0], plan, block, inputs.values())
         return function, inputs
 
-    def _complete(self, body: FunctionType, plan: Plan, block: FunctionType | None, inputs: Iterable[object]) -> None:
+    def _complete(
+        self, body: FunctionType, plan: StagePlan, block: FunctionType | None, inputs: Iterable[object]
+    ) -> None:
         """Give the code of a step the text of its cell, and the names by which a node imports submodules."""
         named = sorted(plan.candidate.statement.inputs.keys() & plan.variables.keys() - plan.line.uses.keys())
         body.__doc__ = (block and block.__doc__) or described_cell(
@@ -317,7 +326,7 @@ class StagedScript:
         attributes = sorted({name for function in detached for name in function.__code__.co_names})
         body.__code__ = body.__code__.replace(co_names=(*body.__code__.co_names, *attributes))
 
-    def _line_of(self, plan: Plan, stage: Stage) -> CellLine:
+    def _line_of(self, plan: StagePlan, stage: Stage) -> CellLine:
         # A stage that can decline or fall back compares its inputs itself. The node notices draws and links.
         watched: tuple[str, ...] = (PROCESS,) if self._script.outcome.uses.seeded else ()
         if self._is_linked(plan) or not (_can_decline(plan) or plan.has_fallback):
@@ -337,7 +346,7 @@ class StagedScript:
             is_reduced=stage.is_reduced,
         )
 
-    def _note(self, plan: Plan, name: StepName, line: CellLine, steps: Sequence[Step]) -> None:
+    def _note(self, plan: StagePlan, name: StepName, line: CellLine, steps: Sequence[Step]) -> None:
         reasons = tuple([wait.reason for wait in plan.line.waits])
         self._lines[name] = replace(line, waits=reasons) if steps[0].after else line
         number = self._numbers[self._owner(plan).name]
@@ -345,13 +354,13 @@ class StagedScript:
         if plan.line.group is not None:
             self._script.outcome.uses.groups[name] = plan.line.group
 
-    def _is_linked(self, plan: Plan) -> bool:
+    def _is_linked(self, plan: StagePlan) -> bool:
         """Whether the variables that the cell assigns may share objects with others through the results of stages."""
         if plan not in self._linked:
             self._linked[plan] = self._may_share(plan)
         return self._linked[plan]
 
-    def _may_share(self, plan: Plan) -> bool:
+    def _may_share(self, plan: StagePlan) -> bool:
         if not self._script.outcome.uses.assigns:
             return False
         rows = plan.rows()
@@ -375,7 +384,7 @@ class StagedScript:
         dropped = self._script.lines.keys() - self._numbers.keys()
         return any(ref.run is None and ref.step in dropped for ref in references(step))
 
-    def _as_block(self, plan: Plan, name: StepName) -> list[ast.stmt]:
+    def _as_block(self, plan: StagePlan, name: StepName) -> list[ast.stmt]:
         """Let Python evaluate a line or an argument on a node, so that it can be a rest. Return its code."""
         line, statement = plan.line, plan.candidate.statement
         if plan.argument is None or name == line.name:
@@ -401,7 +410,7 @@ class StagedScript:
         if line.group is not None:
             self._script.outcome.uses.groups[name] = line.group
 
-    def _describe_whole(self, whole: Step, plans: Sequence[Plan]) -> None:
+    def _describe_whole(self, whole: Step, plans: Sequence[StagePlan]) -> None:
         """Tell a rest which call it replaces."""
         rest = self._steps[whole.name]
         if whole.function == SENT_FUNCTION and not any(plan.loop.division.is_asked_for for plan in plans):
@@ -409,7 +418,7 @@ class StagedScript:
             self._steps[whole.name] = replace(rest, kwargs=rest.kwargs | {WHOLE: described})
 
     def _make_rest(
-        self, name: StepName, code: list[ast.stmt], plans: Sequence[Plan], replays: list[dict[str, Any]]
+        self, name: StepName, code: list[ast.stmt], plans: Sequence[StagePlan], replays: list[dict[str, Any]]
     ) -> None:
         step = self._steps[name]
         block, outputs = step.args[0].args
@@ -424,7 +433,7 @@ class StagedScript:
         self._lines[name] = replace(self._lines[name], stages=stages, has_serial_work=has_work)
 
 
-def _can_decline(plan: Plan) -> bool:
+def _can_decline(plan: StagePlan) -> bool:
     return not plan.line.is_group and not plan.loop.division.is_asked_for
 
 
@@ -432,7 +441,7 @@ def _skips(options: dict[str, Any]) -> bool:
     return type(options.get("on_error")) is str and options["on_error"] == SKIP
 
 
-def _head_of(plan: Plan) -> str:
+def _head_of(plan: StagePlan) -> str:
     head = plan.loop.division.listing[0].statements[0]
     return free_name(ast.unparse(head).partition("\n")[0].removesuffix(":"), ())
 

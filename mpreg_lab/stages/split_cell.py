@@ -16,7 +16,7 @@ from mpreg_lab.workflow.model import SENT_FUNCTION, Step
 
 from .code import stage_code
 from .draws import Place, Places
-from .fan_outs import Plan, Shape, StagedScript, keywords_of
+from .fan_outs import Shape, StagedScript, StagePlan, keywords_of
 from .lifting import assignment_of, block_of
 
 Built = tuple[Script, dict[str, CellLine]]
@@ -39,10 +39,10 @@ class Rests(NamedTuple):
 class SplitCell:
     """A script without stages, and the plans for its loops."""
 
-    def __init__(self, script: Script, lines: dict[str, CellLine], source: Source, plans: Sequence[Plan]) -> None:
+    def __init__(self, script: Script, lines: dict[str, CellLine], source: Source, plans: Sequence[StagePlan]) -> None:
         self._script, self._lines, self._source = script, lines, source
         self._groups = dict(script.outcome.uses.groups)
-        self._plans: dict[StepName, list[Plan]] = {}
+        self._plans: dict[StepName, list[StagePlan]] = {}
         for plan in plans:
             self._plans.setdefault(plan.line.name, []).append(plan)
         # One step also copes with values that cannot be copied. A step for an argument needs the notebook for that.
@@ -85,7 +85,7 @@ class SplitCell:
                 repeatable += [plan.rest(shape) for plan in plans]
         return Rests(tuple(dict.fromkeys(moved)), tuple(dict.fromkeys(repeatable)), lines)
 
-    def _as_one_step(self, plan: Plan) -> Step:
+    def _as_one_step(self, plan: StagePlan) -> Step:
         statement = plan.candidate.statement
         body = assignment_of(statement.node, vars(statement.node)["value"])
         function, inputs = block_of(self._source, plan.line.text, body, statement.inputs, plan.variables)
@@ -128,7 +128,7 @@ class SplitCell:
             plan.draws = {stage: place.draw for stage, place in zip(plan.names, of_plan, strict=True)}
 
 
-def _shapes_of(plans: Sequence[Plan]) -> list[Shape]:
+def _shapes_of(plans: Sequence[StagePlan]) -> list[Shape]:
     """Return the shapes that a line can have with the cache, the usual one first."""
     first = plans[0]
     shapes: list[Shape] = ["line"]  # Release 1.1.0 has cached all lines in this shape.
@@ -139,7 +139,7 @@ def _shapes_of(plans: Sequence[Plan]) -> list[Shape]:
     return shapes
 
 
-def _places_of(plan: Plan, cell: str) -> Iterator[Place]:
+def _places_of(plan: StagePlan, cell: str) -> Iterator[Place]:
     rows = [tuple(row.values()) for row in plan.rows()]
     is_plain = bool(rows) and all(type(value) in CONSTANTS for row in rows for value in row)
     items = frozenset(map(repr, rows)) if is_plain else None

@@ -28,7 +28,7 @@ from mpreg_lab.workflow.steps.containers import TemporaryList
 from mpreg_lab.workflow.steps.keywords import COSTS
 
 from .code import function_of, listing_code
-from .fan_outs import Plan, shared_names
+from .fan_outs import StagePlan, shared_names
 from .items import (
     BRIEF_BUDGET_S,
     BUDGET_S,
@@ -89,7 +89,7 @@ class Splitter:
         self._source, self._cell = draft.translation()
         self._nodes = nodes
         self._candidates: dict[str, list[Candidate]] = {}
-        self._plans: list[Plan] = []
+        self._plans: list[StagePlan] = []
         self._names: set[str] = set(draft.names)
         found = {candidate.statement: candidate for candidate in candidates_in(self._cell, namespace)}
         for candidate in found.values():
@@ -159,7 +159,7 @@ class Splitter:
                 plan.argument = self._step_of_argument(plan, arguments[plan.line.name])
         return SplitCell(script, lines, self._source, plans)
 
-    def _without_moved(self, line: Line, plans: list[Plan]) -> dict[str, object]:
+    def _without_moved(self, line: Line, plans: list[StagePlan]) -> dict[str, object]:
         """Keep the notebook from evaluating the comprehensions that get stages."""
         if not plans:
             return {}
@@ -182,7 +182,7 @@ class Splitter:
             plan.argument = names[expression], expression
         return with_references(line, references)
 
-    def _step_of_argument(self, plan: Plan, codes: Mapping[str, str]) -> tuple[StepName, ast.expr] | None:
+    def _step_of_argument(self, plan: StagePlan, codes: Mapping[str, str]) -> tuple[StepName, ast.expr] | None:
         """Return the step that the notation has made for an argument with a comprehension and results."""
         value = vars(plan.candidate.statement.node)["value"]
         for node in reversed(enclosing(value, vars(plan.loop)["written"])):
@@ -192,9 +192,9 @@ class Splitter:
                 return (StepName(names[0]), node) if len(names) == 1 and is_comprehension else None
         return None
 
-    def _plan(self, candidate: Candidate, loop: Loop, line: Line, variables: dict[str, Any]) -> Plan:
+    def _plan(self, candidate: Candidate, loop: Loop, line: Line, variables: dict[str, Any]) -> StagePlan:
         division = loop.division
-        plan = Plan(candidate, loop, line, variables)
+        plan = StagePlan(candidate, loop, line, variables)
         if candidate.form != "block":
             self._check_move(candidate, loop, variables)
             value = vars(candidate.statement.node)["value"]
@@ -242,7 +242,7 @@ class Splitter:
             if name not in variables and not hasattr(builtins, name):
                 raise StaysWhole
 
-    def _costs(self, plan: Plan) -> Costs:
+    def _costs(self, plan: StagePlan) -> Costs:
         division = plan.loop.division
         if division.is_asked_for:
             return Costs(0.0, {}, None)
@@ -256,7 +256,7 @@ class Splitter:
         budget_s = SLOW_BUDGET_S if division.is_slow else BUDGET_S if division.may_be_slow else BRIEF_BUDGET_S
         return Costs(item_s, readers, budget_s)
 
-    def _items(self, plan: Plan) -> list[Any]:
+    def _items(self, plan: StagePlan) -> list[Any]:
         """List the items in the notebook. Those that are results of a fan-out are references."""
         division = plan.loop.division
         function = function_of(list_items, "", listing_code(division), VALUE, self._source.compiled([]), {})
@@ -264,7 +264,7 @@ class Splitter:
         items: list[Any] = function(**inputs, **{COSTS: dataclasses.replace(plan.costs, readers={})})
         return items
 
-    def _options(self, plan: Plan, stage: Stage) -> list[dict[str, Any]]:
+    def _options(self, plan: StagePlan, stage: Stage) -> list[dict[str, Any]]:
         """Return the fields of `Step` that the options of a stage give: for all items, or for each."""
         if not stage.options:
             return [{}]
@@ -289,7 +289,7 @@ class Splitter:
         return name
 
 
-def _check_state(plan: Plan) -> None:
+def _check_state(plan: StagePlan) -> None:
     """Raise StaysWhole if calls that the notebook would make may depend on those before them."""
     if plan.candidate.is_seeded:  # A library can draw although no code shows it.
         raise StaysWhole("it may use a global random generator with a seed")
@@ -298,11 +298,11 @@ def _check_state(plan: Plan) -> None:
             raise StaysWhole(f"its calls may change {name!r}")
 
 
-def _length(plan: Plan) -> int | None:
+def _length(plan: StagePlan) -> int | None:
     return None if plan.items is None else len(plan.items)
 
 
-def _is_only_iterated(name: str, plan: Plan) -> bool:
+def _is_only_iterated(name: str, plan: StagePlan) -> bool:
     """Whether a loop only goes through the results of a fan-out, so that each item can depend on one of its steps."""
     listing = plan.loop.division.listing
     if not isinstance(plan.variables[name], TemporaryList) or len(listing) > 1:

@@ -16,13 +16,17 @@ if TYPE_CHECKING:
 Cells = dict[str, str | int | float | None]
 
 
-class StagedLine(NamedTuple):
-    """A line of a loop, the stages in which it runs, and why it runs in order. `why` may be empty."""
+class LoggedLine(NamedTuple):
+    """A line of a loop, the parts in which it runs, and why it runs in order. `why` may be empty."""
 
     number: int
-    stages: str
+    parts: str
     code: str
     why: str
+
+
+StagedLine = LoggedLine
+"""Its name in the records that 1.1.0 and earlier releases have pickled."""
 
 
 @dataclass(slots=True)
@@ -85,7 +89,7 @@ class LoopLog:
 
     title: str
     began_at: float
-    lines: Sequence[StagedLine] = ()
+    lines: Sequence[LoggedLine] = ()
     status: Literal["running", "done", "failed", "cancelled"] = "running"
     failure: Failure | None = None
     took_s: float | None = None

@@ -106,7 +106,7 @@ def test_a_parallel_cell_says_what_it_has_gained_and_shows_its_iterations(lab: L
     expect(loop).to_contain_text("for depth: 7 of 8 done", timeout=lab.wait_ms)
     expect(loop.locator(".mpreg-wait .mpreg-progress")).to_be_hidden()  # That of tqdm is the only bar.
     visit_tabs(lab, loop, f"{name}_running")
-    expect(loop.locator(".mpreg-stage-lines")).to_contain_text(re.compile(r"4work +found = score.*6after +total"))
+    expect(loop.locator(".mpreg-part-lines")).to_contain_text(re.compile(r"4work +found = score.*6after +total"))
     column(loop, 0).get_by_role("button", name="5").click()
     loop.locator(".mpreg-panel").get_by_role("button", name="Show stack").click()
     expect(loop.locator(".mpreg-panel")).to_contain_text("in score")
@@ -165,7 +165,7 @@ def sweep():
     expect(output).to_contain_text("8 iterations of 2 loops")
     visit_tabs(lab, output, "search")
     output.locator(".mpreg-loops button").first.click()
-    expect(output.locator(".mpreg-stage-lines")).to_contain_text("found = score(depth)")
+    expect(output.locator(".mpreg-part-lines")).to_contain_text("found = score(depth)")
     expect(output.get_by_role("tab", name="Results")).to_have_attribute("aria-selected", "true")
     expect(open_tab(output, "Results")).to_contain_text("13332")
     lab.screenshot("loop_in_function", output)

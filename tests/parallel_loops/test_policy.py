@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from mpreg_lab.parallel_loops import policy
-from mpreg_lab.parallel_loops.policy import Bottleneck, Costs, Decision, NodeState
+from mpreg_lab.parallel_loops.policy import Bottleneck, Decision, NodeState, RemainingCosts
 
 PROCESSORS = (1, 2, 8, 64)
 MB = 1 << 20
@@ -23,7 +23,7 @@ def drawn_costs(processors, count=300):
     for _ in range(count):
         check_s = between(1e-4, 3)
         overheads = between(1e-5, 0.1), between(1e-5, 0.1), 3 * check_s, 8 * check_s, check_s
-        yield Costs(int(between(1, 3000)), processors, processors, between(1e-6, 100), 1.0, *overheads)
+        yield RemainingCosts(int(between(1, 3000)), processors, processors, between(1e-6, 100), 1.0, *overheads)
 
 
 def simulated_s(costs):
@@ -78,32 +78,32 @@ def test_the_notebook_never_waits_for_nodes_and_starts_none_that_it_would_not_us
 
 @pytest.mark.parametrize(("busy", "decision"), [(1.0, Decision.STAY), (0.1, Decision.SEND)])
 def test_with_one_processor_only_work_that_waits_gains(busy, decision):
-    assert policy.decide(Costs(100, 4, 1, 0.1, busy), NodeState.READY) is decision
+    assert policy.decide(RemainingCosts(100, 4, 1, 0.1, busy), NodeState.READY) is decision
 
 
 @pytest.mark.parametrize(("total_s", "decision"), [(0.9, Decision.STAY), (1.1, Decision.START)])
 def test_a_cluster_starts_if_the_gain_covers_what_that_costs_the_notebook(total_s, decision):
-    assert policy.decide(Costs(100, 2, 2, total_s / 100), NodeState.ABSENT) is decision
+    assert policy.decide(RemainingCosts(100, 2, 2, total_s / 100), NodeState.ABSENT) is decision
 
 
 @pytest.mark.parametrize(("total_s", "decision"), [(0.3, Decision.STAY), (0.5, Decision.START)])
 def test_a_smaller_gain_is_enough_if_the_start_is_prepared(total_s, decision):
-    assert policy.decide(Costs(100, 2, 2, total_s / 100, is_prepared=True), NodeState.ABSENT) is decision
+    assert policy.decide(RemainingCosts(100, 2, 2, total_s / 100, is_prepared=True), NodeState.ABSENT) is decision
 
 
 @pytest.mark.parametrize(("prepare_s", "decision"), [(9, Decision.SEND), (11, Decision.STAY)])
 def test_a_preparation_may_take_a_tenth_of_the_loop(prepare_s, decision):
-    assert policy.decide(Costs(100, 8, 8, 1.0, prepare_s=prepare_s), NodeState.READY) is decision
+    assert policy.decide(RemainingCosts(100, 8, 8, 1.0, prepare_s=prepare_s), NodeState.READY) is decision
 
 
 @pytest.mark.parametrize(("notebook_s", "returns"), [(0.0008, False), (0.0011, True)])
 @pytest.mark.parametrize("left", [1, 10_000])
 def test_a_loop_returns_if_its_iterations_cost_the_notebook_more_than_their_work(left, notebook_s, returns):
-    assert policy.should_return(Costs(left, 64, 64, 0.001, notebook_s=notebook_s)) is returns
+    assert policy.should_return(RemainingCosts(left, 64, 64, 0.001, notebook_s=notebook_s)) is returns
 
 
 def test_the_bottleneck_is_the_cost_without_which_the_loop_would_gain():
-    costs = Costs(100, 2, 2, 0.1)
+    costs = RemainingCosts(100, 2, 2, 0.1)
 
     assert policy.bottleneck(costs) is None
     assert policy.bottleneck(replace(costs, left=1)) is None
@@ -114,7 +114,7 @@ def test_the_bottleneck_is_the_cost_without_which_the_loop_would_gain():
 
 def test_batches_begin_small_cover_a_costly_check_and_shrink_for_large_items_and_at_the_end():
     def size(check_s=0.0, returned=10**6, unsent=10**6, iteration_bytes=1):
-        costs = Costs(unsent, 2, 2, 2**-10, check_s=check_s)
+        costs = RemainingCosts(unsent, 2, 2, 2**-10, check_s=check_s)
         return policy.batch_size(costs, returned=returned, unsent=unsent, iteration_bytes=iteration_bytes)
 
     assert [size(returned=0, unsent=1000), size(), size(check_s=1)] == [40, 512, 10_240]
@@ -152,14 +152,14 @@ def test_the_budget_grows_by_a_tenth_of_the_time_and_by_the_gains():
     ],
 )
 def test_a_loop_needs_the_budget_of_its_cell_unless_it_is_slow(in_order_s, prepare_s, spare_s, expected):
-    costs = Costs(100, slots=2, processors=2, work_s=in_order_s / 100, prepare_s=prepare_s, spare_s=spare_s)
+    costs = RemainingCosts(100, slots=2, processors=2, work_s=in_order_s / 100, prepare_s=prepare_s, spare_s=spare_s)
 
     assert policy.decide(costs, NodeState.READY) is expected
 
 
 @pytest.mark.parametrize(("left", "notebook_s", "expected"), [(4, 0.019, True), (4, 0.021, False), (100, 0.021, True)])
 def test_costly_items_are_read_ahead_only_if_the_nodes_will_get_them(left, notebook_s, expected):
-    costs = Costs(left, slots=2, processors=2, work_s=0.2, notebook_s=notebook_s)
+    costs = RemainingCosts(left, slots=2, processors=2, work_s=0.2, notebook_s=notebook_s)
 
     assert policy.should_read_ahead(costs, NodeState.ABSENT) is expected
 
@@ -169,13 +169,15 @@ def test_costly_items_are_read_ahead_only_if_the_nodes_will_get_them(left, noteb
     [(89, 0.025, Decision.STAY), (91, 0.025, Decision.START), (89, 0.015, Decision.START)],
 )
 def test_a_brief_loop_starts_a_cluster_only_if_it_gains_at_twice_the_cost_of_its_data(left, overhead_s, decision):
-    costs = Costs(left, 2, 2, 0.1, notebook_s=overhead_s, node_s=overhead_s)
+    costs = RemainingCosts(left, 2, 2, 0.1, notebook_s=overhead_s, node_s=overhead_s)
 
     assert policy.decide(costs, NodeState.ABSENT) is decision
     assert policy.decide(costs, NodeState.READY) is Decision.SEND
 
 
 def test_small_items_need_no_such_margin():
-    costs = Costs(12_000, 2, 2, 200e-6, notebook_s=policy.ITERATION_OVERHEAD_S, node_s=policy.ITERATION_OVERHEAD_S)
+    costs = RemainingCosts(
+        12_000, 2, 2, 200e-6, notebook_s=policy.ITERATION_OVERHEAD_S, node_s=policy.ITERATION_OVERHEAD_S
+    )
 
     assert policy.decide(costs, NodeState.ABSENT) is Decision.START

@@ -10,7 +10,7 @@ from traitlets.config import Config
 
 from mpreg_lab import earlier_cells
 from mpreg_lab.notebook.settings import reset
-from mpreg_lab.parallel_loops.runtime.loop import Loop
+from mpreg_lab.parallel_loops.runtime.loop import LoopExecution
 from mpreg_lab.parallel_loops.runtime.planning.history import forget_loops
 
 
@@ -45,7 +45,7 @@ def run_cell(cell, **variables):
 @contextmanager
 def never_in_order():
     """Fail if a parallel cell runs its loop in the notebook, where it would keep any promise."""
-    with mock.patch.object(Loop, "stay", autospec=True, side_effect=Loop.stay) as stay:
+    with mock.patch.object(LoopExecution, "stay", autospec=True, side_effect=LoopExecution.stay) as stay:
         try:
             yield
         finally:

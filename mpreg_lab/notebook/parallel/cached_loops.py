@@ -12,12 +12,12 @@ from typing import Any, cast
 
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.client.cache.outdated import Cluster
+from mpreg_lab.parallel_loops.analysis.compiling import Origin, compile_expression, compile_statement, compile_unpacking
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
 from mpreg_lab.parallel_loops.analysis.rewriting import ADD, NAMED, WrittenLoop
-from mpreg_lab.parallel_loops.analysis.stages import Origin, compile_expression, compile_statement, compile_unpacking
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.parallel_loops.runtime.planning.planner import Planner
-from mpreg_lab.parallel_loops.runtime.preparing.nodes import Nodes
+from mpreg_lab.parallel_loops.runtime.preparing.nodes import LoopNodes
 from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
 from mpreg_lab.parallel_loops.runtime.reading.items import Sources, repeatable
 from mpreg_lab.parallel_loops.runtime.reading.prefetch import Iteration, Prefetcher
@@ -113,7 +113,7 @@ def _predict(
         if loop.kind == "for"
         else Scope.of_cell(globals_).for_comprehension({ADD: [], NAMED: {}})
     )
-    planner = Planner(node, options, origin, sources, lambda: scope, Nodes(options, globals_))
+    planner = Planner(node, options, origin, sources, lambda: scope, LoopNodes(options, globals_))
     if not planner.begins_in_parallel() or planner.prepared is None:
         return ["The loop would begin in the notebook, without the cache."]
     prepared = planner.prepared

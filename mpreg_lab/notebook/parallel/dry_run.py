@@ -1,4 +1,4 @@
-"""`%%mpreg_parallel --dry-run`: the stage of each line of the loops of a cell, without running any of it."""
+"""`%%mpreg_parallel --dry-run`: the part of each line of the loops of a cell, without running any of it."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from mpreg_lab.parallel_loops.analysis.rewriting import ADD, NAMED, WrittenLoop,
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext
 from mpreg_lab.parallel_loops.reasons import Reason
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
-from mpreg_lab.parallel_loops.runtime.preparing.nodes import Nodes
+from mpreg_lab.parallel_loops.runtime.preparing.nodes import LoopNodes
 from mpreg_lab.parallel_loops.runtime.preparing.preparation import why_in_order
 from mpreg_lab.parallel_loops.runtime.reporting import messages
-from mpreg_lab.parallel_loops.runtime.reporting.logbook import staged_lines
+from mpreg_lab.parallel_loops.runtime.reporting.logbook import logged_lines
 from mpreg_lab.parallel_loops.scope import Scope
 from mpreg_lab.support.parsing import parse_module
 
@@ -49,7 +49,7 @@ def describe(source: str, filename: str, globals_: dict[str, Any], options: Cell
         for statement in above:
             _pretend(statement, namespace, filename)
         lines = list(_report(loop, namespace, globals_, options, filename))
-        if lines[0].startswith(f"{loop.title}: parallel") and Nodes(options, globals_).use_cache:
+        if lines[0].startswith(f"{loop.title}: parallel") and LoopNodes(options, globals_).use_cache:
             from .cached_loops import predict  # It imports the client.
 
             lines += predict(loop, above, filename, globals_, options)
@@ -122,11 +122,11 @@ def _report(
     division = divide(node.body, bound_by(node.target), context)
     reason = why_in_order(division)
     yield f"{loop.title}: parallel" if reason is None else _in_order(loop, reason)
-    rows = staged_lines(node, division, filename) if loop.kind == "for" else []
-    rows = [row for row in rows if row.stages or row.number > node.lineno]
+    rows = logged_lines(node, division, filename) if loop.kind == "for" else []
+    rows = [row for row in rows if row.parts or row.number > node.lineno]
     width = min(_WIDEST, max((len(row.code) for row in rows), default=0))
     for row in rows:
-        yield f"{row.number:>4}  {row.stages:<19} {row.code:<{width}}  {row.why and '# ' + row.why}".rstrip()
+        yield f"{row.number:>4}  {row.parts:<19} {row.code:<{width}}  {row.why and '# ' + row.why}".rstrip()
 
 
 def _in_order(loop: WrittenLoop, reason: Reason) -> str:

@@ -87,7 +87,7 @@ def read_options(
 
 _MORE = """The magic handles `for` loops, comprehensions, and apply and map of pandas, in
 the cell and in the functions that the cell calls. It also handles the searches
-and ensembles of scikit-learn. The lines of a loop run in three stages:
+and ensembles of scikit-learn. The lines of a loop run in three parts:
 
   before   in order, in the notebook: rows = rng.choice(n)   fold += 1
   work     in parallel: every line that needs nothing from earlier iterations

@@ -13,16 +13,16 @@ import { tolerateSlowPage } from "./slow_page.js";
 /** @typedef {{ line: ProgressLine, alerts?: Alert[], marks: Record<RunStatus | "outdated", string>, loop: LoopLines, is_open: boolean, stack: string }} LineTraits */
 
 /**
- * The lines of a parallel loop, each with its stages.
+ * The lines of a parallel loop, each with its parts.
  *
  * @param {LoopLines} loop
  * @param {(title: string) => void} choose Shows another loop of the cell.
  */
-function createStages({ lines, note, titles = [], title }, choose) {
+function createParts({ lines, note, titles = [], title }, choose) {
   if (!lines) return [];
-  const cells = lines.flatMap(([number, stages, code, why]) => [
+  const cells = lines.flatMap(([number, parts, code, why]) => [
     element("span", { class: "mpreg-muted mpreg-number" }, number),
-    element("span", { class: stages.includes("work") ? "mpreg-work" : "mpreg-muted" }, stages),
+    element("span", { class: parts.includes("work") ? "mpreg-work" : "mpreg-muted" }, parts),
     element("span", { class: "mpreg-code" }, code),
     element("span", { class: "mpreg-muted" }, why),
   ]);
@@ -35,7 +35,7 @@ function createStages({ lines, note, titles = [], title }, choose) {
   const choice = titles.length > 1 ? [element("div", { class: "mpreg-loops" }, ...buttons)] : [];
   return [
     ...choice,
-    element("div", { class: "mpreg-stage-lines" }, ...cells),
+    element("div", { class: "mpreg-part-lines" }, ...cells),
     element("div", { class: "mpreg-muted" }, legend),
   ];
 }
@@ -67,9 +67,9 @@ function createLine(model, parent) {
   const stack = element("pre");
   const stuck = element("div", { class: "mpreg-stuck" }, item, toggle, stack);
   const bar = element("div", { class: "mpreg-progress", "aria-hidden": "true" }, done, failed);
-  const stages = element("div", { class: "mpreg-stages" });
-  const showStages = () =>
-    stages.replaceChildren(...createStages(model.get("loop"), (title) => send({ kind: "loop", title })));
+  const parts = element("div", { class: "mpreg-loop-parts" });
+  const showParts = () =>
+    parts.replaceChildren(...createParts(model.get("loop"), (title) => send({ kind: "loop", title })));
   const root = element(
     "div",
     { class: "mpreg-wait tex2jax_ignore mathjax_ignore", "data-lm-suppress-shortcuts": "true" },
@@ -77,7 +77,7 @@ function createLine(model, parent) {
     element("div", { class: "mpreg-header" }, mark, headline, pace, alerts, details, cancel),
     stuck,
     bar,
-    stages,
+    parts,
   );
   const update = () => {
     const line = model.get("line");
@@ -105,9 +105,9 @@ function createLine(model, parent) {
   };
   parent.append(root);
   update();
-  showStages();
+  showParts();
   const stops = [
-    onChange(model, ["loop"], showStages),
+    onChange(model, ["loop"], showParts),
     onChange(model, ["line", "alerts", "is_open", "stack"], update),
     followTheme(root),
     hideSavedOutputs(root, "mpreg-wait").show,

@@ -1,4 +1,4 @@
-"""From the text of a loop to the stage of each line, and to the code of the stages.
+"""From the text of a loop to the part of each line, and to the code of the parts.
 
     for name in names:
         rows = rng.choice(100, 10)    # before: the notebook draws ahead, in order
@@ -6,7 +6,7 @@
         total += score                # after: the notebook replays it, in order
 
 `accesses` finds what each statement reads and changes, `variables` what links one iteration to the next, and `division`
-the stages. `stages` then generates two functions, shown here with simpler names:
+the parts. `compiling` then generates two functions, shown here with simpler names:
 
     def work(trace):                        def replay(trace):
         with trace:                             trace.reach_ahead()  # The draw is final.

@@ -141,7 +141,7 @@ def with_statements_ahead(variables: LoopVariables, read: Callable[[list[ast.stm
         separated = read(_with_own_draws(variables, generators)) if generators else variables
         chosen = _chosen(separated)
         others = [statement for statement in separated.body if statement not in chosen]
-        # A generator that the other stages use too must give its numbers in their order.
+        # A generator that the other lines use too must give its numbers in their order.
         shared = generators & separated.accesses(*others).reads
         if not shared:
             return Ahead(separated, chosen)

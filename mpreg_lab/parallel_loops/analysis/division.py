@@ -1,4 +1,4 @@
-"""Divides the statements of a loop into three stages.
+"""Divides the statements of a loop into three parts.
 
     before   in order, in the notebook: what the work needs from earlier iterations, such as `rng.choice(n)`
     work     in parallel: all that needs nothing from earlier iterations
@@ -46,7 +46,7 @@ _LAZY = ("zip", "map", "filter", "enumerate", "reversed", "iter", "open", "keys"
 """The results of these calls cannot be sent."""
 
 
-class Stage(StrEnum):
+class LoopPart(StrEnum):
     """Where a statement runs."""
 
     BEFORE = "before"
@@ -56,12 +56,12 @@ class Stage(StrEnum):
 
 @dataclass
 class Line:
-    """A statement and its stage. The stage of a compound statement with `blocks` is that of its header.
+    """A statement and its part. The part of a compound statement with `blocks` is that of its header.
 
     Attributes:
         node: In an `after` statement, HOISTED stands for each of `hoisted`.
         sends: The variables that the notebook needs before it runs the statement.
-        cost: That of the part which runs in its stage.
+        cost: That of the code which runs in its part.
         only_stores: Whether it puts values into a container without looking at them.
         is_guarded: Whether a `try` around it can catch its exception.
         number: Its position among the `before` lines.
@@ -69,7 +69,7 @@ class Line:
 
     original: ast.stmt
     node: ast.stmt
-    stage: Stage
+    part: LoopPart
     accesses: Accesses
     cost: Cost = Cost.NONE
     reason: Reason | None = None
@@ -83,7 +83,7 @@ class Line:
     @property
     def may_raise(self) -> bool:
         """Whether it may raise an exception in the notebook, of which the work knows nothing."""
-        return self.stage is Stage.AFTER and not (self.only_stores and isinstance(self.node, ast.Expr))
+        return self.part is LoopPart.AFTER and not (self.only_stores and isinstance(self.node, ast.Expr))
 
     @property
     def catches_own_errors(self) -> bool:
@@ -94,7 +94,7 @@ class Line:
     @property
     def has_ordered(self) -> bool:
         """Whether the notebook runs it, or a statement inside it."""
-        return any(line.stage is not Stage.WORK for line in lines_in([self]))
+        return any(line.part is not LoopPart.WORK for line in lines_in([self]))
 
 
 def lines_in(block: Sequence[Line]) -> Iterator[Line]:
@@ -106,8 +106,8 @@ def lines_in(block: Sequence[Line]) -> Iterator[Line]:
 
 
 @dataclass
-class Division:
-    """The stages of a loop.
+class DividedLoop:
+    """The parts of a loop.
 
     Attributes:
         lookups: Expressions that are evaluated ahead, by the names that stand for them in the lines.
@@ -138,12 +138,12 @@ class Division:
     @property
     def before(self) -> list[Line]:
         """The lines that run ahead."""
-        return [line for line in self.lines if line.stage is Stage.BEFORE]
+        return [line for line in self.lines if line.part is LoopPart.BEFORE]
 
     @property
     def slowest_in_order(self) -> Line | None:
         """The first of the costliest lines in the notebook. None if all of them are cheap."""
-        lines = [line for line in lines_in(self.lines) if line.stage is not Stage.WORK and line.cost > Cost.NONE]
+        lines = [line for line in lines_in(self.lines) if line.part is not LoopPart.WORK and line.cost > Cost.NONE]
         return max(lines, key=lambda line: (line.cost, FIGURE not in line.accesses.reads), default=None)
 
     @property
@@ -155,7 +155,7 @@ class Division:
         return self.work.cost > Cost.NONE and FIGURE in slowest.accesses.reads
 
     def _cost_in_order(self) -> list[int]:
-        costs = [line.cost for line in lines_in(self.lines) if line.stage is Stage.AFTER]
+        costs = [line.cost for line in lines_in(self.lines) if line.part is LoopPart.AFTER]
         return [self.late_break is not None, costs.count(Cost.HEAVY), costs.count(Cost.SOME)]
 
 
@@ -187,8 +187,8 @@ def obstacle_in(body: Sequence[ast.stmt]) -> Reason | None:
     return None
 
 
-def divide(body: Sequence[ast.stmt], targets: Collection[str], context: LoopContext) -> Division:
-    """Return the stages of a loop that has no `obstacle_in` it.
+def divide(body: Sequence[ast.stmt], targets: Collection[str], context: LoopContext) -> DividedLoop:
+    """Return the parts of a loop that has no `obstacle_in` it.
 
     Args:
         targets: The variables of its `for`.
@@ -209,7 +209,7 @@ def divide(body: Sequence[ast.stmt], targets: Collection[str], context: LoopCont
 
 
 def _correct_blame(
-    division: Division, body: Sequence[ast.stmt], targets: Collection[str], context: LoopContext
+    division: DividedLoop, body: Sequence[ast.stmt], targets: Collection[str], context: LoopContext
 ) -> None:
     """Replace the reason of a line whose plot seems to be switched off."""
     slowest = division.slowest_in_order
@@ -224,7 +224,7 @@ def _correct_blame(
 
 
 class WithoutAnnotations(ast.NodeTransformer):
-    """The stages are functions, which cannot annotate a global variable."""
+    """The parts are functions, which cannot annotate a global variable."""
 
     def visit_FunctionDef(self, node: ast.FunctionDef) -> ast.AST:
         return node
@@ -234,7 +234,7 @@ class WithoutAnnotations(ast.NodeTransformer):
         return ast.copy_location(ast.Pass() if node.value is None else ast.Assign([node.target], node.value), node)
 
 
-def _settled_division(body: Sequence[ast.stmt], targets: Collection[str], context: LoopContext) -> Division:
+def _settled_division(body: Sequence[ast.stmt], targets: Collection[str], context: LoopContext) -> DividedLoop:
     may_own = {FIGURE, *GENERATORS}
     while True:
         division = _best_division(list(body), set(targets), context, may_own)
@@ -255,7 +255,7 @@ def _settled_division(body: Sequence[ast.stmt], targets: Collection[str], contex
         context = replace(context, learned={**context.learned, **pinned})
 
 
-def _best_division(body: list[ast.stmt], targets: set[str], context: LoopContext, may_own: set[str]) -> Division:
+def _best_division(body: list[ast.stmt], targets: set[str], context: LoopContext, may_own: set[str]) -> DividedLoop:
     variables = LoopVariables(body, targets, context, may_own)
     plain = _Divider(variables, [], {}).division()
     if plain.slowest_in_order is None and plain.late_break is None:
@@ -264,7 +264,7 @@ def _best_division(body: list[ast.stmt], targets: set[str], context: LoopContext
     def read(version: list[ast.stmt], lookups: Collection[str]) -> LoopVariables:
         return LoopVariables(version, {*targets, *lookups}, context, may_own, variables.reader)
 
-    def with_lines_ahead(version: LoopVariables, known: dict[str, ast.expr]) -> Division:
+    def with_lines_ahead(version: LoopVariables, known: dict[str, ast.expr]) -> DividedLoop:
         lookups = with_lookups(version)
         expressions = known | lookups.expressions
         if lookups.expressions:
@@ -283,7 +283,7 @@ def _best_division(body: list[ast.stmt], targets: set[str], context: LoopContext
             # A length can only be predicted if it is known which iterations are skipped.
             if not other.undecided or not any(each.length in tests.expressions for each in tests.growing):
                 candidates.append(replace(other, growing=tests.growing))
-    return min(candidates, key=Division._cost_in_order)
+    return min(candidates, key=DividedLoop._cost_in_order)
 
 
 @dataclass
@@ -323,7 +323,7 @@ class _Divider:
         self._given_ahead = done_ahead.assigns | (done_ahead.reads & variables.generators)
         self._is_comprehension = variables.context.scope.is_comprehension
 
-    def division(self) -> Division:
+    def division(self) -> DividedLoop:
         variables = self._variables
         carried = variables.carried.items()
         flow = _Flow({name: Reason(0, text, variable=name) for name, text in carried if name not in self._given_ahead})
@@ -331,13 +331,13 @@ class _Divider:
         work = Accesses()
         ordered = Accesses()
         for line in lines_in(lines):
-            if line.stage is Stage.WORK:
+            if line.part is LoopPart.WORK:
                 work.add(line.accesses)
                 work.cost = max(work.cost, line.cost)
-            elif line.stage is Stage.AFTER:
+            elif line.part is LoopPart.AFTER:
                 work.add(variables.accesses(*line.hoisted))
                 ordered.add(variables.accesses(line.node))
-        return Division(lines, variables, self._lookups, work, ordered, self._pinned)
+        return DividedLoop(lines, variables, self._lookups, work, ordered, self._pinned)
 
     def _block(self, block: Sequence[ast.stmt], flow: _Flow, *, is_guarded: bool) -> list[Line]:
         """Divide some statements.
@@ -352,12 +352,18 @@ class _Divider:
         if statement in self._ahead:
             reason = self._reason(statement, accesses, _Flow(self._all_carried()))
             return Line(
-                statement, statement, Stage.BEFORE, accesses, accesses.cost, reason, number=self._ahead.index(statement)
+                statement,
+                statement,
+                LoopPart.BEFORE,
+                accesses,
+                accesses.cost,
+                reason,
+                number=self._ahead.index(statement),
             )
         reason = self._reason(statement, accesses, flow)
         if reason is None and not isinstance(statement, Compound):
             self._assign(accesses.assigns, flow)
-            return Line(statement, statement, Stage.WORK, accesses, accesses.cost)
+            return Line(statement, statement, LoopPart.WORK, accesses, accesses.cost)
         if reason is None:
             inside = flow.copy()
             line = self._compound(statement, accesses, inside, is_guarded=is_guarded)
@@ -403,7 +409,7 @@ class _Divider:
     # --- compound statements whose header is work ---
 
     def _compound(self, statement: ast.stmt, accesses: Accesses, flow: _Flow, *, is_guarded: bool) -> Line:
-        line = Line(statement, statement, Stage.WORK, accesses, accesses.cost)
+        line = Line(statement, statement, LoopPart.WORK, accesses, accesses.cost)
         blocks = blocks_of(statement)
         if isinstance(statement, ast.For | ast.While):
             line.cost = max(line.cost, Cost.SOME)
@@ -434,13 +440,13 @@ class _Divider:
     def _note_all_late(self, line: Line, flow: _Flow) -> None:
         """An exception can skip the line of the work that assigns a late variable again."""
         for inner in lines_in([line]):
-            if inner.stage is Stage.AFTER and inner.reason is not None:
+            if inner.part is LoopPart.AFTER and inner.reason is not None:
                 flow.late = dict.fromkeys(inner.accesses.assigns, inner.reason) | flow.late
 
     def _why_not_apart(self, line: Line) -> Reason | None:
         """Return why the work and the notebook cannot each run a part of a compound statement."""
         statement = line.node
-        ordered = [inner for inner in lines_in([line]) if inner.stage is Stage.AFTER]
+        ordered = [inner for inner in lines_in([line]) if inner.part is LoopPart.AFTER]
         if line.reason is not None or not ordered:
             return line.reason
         if isinstance(statement, ast.For | ast.While):
@@ -498,7 +504,7 @@ class _Divider:
             self._hoist(node, self._during(statement, reason, flow), hoisted)
         rest = variables.accesses(node)
         reason = self._reason_of_slowest(statement, rest.cost, flow) or reason
-        line = Line(statement, node, Stage.AFTER, whole, rest.cost, reason, hoisted)
+        line = Line(statement, node, LoopPart.AFTER, whole, rest.cost, reason, hoisted)
         line.only_stores = self._only_stores(node)
         needed = rest.reads | rest.changes | (set() if isinstance(node, ast.Assign) else rest.assigns)
         line.sends = frozenset(needed)
@@ -630,7 +636,7 @@ class _Divider:
         return set(filter(variables.is_inside, names))
 
 
-def times_both_stages(division: Division) -> Reason | None:
+def times_both_parts(division: DividedLoop) -> Reason | None:
     """Return the line in the notebook that would be missing from a time which the loop measures, or falsify it."""
     lines = list(lines_in(division.lines))
     clocks = [position for position, line in enumerate(lines) if _reads_clock(line, division.variables)]
@@ -642,7 +648,7 @@ def times_both_stages(division: Division) -> Reason | None:
                 return Reason(line.node.lineno, f"needs the time {carried[0]!r} from the iteration before", Cause.LAPS)
     for line in lines[clocks[0] : clocks[-1] + 1] if len(clocks) > 1 else ():
         reads_clock = CLOCK in division.variables.accesses(line.node).reads
-        if line.stage is not Stage.WORK and line.reason is not None and (line.cost is Cost.HEAVY or reads_clock):
+        if line.part is not LoopPart.WORK and line.reason is not None and (line.cost is Cost.HEAVY or reads_clock):
             return replace(line.reason, text=f"is timed together with the work, and {line.reason.text}")
     return None
 
@@ -658,7 +664,7 @@ def _reads_clock(line: Line, variables: LoopVariables) -> bool:
     return any(CLOCK in each.reads for each in brief)
 
 
-def sets_module(division: Division) -> Reason | None:
+def sets_module(division: DividedLoop) -> Reason | None:
     """Return the line that assigns to a module, as in `os.environ[key] = value`. Any other line may read that."""
     namespace = division.variables.context.scope.variables
     for node in _nodes_in(division.variables.body):

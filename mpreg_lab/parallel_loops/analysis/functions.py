@@ -1,6 +1,6 @@
 """Rewrites the loops of a function as those of a cell are rewritten.
 
-The stages of a loop run on a dict of variables, and the function gets their values afterwards. So a loop stays in
+The parts of a loop run on a dict of variables, and the function gets their values afterwards. So a loop stays in
 order if other code could see one of its variables in between, and what only works in a function is spelled out.
 """
 

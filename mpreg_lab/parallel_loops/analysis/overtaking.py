@@ -9,10 +9,10 @@ from typing import Any
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 
 from .accesses import FIGURE, Cost
-from .division import Division, Line, Stage, lines_in
+from .division import DividedLoop, Line, LoopPart, lines_in
 
 
-def overtaken_lines(division: Division) -> dict[ast.stmt, bool]:
+def overtaken_lines(division: DividedLoop) -> dict[ast.stmt, bool]:
     """Return their statements, each with whether it can change variables of the work in a way that no text shows."""
     lines = list(lines_in(division.lines))
     last_work = max((position for position, line in enumerate(lines) if _has_work(line)), default=0)
@@ -21,15 +21,15 @@ def overtaken_lines(division: Division) -> dict[ast.stmt, bool]:
         if isinstance(line.node, ast.For | ast.While):  # Its last line comes before its first one too.
             inner = list(lines_in([line]))[1:]
             above += inner if any(map(_has_work, inner)) else ()
-    ordered = [line for line in above if line.stage is Stage.AFTER and not line.only_stores]
+    ordered = [line for line in above if line.part is LoopPart.AFTER and not line.only_stores]
     return {line.node: _can_reach_work(line, division) for line in ordered}
 
 
 def _has_work(line: Line) -> bool:
-    return bool(line.hoisted) or (line.stage is Stage.WORK and bool(line.accesses.reads))
+    return bool(line.hoisted) or (line.part is LoopPart.WORK and bool(line.accesses.reads))
 
 
-def _can_reach_work(line: Line, division: Division) -> bool:
+def _can_reach_work(line: Line, division: DividedLoop) -> bool:
     """Whether it calls code of the user, or gives a library a variable of the work."""
     if line.cost is Cost.NONE:
         return False

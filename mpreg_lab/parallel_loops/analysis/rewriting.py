@@ -49,7 +49,7 @@ ADD = "collected values"
 NAMED = "named values"
 """The dict in which it stores what `:=` has assigned."""
 RETURNED = "mpreg_place_of_return"
-"""The variable with which the stages of a loop in a function say which `return` they have reached."""
+"""The variable with which the parts of a loop in a function say which `return` they have reached."""
 _DEEPEST = 4
 """Loops inside so many others stay as they are. Each level doubles the code, and Python allows 20 nested blocks."""
 METHODS = ("apply", "map", "applymap", "progress_apply", "progress_map", "progress_applymap")

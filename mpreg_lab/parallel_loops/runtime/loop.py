@@ -22,13 +22,13 @@ from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
 from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.parallel_loops.analysis.compiling import Origin, compile_expression, compile_plain, compile_unpacking
 from mpreg_lab.parallel_loops.analysis.rewriting import ADD
-from mpreg_lab.parallel_loops.analysis.stages import Origin, compile_expression, compile_plain, compile_unpacking
 from mpreg_lab.parallel_loops.reasons import Cause, Reason, unreadable
 from mpreg_lab.parallel_loops.runtime.planning.budget import Budget
 from mpreg_lab.parallel_loops.runtime.planning.meter import Meter, Stopwatch
 from mpreg_lab.parallel_loops.runtime.planning.planner import Planner
-from mpreg_lab.parallel_loops.runtime.preparing.nodes import Nodes
+from mpreg_lab.parallel_loops.runtime.preparing.nodes import LoopNodes
 from mpreg_lab.parallel_loops.runtime.reading.items import Sources, iterator_of, repeatable
 from mpreg_lab.parallel_loops.runtime.reporting import messages
 from mpreg_lab.parallel_loops.runtime.reporting.logbook import Logbook
@@ -69,7 +69,7 @@ class Nest:
     """The number of their parallel runs that have not ended."""
 
 
-class Loop:
+class LoopExecution:
     """One execution of a loop. Call `close` in any case.
 
     Args:
@@ -114,7 +114,7 @@ class Loop:
         self.iteration_s = 0.0
         """The mean time of an iteration in the last stretch."""
         self.reason: Reason | None = None
-        self.nodes = Nodes(options, globals_)
+        self.nodes = LoopNodes(options, globals_)
         self.planner = Planner(node, options, origin, sources, self._scope, self.nodes, nest.budget)
         self.parallel_run: ParallelRun | None = None
         self.has_used_nodes = False

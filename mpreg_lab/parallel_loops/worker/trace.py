@@ -1,6 +1,6 @@
 """Records what the work of an iteration does, in order, so that the notebook can replay it.
 
-`parallel_loops/analysis/stages.py` writes the code that calls the methods of a `Recorder`.
+`parallel_loops/analysis/compiling.py` writes the code that calls the methods of a `Recorder`.
 """
 
 from __future__ import annotations

@@ -54,7 +54,7 @@ _BYTES_PER_S = 20 << 20
 
 
 class Plan(NamedTuple):
-    """What a node must know about a loop besides its code.
+    """What a node must know about a loop besides its code. Cache keys contain the name of this class.
 
     Attributes:
         temporaries: The variables that the work may assign. `certain` has those that each iteration assigns.

@@ -26,7 +26,7 @@ from mpreg_lab.view.formats.style import (
 )
 from mpreg_lab.view.formats.values import Argument, arguments
 from mpreg_lab.view.summaries.cell_lines import code_of, masked_step, why_it_waits
-from mpreg_lab.view.summaries.loops import Loop, loops_of
+from mpreg_lab.view.summaries.loops import LoopSummary, loops_of
 from mpreg_lab.view.summaries.outlook import Freshness
 from mpreg_lab.view.summaries.reasons import reason_on_box
 from mpreg_lab.view.summaries.row_texts import warned_rows
@@ -66,7 +66,7 @@ class Fold(msgspec.Struct, frozen=True):
     name: str
     steps: Sequence[int]
     similar: bool = False
-    loop: Loop | None = None
+    loop: LoopSummary | None = None
 
 
 def folds(record: RunRecord, *, has_tables: bool = False) -> list[Fold]:

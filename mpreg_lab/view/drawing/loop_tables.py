@@ -14,7 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from mpreg_lab.view.formats.style import BOLD, line, shorten, shorten_end, text_width
-from mpreg_lab.view.summaries.loops import Loop, LoopColumn
+from mpreg_lab.view.summaries.loops import LoopColumn, LoopSummary
 from mpreg_lab.view.summaries.reasons import reason_on_box
 from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.model import ParameterValue
@@ -145,7 +145,7 @@ class TableContent:
         is_unfolded: Whether the user has asked for all rows.
     """
 
-    def __init__(self, record: RunRecord, loop: Loop, *, is_unfolded: bool) -> None:
+    def __init__(self, record: RunRecord, loop: LoopSummary, *, is_unfolded: bool) -> None:
         self.loop = loop
         self.names = [ValueTexts(values) for values in loop.variables.values()]
         count = len(loop)

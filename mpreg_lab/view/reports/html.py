@@ -126,7 +126,7 @@ def run_page(
 def _outline(record: RunRecord) -> str:
     """Return a line for each step and fan-out. Arguments other than results are omitted, because they may be secret."""
     if isinstance(record, IterationsRecord):
-        return "\n".join(f"{each.stages:<19} {plain(each.code)}" for each in record.log.lines)
+        return "\n".join(f"{each.parts:<19} {plain(each.code)}" for each in record.log.lines)
     table = record.table
     group_of = {step: group for group in record.groups for step in group.steps}
     names = [line(group_of[name].name if name in group_of else name) for name in table.names]

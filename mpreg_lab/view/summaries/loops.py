@@ -39,7 +39,7 @@ class LoopColumn:
 
 
 @dataclass(eq=False)
-class Loop:
+class LoopSummary:
     """The items and the lines of a loop.
 
     Attributes:
@@ -63,7 +63,7 @@ class Loop:
         return tuple(sorted([*(row for column in self.columns for row in column.steps), *brief]))
 
 
-def loops_of(record: RunRecord) -> list[Loop]:
+def loops_of(record: RunRecord) -> list[LoopSummary]:
     """Return the loops that have more than one step. A fan-out by itself is none, unless it is a stage."""
     lines = {} if record.cell is None else record.cell.lines
     groups: dict[str, Group] = {group.name: group for group in record.other_groups if group.steps}
@@ -88,7 +88,7 @@ def loops_of(record: RunRecord) -> list[Loop]:
         for _, of_loop in own:
             _add_brief_steps(columns, of_loop, lines, position)
         rests = [position[rest] for rest, _ in own if rest in position]
-        loops.append(Loop(list(columns.values()), _variables([groups[name] for name in names]), names, rests))
+        loops.append(LoopSummary(list(columns.values()), _variables([groups[name] for name in names]), names, rests))
     return [loop for loop in loops if len(loop) * len(loop.fan_outs) > 1]
 
 

@@ -24,7 +24,7 @@ from mpreg_lab.cluster.templates import discard_template
 from mpreg_lab.errors import NotationError
 from mpreg_lab.notebook.settings import reset
 from mpreg_lab.parallel_loops.reasons import UNREADABLE
-from mpreg_lab.parallel_loops.runtime.loop import Loop
+from mpreg_lab.parallel_loops.runtime.loop import LoopExecution
 from mpreg_lab.parallel_loops.runtime.planning.history import forget_loops
 
 PRELUDE = """
@@ -127,7 +127,7 @@ class Notebook:
     def run(self, cell: str) -> Seen:
         """Run a cell with the variables of the earlier ones."""
         quiet = mock.patch.object(self.shell, "showtraceback")
-        staying = mock.patch.object(Loop, "stay", autospec=True, side_effect=Loop.stay)
+        staying = mock.patch.object(LoopExecution, "stay", autospec=True, side_effect=LoopExecution.stay)
         counting = mock.patch("os.times", wraps=os.times)
         with counting as calls, staying as stays, capture_output() as output, quiet, chdir(self.folder):
             done = self.shell.run_cell(textwrap.dedent(cell).lstrip("\n"), store_history=True)

@@ -1,4 +1,4 @@
-"""`divide` gives each line of a loop its stage, without running any."""
+"""`divide` gives each line of a loop its part, without running any."""
 
 import ast
 import random
@@ -19,7 +19,7 @@ def lines_of(body, **context):
 
 
 @pytest.mark.parametrize(
-    ("body", "stages"),
+    ("body", "parts"),
     [
         ("y = fit(x); z = fit(y)", "work work"),
         ("y = fit(x); out.append(y); total += y", "work after after"),
@@ -30,14 +30,14 @@ def lines_of(body, **context):
         ("y = fit(x)\nif y > 1:\n  out.append(y)", "work work after"),
     ],
 )
-def test_a_line_is_work_unless_it_needs_earlier_iterations(body, stages):
-    assert [line.stage for line in lines_of(body)] == stages.split()
+def test_a_line_is_work_unless_it_needs_earlier_iterations(body, parts):
+    assert [line.part for line in lines_of(body)] == parts.split()
 
 
 def test_the_slow_call_of_an_ordered_line_is_work():
     (line,) = lines_of("out.append(fit(x))")
 
-    assert (line.stage, list(map(ast.unparse, line.hoisted))) == ("after", ["fit(x)"])
+    assert (line.part, list(map(ast.unparse, line.hoisted))) == ("after", ["fit(x)"])
 
 
 def test_an_ordered_line_names_its_variable_and_what_it_needs_from_the_work():
@@ -50,5 +50,5 @@ def test_an_ordered_line_names_its_variable_and_what_it_needs_from_the_work():
 def test_only_the_draws_of_a_seeded_generator_keep_their_order():
     body = "noise = random.random(); y = fit(noise)"
 
-    assert lines_of(body)[0].stage == "work"
-    assert lines_of(body, seeded=["random"])[0].stage == "before"
+    assert lines_of(body)[0].part == "work"
+    assert lines_of(body, seeded=["random"])[0].part == "before"

@@ -84,7 +84,9 @@ def test_a_brief_loop_is_watched_less_often_when_the_budget_is_spent(notebook, c
 def test_a_slow_loop_becomes_parallel_after_brief_loops_have_spent_the_budget(notebook, costing, line):
     costing(planner.Planner, "__init__")
 
-    with mock.patch.object(loop.Loop, "begin_run", autospec=True, side_effect=loop.Loop.begin_run) as begin_run:
+    with mock.patch.object(
+        loop.LoopExecution, "begin_run", autospec=True, side_effect=loop.LoopExecution.begin_run
+    ) as begin_run:
         seen = notebook.run(f"%%mpreg_parallel\n{BRIEF_LOOPS * 3}found = {line}")
 
     assert notebook.shell.user_ns["found"] == [i * 37 % 11 / 7 for i in range(40)]

@@ -270,7 +270,9 @@ def test_a_batch_ends_when_its_results_have_become_too_large(notebook, monkeypat
 def test_a_costly_first_item_of_a_generator_is_not_read_ahead(notebook, clock, records, is_read_ahead):
     setup = f"def pages():\n  for _ in range(2):\n    yield [[[n]] for n in range({records})]"
 
-    with mock.patch.object(loop.Loop, "begin_run", autospec=True, side_effect=loop.Loop.begin_run) as begin_run:
+    with mock.patch.object(
+        loop.LoopExecution, "begin_run", autospec=True, side_effect=loop.LoopExecution.begin_run
+    ) as begin_run:
         notebook.compare(setup, "found = [slow(len(page)) for page in pages()]", "")
 
     assert begin_run.called is is_read_ahead
@@ -353,12 +355,14 @@ def test_the_time_for_watching_inner_loops_does_not_count_as_work(notebook, cloc
 
 @pytest.mark.parametrize(("megabytes", "runs"), [(15, 1), (18, 0)])
 def test_without_nodes_large_items_of_a_generator_wait_for_a_measurement(notebook, clock, monkeypatch, megabytes, runs):
-    monkeypatch.setattr(loop.Nodes, "state", policy.NodeState.ABSENT)
+    monkeypatch.setattr(loop.LoopNodes, "state", policy.NodeState.ABSENT)
     clock.step_s = 0.15
     notebook.begin(f"def scans():\n  for _ in range(3):\n    yield np.zeros({megabytes} * 125_000)")
     cell = "%%mpreg_parallel\nfound = [slow(len(scan)) for scan in scans()]"
 
-    with mock.patch.object(loop.Loop, "begin_run", autospec=True, side_effect=loop.Loop.begin_run) as begin_run:
+    with mock.patch.object(
+        loop.LoopExecution, "begin_run", autospec=True, side_effect=loop.LoopExecution.begin_run
+    ) as begin_run:
         first, second = notebook.run(cell), notebook.run(cell)
 
     assert (first.here, second.here, begin_run.call_count) == (3, 3, runs)

@@ -77,7 +77,7 @@ def test_help_and_tab_list_the_flags(notebook):
         assert [each.text for each in notebook.shell.Completer.completions(line, len(line))] == ["--threads"]
 
 
-def test_a_dry_run_shows_the_stages_and_runs_nothing(notebook):
+def test_a_dry_run_shows_the_parts_and_runs_nothing(notebook):
     notebook.begin()
     cell = """
         %%mpreg_parallel --dry-run

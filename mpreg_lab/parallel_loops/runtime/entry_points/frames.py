@@ -1,4 +1,4 @@
-"""The variables of a running function as a dict, on which the stages of one of its loops run.
+"""The variables of a running function as a dict, on which the parts of one of its loops run.
 
 Only the function can assign its local variables. So either the function or the dict has the newest values, and never
 both. `scope` copies them into the dict, and `take` hands back those that the rewritten loop must assign. Global

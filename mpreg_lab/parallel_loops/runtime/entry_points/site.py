@@ -1,8 +1,8 @@
 """What a rewritten cell calls for each of its loops: see `parallel_loops/analysis/rewriting.py`.
 
 A `Cell` lasts for one execution of the cell, and has a `Site` for each loop in its text and in the functions that it
-has rewritten. A site makes a new `Loop` for each execution of its loop. It holds the state of that execution, so it
-must not be entered again before it has ended.
+has rewritten. A site makes a new `LoopExecution` for each execution of its loop. It holds the state of that execution,
+so it must not be entered again before it has ended.
 
 Watching a loop takes time, so a site that has proved brief *rests*: the cell runs the loop as it was written. All rests
 of inner loops end with the outermost loop. Exceptions leave a site with the traceback that plain Python would give.
@@ -21,10 +21,10 @@ from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
 from mpreg_lab.parallel_loops import policy
+from mpreg_lab.parallel_loops.analysis.compiling import ENTRANCE, HAS_ENDED, Origin
 from mpreg_lab.parallel_loops.analysis.rewriting import NAMED, WrittenLoop, assigned_by, loop_of_method
-from mpreg_lab.parallel_loops.analysis.stages import ENTRANCE, HAS_ENDED, Origin
 from mpreg_lab.parallel_loops.reasons import Reason
-from mpreg_lab.parallel_loops.runtime.loop import Loop, Nest
+from mpreg_lab.parallel_loops.runtime.loop import LoopExecution, Nest
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.parallel_loops.runtime.planning import history
 from mpreg_lab.parallel_loops.runtime.planning.budget import Budget
@@ -149,7 +149,7 @@ class Site:
         self._cell = cell
         self.brief_until_s = 0.0
         self._sources = Sources()
-        self._loop: Loop | None = None
+        self._loop: LoopExecution | None = None
         self._began_s = 0.0
         self._stopwatch: Stopwatch | None = None
         self.stretch: Iterable[Any] = ()
@@ -191,7 +191,7 @@ class Site:
         self._is_exhausted = False
         self._stretches = self._stretches_of(self._loop, source)
 
-    def _stretches_of(self, loop: Loop, source: Iterable[Any]) -> Iterator[Iterable[Any]]:
+    def _stretches_of(self, loop: LoopExecution, source: Iterable[Any]) -> Iterator[Iterable[Any]]:
         for stretches in loop.stretches(source):
             if stretches is not None:
                 yield from stretches
@@ -350,13 +350,15 @@ class Site:
 
     # --- for both ---
 
-    def _begin(self, frame: FrameType, node: Any, sources: Sources, private: dict[str, Any] | None = None) -> Loop:
+    def _begin(
+        self, frame: FrameType, node: Any, sources: Sources, private: dict[str, Any] | None = None
+    ) -> LoopExecution:
         self._began_s = runtime.monotonic()
         self._stopwatch = Stopwatch()
         return self._new_loop(frame, node, sources, private)
 
     @Stopwatch.all_paused()
-    def _new_loop(self, frame: FrameType, node: Any, sources: Sources, private: dict[str, Any] | None) -> Loop:
+    def _new_loop(self, frame: FrameType, node: Any, sources: Sources, private: dict[str, Any] | None) -> LoopExecution:
         nests = self._cell.nests
         nests.append(nests[-1] if nests else Nest(self._cell.budget))
         written = self._written
@@ -373,7 +375,9 @@ class Site:
                 enclosing = function.scope
                 self._frame = function
         peek = None if self._frame is None else self._frame.peek
-        loop = Loop(node, written.title, self._options, origin, notebook, nests[-1], sources, private, enclosing, peek)
+        loop = LoopExecution(
+            node, written.title, self._options, origin, notebook, nests[-1], sources, private, enclosing, peek
+        )
         is_outermost = len(nests) == 1
         loop.has_stayed_before = self._has_stayed and not is_outermost
         if not self._brief_executions:
@@ -388,7 +392,7 @@ class Site:
             loop.stay(Reason(0, "has become a part of a function"))
         return loop
 
-    def _end(self, loop: Loop, error: BaseException | None) -> None:
+    def _end(self, loop: LoopExecution, error: BaseException | None) -> None:
         nest = self._cell.nests.pop()
         try:
             loop.close(error)
@@ -420,7 +424,7 @@ class Site:
             error.__cause__ = None  # It becomes the context of its cause.
             raise stop.with_traceback(_as_in_python(stop.__traceback__, self._written)) from None
 
-    def _rest_if_brief(self, now_s: float, loop: Loop) -> None:
+    def _rest_if_brief(self, now_s: float, loop: LoopExecution) -> None:
         """Stop watching for a while if the loop had nothing to gain. A cell can have many such, so the rests grow."""
         assert self._stopwatch is not None
         took_s = max(0.0, self._stopwatch.undelayed_s() - loop.lost_s)
@@ -442,13 +446,13 @@ class Site:
 
 
 def _parts_of_values(
-    loop: Loop, source: Iterable[Any], generator: _Comprehension, named: dict[str, Any]
+    loop: LoopExecution, source: Iterable[Any], generator: _Comprehension, named: dict[str, Any]
 ) -> Iterator[Iterable[Any]]:
     for stretches in loop.stretches(source):
         yield _take_values(loop, named) if stretches is None else generator(chain.from_iterable(stretches))
 
 
-def _take_values(loop: Loop, named: dict[str, Any]) -> list[Any]:
+def _take_values(loop: LoopExecution, named: dict[str, Any]) -> list[Any]:
     """Return what an iteration of a comprehension has appended, and assign what it has named with `:=`."""
     if named:
         loop.enclosing().variables.update(named)
@@ -461,11 +465,11 @@ def _take_values(loop: Loop, named: dict[str, Any]) -> list[Any]:
 class _Running:
     """The context of a loop in an expression. `contextmanager` would restore the traceback."""
 
-    def __init__(self, site: Site, loop: Loop) -> None:
+    def __init__(self, site: Site, loop: LoopExecution) -> None:
         self._site = site
         self._loop = loop
 
-    def __enter__(self) -> Loop:
+    def __enter__(self) -> LoopExecution:
         return self._loop
 
     def __exit__(self, _kind: object, error: BaseException | None, _frames: TracebackType | None) -> None:
@@ -480,7 +484,7 @@ def _stop_behind(error: BaseException) -> StopIteration | None:
     return stop if str(stop.__traceback__.tb_frame.f_globals.get("__name__")).startswith(_OUR_MODULES) else None
 
 
-def _is_stage_of(function: CodeType, code: CodeType) -> bool:
+def _is_part_of(function: CodeType, code: CodeType) -> bool:
     return code.co_name == "<module>" and code.co_filename == function.co_filename
 
 
@@ -515,7 +519,7 @@ def _as_in_python(frames: TracebackType | None, loop: WrittenLoop) -> TracebackT
         is_cell = is_top_level(code) and all(is_top_level(each.tb_frame.f_code) for each in kept)
         if is_cell and (is_statement or is_further_down):
             kept = [frames]
-        elif is_statement and len(kept) == 1 and _is_stage_of(kept[0].tb_frame.f_code, code):
+        elif is_statement and len(kept) == 1 and _is_part_of(kept[0].tb_frame.f_code, code):
             kept = [_at_line(kept[0].tb_frame, frames.tb_lineno) or kept[0]]
         elif not is_ours and not is_cell:
             kept.append(frames)

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.parallel_loops.analysis.accesses import is_trivial
-from mpreg_lab.parallel_loops.runtime.loop import Loop
+from mpreg_lab.parallel_loops.runtime.loop import LoopExecution
 from mpreg_lab.parallel_loops.runtime.planning.meter import Stopwatch
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import module_of
@@ -106,7 +106,9 @@ def private_variables(function: Any) -> dict[str, Any]:
     return {_FUNCTION: function, _ARGS: (), _KWARGS: {}, _NAMED: with_name}
 
 
-def in_loop(function: Callable[..., Any], call: Applied, loop: Loop, private: dict[str, Any]) -> Callable[..., Any]:
+def in_loop(
+    function: Callable[..., Any], call: Applied, loop: LoopExecution, private: dict[str, Any]
+) -> Callable[..., Any]:
     """Return what pandas calls in place of a function."""
     here = 0
     is_first = True

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.parallel_loops import policy
-from mpreg_lab.parallel_loops.policy import Costs
+from mpreg_lab.parallel_loops.policy import RemainingCosts
 from mpreg_lab.system.machine import queued_s
 
 _WINDOW_S = 0.5
@@ -144,9 +144,9 @@ class Meter:
 
     Attributes:
         work_s: The work of one iteration, lately. None: it is not known.
-        busy: See `Costs`.
+        busy: See `RemainingCosts`.
         only_computes: Whether the notebook has seen that the work waits for nothing.
-        notebook_s: See `Costs`. None: no batch has shown it yet. The same holds for `node_s`.
+        notebook_s: See `RemainingCosts`. None: no batch has shown it yet. The same holds for `node_s`.
         item_pass_s: The time of one pass over an item, and `variables_pass_s` that over the variables of the work.
         underestimate: How many times as long as estimated that has taken. Native objects hide their size.
         entries: How many values an iteration hands to lines in the notebook.
@@ -234,13 +234,13 @@ class Meter:
         confirmed_s = self._work.all_s - self._work.longest_s
         return confirmed_s >= EVIDENCE_S or (self.work_s or 0.0) >= policy.LONG_ITERATION_S
 
-    def costs(self, left: int | None, slots: int, processors: int) -> Costs:
+    def costs(self, left: int | None, slots: int, processors: int) -> RemainingCosts:
         """Return the costs of the rest. Without a known end, a loop is expected to last as long again."""
         if left is None:
             left = max(4, self.in_notebook + self.on_nodes)
         overhead_s = policy.ITERATION_OVERHEAD_S + _PASSES_PER_ITEM * self.item_pass_s
         overhead_s += self.entries * policy.ENTRY_OVERHEAD_S
-        return Costs(
+        return RemainingCosts(
             left,
             slots,
             processors,

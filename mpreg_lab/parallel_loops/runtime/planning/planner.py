@@ -23,15 +23,15 @@ from typing import TYPE_CHECKING, Any
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.analysis.accesses import AccessReader, Cost
-from mpreg_lab.parallel_loops.analysis.division import Line, Stage
+from mpreg_lab.parallel_loops.analysis.compiling import Origin
+from mpreg_lab.parallel_loops.analysis.division import Line, LoopPart
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
 from mpreg_lab.parallel_loops.analysis.rewriting import has_plain_targets, levels_of
-from mpreg_lab.parallel_loops.analysis.stages import Origin
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext
-from mpreg_lab.parallel_loops.policy import Bottleneck, Costs, Decision, NodeState
+from mpreg_lab.parallel_loops.policy import Bottleneck, Decision, NodeState, RemainingCosts
 from mpreg_lab.parallel_loops.reasons import Cause, Reason, unreadable
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
-from mpreg_lab.parallel_loops.runtime.preparing.nodes import Nodes
+from mpreg_lab.parallel_loops.runtime.preparing.nodes import LoopNodes
 from mpreg_lab.parallel_loops.runtime.reading.items import Sources, expected_length, repeatable
 from mpreg_lab.parallel_loops.scope import Scope
 from mpreg_lab.support.frames import importing_much
@@ -80,7 +80,7 @@ class Planner:
         origin: Origin,
         sources: Sources,
         scope: Callable[[], Scope],
-        nodes: Nodes,
+        nodes: LoopNodes,
         budget: Budget | None = None,
     ) -> None:
         self._node = node
@@ -114,7 +114,7 @@ class Planner:
             self.meter.recall(memory.meter)
         return memory
 
-    def _costs(self) -> Costs:
+    def _costs(self) -> RemainingCosts:
         costs = self.meter.costs(self.left, self._nodes.slots, self._nodes.processors)
         return replace(costs, is_prepared=True) if self._nodes.are_prepared else costs
 
@@ -335,7 +335,7 @@ class Planner:
         """Return the expected length of a trace, with an assumption for inner loops of unknown length."""
         entries = 0.0
         for line in lines:
-            if line.stage is not Stage.WORK:
+            if line.part is not LoopPart.WORK:
                 entries += 1
             elif line.has_ordered:
                 inner = 1 + sum(self._entries(block, if_unknown) for block in line.blocks)

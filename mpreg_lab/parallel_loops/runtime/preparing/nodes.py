@@ -2,7 +2,7 @@
 
 This module imports the code of clusters only when it starts one, because most loops never need it.
 
-`Nodes` serves one execution of a loop. They count as ready when they have imported its libraries. After `close`, no
+`LoopNodes` serves one execution of a loop. They count as ready when they have imported its libraries. After `close`, no
 cluster is launched, so later code of the user never sees one appear. A failure in the background is not reported here,
 because sending the first batch meets it again.
 """
@@ -45,7 +45,7 @@ def sharing_the_interpreter() -> Iterator[None]:
             sys.setswitchinterval(_switch_intervals_s.pop())
 
 
-class Nodes:
+class LoopNodes:
     """The nodes that one loop would use. `start` can be called from any thread. Call `close` in any case.
 
     Attributes:

@@ -25,11 +25,18 @@ from mpreg_lab.engine.settings.library_values import libraries_of
 from mpreg_lab.engine.settings.open_contexts import open_contexts
 from mpreg_lab.engine.tracking.watch import paths_for_native_code
 from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FOLDERS, GENERATORS, is_own_function
-from mpreg_lab.parallel_loops.analysis.division import Division, Stage, divide, lines_in, sets_module, times_both_stages
+from mpreg_lab.parallel_loops.analysis.compiling import PLAN, RUN, Origin, compile_work, earlier_input_names
+from mpreg_lab.parallel_loops.analysis.division import (
+    DividedLoop,
+    LoopPart,
+    divide,
+    lines_in,
+    sets_module,
+    times_both_parts,
+)
 from mpreg_lab.parallel_loops.analysis.kept_handles import kept_handle
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
 from mpreg_lab.parallel_loops.analysis.rewriting import ADD, NAMED
-from mpreg_lab.parallel_loops.analysis.stages import PLAN, RUN, Origin, compile_work, earlier_input_names
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext, figures_among
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
@@ -60,25 +67,25 @@ class StaysError(Exception):
         self.reason = reason
 
 
-def reason_of(division: Division) -> Reason:
+def reason_of(division: DividedLoop) -> Reason:
     """Return why the slowest line that is no work runs in the notebook."""
-    ordered = [line for line in lines_in(division.lines) if line.stage is not Stage.WORK]
+    ordered = [line for line in lines_in(division.lines) if line.part is not LoopPart.WORK]
     line = division.slowest_in_order or next(iter(ordered), None)
     if line is None or line.reason is None:
         return Reason(0, "has no line that could run in parallel")
     return line.reason
 
 
-def why_in_order(division: Division, *, is_forced: bool = False) -> Reason | None:
+def why_in_order(division: DividedLoop, *, is_forced: bool = False) -> Reason | None:
     """Return why a division gains nothing.
 
     Args:
         is_forced: Whether any work is enough.
     """
-    if (reason := division.late_break or sets_module(division) or times_both_stages(division)) is not None:
+    if (reason := division.late_break or sets_module(division) or times_both_parts(division)) is not None:
         return reason
-    ordered = [line for line in lines_in(division.lines) if line.stage is Stage.AFTER]
-    has_work = any(line.stage is Stage.WORK or line.hoisted for line in lines_in(division.lines))
+    ordered = [line for line in lines_in(division.lines) if line.part is LoopPart.AFTER]
+    has_work = any(line.part is LoopPart.WORK or line.hoisted for line in lines_in(division.lines))
     is_comprehension = division.variables.context.scope.is_comprehension
     whole = division.variables.whole
     for name in sorted(whole.in_functions | whole.in_methods) if NAMED in whole.reads else ():
@@ -264,7 +271,7 @@ class Prepared:
         references = self._code_of_items.follow(*code).references[known:]
         if self._sets is None:
             lines = list(lines_in(self.division.lines))
-            nodes = [part for line in lines for part in ([line.node] if line.stage is Stage.WORK else line.hoisted)]
+            nodes = [node for line in lines for node in ([line.node] if line.part is LoopPart.WORK else line.hoisted)]
             self._sets = SetFlow(nodes, self.context.scope.variables)
             references += self._check.parts.references
         name = self._sets.ordered_use(values, list(filter(is_own_function, references)))
@@ -294,7 +301,7 @@ class Prepared:
         return paths_for_native_code(self._check.parts, self.function, self._imported_by_work())
 
     def read_by_body(self) -> dict[str, Any]:
-        """Return the variables that the loop reads in any stage, and does not change."""
+        """Return the variables that the loop reads in any part, and does not change."""
         variables = self.division.variables
         names = variables.whole.reads - variables.carried.keys()
         # Code that has `self` can assign the variable "self.k".

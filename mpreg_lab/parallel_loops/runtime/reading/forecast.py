@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from mpreg_lab.parallel_loops.analysis.compiling import Origin, compile_expression
 from mpreg_lab.parallel_loops.analysis.jumps import Growing
-from mpreg_lab.parallel_loops.analysis.stages import Origin, compile_expression
 
 
 class Forecast:

@@ -23,8 +23,8 @@ from mpreg_lab import runtime
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.engine.output import current_output
 from mpreg_lab.parallel_loops.analysis.accesses import GENERATORS, Cost
+from mpreg_lab.parallel_loops.analysis.compiling import compile_expression, compile_statement, input_name
 from mpreg_lab.parallel_loops.analysis.jumps import SKIP, STOP
-from mpreg_lab.parallel_loops.analysis.stages import compile_expression, compile_statement, input_name
 from mpreg_lab.parallel_loops.reasons import Cause, Reason, unreadable
 from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
 from mpreg_lab.parallel_loops.worker.places import is_constant

@@ -1,4 +1,4 @@
-"""Replays the trace of an iteration in the notebook. `analysis/stages.py` writes the code that calls a `Player`.
+"""Replays the trace of an iteration in the notebook. `analysis/compiling.py` writes the code that calls a `Player`.
 
 The work and the replay have the same control flow. Where the work has computed a value, the replay takes it from the
 trace, and applies the events before it, such as prints. They therefore appear in the order of plain Python. Once the

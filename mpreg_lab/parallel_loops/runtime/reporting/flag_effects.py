@@ -10,7 +10,7 @@ import sys
 
 from mpreg_lab import terminal
 from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop
-from mpreg_lab.parallel_loops.runtime.loop import Loop
+from mpreg_lab.parallel_loops.runtime.loop import LoopExecution
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.support.remarks import note_doubt
 from mpreg_lab.support.timed_output import is_in_nbval
@@ -28,7 +28,7 @@ class FlagEffects:
         """The number of iterations that came from the cache, by the function that has their loop."""
         self._with_requests: set[str] = set()
 
-    def note(self, written: WrittenLoop, loop: Loop) -> None:
+    def note(self, written: WrittenLoop, loop: LoopExecution) -> None:
         """Note a loop that has ended."""
         self._has_loop = True
         if written.library_call:

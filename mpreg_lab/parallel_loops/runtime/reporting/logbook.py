@@ -15,10 +15,10 @@ from operator import mul
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
-from mpreg_lab.parallel_loops.analysis.division import Division, Stage, lines_in
+from mpreg_lab.parallel_loops.analysis.division import DividedLoop, LoopPart, lines_in
 from mpreg_lab.parallel_loops.runtime.planning.meter import Stopwatch
 from mpreg_lab.view.formats.cells import cells_of
-from mpreg_lab.workflow.loop_log import Cells, LoggedBatch, LoggedIteration, LoopLog, StagedLine, Timings
+from mpreg_lab.workflow.loop_log import Cells, LoggedBatch, LoggedIteration, LoggedLine, LoopLog, Timings
 
 from .outcomes import Outcomes, variables_in, variables_of_task
 
@@ -224,23 +224,23 @@ class Logbook:
             log.status = "failed"
 
 
-def staged_lines(node: ast.For, division: Division, file: str) -> list[StagedLine]:
-    """Return all lines of a loop, each with the stages of its statements."""
-    stages: dict[int, set[Stage]] = {}
+def logged_lines(node: ast.For, division: DividedLoop, file: str) -> list[LoggedLine]:
+    """Return all lines of a loop, each with the parts of its statements."""
+    parts: dict[int, set[LoopPart]] = {}
     reasons: dict[int, str] = {}
     for line in lines_in(division.lines):
         statements = [line.original] if line.blocks else ast.walk(line.original)
         for statement in statements:
             if isinstance(statement, ast.stmt):
-                stages.setdefault(statement.lineno, set()).add(line.stage)
+                parts.setdefault(statement.lineno, set()).add(line.part)
         if line.hoisted:
-            stages[line.original.lineno].add(Stage.WORK)
+            parts[line.original.lineno].add(LoopPart.WORK)
         if line.reason is not None and not division.variables.context.scope.is_comprehension:
             reasons.setdefault(line.original.lineno, line.reason.text)
     found = []
-    for number in range(min(node.lineno, *stages), max(node.end_lineno or 0, *stages) + 1):
-        names = ", ".join(stage for stage in Stage if stage in stages.get(number, ()))
-        found.append(StagedLine(number, names, linecache.getline(file, number).rstrip(), reasons.get(number, "")))
+    for number in range(min(node.lineno, *parts), max(node.end_lineno or 0, *parts) + 1):
+        names = ", ".join(part for part in LoopPart if part in parts.get(number, ()))
+        found.append(LoggedLine(number, names, linecache.getline(file, number).rstrip(), reasons.get(number, "")))
     return found
 
 

@@ -19,14 +19,14 @@ from mpreg_lab.client.runs.failed_items import DebugNote, ItemNote, ResultsNote
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.errors import MpregError, RunCancelledError
 from mpreg_lab.parallel_loops import policy
-from mpreg_lab.parallel_loops.policy import Costs
+from mpreg_lab.parallel_loops.policy import RemainingCosts
 from mpreg_lab.parallel_loops.runtime.planning.meter import Mean, Meter
-from mpreg_lab.parallel_loops.runtime.preparing.nodes import Nodes
+from mpreg_lab.parallel_loops.runtime.preparing.nodes import LoopNodes
 from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
 from mpreg_lab.parallel_loops.runtime.preparing.seed_streams import seed_of_next_loop
 from mpreg_lab.parallel_loops.runtime.preparing.sent_work import SentBatch
 from mpreg_lab.parallel_loops.runtime.reading.prefetch import Prefetcher
-from mpreg_lab.parallel_loops.runtime.reporting.logbook import Logbook, name_of_run, staged_lines
+from mpreg_lab.parallel_loops.runtime.reporting.logbook import Logbook, logged_lines, name_of_run
 from mpreg_lab.parallel_loops.runtime.reporting.messages import HOW_TO_DEBUG
 from mpreg_lab.parallel_loops.runtime.reporting.progress import LoopProgress
 from mpreg_lab.parallel_loops.worker.results import BatchNote, BatchResult
@@ -61,11 +61,11 @@ class Dispatcher:
         self,
         prepared: Prepared,
         reader: Prefetcher,
-        nodes: Nodes,
+        nodes: LoopNodes,
         meter: Meter,
         logbook: Logbook,
         context: CallerContext,
-        costs: Callable[[], Costs],
+        costs: Callable[[], RemainingCosts],
     ) -> None:
         self._prepared = prepared
         self._reader = reader
@@ -84,7 +84,7 @@ class Dispatcher:
         if prepared.options.seed is not None:
             executor = executor.options(seed=seed_of_next_loop(prepared.options))
         self._slots = nodes.slots
-        logbook.log.lines = staged_lines(prepared.levels[0], prepared.division, prepared.origin.file)
+        logbook.log.lines = logged_lines(prepared.levels[0], prepared.division, prepared.origin.file)
         logbook.log.threads = self._slots if prepared.context.on_threads else 0
         self._allowed_nodes = nodes.allowed()
         self._is_cached = prepared.options.cache

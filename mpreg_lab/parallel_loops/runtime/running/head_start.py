@@ -17,8 +17,8 @@ from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.engine.tracking import hooks
 from mpreg_lab.engine.tracking.outside import Outside, OutsideLedger
 from mpreg_lab.parallel_loops import policy
-from mpreg_lab.parallel_loops.policy import Costs, Decision
-from mpreg_lab.parallel_loops.runtime.preparing.nodes import POLL_S, Nodes, sharing_the_interpreter
+from mpreg_lab.parallel_loops.policy import Decision, RemainingCosts
+from mpreg_lab.parallel_loops.runtime.preparing.nodes import POLL_S, LoopNodes, sharing_the_interpreter
 
 
 class HeadStart:
@@ -32,8 +32,8 @@ class HeadStart:
 
     def __init__(
         self,
-        nodes: Nodes,
-        costs: Costs,
+        nodes: LoopNodes,
+        costs: RemainingCosts,
         context: CallerContext,
         is_undisturbed: Callable[[], bool],
         send: Callable[[], object],

@@ -35,12 +35,12 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.analysis.accesses import Cost
-from mpreg_lab.parallel_loops.analysis.stages import PLAN, compile_replay
-from mpreg_lab.parallel_loops.policy import Costs, Decision, NodeState
+from mpreg_lab.parallel_loops.analysis.compiling import PLAN, compile_replay
+from mpreg_lab.parallel_loops.policy import Decision, NodeState, RemainingCosts
 from mpreg_lab.parallel_loops.reasons import Cause, Conflict, Reason
 from mpreg_lab.parallel_loops.runtime.planning.meter import Meter, Stopwatch
 from mpreg_lab.parallel_loops.runtime.planning.weights import item_pass_s
-from mpreg_lab.parallel_loops.runtime.preparing.nodes import POLL_S, Nodes
+from mpreg_lab.parallel_loops.runtime.preparing.nodes import POLL_S, LoopNodes
 from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared, reason_of
 from mpreg_lab.parallel_loops.runtime.reading.prefetch import Iteration, Prefetcher, drawn_in_order
 from mpreg_lab.parallel_loops.runtime.replaying.conflicts import Conflicts
@@ -105,7 +105,7 @@ class ParallelRun:
         missing: The temporaries that the notebook lacks after `close`, although Python would have them.
     """
 
-    def __init__(self, prepared: Prepared, reader: Prefetcher, nodes: Nodes, meter: Meter, course: Course) -> None:
+    def __init__(self, prepared: Prepared, reader: Prefetcher, nodes: LoopNodes, meter: Meter, course: Course) -> None:
         self._prepared = prepared
         self.reader = reader
         self._nodes = nodes
@@ -150,7 +150,7 @@ class ParallelRun:
             # The replay leaves the variables of the work alone, so the cache takes a new cookie for its own doing.
             self._contexts.enter_context(program)
 
-    def _costs(self) -> Costs:
+    def _costs(self) -> RemainingCosts:
         unread = self.reader.unread
         costs = self.meter.costs(unread, self._nodes.slots, self._nodes.processors)
         return replace(costs, left=costs.left + len(self.waiting), is_prepared=self._nodes.are_prepared)

@@ -1,4 +1,4 @@
-"""Compiles the stages of a loop.
+"""Compiles the parts of a loop.
 
 The work and the replay have the same control flow. Wherever the work gives something to its trace, the replay takes it:
 a value, a decision, or an exception. So the notebook raises, catches and prints in Python's order. The variables of the
@@ -17,7 +17,7 @@ from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.support.parsing import parse_module
 
 from .accesses import Cost
-from .division import HOISTED, Division, Line, Stage, WithoutAnnotations, lines_in
+from .division import HOISTED, DividedLoop, Line, LoopPart, WithoutAnnotations, lines_in
 from .liveness import bound_by, jumps_in
 from .overtaking import overtaken_lines
 
@@ -45,7 +45,7 @@ def input_name(line: Line, variable: str) -> str:
     return variable if variable.startswith("<") else f"<{variable} ahead {line.number}>"
 
 
-def earlier_input_names(division: Division) -> tuple[tuple[str, str], ...]:
+def earlier_input_names(division: DividedLoop) -> tuple[tuple[str, str], ...]:
     """Return these inputs, each with the name that it has in the cache keys of 0.6.0."""
     return tuple(
         (input_name(line, variable), f"<{variable} at {line.node.lineno}:{line.node.col_offset}>")
@@ -56,7 +56,7 @@ def earlier_input_names(division: Division) -> tuple[tuple[str, str], ...]:
 
 
 def compile_work(
-    division: Division, origin: Origin, mentioned: Collection[str], *, notes_handlers: bool = False
+    division: DividedLoop, origin: Origin, mentioned: Collection[str], *, notes_handlers: bool = False
 ) -> CodeType:
     """Return the code of `loop(batch)`, which calls `RUN(work, PLAN, batch)`.
 
@@ -76,7 +76,7 @@ def compile_work(
     return code.replace(co_name=ENTRANCE, co_qualname=ENTRANCE)
 
 
-def compile_replay(division: Division, origin: Origin) -> CodeType:
+def compile_replay(division: DividedLoop, origin: Origin) -> CodeType:
     """Return the code of a function that receives the trace of an iteration, and runs its `after` statements."""
     body = [_FromInputs().visit(copied_tree(statement)) for statement in _Replay(division).block(division.lines)]
     return _compiled(_function("replay", [TRACE], _noting_break(body), division.variables.assigned), origin)
@@ -138,7 +138,7 @@ def _may_change(line: Line) -> bool:
 
 
 class _Work:
-    def __init__(self, division: Division, noting: ast.NodeTransformer) -> None:
+    def __init__(self, division: DividedLoop, noting: ast.NodeTransformer) -> None:
         self._noting = noting
         self._variables = division.variables
         self._numbers = count()
@@ -160,9 +160,9 @@ class _Work:
 
     def _line(self, line: Line) -> list[ast.stmt]:
         node = line.node
-        if line.stage is Stage.BEFORE:
+        if line.part is LoopPart.BEFORE:
             return _assignments_ahead(line)
-        if line.stage is Stage.AFTER:
+        if line.part is LoopPart.AFTER:
             return self._for_notebook(line)
         if isinstance(node, ast.For | ast.While):
             return self._loop(line)
@@ -279,7 +279,7 @@ class _NotingDeletions(ast.NodeTransformer):
 
 
 class _Replay:
-    def __init__(self, division: Division) -> None:
+    def __init__(self, division: DividedLoop) -> None:
         self._overtaken = overtaken_lines(division)
         self._outermost = {line.node for line in division.lines}
         self._numbers = count()
@@ -301,15 +301,17 @@ class _Replay:
 
     def _either(self, lines: Sequence[Line]) -> ast.stmt:
         """Return code that runs statements itself if the notebook has left the path of the work."""
-        own = [each for line in lines for each in (self._line(line) if line.stage is Stage.BEFORE else [line.original])]
+        own = [
+            each for line in lines for each in (self._line(line) if line.part is LoopPart.BEFORE else [line.original])
+        ]
         has_diverged = ast.Attribute(_name(TRACE), "has_diverged", ast.Load())
         return _at(lines[0].node, ast.If(has_diverged, own, self.block(lines)))
 
     def _line(self, line: Line) -> list[ast.stmt]:
         node = line.node
-        if line.stage is Stage.BEFORE:
+        if line.part is LoopPart.BEFORE:
             return [_at(node, _tell("reach_ahead")), *_assignments_ahead(line)]
-        if line.stage is Stage.AFTER:
+        if line.part is LoopPart.AFTER:
             return [_at(node, _tell("take")), node] if _has_send(line) else [node]
         if isinstance(node, ast.Try) and _may_diverge(line):
             return [self._guarded(node, line)]
