@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from types import FunctionType
 from typing import Any
 
-from mpreg_lab.cells.reading import names
 from mpreg_lab.errors import WorkflowError
+from mpreg_lab.libraries import catalog
 from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint
 from mpreg_lab.values.comparing.sharing import kinds_without_parts
 from mpreg_lab.values.packing.blame import why_not
@@ -132,7 +132,9 @@ def _checked(value: Any, is_new: bool, is_iterated: bool) -> Any:
     if not is_new and issubclass(kind, Iterator):
         raise _Refused("it reads an iterator. Put the items into a list first")
     is_container = hasattr(kind, "__iter__") or hasattr(kind, "__getitem__")
-    is_known = names.has_plain_containers(kind.__module__.partition(".")[0]) or issubclass(kind, tuple | TemporaryList)
+    is_known = catalog.has_plain_containers(kind.__module__.partition(".")[0]) or issubclass(
+        kind, tuple | TemporaryList
+    )
     if not is_new and is_container and not is_known:
         raise _Refused(f"a {kind.__name__} makes its items. Put them into a list first")
     return value

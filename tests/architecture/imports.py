@@ -16,6 +16,7 @@ PACKAGE = "mpreg_lab"
 
 LEVELS = {
     "errors": 0,
+    "libraries": 0,
     "runtime": 0,
     "support": 0,
     "system": 0,
@@ -129,6 +130,7 @@ LIBRARIES = {
 """The parts of the package that may import a library. Other third-party libraries must not be imported."""
 
 PURE = (
+    "libraries",
     "workflow",
     "values",
     "cells",

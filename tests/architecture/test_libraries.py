@@ -11,7 +11,13 @@ from tests.architecture.imports import read_tree
 
 ROOT = Path(__file__).parents[2] / "mpreg_lab"
 LIBRARY = r"(duckdb|jax|matplotlib|numpy|pandas|pint|polars|pyarrow|sklearn|torch)"
-ABOUT_LIBRARIES = ("values.adapters.", "engine.tracking.duckdb.", "engine.tracking.native.", "engine.pyplot.")
+ABOUT_LIBRARIES = (
+    "libraries.catalog.",
+    "values.adapters.",
+    "engine.tracking.duckdb.",
+    "engine.tracking.native.",
+    "engine.pyplot.",
+)
 """These may use internals. Tracking needs the ledger, which is above the level of the adapters."""
 USERS = ("view.", "notebook.", "examples.", "testing.", "cluster.pandas_apply.", "client.runs.saved_run.")
 USERS += ("parallel_loops.runtime.", "client.loop.apply.", "client.loop.table_parts.", "client.loop.table_results.")
@@ -59,7 +65,7 @@ MAY_NAME = {
     "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
     "support.global_generators",  # below the adapters; it names the global generators
     # Below the adapters too. They have tables of public names, for reading cells.
-    *("cells.reading.conventions", "cells.reading.objects", "cells.reading.names", "workflow.steps.blocks"),
+    *("cells.reading.objects", "workflow.steps.blocks"),
     "stages.shared_inputs",
     # They recognize the public classes and the global generators that decide how a loop is divided and checked.
     *(

@@ -6,7 +6,7 @@ import ast
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
-from . import conventions
+from mpreg_lab.libraries import conventions
 
 Wanted = tuple[str, ...] | None
 """The attributes of a variable that the rest reads. None: it needs the object itself."""

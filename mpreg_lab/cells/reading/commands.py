@@ -6,7 +6,8 @@ import re
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
-from . import conventions
+from mpreg_lab.libraries import conventions
+
 from .texts import GAP
 
 _SUBCOMMAND = re.compile(r"[A-Za-z][A-Za-z_:-]*")

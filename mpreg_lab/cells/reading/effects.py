@@ -14,10 +14,10 @@ from dataclasses import dataclass, field, replace
 from itertools import permutations, product
 from typing import Any
 
+from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.support.global_generators import seeded_by_name
 from mpreg_lab.values.inspection.identity_tests import IDENTITY_FUNCTIONS
 
-from . import conventions
 from .library_calls import ACTS_BY_NAME, FILE_ACTS, Act, LibraryCall
 from .objects import (
     NOTHING,
@@ -817,9 +817,9 @@ class Reader:
                 returned |= self._follow(each, args, keywords)
             elif conventions.stores_arguments(each.method):
                 self._change(frozenset(each.parts))
-            elif conventions.of_pyplot(each.origin):
+            elif catalog.of_pyplot(each.origin):
                 self._act(Act.PLOTS)
-            elif "random." in each.origin and conventions.of_generator(each.origin):
+            elif "random." in each.origin and catalog.of_generator(each.origin):
                 self._act(Act.DRAWS)
             elif each.origin:
                 self._access(accesses_of_function(each.origin))

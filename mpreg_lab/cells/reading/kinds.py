@@ -6,17 +6,13 @@ import io
 from collections.abc import Iterator
 from typing import Any
 
+from mpreg_lab.libraries import catalog
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.blocks import is_local, parts_in
 
 from .objects import defines, is_array
-
-_OF_THE_NOTEBOOK = ("_csv", "csv", "sqlite3", "tqdm", "ipywidgets", "plotly", "bokeh", "IPython", "mpreg_lab")
-"""Objects of these packages are of no use on other threads either."""
-_FORGETFUL = ("sklearn", "imblearn", "xgboost", "lightgbm")
-"""The packages whose `fit` starts from nothing, unless a model has `warm_start`."""
 
 
 def package_of(value: Any) -> str:
@@ -36,7 +32,7 @@ def is_table(value: Any) -> bool:
 
 def is_client(value: Any) -> bool:
     """Whether a value is the client of a service, which changes with each request."""
-    return package_of(value) in ("requests", "httpx", "urllib3", "aiohttp") or is_local(value)
+    return bool(catalog.has_changing_client(package_of(value))) or is_local(value)
 
 
 def is_figure(value: Any) -> bool:
@@ -52,7 +48,7 @@ def is_figure(value: Any) -> bool:
 def stays_in_notebook(value: Any, *, on_threads: bool) -> bool:
     """Whether the statements that use a value must run in the notebook, in order."""
     kind = type(value)
-    if issubclass(kind, io.IOBase) or defines(kind, "__next__") or package_of(value) in _OF_THE_NOTEBOOK:
+    if issubclass(kind, io.IOBase) or defines(kind, "__next__") or catalog.needs_notebook(package_of(value)):
         return True
     if package_of(value) == "torch" and attribute_of(value, "num_workers"):
         return True  # Work that has started processes could not be repeated.
@@ -65,7 +61,7 @@ def forgets_fits(model: Any) -> bool:
     if not defines(type(model), "fit") or any(map(is_generator, parts)):
         return False
     models = [part for part in parts if defines(type(part), "fit")]
-    return all(package_of(part) in _FORGETFUL and not attribute_of(part, "warm_start") for part in models)
+    return all(catalog.forgets_fits(package_of(part)) and not attribute_of(part, "warm_start") for part in models)
 
 
 def _parameters_in(value: Any, seen: set[int]) -> Iterator[Any]:
@@ -76,7 +72,7 @@ def _parameters_in(value: Any, seen: set[int]) -> Iterator[Any]:
     if type(value) in (list, tuple, dict):
         inner = list(value.values() if type(value) is dict else value)
     else:
-        attributes = attribute_of(value, "__dict__", {}) if package_of(value) in _FORGETFUL else {}
+        attributes = attribute_of(value, "__dict__", {}) if catalog.forgets_fits(package_of(value)) else {}
         inner = [part for name, part in attributes.items() if name == name.strip("_")]
     for part in inner:
         yield from _parameters_in(part, seen)

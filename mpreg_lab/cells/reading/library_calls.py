@@ -1,4 +1,4 @@
-"""What a call into a library does and returns, according to `conventions`."""
+"""What a call into a library does and returns, according to `libraries`."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from functools import cached_property
 from types import FunctionType
 from typing import Any
 
+from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
-from . import conventions
 from .objects import NOTHING, Object, Trait, Value, constant, has, is_table, items, new, part, reach, union
 from .texts import files_in, text_of
 
@@ -53,7 +53,7 @@ ACTS_BY_NAME = {
     Act.DRAWS: conventions.draws,
     Act.READS_FILE: conventions.reads_file,
     Act.LISTS_FILES: conventions.lists_files,
-    Act.WRITES_FILE: conventions.writes_file,
+    Act.WRITES_FILE: catalog.writes_file,
     Act.MAKES_FOLDER: conventions.makes_folder,
     Act.REMOVES_FILE: conventions.removes_files,
 }
@@ -106,14 +106,14 @@ class LibraryCall:
         package = self.origin.partition(".")[0]
         if not package:
             return has(self.owner, Trait.UNFAMILIAR)
-        return package not in sys.stdlib_module_names and not conventions.is_familiar(package)
+        return package not in sys.stdlib_module_names and not catalog.is_familiar(package)
 
     def is_opaque(self) -> bool:
         """Whether its name does not tell if it uses files."""
         if not self.origin:
             return not self.owner or has(self.owner, Trait.UNFAMILIAR)
         package = self.origin.partition(".")[0]
-        return self.name in ("eval", "exec") or not (conventions.is_familiar(package) or conventions.computes(package))
+        return self.name in ("eval", "exec") or not (catalog.is_familiar(package) or catalog.opens_no_files(package))
 
     def is_on(self, keyword: str) -> bool:
         """Whether a keyword argument is given, and may be something else than False or None."""
@@ -129,7 +129,7 @@ class LibraryCall:
     def is_setting(self) -> bool:
         """Whether it changes a setting of the process."""
         origin = self.origin
-        if conventions.sets_style(origin) or conventions.sets_format(origin) or conventions.sets_process(origin):
+        if catalog.sets_style(origin) or catalog.sets_format(origin) or catalog.sets_process(origin):
             return self.name not in ("get", "keys", "items", "copy")
         # Such as `sys.path.append`, but not `os.remove`.
         return (
@@ -149,15 +149,15 @@ class LibraryCall:
             yield Act.DRAWS
         if self._writes_file():
             yield Act.WRITES_FILE
-            if conventions.moves_files(origin) or self.moves_path():
+            if catalog.moves_files(origin) or self.moves_path():
                 yield Act.REMOVES_FILE
-        if conventions.of_clock(origin) or conventions.sets_context(origin):
+        if catalog.of_clock(origin) or catalog.sets_context(origin):
             yield Act.RUNS_ALONE
-        if conventions.of_frontend(origin) or self._makes_widget() or has(self.given, Trait.WIDGET):
+        if catalog.of_frontend(origin) or self._makes_widget() or has(self.given, Trait.WIDGET):
             yield Act.NEEDS_FRONTEND
         if conventions.added_by_tqdm(name):
             yield Act.NEEDS_FRONTEND
-        if conventions.of_streams(origin):
+        if catalog.of_streams(origin):
             yield Act.PRINTS
         if name == "backward" or ".autograd." in origin:
             yield Act.DIFFERENTIATES
@@ -166,7 +166,7 @@ class LibraryCall:
         name, origin = self.name, self.origin
         edits_figure = has(self.owner, Trait.FIGURE) and not name.startswith(("save", "get_"))
         edits_figure |= has(self.keywords.get("ax", ()), Trait.FIGURE)
-        if conventions.of_pyplot(origin) or self.accessor == "plot" or edits_figure or self._takes("ax"):
+        if catalog.of_pyplot(origin) or self.accessor == "plot" or edits_figure or self._takes("ax"):
             yield Act.PLOTS
             if name == "figure" and (self.args or "num" in self.keywords):
                 yield Act.SELECTS_FIGURE
@@ -188,9 +188,9 @@ class LibraryCall:
     def _writes_file(self) -> bool:
         name = self.name
         has_mode = any(re.fullmatch("[wax][bt+]*", each.text) for each in self.given)
-        if conventions.of_file_system(self.origin) or (has_mode and conventions.reads_file(name)):
+        if catalog.of_file_system(self.origin) or (has_mode and conventions.reads_file(name)):
             return True
-        return bool(self.args) and bool(conventions.writes_given_file(name) or self.moves_path())
+        return bool(self.args) and bool(catalog.writes_given_file(name) or self.moves_path())
 
     def moves_path(self) -> bool:
         """Whether it is `rename` or `replace` of a path. Strings and tables have methods with these names too."""
@@ -199,7 +199,7 @@ class LibraryCall:
         return (self.is_unused and self.name == "rename") or bool(files_in([text_of(self.owner)]))
 
     def _makes_widget(self) -> bool:
-        return bool(conventions.of_widgets(self.origin)) or self.is_on("display_id") or has(self.owner, Trait.WIDGET)
+        return bool(catalog.of_widgets(self.origin)) or self.is_on("display_id") or has(self.owner, Trait.WIDGET)
 
     def _has_seed(self) -> bool:
         return any(map(self.is_on, ("random_state", "seed", "rng")))
@@ -207,7 +207,7 @@ class LibraryCall:
     def _draws(self) -> bool:
         if self._has_seed() or has(self.owner, Trait.ITERATOR):
             return False
-        if conventions.of_generator(self.origin) or conventions.draws(self.name) or self._takes("random_state"):
+        if catalog.of_generator(self.origin) or conventions.draws(self.name) or self._takes("random_state"):
             return True
         may_draw = self.name == "split" or not conventions.only_reads(self.name)
         return may_draw and has(reach(self.owner | self.given), Trait.RANDOM)
@@ -216,13 +216,13 @@ class LibraryCall:
         """Return its result, with what that shares with the arguments."""
         name = self.name
         inputs = self.owner | self.given
-        if conventions.returns_settings(self.origin):
+        if catalog.returns_settings(self.origin):
             return constant(origin=self.origin)
         if self.origin == "re.compile":
             return constant(origin="re.Pattern")
-        if conventions.draws_on_image(self.origin):
+        if catalog.draws_on_image(self.origin):
             return new(Trait.LOCAL, Trait.VIEW, parts=self.given)
-        if conventions.returns_views(self.origin):
+        if catalog.returns_views(self.origin):
             return new(parts=self.given)
         if plots or has(self.owner, Trait.FIGURE):
             return frozenset(each for each in inputs if Trait.FIGURE in each.traits) or new(Trait.FIGURE)
@@ -237,7 +237,7 @@ class LibraryCall:
         name = self.name
         inputs = self.owner | self.given
         yielded = inputs | items(inputs) | new(parts=items(inputs))  # The last is a tuple, as of `zip`.
-        if self._is_lazy() or conventions.of_local(self.origin) or conventions.is_local(name):
+        if self._is_lazy() or catalog.of_local(self.origin) or conventions.is_local(name):
             return None if self.origin.startswith("PIL.") else new(Trait.ITERATOR, Trait.LOCAL, parts=yielded)
         if self.origin.startswith("itertools.") or (conventions.is_iterator(name) and not self.owner):
             traits = [Trait.LOCAL] if has(inputs, Trait.LOCAL) else []
@@ -280,7 +280,7 @@ class LibraryCall:
         traits = [Trait.GROWS, Trait.CONTAINER] if name == "defaultdict" else []
         if self._makes_widget():
             traits.append(Trait.WIDGET)
-        if conventions.makes_table(name) and (is_table(self.owner) or conventions.of_tables(self.origin)):
+        if conventions.makes_table(name) and (is_table(self.owner) or catalog.of_tables(self.origin)):
             traits.append(Trait.TABLE)
         if name[:1].isupper() or name.startswith("make_p"):
             traits.append(Trait.INSTANCE)
@@ -288,6 +288,6 @@ class LibraryCall:
             is_random = is_random or any(conventions.random_option(each.text) for each in self.given)
             if (is_random and not self._has_seed()) or has(reach(self.owner | self.given), Trait.RANDOM):
                 traits.append(Trait.RANDOM)
-            if self.origin and not conventions.is_familiar(self.origin.partition(".")[0]):
+            if self.origin and not catalog.is_familiar(self.origin.partition(".")[0]):
                 traits.append(Trait.UNFAMILIAR)
         return traits

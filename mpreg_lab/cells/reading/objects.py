@@ -20,6 +20,7 @@ from pathlib import PurePath
 from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 
+from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.system.installed import is_installed
 from mpreg_lab.values.comparing.object_parts import parts_of
@@ -30,7 +31,6 @@ from mpreg_lab.values.inspection.moved_code import line_in_file
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.blocks import is_local, parts_in
 
-from . import conventions
 from .scopes import Definition, global_names
 
 _EMPTY = ()
@@ -73,7 +73,7 @@ class Handle(NamedTuple):
 
     Attributes:
         address: Empty: unknown.
-        system: See `conventions.system_of`.
+        system: See `catalog.system_of`.
         is_session: Whether it is the session of an ORM, or makes such sessions.
         is_record: Whether it is a model of an ORM that has methods such as `save`, or one of its rows.
     """
@@ -87,17 +87,17 @@ class Handle(NamedTuple):
 
 def place_of(origin: str) -> Place | None:
     """Return the place that a module, or something in it, is made for."""
-    if conventions.of_database(origin):
+    if catalog.of_database(origin):
         return Place.DATABASE
-    return Place.SERVICE if conventions.of_service(origin) else None
+    return Place.SERVICE if catalog.of_service(origin) else None
 
 
 def handle_of(origin: str) -> Handle | None:
     """Return what the objects of a class are connected to, given its full name or that of a function for them."""
-    if conventions.of_records(origin):
+    if catalog.of_records(origin):
         return Handle(Place.DATABASE, is_record=True)
     place = place_of(origin)
-    return place and Handle(place, "", conventions.system_of(origin), bool(conventions.of_sessions(origin)))
+    return place and Handle(place, "", catalog.system_of(origin), bool(catalog.of_sessions(origin)))
 
 
 @dataclass(eq=False)
@@ -358,12 +358,12 @@ class Existing:
             made.traits.add(Trait.ITERATOR)
             if _is_log_stream(real):
                 made.traits.add(Trait.LOG)
-        if is_local(real) or package in ("plotly", "bokeh"):
+        if is_local(real) or catalog.of_widgets(f"{package}."):
             made.traits.add(Trait.LOCAL)
         if defines(kind, "get_figure") or defines(kind, "savefig"):
             made.traits |= {Trait.FIGURE, Trait.LOCAL}
             return
-        if not conventions.is_familiar(package) and not _is_own(kind):
+        if not catalog.is_familiar(package) and not _is_own(kind):
             made.traits.add(Trait.UNFAMILIAR)
         if package in ("numpy", "pandas") and kind.__name__ in ("ndarray", "DataFrame", "Series"):
             made.traits.add(Trait.TABLE)
@@ -503,7 +503,7 @@ def _is_own(definition: Any) -> bool:
     """Whether a function or class is the user's, and not one of Python or a library."""
     module = str(attribute_of(definition, "__module__") or ("" if type(definition) is FunctionType else "builtins"))
     package = module.partition(".")[0]
-    if package == "mpreg_lab" or package in sys.stdlib_module_names or conventions.is_known(package):
+    if package == "mpreg_lab" or package in sys.stdlib_module_names or catalog.is_known(package):
         return False
     found = sys.modules.get(package) or sys.modules.get(module)  # The import of the package can have failed.
     return module == "__main__" or not is_installed(attribute_of(found, "__spec__"))

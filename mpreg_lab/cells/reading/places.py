@@ -13,7 +13,8 @@ from collections.abc import Collection, Iterable, Iterator
 from types import CodeType
 from typing import NamedTuple
 
-from . import conventions
+from mpreg_lab.libraries import catalog, conventions
+
 from .commands import program_of
 from .library_calls import FILE_ACTS, Act, LibraryCall
 from .objects import NOTHING, Handle, Object, Place, Trait, Value, handle_of, has, items, place_of, reach, union
@@ -48,7 +49,7 @@ class Access(NamedTuple):
         writes: Whether it may change the place.
         address: The name of the file or the host. Empty: unknown.
         verb: What it does, such as "insert", "post" or the name of a program. Empty: unknown.
-        system: See `conventions.system_of`.
+        system: See `catalog.system_of`.
         is_fixed: Whether the verb is known, and no argument of the statement has chosen it.
         is_optional: Whether it depends on a condition.
         only_reports: Whether it is a program without inputs that is run for its output, such as `gcc --version`.
@@ -78,9 +79,9 @@ def chosen_by(node: ast.Call, given: Value) -> frozenset[str]:
 
 def accesses_of(call: LibraryCall) -> Iterator[Access]:
     """Yield what a call uses. Of files, only those in queries are among it: `LibraryCall.acts` has the others."""
-    if conventions.runs_program(call.origin):
+    if catalog.runs_program(call.origin):
         yield from _of_program(call)
-    elif not conventions.of_cheap(call.origin):
+    elif not catalog.of_cheap(call.origin):
         yield from _of_database(call)
         yield from _of_service(call)
         yield from _of_unknown_callee(call)
@@ -89,19 +90,19 @@ def accesses_of(call: LibraryCall) -> Iterator[Access]:
 def accesses_of_item(owner: Value, method: str) -> Iterator[Access]:
     """Yield what a method such as `__setitem__` uses, if its object is a client that works like a dict."""
     for handle in _handles(owner):
-        if conventions.has_keys(handle.system):
+        if catalog.has_keys(handle.system):
             yield Access(handle.place, method == "__setitem__", handle.address, method, handle.system)
 
 
 def accesses_of_function(origin: str) -> Iterator[Access]:
     """Yield what a function of a library may use with unknown arguments, as in `partial(requests.post, url)`."""
     name = origin.rpartition(".")[2]
-    if conventions.runs_program(origin):
+    if catalog.runs_program(origin):
         yield Access(Place.PROGRAMS, writes=True)
     elif conventions.reads_sql(name):
         yield Access(Place.DATABASE, writes=False)
     elif (place := place_of(origin)) and (conventions.requests(name) or conventions.runs_sql(name)):
-        yield Access(place, name not in _SAFE_METHODS, "", name, conventions.system_of(origin), is_fixed=True)
+        yield Access(place, name not in _SAFE_METHODS, "", name, catalog.system_of(origin), is_fixed=True)
 
 
 def accesses_of_code(code: CodeType) -> Iterator[Access]:
@@ -187,7 +188,7 @@ def _opened_by(origin: str, call: LibraryCall) -> frozenset[Handle]:
         return frozenset()
     if given := _handles(call.given):
         return frozenset(each._replace(is_session=each.is_session or handle.is_session) for each in given)
-    system = handle.system or conventions.system_of(_database_text(call))
+    system = handle.system or catalog.system_of(_database_text(call))
     return frozenset([handle._replace(address=_database_file(call), system=system)])
 
 
@@ -236,10 +237,10 @@ def _argument(call: LibraryCall, position: int, *keywords: str) -> Value:
 
 def paths_of(call: LibraryCall, acts: Collection[Act]) -> Iterator[Access]:
     """Yield the files, folders and patterns that a call is known to use. It may use others."""
-    if FILE_ACTS.isdisjoint(acts) or Act.MAKES_FOLDER in acts or conventions.runs_program(call.origin):
+    if FILE_ACTS.isdisjoint(acts) or Act.MAKES_FOLDER in acts or catalog.runs_program(call.origin):
         return
     first = _argument(call, 0, "path", "src")
-    if conventions.copies_files(call.origin):
+    if catalog.copies_files(call.origin):
         uses = [(text_of(first), False), (text_of(_argument(call, 1, "dst", "extract_dir")), True)]
     elif call.name == "make_archive":
         uses = [(text_of(_argument(call, 2, "root_dir")), False)]
@@ -277,7 +278,7 @@ def _of_program(call: LibraryCall) -> Iterator[Access]:
     words = words_in([command])
     if _HOST.search(command) or not {"curl", "wget"}.isdisjoint(words):
         yield Access(Place.SERVICE, True, "", verb, is_fixed=is_fixed)
-    if words and (system := conventions.system_of(words[0])) not in ("", "model", "mail"):  # As `psql`.
+    if words and (system := catalog.system_of(words[0])) not in ("", "model", "mail"):  # As `psql`.
         yield Access(Place.DATABASE, True, "", verb, system)
 
 
@@ -290,12 +291,12 @@ def _database_text(call: LibraryCall) -> str:
 
 def _database_file(call: LibraryCall) -> str:
     """Return the name of the file that a call opens as a database, without its folder. Empty: unknown, or none."""
-    if conventions.opens_duckdb(call.origin) and not call.node.args and not call.node.keywords:
+    if catalog.opens_duckdb(call.origin) and not call.node.args and not call.node.keywords:
         return _IN_MEMORY
     text = _database_text(call)
     if text == _IN_MEMORY:
         return text
-    if not conventions.of_database_file(call.origin) and not conventions.is_scheme_of_file(text.partition(":")[0]):
+    if not catalog.of_database_file(call.origin) and not catalog.is_scheme_of_file(text.partition(":")[0]):
         return ""
     return _file_name(text)
 
@@ -313,7 +314,7 @@ def _of_database(call: LibraryCall) -> Iterator[Access]:
         return
     own = {each for each in _handles(call.owner) if each.place is Place.DATABASE}
     given = {each for each in _handles(call.given) if each.place is Place.DATABASE} or _named_by_url(call)
-    handles = own | given or {Handle(Place.DATABASE, system=conventions.system_of(call.origin))}
+    handles = own | given or {Handle(Place.DATABASE, system=catalog.system_of(call.origin))}
     queries = {text_of(frozenset([each])) for each in _argument(call, 0, "sql", "query", "statement")}
     query = "\n;".join(sorted(queries)) or GAP
     verbs = _verbs(query) if conventions.runs_sql(name) or conventions.may_run_sql(name) else []
@@ -327,7 +328,7 @@ def _of_database(call: LibraryCall) -> Iterator[Access]:
         yield from _files_of_query(query, verbs, handles)
     elif name.startswith(("begin", COMMITS)) and any(each.is_session for each in own):
         writes, verb = True, "flush"
-    elif conventions.writes_sql(name) or any(map(conventions.sql_writes, verbs)) or conventions.appends_table(origin):
+    elif conventions.writes_sql(name) or any(map(conventions.sql_writes, verbs)) or catalog.appends_table(origin):
         writes = True
     elif own and not _manages(call):
         has_unknown_statement = bool(verbs and call.args) and name != "query"  # As `session.scalar(statement)`.
@@ -348,17 +349,17 @@ def _named_by_url(call: LibraryCall) -> set[Handle]:
     url = text_of(_argument(call, 1, "con", "uri", "connection"))
     if not (conventions.reads_sql(call.name) or conventions.writes_sql(call.name)) or not _DATABASE_URL.match(url):
         return set()
-    system = conventions.system_of(url)
-    return {Handle(Place.DATABASE, _file_name(url) if conventions.is_scheme_of_file(system) else "", system)}
+    system = catalog.system_of(url)
+    return {Handle(Place.DATABASE, _file_name(url) if catalog.is_scheme_of_file(system) else "", system)}
 
 
 def _of_opening(call: LibraryCall) -> Iterator[Access]:
     """Yield the access of a call that locks its file."""
-    address, system = _database_file(call), conventions.system_of(call.origin)
+    address, system = _database_file(call), catalog.system_of(call.origin)
     if call.name == "open":
         flag = text_of(_argument(call, 1, "flag"))
         yield Access(Place.DATABASE, flag != "r", address, "replace" if flag == "n" else LOCKS, system)
-    elif conventions.opens_duckdb(call.origin) and address != _IN_MEMORY:
+    elif catalog.opens_duckdb(call.origin) and address != _IN_MEMORY:
         yield Access(Place.DATABASE, not call.is_on("read_only"), address, LOCKS, system)
 
 
@@ -378,7 +379,7 @@ def _files_of_query(query: str, verbs: list[str], handles: Collection[Handle]) -
     """DuckDB reads and writes the files that a query names, with any quotes or none."""
     copies = "copy" in verbs or "export" in verbs
     files = files_in(_DATA_FILE.findall(_NOT_CODE.sub(" ", query)))
-    is_unknown = any(conventions.queries_files(each.system) for each in handles) and bool(_NAMES_SOURCE.search(query))
+    is_unknown = any(catalog.queries_files(each.system) for each in handles) and bool(_NAMES_SOURCE.search(query))
     if copies or files or is_unknown or _SCANS.search(query):
         files += files_in(_QUOTED.findall(query))
         for file in [""] if is_unknown or not files else files:
@@ -404,12 +405,12 @@ def _of_service(call: LibraryCall) -> Iterator[Access]:
         writes = call.is_unused or verb not in _SAFE_METHODS
     elif (clients or is_of_package) and not _manages(call) and not name[:1].isupper():
         writes = _may_write(call) if clients else call.is_unused or bool(conventions.changes_place(name))
-    elif (conventions.reads_file(name) or conventions.writes_file(name)) and _HOST.match(url := _url(call)):
+    elif (conventions.reads_file(name) or catalog.writes_file(name)) and _HOST.match(url := _url(call)):
         address, writes = _host(url), not conventions.reads_file(name)
     else:
         return
     is_fixed = bool(verb) and {verb, verb.upper(), _ANY_CODE}.isdisjoint(call.chosen)
-    for system in {each.system for each in clients} or {conventions.system_of(call.origin)}:
+    for system in {each.system for each in clients} or {catalog.system_of(call.origin)}:
         yield Access(Place.SERVICE, writes, address, verb, system, is_fixed)
 
 

@@ -13,11 +13,11 @@ from functools import cache, reduce
 from pathlib import Path
 from types import FunctionType
 
+from mpreg_lab.libraries import conventions
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS, seeded_by_name
 from mpreg_lab.support.parsing import parse_expression, parse_module
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
-from . import conventions
 from .effects import Reader
 from .library_calls import Act
 from .objects import Existing

@@ -9,11 +9,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
+from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.values.comparing.snapshots import CONSTANTS
 from mpreg_lab.values.inspection.identity_tests import IDENTITY_FUNCTIONS
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
 
-from . import conventions, names
 from .effects import Effects, Reader
 from .library_calls import Act, LibraryCall
 from .objects import (
@@ -44,7 +44,7 @@ class Facts:
         late: The global variables of the functions that it may call.
         side_effects: What it may use outside of its variables, each with the reason for users.
         carries: Why it may leave something in its process for the next iteration. Empty: it does not.
-        is_repeatable: See `names.is_repeatable`.
+        is_repeatable: See `conventions.is_repeatable`.
         is_slow: Whether it makes a call that usually takes long.
         may_be_slow: Whether it has a loop or a recursion, or calls something of a library that may take long.
         pauses: Whether it calls `sleep` itself, and not in a function.
@@ -96,8 +96,8 @@ def _may_write(call: LibraryCall) -> bool:
     if call.name in ("replace", "rename"):  # These methods of texts and tables take more arguments, or keywords.
         return len(call.args) == 1 and not call.keywords and call.is_unused
     if call.name == "extract":  # Not that of `column.str`, of NumPy, or of a tag.
-        return bool(call.args or call.keywords) and call.accessor != "str" and not names.extracts_items(call.origin)
-    return bool(names.may_write(call.name)) and not any(each.text == "r" for each in call.given)
+        return bool(call.args or call.keywords) and call.accessor != "str" and not catalog.extracts_items(call.origin)
+    return bool(catalog.may_write(call.name)) and not any(each.text == "r" for each in call.given)
 
 
 def _has_log_file() -> bool:
@@ -120,7 +120,7 @@ class _Notebook(Existing):
         kind = type(real)
         if kind in (list, tuple) and real and len(real) <= MAX_STEPS and CONSTANTS.issuperset(map(type, real)):
             _hold_only_constants([made])
-        if Trait.UNFAMILIAR in made.traits and not names.only_computes(f"{kind.__module__}.{kind.__name__}"):
+        if Trait.UNFAMILIAR in made.traits and not catalog.only_computes(f"{kind.__module__}.{kind.__name__}"):
             self.foreign[made] = kind.__module__
 
 
@@ -250,7 +250,7 @@ class Surveyor(Reader):
         if call.origin == "builtins.range":
             _hold_only_constants(result)
         for origin in sorted({call.origin, *(each.origin for each in call.given)} - {""}):
-            if not names.only_computes(origin):
+            if not catalog.only_computes(origin):
                 self._doubt(origin)
                 self._notebook.foreign.update({each: origin for each in result if Trait.UNFAMILIAR in each.traits})
         if call.origin and call.name in IDENTITY_FUNCTIONS:
@@ -259,17 +259,17 @@ class Surveyor(Reader):
             facts.side_effects.setdefault(ANYTHING, f"{call.name}() may have side effects")
         if call.is_setting() and not call.origin.lstrip("_py").startswith("warnings"):
             facts.carries = "it changes a setting"
-        if call.origin and call.is_unused and names.may_set(call.name) and not conventions.of_pyplot(call.origin):
+        if call.origin and call.is_unused and conventions.may_set(call.name) and not catalog.of_pyplot(call.origin):
             facts.carries = "it changes a setting"
         if _may_write(call):
             facts.side_effects[FILES] = "it writes files"
         facts.pauses |= call.name == "sleep" and not self._calls
         facts.logs |= call.origin.startswith("logging.")
-        facts.is_slow |= bool(names.takes_long(call.name))
-        is_clock = bool(call.origin and names.reads_clock(call.name))
+        facts.is_slow |= catalog.is_slow_in_workflow(call.name)
+        is_clock = bool(call.origin and catalog.reads_clock(call.name))
         if is_clock:
             self._act(Act.RUNS_ALONE)
-        if not (names.is_repeatable(call.name) or names.describes_model(call.origin)):
+        if not (conventions.is_repeatable(call.name) or catalog.describes_model(call.origin)):
             facts.is_repeatable = False
             facts.may_be_slow |= not is_clock
         if call.origin.startswith("logging.") and self._calls and self._logs_to_file:

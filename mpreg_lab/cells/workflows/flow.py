@@ -12,11 +12,11 @@ from inspect import iscoroutinefunction
 from types import FunctionType, MethodType
 from typing import Any
 
-from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.effects import Effects, Reader
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import NOTHING, Existing, Object, Trait, Value, has, reach, union
 from mpreg_lab.cells.reading.scopes import names_in, root_of
+from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.values.inspection.libraries import own_modules
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.blocks import parts_in
@@ -348,9 +348,9 @@ class Flow:
         return name in self.made_here or all(Trait.CONSTANT in each.traits or each.code for each in self._before(name))
 
     def _affects_steps(self, setting: str) -> bool:
-        if conventions.sets_style(setting):
+        if catalog.sets_style(setting):
             return any(Act.PLOTS in each.effects.acts for each in self.steps)
-        if conventions.sets_format(setting):
+        if catalog.sets_format(setting):
             return any(each.effects.acts & {Act.PRINTS, Act.FORMATS} for each in self.steps)
         return bool(self.steps) and not setting.startswith(("sys.path", "logging", "warnings", "_py_warnings"))
 

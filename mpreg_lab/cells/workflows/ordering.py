@@ -14,10 +14,10 @@ import builtins
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 
-from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
 from mpreg_lab.cells.reading.objects import Place
 from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.libraries import conventions
 from mpreg_lab.types import StepName
 
 from .flow import Flow, Statement

@@ -9,7 +9,7 @@ from fnmatch import fnmatchcase
 from itertools import combinations
 from pathlib import PurePath
 
-from mpreg_lab.cells.reading import conventions
+from mpreg_lab.libraries import conventions
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 from mpreg_lab.workflow.steps.findings import FileUse, Findings

@@ -7,9 +7,9 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import reduce
 from types import FunctionType, ModuleType
 
-from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.objects import definition_of
 from mpreg_lab.cells.reading.scopes import free_names, root_of
+from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
 
@@ -201,12 +201,10 @@ def _is_plain(value: object) -> bool:
     if value is None or issubclass(type(value), int | float | str):
         return True
     kind = value if type(value) is type else type(value)
-    return bool(conventions.of_numbers(str(kind.__module__))) or _is_of_sklearn(value)
+    return bool(catalog.of_numbers(str(kind.__module__))) or _is_of_sklearn(value)
 
 
 def _is_of_sklearn(definition: object) -> bool:
     if type(definition) is ModuleType:
-        return bool(conventions.of_estimators(definition.__name__))
-    return issubclass(type(definition), type | FunctionType) and bool(
-        conventions.of_estimators(str(definition.__module__))
-    )
+        return bool(catalog.of_estimators(definition.__name__))
+    return issubclass(type(definition), type | FunctionType) and bool(catalog.of_estimators(str(definition.__module__)))

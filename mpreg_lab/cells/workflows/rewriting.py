@@ -14,10 +14,10 @@ from functools import reduce
 from types import ModuleType
 from typing import Any
 
-from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.objects import defines
 from mpreg_lab.cells.reading.scopes import Definition, assigned_names, free_names, names_in, root_of
 from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
@@ -559,7 +559,7 @@ def _rows(node: ast.expr, namespace: Mapping[str, Any]) -> int:
     """Return the number of rows of a table in a variable, or 0. A loop over the table itself gets its columns."""
     known: Any = namespace.get(getattr(node, "id", ""))
     kind = type(known)
-    return len(known) if kind.__name__ == "DataFrame" and conventions.of_tables(f"{kind.__module__}.") else 0
+    return len(known) if kind.__name__ == "DataFrame" and catalog.of_tables(f"{kind.__module__}.") else 0
 
 
 def _number(node: ast.expr, namespace: Mapping[str, object]) -> int | None:

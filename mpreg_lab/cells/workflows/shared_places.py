@@ -13,12 +13,12 @@ from fnmatch import fnmatchcase
 from functools import cached_property
 from itertools import combinations, product
 
-from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.effects import Effects
 from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
 from mpreg_lab.cells.reading.objects import Place
 from mpreg_lab.cells.reading.places import COMMITS, LOCKS, Access
 from mpreg_lab.cells.reading.texts import GAP, files_in, words_in
+from mpreg_lab.libraries import catalog, conventions
 
 from .flow import Statement
 from .rewriting import call_place
@@ -92,7 +92,7 @@ class Footprint:
         writes = [each for each in self.accesses if each.writes and (self.is_bare or not each.only_reports)]
         if not self.accesses and "a" not in self.effects.texts:  # No program is expected to read a log.
             writes += [each for each in self.files if each.writes]
-        return [each for each in writes if not conventions.is_compared(each.system)]
+        return [each for each in writes if not catalog.is_compared(each.system)]
 
     @cached_property
     def arguments(self) -> list[str]:
@@ -197,7 +197,7 @@ def _is_unseen(write: Access, use: Access) -> bool:
     """Whether a write may change what an access gets, although the cache finds no change."""
     if use.place is Place.PROGRAMS:
         return write.place is not Place.FILES or not use.address  # It compares the files on a command line.
-    if Place.FILES in (write.place, use.place) or conventions.is_compared(use.system):
+    if Place.FILES in (write.place, use.place) or catalog.is_compared(use.system):
         return False
     is_unknown = use.place is Place.DATABASE and "" in (write.system, use.system)
     return is_unknown or write.system == use.system

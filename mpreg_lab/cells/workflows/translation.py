@@ -15,12 +15,12 @@ from functools import partial
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.scopes import assigned_names, free_names, names_in, root_of
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.errors import NotationError
+from mpreg_lab.libraries import catalog
 from mpreg_lab.support.parsing import parse_expression
 from mpreg_lab.support.remarks import Advice, Note
 from mpreg_lab.types import StepName
@@ -359,7 +359,7 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
     of_modules = (
         each for each in ast.walk(node) if isinstance(each, ast.Attribute) and isinstance(each.value, ast.Name)
     )
-    if any(conventions.of_streams(ast.unparse(each)) for each in of_modules):
+    if any(catalog.of_streams(ast.unparse(each)) for each in of_modules):
         return True  # It means the stream of its step. That of the notebook cannot be sent.
     prints_twice = isinstance(node, ast.Expr) and Act.PRINTS in effects.own_acts and len(effects.printing) > 1
     if prints_twice and not (flow.rules.has_only_steps and effects.called):

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from mpreg_lab import runtime
+from mpreg_lab.libraries import catalog
 from mpreg_lab.protocol.file_states import Aspect
 from mpreg_lab.support.patches import Define, Patch
 from mpreg_lab.support.replacements import Replacement
@@ -46,7 +47,6 @@ _HOUSEKEEPING = (
     "logging.handlers",
 )
 """Modules that read files or start programs to learn about the installation and the machine, or to keep a log."""
-_OF_DATA = ("pandas.io.", "numpy.", "scipy.io.", "PIL.Image.", "joblib.numpy_pickle.", "openpyxl.", "polars.")
 _BOOKKEEPING = tuple(
     f"{__package__}.{name}" for name in ("digests", "states", "ledger", "outside", "memoized", "watch", "file_uses")
 )
@@ -100,7 +100,7 @@ class Origin(NamedTuple):
     @property
     def is_data(self) -> bool:
         """Whether it comes from a function of a library that opens the files that its caller names."""
-        return self.frame is not None and f"{self.frame.f_globals.get('__name__')}.".startswith(_OF_DATA)
+        return self.frame is not None and bool(catalog.opens_named_files(str(self.frame.f_globals.get("__name__"))))
 
     @property
     def code(self) -> CodeType | None:

@@ -13,6 +13,7 @@ from pathlib import PurePath
 from types import FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any
 
+from mpreg_lab.libraries import catalog
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.copies.reducers import attributes_of
 from mpreg_lab.values.inspection.libraries import is_library, is_of_library, module_of
@@ -27,8 +28,6 @@ _FILTER = re.compile(r"\b(select|where)\s|[<>]", re.I)
 _ATTACHES = re.compile(r"""(^|;)\s*attach\s+(database\s+)?($|[?:@$%{]|(['"])(?![^'"%{]+\4\s*as\b))""", re.I)
 """Finds ATTACH with a path that is not in the text."""
 _NO_PATHS = frozenset((int, float, bool, complex, bytes, type(None), FunctionType, ModuleType))
-_OF_DATA = ("numpy", "pandas", "polars", "pyarrow", "scipy", "sklearn", "mpreg_lab")
-_WITH_LAZY_TABLES = ("polars", "pyarrow")
 _IN_NO_PATH = re.compile("[\0\ud800-\udc7f\udd00-\udfff]")
 
 
@@ -103,11 +102,12 @@ class Named:
             self.memoized += () if hasattr(value, "__qualname__") and is_of_library(value) else [value]
             return [value.__wrapped__]
         package = module_of(kind).partition(".")[0]
-        if package in _WITH_LAZY_TABLES:
+        if catalog.has_lazy_tables(package):
             sources = adapter(package).sources(value)
             self.sources += sources or ()
             self.has_unknown_sources |= sources is None
-        is_opaque = package in _OF_DATA or (package in sys.stdlib_module_names and kind is not SimpleNamespace)
+        is_of_python = package in sys.stdlib_module_names and kind is not SimpleNamespace
+        is_opaque = is_of_python or catalog.holds_no_paths(package)
         if issubclass(kind, type) or (is_opaque and is_library(package)):
             return ()
         # Not `object.__getstate__`, which calls `__getattr__` for empty slots. That can raise, or fill them.

@@ -11,6 +11,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from mpreg_lab.libraries import catalog
 from mpreg_lab.protocol.file_states import Observed
 from mpreg_lab.support.patches import Patches
 from mpreg_lab.system.paths import NATIVE_TESTS
@@ -26,15 +27,7 @@ from .named import Named
 from .network_errors import stop_watching_requests, watch_requests
 from .unseen import native_readers, unseen_inputs
 
-_OBSERVED = frozenset(
-    (
-        *("builtins", "mpreg_lab", "numpy", "pandas", "pyarrow", "polars", "duckdb", "PIL", "scipy", "sklearn"),
-        *("matplotlib", "joblib", "tqdm", "yaml", "pydantic", "pydantic_core", "msgspec", "attr", "attrs", "IPython"),
-        *sys.stdlib_module_names - {"ctypes", "_ctypes", "dbm", "shelve"},
-    )
-)
-"""The packages whose use of files is seen, except for the functions in _UNSEEN."""
-_UNSEEN = frozenset(("read_hdf", "to_hdf", "HDFStore", "open_input_file", "open_input_stream", "get_file_info"))
+_OBSERVED_IN_PYTHON = sys.stdlib_module_names - {"ctypes", "_ctypes", "dbm", "shelve"}
 patches = Patches(hooks.PATCHES | native.PATCHES | duckdb.PATCHES)
 
 
@@ -182,14 +175,23 @@ def _named_by(code: CodeType) -> Named:
 
 def _can_read_unseen(parts: Parts, codes: list[CodeType]) -> bool:
     """Whether a call uses a library that can open files in native code, and is not observed."""
-    if not parts.libraries <= _OBSERVED or any(not _UNSEEN.isdisjoint(mentions(code).names) for code in codes):
+    if not all(map(_is_observed, parts.libraries)) or any(map(_names_unseen_reader, codes)):
         return True
     return duckdb.may_be_bypassed(parts)
 
 
+def _is_observed(package: str) -> bool:
+    return package in _OBSERVED_IN_PYTHON or bool(catalog.is_observed(package))
+
+
+@functools.lru_cache(4096)
+def _names_unseen_reader(code: CodeType) -> bool:
+    return any(map(catalog.reads_unseen, mentions(code).names))
+
+
 def are_observed(libraries: Collection[str]) -> bool:
     """Whether all that these packages do with files is seen."""
-    return _OBSERVED.issuperset(libraries) and "subprocess" not in libraries
+    return all(map(_is_observed, libraries)) and "subprocess" not in libraries
 
 
 def paths_for_native_code(parts: Parts, work: FunctionType, imported: set[str]) -> list[str]:

@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from types import CodeType, FunctionType
 from typing import Any
 
-from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.earlier_cells import seeded_generators
+from mpreg_lab.libraries import conventions
 from mpreg_lab.parallel_loops.analysis.accesses import AccessReader
 from mpreg_lab.parallel_loops.analysis.division import divide
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by

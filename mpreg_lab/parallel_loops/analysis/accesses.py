@@ -18,9 +18,9 @@ from pathlib import PurePath
 from types import CellType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, cast
 
-from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.objects import definition_of
 from mpreg_lab.cells.reading.scopes import Definition, free_names, identity_tests, outer_names
+from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.support.replacements import original_of
 from mpreg_lab.values.comparing.fingerprint import only_references
@@ -41,8 +41,6 @@ GENERATORS = {f"<{module}>": module for module in GLOBAL_GENERATORS}
 """The same for the global random generators, with their modules."""
 
 _FILE_NAME = re.compile(r".*[./].*")
-_OPENS_FILE = re.compile(r"open(_file|_group)?|\w*(File|Dataset|Store|Writer)")
-_OF_DISTRIBUTION = re.compile(r"rvs|(log)?(pdf|pmf|cdf|sf)|ppf|isf")
 _ABSENT: Any = object()
 
 
@@ -425,7 +423,7 @@ class _Syntax:
         while isinstance(owner, ast.Attribute) and conventions.indexer(owner.attr):
             owner = owner.value
         accesses.change(owner)
-        if self._origin(owner).startswith(("matplotlib", "pylab")):
+        if catalog.of_matplotlib(self._origin(owner)):
             accesses.reads.add(FIGURE)
             accesses.figure_acts.append("draws")
 
@@ -490,20 +488,20 @@ class _Syntax:
                 accesses.seeds.add(generator)
         # What a function displays travels as data, unless it updates that later.
         displays = name == "display" and (not self._is_function or "display_id" in keywords)
-        needs_frontend = conventions.of_frontend(origin) or conventions.of_widgets(origin)
+        needs_frontend = catalog.of_frontend(origin) or catalog.of_widgets(origin)
         if displays or needs_frontend or conventions.added_by_tqdm(name):
             accesses.reads.add(OUTPUT)
         if origin in ("builtins.id", "builtins.hash"):
             accesses.reads.add(PROCESS)
-        if conventions.of_clock(origin) or origin == "time.process_time":
+        if catalog.of_clock(origin) or catalog.of_processor_clock(origin):
             accesses.reads.add(CLOCK)
-        if name in ("mkdir", "makedirs") and "exist_ok" not in keywords:
+        if conventions.makes_folder(name) and "exist_ok" not in keywords:
             accesses.reads.add(FOLDERS)
         if self._writes_shared_file(call, name):
             accesses.reads.add(FILES)
         # The files of these are open already, or hardly an input.
         is_output = name.startswith("writerow") or name in ("write", "writelines", "savefig", "commit")
-        if (conventions.writes_file(name) and not is_output) or _writing_modes(call, name):
+        if (catalog.writes_file(name) and not is_output) or _writing_modes(call, name):
             accesses.reads.add(WRITES)
 
     def _own_call(self, call: ast.Call, function: Any, accesses: Accesses) -> None:
@@ -534,7 +532,7 @@ class _Syntax:
         is_own_class = isinstance(function, type) and not is_library(module_of(function))
         passes_code = any(is_own_function(self._value(argument)) for argument in call.args)
         is_wrapped = is_own_function(attribute_of(function, "__wrapped__") or attribute_of(function, "func"))
-        if conventions.takes_long(name) or conventions.of_network(origin) or name in self._defined:
+        if catalog.is_slow_in_parallel_cell(name, origin) or name in self._defined:
             return Cost.HEAVY
         if passes_code or is_wrapped:
             return Cost.HEAVY
@@ -544,7 +542,7 @@ class _Syntax:
         if name == "get" and owner is not _ABSENT and not isinstance(owner, Mapping):
             return Cost.HEAVY  # It is a client.
         if origin:
-            return Cost.NONE if conventions.of_cheap(origin) else Cost.SOME
+            return Cost.NONE if catalog.of_cheap(origin) else Cost.SOME
         is_method = isinstance(call.func, ast.Attribute)
         return Cost.NONE if is_method and conventions.is_cheap_method(name) else Cost.SOME
 
@@ -574,7 +572,7 @@ class _Syntax:
                 accesses.suspected.add(variable)
 
     def _call_figures(self, call: ast.Call, name: str, origin: str, accesses: Accesses) -> None:
-        is_of_pyplot = bool(conventions.of_pyplot(origin))
+        is_of_pyplot = bool(catalog.of_pyplot(origin))
         is_of_accessor = getattr(getattr(call.func, "value", None), "attr", "") == "plot"
         has_axes = any(keyword.arg == "ax" for keyword in call.keywords)
         is_named = conventions.edits_figure(name) or conventions.plots(name)
@@ -592,11 +590,11 @@ class _Syntax:
     def _writes_shared_file(self, call: ast.Call, name: str) -> bool:
         """Whether a call appends to a file, or writes to a path that is the same in each iteration."""
         modes = _writing_modes(call, name)
-        if not (conventions.writes_file(name) or conventions.writes_given_file(name) or modes):
+        if not (catalog.writes_file(name) or catalog.writes_given_file(name) or modes):
             return False
-        if name in ("mkdir", "makedirs"):
+        if conventions.makes_folder(name):
             return False
-        if any(mode.startswith("a") for mode in modes) and (name == "open" or not _OPENS_FILE.fullmatch(name)):
+        if any(mode.startswith("a") for mode in modes) and (name == "open" or not conventions.opens_file(name)):
             return True
         paths = call.args[: 2 if name in ("dump", "save") else 1]
         if isinstance(call.func, ast.Attribute) and name in ("open", "write_text", "write_bytes"):
@@ -625,7 +623,7 @@ class _Syntax:
 
 def _writing_modes(call: ast.Call, name: str) -> list[str]:
     """Return the arguments such as "w" of a call that opens or writes a file."""
-    if not (_OPENS_FILE.fullmatch(name) or conventions.writes_file(name) or conventions.writes_given_file(name)):
+    if not (conventions.opens_file(name) or catalog.writes_file(name) or catalog.writes_given_file(name)):
         return []
     arguments = [*call.args, *(keyword.value for keyword in call.keywords)]
     texts = [node.value for node in arguments if isinstance(node, ast.Constant) and isinstance(node.value, str)]
@@ -638,9 +636,9 @@ def _has_number(owner: Any, name: str) -> bool:
 
 def _may_change(method: str) -> bool:
     """Whether a method whose result is not used is there to change its object."""
-    if _OF_DISTRIBUTION.fullmatch(method):
+    if conventions.of_distribution(method):
         return False
-    return not (conventions.only_reads(method) or conventions.sends(method) or conventions.writes_file(method))
+    return not (conventions.only_reads(method) or conventions.sends(method) or catalog.writes_file(method))
 
 
 def _generator_of(name: str, origin: str, keywords: Collection[str | None]) -> str:
@@ -649,6 +647,6 @@ def _generator_of(name: str, origin: str, keywords: Collection[str | None]) -> s
         return ""
     if origin.startswith("torch."):
         return "<torch>" if conventions.draws(name) or conventions.seeds(name) else ""
-    if conventions.of_generator(origin) and origin.startswith(("random.", "numpy.random.")):
+    if catalog.of_generator(origin) and origin.startswith(("random.", "numpy.random.")):
         return "<random>" if origin.startswith("random.") else "<numpy.random>"
     return "<numpy.random>" if name in ("sample", "rvs", "train_test_split") or origin.endswith("resample") else ""

@@ -17,10 +17,10 @@ from enum import StrEnum
 from functools import partial
 from types import ModuleType
 
-from mpreg_lab.cells.reading import conventions
 from mpreg_lab.cells.reading.objects import is_array
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 
 from .accesses import (
@@ -671,7 +671,7 @@ def sets_module(division: DividedLoop) -> Reason | None:
         if isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
             name = variable_in(node)
             module = None if division.variables.is_inside(name) else namespace.get(name)
-            if isinstance(module, ModuleType) and not module.__name__.startswith(("matplotlib", "pylab")):
+            if isinstance(module, ModuleType) and not catalog.of_matplotlib(module.__name__):
                 return Reason(node.lineno, f"changes {ast.unparse(node)}, which any other line may read", Cause.SETTING)
     return None
 

@@ -9,9 +9,10 @@ from dataclasses import dataclass, field
 from functools import cache, cached_property
 from typing import Any
 
-from mpreg_lab.cells.reading import conventions, kinds
+from mpreg_lab.cells.reading import kinds
 from mpreg_lab.cells.reading.objects import is_array
 from mpreg_lab.cells.reading.scopes import Definition, free_names
+from mpreg_lab.libraries import conventions
 from mpreg_lab.parallel_loops.scope import Scope
 
 from .accesses import (

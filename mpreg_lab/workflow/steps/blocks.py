@@ -14,6 +14,7 @@ from itertools import islice
 from types import FunctionType, MethodType, MethodWrapperType
 from typing import Any, NoReturn
 
+from mpreg_lab.libraries import catalog
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 
 from .attributes import attribute_of
@@ -44,18 +45,6 @@ STANDS_FOR = "<stands for>"
 
 _DETACHED = "<detached>"
 _LOCAL_TYPES = ("generator", "coroutine", "Match", "callable_iterator", "DirEntry", "ScandirIterator", "memoryview")
-_LOCAL_PACKAGES = (
-    "_csv",
-    "_duckdb",
-    "_hashlib",
-    "_thread",
-    "duckdb",
-    "h5py",
-    "ipywidgets",
-    "socket",
-    "sqlite3",
-    "tqdm",
-)
 _FILES = (io.TextIOWrapper, io.BufferedReader, io.BufferedWriter, io.BufferedRandom)
 _MOST_PARTS = 100
 
@@ -195,9 +184,9 @@ def is_local(value: Any, depth: int = 3) -> bool:
     if kind is list or kind is dict or kind is tuple:
         return depth > 0 and any(is_local(part, depth - 1) for part in parts_in(value))
     package = str(kind.__module__).partition(".")[0]
-    if package in _LOCAL_PACKAGES or (package in ("builtins", "re", "posix", "nt") and kind.__name__ in _LOCAL_TYPES):
+    if catalog.has_local_objects(package) or kind.__module__ == "PIL.ImageDraw":
         return True
-    if kind.__module__ == "PIL.ImageDraw":
+    if package in ("builtins", "re", "posix", "nt") and kind.__name__ in _LOCAL_TYPES:
         return True
     if issubclass(kind, io.IOBase):
         return not issubclass(kind, io.StringIO | io.BytesIO) or value.closed

@@ -8,7 +8,6 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 
-from mpreg_lab.cells.reading import names
 from mpreg_lab.cells.reading.attribute_reads import Reads, Wanted
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import Object, Trait, Value, has, reach, union
@@ -17,6 +16,7 @@ from mpreg_lab.cells.reading.survey import ANYTHING, FILES, Facts, Surveyor
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.cells.workflows.rewriting import Options
 from mpreg_lab.cells.workflows.statements import at
+from mpreg_lab.libraries import conventions
 from mpreg_lab.workflow.cell_lines import EXCERPT
 from mpreg_lab.workflow.steps.blocks import VALUE
 
@@ -586,7 +586,7 @@ def _may_be_stage(node: ast.expr) -> bool:
     """Whether an expression may do work, or make a small value of a large one."""
     match node:
         case ast.Call(ast.Name(name)):
-            return name in ("len", "min", "max") or not names.is_repeatable(name)
+            return name in ("len", "min", "max") or not conventions.is_repeatable(name)
         case ast.Call(ast.Attribute(attr=name)):
             return name not in ("append", "extend", "update", "format", "get", "items")
         case ast.Subscript(ast.Name(), ast.Constant(str())):

@@ -7,7 +7,6 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, TypeVar
 
-from mpreg_lab.cells.reading import names
 from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import Trait, reach, union
@@ -19,6 +18,7 @@ from mpreg_lab.cells.workflows.rewriting import call_place, has_work, without_ba
 from mpreg_lab.cells.workflows.statements import at
 from mpreg_lab.cells.workflows.syntax import Line
 from mpreg_lab.cells.workflows.translation import Cell
+from mpreg_lab.libraries import conventions
 
 from .division import Divider, Division, StaysWhole, evaluated_parts
 
@@ -129,7 +129,7 @@ def _comprehensions(node: ast.expr, consumer: ast.Call | None = None) -> Iterato
             if has_work(node):
                 yield node, None
         case ast.GeneratorExp() | ast.Call(ast.Name("map"), [ast.Name() | ast.Attribute() | ast.Lambda(), _, *_], []):
-            if consumer is not None and names.reads_all(_last_name(consumer)):
+            if consumer is not None and conventions.reads_all(_last_name(consumer)):
                 yield node, consumer
         case _:
             for part in evaluated_parts(node):
@@ -235,7 +235,7 @@ class _Finder:
         if is_fan_out and [stage.expression for stage in division.stages] != parts:
             raise StaysWhole
         for stage in division.stages:
-            stage.is_kept = consumer is None or not names.keeps_no_items(_last_name(consumer))
+            stage.is_kept = consumer is None or not conventions.keeps_no_items(_last_name(consumer))
         return Loop(written, node, division, around.logs)
 
     def _check(self, statement: Statement, facts: Facts, *, has_options: bool) -> None:

@@ -17,10 +17,9 @@ from typing import Any
 
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.libraries import catalog
 
 _SEQUENCES = (list, tuple, range)
-_WITH_PLAIN_LENGTH = ("builtins", "collections", "numpy", "pandas", "torch")
-"""The `__len__` of the classes of other packages can do anything."""
 _PURE_FUNCTIONS = ("enumerate", "zip", "range", "len", "reversed", "list", "sorted", "product", "arange", "linspace")
 _PURE_METHODS = ("items", "keys", "values", "iterrows", "itertuples", "unique", "tolist", "groupby")
 
@@ -69,7 +68,7 @@ class Sources:
         package = kinds.package_of(items)
         is_iterrows = getattr(getattr(items, "gi_code", None), "co_qualname", "") == "DataFrame.iterrows"
         self.are_own |= (package == "pandas" and type(items).__name__.endswith("GroupBy")) or is_iterrows
-        if package in _WITH_PLAIN_LENGTH and hasattr(type(items), "__len__"):
+        if catalog.has_plain_length(package) and hasattr(type(items), "__len__"):
             self.lengths.append(_length_of(items))
         return items
 
@@ -172,10 +171,10 @@ def expected_length(items: ast.expr, namespace: Mapping[str, Any], unknown: Coll
     if pure is None or any(name.id in unknown for name in free_names(pure)):
         return None
     values = {name.id: namespace[name.id] for name in free_names(pure) if name.id in namespace}
-    if any(callable(value) or kinds.package_of(value) not in _WITH_PLAIN_LENGTH for value in values.values()):
+    if any(callable(value) or not catalog.has_plain_length(kinds.package_of(value)) for value in values.values()):
         return None
     try:
         found = eval(compile(ast.fix_missing_locations(ast.Expression(pure)), "<items>", "eval"), values)  # noqa: S307
     except Exception:  # noqa: BLE001  # The loop raises it when it gets there.
         return None
-    return _length_of(found) if kinds.package_of(found) in _WITH_PLAIN_LENGTH else None
+    return _length_of(found) if catalog.has_plain_length(kinds.package_of(found)) else None

@@ -19,6 +19,7 @@ from mpreg_lab.cells.reading import kinds
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.output import are_standard
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
+from mpreg_lab.libraries import catalog
 from mpreg_lab.parallel_loops.analysis.accesses import is_own_function
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
@@ -35,9 +36,6 @@ _REMOVE_WITH_MODULE = {"os": ("remove", "rename"), "shutil": ("move",)}
 """Lists and tables have methods with these names too."""
 _MAY_WRITE = re.compile(r"write|^save|^dump$|^to_(csv|parquet)|^(system|subprocess|shutil|urlretrieve|extractall)$")
 """Names only serve to find an effect before an iteration is waiting. Any other is observed, and gets a warning."""
-_ONLY_READING = ("sklearn.model_selection.", "tqdm.", "pandas.", "pathlib.", "glob.", "csv.")
-_OF_DATA = ("builtins", "numpy", "pandas", "pathlib", "scipy")
-"""The iterators of these modules are known to leave the objects of these packages alone, as `KFold.split` does."""
 _CHECK_REST = 50
 """The variables are compared again after this multiple of the time that it takes."""
 _ALWAYS_CHECKED = 3
@@ -80,7 +78,7 @@ class LazySource:
         self.shared = {
             name: value
             for name, value in prepared.read_by_body().items()
-            if (not only_reads or kinds.package_of(value) not in _OF_DATA)
+            if not (only_reads and catalog.is_left_alone(kinds.package_of(value)))
             and not addresses.isdisjoint(prepared.addresses_of(name))
         }
         self._names = _names_in(own_code, of_code)
@@ -163,7 +161,7 @@ def _removes_files(names: frozenset[str]) -> bool:
 def _only_reads(reach: Reach) -> bool:
     namespaces = [generator.gi_frame.f_globals for generator in reach.generators if generator.gi_frame is not None]
     namespaces += [function.__globals__ for function in reach.functions]
-    return bool(namespaces) and all(f"{known.get('__name__')}.".startswith(_ONLY_READING) for known in namespaces)
+    return bool(namespaces) and all(catalog.iterates_only(str(known.get("__name__"))) for known in namespaces)
 
 
 def _names_in(own_code: Iterable[CodeType], values: list[Any]) -> frozenset[str]:

@@ -1,26 +1,13 @@
-"""What the functions and methods of libraries do, judged by their names. The code of the user is read instead.
+"""What a function or method of any library does, judged by its last name. The code of the user is read instead.
 
 A name that matches by mistake joins or orders lines. That costs parallelism, and never a result.
 """
 
 from __future__ import annotations
 
-import functools
 import re
-from collections.abc import Callable
 
-
-def name_patterns(patterns: str) -> Callable[[str], object]:
-    """Return a test of names, given regular expressions that are separated by spaces."""
-    # Compiling all of them takes longer than a brief cell, which needs none.
-    compiled = functools.cache(lambda: re.compile("|".join(patterns.split())))
-    # Each call in the code that is read asks dozens of these.
-    return functools.lru_cache(1024)(lambda name: compiled().fullmatch(name))
-
-
-_names = name_patterns
-
-# --- by the last part of the name ---
+from . import name_patterns as _names
 
 stores_arguments = _names("append(left)? extend(left)? insert add update setdefault put push heappush insort setattr")
 changes_container = _names(
@@ -55,6 +42,7 @@ only_reads = _names(
     raise_for_status"""
 )
 """Methods that do not change their object even if they stand alone on a line."""
+of_distribution = _names("rvs (log)?(pdf|pmf|cdf|sf) ppf isf")
 returns_part = _names(
     """get pop.* setdefault next getattr vars min max choice as(any|contiguous)?array atleast_.d reshape ravel view
     squeeze transpose swapaxes moveaxis expand_dims flip.* diagonal [hv]split array_split to_numpy numpy from_numpy
@@ -94,7 +82,25 @@ connects = _names("connect cursor create_engine")
 plain_attribute = _names("shape size ndim dtypes? name")
 indexer = _names("i?loc i?at flat")
 
-takes_long = _names("fit(_transform|_predict|_resample)? cross_val.* (learning|validation)_curve sleep urlopen post")
+may_set = _names("set[A-Z_].* use[A-Z_].* register.* (en|dis)able.*")
+"""Functions that may change their process, if their result is not used."""
+is_repeatable = _names(
+    """range len zip enumerate sorted reversed list tuple dict set frozenset str int float bool round abs divmod repr
+    min max isinstance format items keys values get copy index count join [lr]?split(lines)? [lr]?strip lower upper
+    title replace (starts|ends)with is(digit|alpha|space) zfill [lr]just remove(pre|suf)fix strftime append update
+    sqrt log(2|10)? exp floor ceil product combinations.* permutations pairwise batched islice chain
+    Path basename dirname splitext with_(name|suffix) [ri]?glob listdir iterdir exists is_?(file|dir)
+    arange (lin|log|geom)space array_split ndindex date_range unique tolist to_(list|dict) groupby iter(rows|tuples)
+    head ParameterGrid (Stratified|Group)?KFold TimeSeriesSplit"""
+)
+"""Calls that are brief, and give the same value each time. So both a stage and the rest of its loop can make them."""
+reads_all = _names(
+    """list tuple set frozenset dict sorted sum fsum prod min max f?mean median join extend concat
+    Counter Series DataFrame"""
+)
+"""Functions and methods of libraries that read a generator in their first argument to its end."""
+keeps_no_items = _names("sum fsum prod min max f?mean")
+"""Those of them that need only one item at a time."""
 is_cheap_method = _names(
     """append(left)? extend insert add update setdefault pop get keys values items copy index count format join
     [lr]?split(lines)? [lr]?strip lower upper title replace (starts|ends)with is(digit|alpha|space) zfill [lr]just
@@ -114,12 +120,8 @@ edits_figure = _names("set_(title|[xy](label|lim|ticks|ticklabels|scale)) legend
 """Methods which show that their object is a figure, or a part of one."""
 opens_figure = _names("figure subplots subplot_mosaic (pair|joint|cat|rel|lm|dis)plot clustermap .*Grid")
 closes_figure = _names("show close")
-writes_file = _names(
-    """to_(csv|parquet|excel|json|pickle|feather|hdf|sql|file|netcdf|zarr) save.* (im)?write.* sink_.* dump tofile
-    mkdir makedirs unlink rmdir touch extractall urlretrieve download.* commit"""
-)
-writes_given_file = _names("to_(html|latex|markdown|string|xml|stata|orc)")
 reads_file = _names("(im)?read.* scan_.* load(txt|mat|_model|_weights)? genfromtxt fromfile open.* connect .*File")
+opens_file = _names(r"open(_file|_group)? \w*(File|Dataset|Store|Writer)")
 lists_files = _names("[ri]?glob listdir iterdir scandir walk exists is_?(file|dir) stat getsize")
 seeds = _names("seed manual_seed(_all)? set_(random_)?seed seed_everything")
 draws = _names(
@@ -136,111 +138,13 @@ draws_later = _names(
 random_option = re.compile("saga?|liblinear|random").fullmatch  # A cache would keep long texts alive.
 """The values of arguments with which other classes do."""
 
-# --- by the full name ---
-
-of_pyplot = _names(
-    r"""(matplotlib\.)?(pyplot|pylab)\.(?!cm\.|get_cmap).* seaborn\.(?!.*(load_dataset|palette)).*
-    .*\.plotting\..*"""
-)
-of_generator = _names(
-    r"""(numpy\.)?random\.(.*\.)?(?!default_rng)[a-z_]+ (keras|tensorflow)\..*
-    torch\.(?!cuda\.|backends\.|use_deterministic).* networkx\..*(layout|graph)"""
-)
-is_familiar = _names(
-    "builtins collections datetime decimal fractions numpy pandas pathlib polars re scipy sklearn statsmodels"
-)
-"""The packages whose methods follow the conventions above."""
-computes = _names("math cmath time random statistics itertools string hashlib json")
-"""Further packages that open no files by themselves."""
-is_known = _names("matplotlib numpy pandas polars scipy seaborn sklearn statsmodels torch")
-"""The packages that are libraries even if they are installed as editable ones, as the user's own can be."""
-of_estimators = _names(r"sklearn(\..*)?")
-of_network = _names(r"(requests|httpx|urllib\.request|subprocess)\..*")
-of_cheap = _names(
-    r"""builtins\.(?!sum|sorted|map|filter|pow).* math\..* (os\.|posix|nt)path\..* datetime\..* pathlib\..*
-    time\.(time|perf_counter|monotonic) IPython\..*display.* tqdm\..* itertools\..*"""
-)
-of_streams = _names(r"sys\.std(out|err)(\..*)?")
-of_numbers = _names("numpy")
-of_tables = _names(r"(numpy|pandas)\..*")
-returns_views = _names(r"numpy\.split")
-draws_on_image = _names(r"PIL\.ImageDraw\.Draw")
-of_local = _names(r"re\.(Pattern\.)?(match|search|fullmatch) hashlib\..*")
-of_file_system = _names(r"(shutil|subprocess)\..* (os|posix|nt)\.(remove|rename|replace|system|symlink)")
-of_clock = _names(r"time\.(time|perf_counter|monotonic)(_ns)? timeit\.default_timer datetime\.datetime\.now")
-of_widgets = _names(r"(ipywidgets|plotly|bokeh)\..*")
-of_frontend = _names(
-    r"""getpass\..* (builtins|ipykernel.*)\.(raw_)?input .*\.get_ipython IPython\..*\.(clear_output|update_display)
-    (matplotlib\.)?(pyplot|pylab)\.(set_cmap|gray|jet|xkcd)"""
-)
-sets_context = _names(r".*\.(option_context|rc_context|style\.context|axes_style|catch_warnings|redirect_std...)")
-sets_style = _names(
-    r"""(matplotlib|pylab)\.(.*\.)?(rc|rcdefaults|use|ion|ioff|rcParams.*|RcParams.*)
-    seaborn\.(.*\.)?(re)?set(_.*)? .*\.set_matplotlib_formats matplotlib\..*colormaps\.register"""
-)
-sets_format = _names(r"pandas\..*((re)?set_option|options.*) .*\.set_printoptions polars\..*Config.* .*\.init_printing")
-sets_process = _names(
-    r""".*warnings\.(filterwarnings|simplefilter|resetwarnings) logging\.(basicConfig|disable)
-    (os|posix|nt)\.(chdir|umask) tqdm\..*\.pandas
-    .*\.(seterr|set_config|set_default_dtype|setrecursionlimit|load_dotenv) importlib\.reload"""
-)
-returns_settings = _names(r"decimal\.getcontext logging\.getLogger")
-
 # --- databases, services and programs ---
 
-of_database = _names(
-    r"""_?(sqlite3|duckdb|dbm|gdbm)(\..*)? (sqlalchemy|sqlmodel|psycopg.*|pg8000|asyncpg|aiosqlite|apsw|shelve)(\..*)?
-    (pymysql|MySQLdb|mysql|mariadb|pyodbc|pymssql|oracledb|snowflake|clickhouse.*|adbc_.*|peewee|ibis)(\..*)?
-    (pymongo|redis|valkey|tinydb|lmdb|diskcache|neo4j|cassandra|chromadb|lancedb)(\..*)? playhouse\..*"""
-)
-of_database_file = _names(r"_?(sqlite3|duckdb|dbm|shelve|aiosqlite)\..*")
-opens_duckdb = _names(r"_?duckdb\.(.*\.)?connect")
-appends_table = _names(r"duckdb\.append")
-queries_files = _names("duckdb")
-is_scheme_of_file = _names("(sqlite|duckdb).*")
-of_sessions = _names(r"sql(alchemy|model)\.(.*\.)?(.*Session|.*sessionmaker|.*scoped_session)")
-"""The sessions of an ORM, which write the changes of their objects when they commit."""
-of_records = _names(r"peewee\.Model django\.db\.models\.(base\.)?Model")
-"""The bases of classes whose methods use their database."""
-_SYSTEMS = {
-    "sqlite": _names("_?sqlite3? aiosqlite apsw"),
-    "duckdb": _names("_?duckdb"),
-    "postgres": _names("postgres(ql)? psycopg.* pg8000 asyncpg psql pg_restore"),
-    "mysql": _names("(py)?mysql MySQLdb mariadb"),
-    "mongo": _names("pymongo mongo(db|sh|import)"),
-    "redis": _names("(redis|valkey)(-cli)?"),
-    "shelf": _names("shelve _?g?dbm diskcache"),
-    "model": _names("openai anthropic ollama"),
-    "mail": _names("smtplib slack_sdk"),
-}
-has_keys = _names("redis shelf")
-"""The systems whose clients work like dicts."""
-is_compared = _names("sqlite duckdb")
-"""The systems whose files the cache compares."""
-
-
-def system_of(name: str) -> str:
-    """Return the kind of database or service that a full name, a URL or a program is for. Empty: it can be any."""
-    start = re.split(r"[.:+]", name, maxsplit=1)[0]
-    return next((system for system, matches in _SYSTEMS.items() if matches(start)), "")
-
-
-of_service = _names(
-    r"""(requests|httpx2?|urllib3|aiohttp|urllib\.request|(http|xmlrpc)\.client|smtplib|ftplib|paramiko|grpc)(\..*)?
-    (boto3|botocore|minio|s3fs|google\.cloud|azure|elasticsearch|openai|anthropic|ollama|slack_sdk)(\..*)?
-    _?socket\.(socket|create_connection)"""
-)
-runs_program = _names(
-    r"""subprocess\.(run|call|check_(call|output)|Popen|get(status)?output) asyncio\..*create_subprocess_.*
-    (os|posix|nt)\.(system|popen|(posix_)?spawn.*) (sh|pexpect)\..*"""
-)
 returns_output = _names("check_output get(status)?output popen")
 is_switch = _names("-[uvqyBI]+ --(verbose|quiet|debug|force|yes|no-.*)")
 """Options of programs that take no value."""
 makes_folder = _names("mkdir makedirs")
 removes_files = _names("unlink rmdir rmtree removedirs")
-moves_files = _names(r"shutil\.move (os|posix|nt)\.(remove|renames?|replace)")
-copies_files = _names(r"shutil\.(copy.*|unpack_archive)")
 uses_own_path = _names("(read|write)_(text|bytes)")
 tests_path = _names("exists is_?dir")
 matches_files = _names("[ri]?glob")
