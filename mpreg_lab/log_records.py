@@ -9,32 +9,20 @@ from __future__ import annotations
 
 import asyncio
 import os
-import re
 from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
 from mpreg_lab import runtime
-from mpreg_lab.workflow.steps.notices import LOG_MARK
+from mpreg_lab.workflow.steps.output_codec import LogRecords, encode, find
 
 KEY = os.urandom(8).hex()
 """Is in the marks for this process. Those of other programs come from a store, and their records never arrive."""
-_MARK = re.compile(rf"{LOG_MARK}(\w+)\+(\w+)\+(\d+)\+(\d+)\x1b\\")
 _ARRIVAL_S = 5.0
 """The longest wait for a record that the result of its step has overtaken. It is in a pipe by then."""
 
 relays: dict[str, Callable[[str], object]] = {}
 """On a node, by the key of its program: what takes the marks of inner loops, which belong to the outer step."""
-
-
-def mark_of(key: str, sender: str, log: int, number: int) -> str:
-    """Return the mark that stands for the records of one StepLog, up to the one with this number."""
-    return f"{LOG_MARK}{key}+{sender}+{log}+{number}\x1b\\"
-
-
-def replaces(mark: str, earlier: str) -> bool:
-    """Whether a text is an earlier mark of the same log, so that it is no longer needed."""
-    return earlier.rpartition("+")[0] == mark.rpartition("+")[0]
 
 
 def deliver(printed: str, *, waits: bool = True) -> None:
@@ -43,15 +31,14 @@ def deliver(printed: str, *, waits: bool = True) -> None:
     Args:
         waits: Whether to wait for records that are on their way. Otherwise, they are handled when they arrive.
     """
-    for mark in _MARK.finditer(printed) if LOG_MARK in printed else ():
-        key, sender, log, number = mark.groups()
-        if key == KEY:
-            held = held_for(sender)
+    for records in find(printed, LogRecords):
+        if records.key == KEY:
+            held = held_for(records.sender)
             if waits and not _is_on_cluster_loop():
-                held.wait_for(int(number))
-            held.release(int(log), int(number))
-        elif key in relays:
-            relays[key](mark[0])
+                held.wait_for(records.number)
+            held.release(records.log, records.number)
+        elif records.key in relays:
+            relays[records.key](encode(records))
 
 
 def _is_on_cluster_loop() -> bool:

@@ -8,7 +8,6 @@ import io
 import json
 import re
 import sys
-from base64 import b64decode
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from functools import partial
@@ -20,19 +19,21 @@ from mpreg_lab.step_context import is_in_step
 from mpreg_lab.support import remarks
 from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.values.copies.step_warnings import issuing
-from mpreg_lab.workflow.steps.notices import LOG_MARK, LOGGED, NOTICE_MARK, is_repeat, parts_of, without_notices
-from mpreg_lab.workflow.steps.text import (
-    DISPLAY_MARK,
-    DISPLAYED,
-    ERROR_MARK,
-    FIGURE,
-    FIGURE_MARK,
-    MARKED,
-    MOST_FIGURES,
-    figure_mark,
-    plain,
+from mpreg_lab.workflow.steps.notices import is_repeat
+from mpreg_lab.workflow.steps.output_codec import (
+    Display,
+    Figure,
+    LogRecords,
+    Part,
+    Text,
+    decode,
+    encode,
+    is_plain,
+    substitute,
     unmarked,
+    without_notices,
 )
+from mpreg_lab.workflow.steps.text import MOST_FIGURES, plain
 
 _ERRORS = "mpreg_lab.terminal"
 """The name of the error handler for codecs."""
@@ -153,17 +154,9 @@ def write(text: str, stream: TextIO | None = None) -> None:
     Args:
         stream: None: standard output, except for the parts that a step has written to standard error, and its figures.
     """
-    if stream is None and DISPLAY_MARK in text and (display := _shell_display()) is not None:
-        text = _write_displayed(text, display)
-    if stream is None and FIGURE_MARK in text:
-        for position, part in enumerate(FIGURE.split(text)):
-            if position % 2:
-                _show_figure(part)
-            else:
-                _replay(part)
-        return
-    if stream is None and (ERROR_MARK in text or NOTICE_MARK in text or DISPLAY_MARK in text):
-        _replay(text)
+    if stream is None and not is_plain(text):
+        for part in decode(text):
+            replay(part)
         return
     stream = stream or stdout()
     if stream is not None:  # Programs without a console have none.
@@ -171,19 +164,17 @@ def write(text: str, stream: TextIO | None = None) -> None:
         stream.write(text if text.isascii() else text.encode(encoding, _ERRORS).decode(encoding))
 
 
-def _write_displayed(text: str, display: Any) -> str:
-    """Write a text up to its last displayed value, and return the rest."""
-    is_in_notebook = _notebook_display() is not None
-    start = 0
-    for found in DISPLAYED.finditer(text):
-        if found[2] and not is_in_notebook:  # A terminal shows its text. A chart of plotly has none.
-            continue
-        write(text[start : found.start()])
-        forms = json.loads(b64decode(found[1]))
-        options = {"metadata": forms.pop("metadata")} if "metadata" in forms else {}
-        display({**forms, "text/plain": found[2]}, raw=True, **options)
-        start = found.end()
-    return text[start:]
+def replay(part: Part) -> None:
+    """Show a part of the output of a step, or pass it to the handlers of log records."""
+    match part:
+        case Text():
+            _replay_text(part)
+        case Figure():
+            _show_figure(part.image)
+        case Display():
+            _show_display(part)
+        case LogRecords():
+            deliver(encode(part))
 
 
 def without_repeats(printed: str, notes: set[str]) -> str:
@@ -191,19 +182,20 @@ def without_repeats(printed: str, notes: set[str]) -> str:
 
     The set also counts figures. One note takes the place of all that are not shown.
     """
+    if is_plain(printed):
+        return printed
 
-    def figure(found: re.Match[str]) -> str:
+    def limited(figure: Figure) -> str:
         if _TOO_MANY in notes or _NO_NOTEBOOK in notes:
             return ""
-        count = sum(note.startswith(FIGURE_MARK) for note in notes)
-        if found[1] and count < MOST_FIGURES and _notebook_display() is not None:
-            notes.add(f"{FIGURE_MARK}{count}")
-            return found[0]
+        count = sum(note.startswith("figure ") for note in notes)
+        if figure.image and count < MOST_FIGURES and _notebook_display() is not None:
+            notes.add(f"figure {count}")
+            return encode(figure)
         notes.add(_why_not_shown())
-        return figure_mark("")
+        return encode(Figure())
 
-    if FIGURE_MARK in printed:
-        printed = FIGURE.sub(figure, printed)
+    printed = substitute(printed, Figure, limited)
     return without_notices(printed, lambda notice: is_repeat(notice, notes))
 
 
@@ -214,6 +206,17 @@ def _show_figure(image: str) -> None:
         display(forms, raw=True, **({"metadata": metadata} if metadata else {}))
     else:
         say(_why_not_shown(), stderr())
+
+
+def _show_display(value: Display) -> None:
+    # A terminal shows its text. A chart of plotly has none.
+    display = _notebook_display() if value.text else _shell_display()
+    if display is None:
+        write(unmarked(encode(value)), stdout())
+        return
+    forms = value.forms()
+    options = {"metadata": forms.pop("metadata")} if "metadata" in forms else {}
+    display({**forms, "text/plain": value.text}, raw=True, **options)
 
 
 def _why_not_shown() -> str:
@@ -239,31 +242,25 @@ def _display() -> Any:
     return getattr(builtins, "display", None) if own is None else own.display
 
 
-def _replay(printed: str) -> None:
-    """Write the output of a step. Outside of a notebook, what it wrote to standard error goes there."""
-    if LOG_MARK in printed and len(parts := LOGGED.split(printed)) > 1:
-        for position, part in enumerate(parts):
-            (deliver if position % 2 else _replay)(part)
-    elif NOTICE_MARK in printed and is_in_step():
+def _replay_text(text: Text) -> None:
+    notice = text.notice
+    if notice is not None and is_in_step():
         # The notices of an inner loop stay data, so that the outer one shows each of them once.
-        for part, notice in parts_of(printed):
-            with issuing(notice):
-                _write_streams(part)
-    else:
-        for part, notice in parts_of(printed) if NOTICE_MARK in printed else ():
-            if notice is not None:
-                _keep(part, partial(_write_streams, part))
-                if notice.is_doubt:
-                    remarks.note_doubt(notice.text)
-        _write_streams(printed)
+        with issuing(notice):
+            _write_to_its_stream(text)
+        return
+    if notice is not None:
+        _keep(text.stored, partial(_write_to_its_stream, text))
+        if notice.is_doubt:
+            remarks.note_doubt(notice.text)
+    _write_to_its_stream(text)
 
 
-def _write_streams(printed: str) -> None:
+def _write_to_its_stream(text: Text) -> None:
     # A kernel sends the streams separately, which would change the order of the lines.
-    in_kernel = hasattr(stderr(), "set_parent")
-    for position, text in enumerate([printed] if in_kernel else MARKED.split(printed)):
-        if text and (stream := stderr() if position % 2 else stdout()) is not None:
-            write(unmarked(text), stream)
+    stream = stderr() if text.is_error and not hasattr(stderr(), "set_parent") else stdout()
+    if stream is not None and (shown := unmarked(text.stored)):
+        write(shown, stream)
 
 
 def readable(view: str) -> str:

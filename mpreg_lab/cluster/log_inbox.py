@@ -12,7 +12,7 @@ from mpreg_lab.engine.settings.log_settings import name_of_filter
 from mpreg_lab.engine.step_log import Posted
 from mpreg_lab.log_records import HeldRecords, deliver, held_for
 from mpreg_lab.values.packing.record_pickling import load_record
-from mpreg_lab.workflow.steps.notices import LOG_MARK
+from mpreg_lab.workflow.steps.output_codec import data_of_log_line
 
 
 class LogInbox:
@@ -26,7 +26,7 @@ class LogInbox:
     def take(self, line: str) -> None:
         """Handle a posted line."""
         try:
-            kind, sender, log, number, content = json.loads(line.removeprefix(LOG_MARK))
+            kind, sender, log, number, content = json.loads(data_of_log_line(line))
         except ValueError:  # A timeout has interrupted the step while it wrote a long line.
             return
         held = self._held = held_for(sender)

@@ -45,7 +45,7 @@ from mpreg_lab.types import ClusterId, FunctionName, NodeName
 from mpreg_lab.values.mappings import place_of
 from mpreg_lab.values.packing.module_state import Place
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.workflow.steps.notices import LOG_MARK
+from mpreg_lab.workflow.steps.output_codec import data_of_log_line
 
 from .blocked_nodes import BlockedNodes
 from .draining import save_results
@@ -410,8 +410,8 @@ class ProcessHandle(Handle):
     def _take(self, line: bytes) -> None:
         if line.startswith(b"{") and self._asked:
             self._asked.popleft().set_result(decode_answer(line))
-        elif line.startswith(LOG_MARK.encode()):
-            self._log_inbox.take(line.decode(errors="replace"))
+        elif data_of_log_line(text := line.decode(errors="replace")):
+            self._log_inbox.take(text)
         else:
             self._log.data_received(line + b"\n")  # Printed by sitecustomize.
 

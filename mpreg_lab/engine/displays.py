@@ -10,7 +10,8 @@ from typing import Any
 
 from mpreg_lab.inline_figures import displayed_forms
 from mpreg_lab.support.patches import Patch, Patches
-from mpreg_lab.workflow.steps.text import DISPLAY_KEY, FIGURE, display_mark, figure_mark, whole
+from mpreg_lab.workflow.steps.output_codec import DISPLAY_KEY, Display, Text
+from mpreg_lab.workflow.steps.text import whole
 
 from .figures import painter
 from .output import LIMIT, current_output, failure
@@ -36,11 +37,11 @@ def display(*values: Any, raw: bool = False, metadata: Mapping[str, Any] | None 
     for value in values:
         is_figure = hasattr(type(value), "savefig") and hasattr(type(value), "get_children")
         if printed is not None and is_figure:
-            line = printed.figures.line_for(value)
-            if not (found := FIGURE.fullmatch(line)) or not found[1]:
-                sys.stdout.write(f"{value!r}\n" if found else line)
+            part = printed.figures.part_for(value)
+            if isinstance(part, Text) or not part.image:
+                sys.stdout.write(part.stored if isinstance(part, Text) else f"{value!r}\n")
                 continue
-            forms, details = displayed_forms(found[1], painter.formats)
+            forms, details = displayed_forms(part.image, painter.formats)
             forms["text/plain"] = repr(value)
         elif raw:
             forms, details = value, {}
@@ -88,15 +89,13 @@ def _add(forms: Mapping[str, Any], metadata: Mapping[str, Any] | None, key: str)
     if printed is None or _WIDGET in forms or printed.figures.has_cleared or not printed.figures.may_display():
         return False
     rich = dict(forms)
-    text = whole(f"{rich.pop('text/plain', '')}\n")
+    text = whole(str(rich.pop("text/plain", "")))
     if metadata:
         rich["metadata"] = metadata
     try:
-        line = display_mark(rich, text, key)
+        printed.show(Display.of(rich, text, key))
     except (TypeError, ValueError):  # A form is not JSON.
         return False
-    printed.figures.shown.append(line)
-    printed.write(figure_mark(""))
     return True
 
 

@@ -12,7 +12,8 @@ from mpreg_lab import runtime
 from mpreg_lab.inline_figures import Formats, current_formats, image_of
 from mpreg_lab.step_context import place_of_step
 from mpreg_lab.types import RunId
-from mpreg_lab.workflow.steps.text import FIGURE_MARK, MOST_FIGURES, OPEN_FIGURE_MARK, figure_mark, whole
+from mpreg_lab.workflow.steps.output_codec import Figure, Part, Text, encode
+from mpreg_lab.workflow.steps.text import MOST_FIGURES, whole
 
 from .program import program
 
@@ -44,21 +45,21 @@ class Painter:
         """For each of the latest runs, the sorted keys of the steps of its first figures."""
         self._lock = runtime.Lock()  # The text layout of matplotlib is not thread-safe.
 
-    def output_for(self, figure: Any, run: RunId, key: int) -> str:
-        """Return the line that stands for a figure in the output of a step."""
+    def output_for(self, figure: Any, run: RunId, key: int) -> Figure | Text:
+        """Return the part that stands for a figure in the output of a step."""
         if (self.knows_caller or program.is_here) and not hasattr(builtins, "display"):
-            return figure_mark("")
+            return Figure()
         is_empty = figure.get_children() == [figure.patch]  # As after `plt.figure()` and `table.plot()`.
         if is_empty and (self.is_for_kernel or is_in_kernel()):  # Other callers must be told where their figure went.
-            return f"{figure!r}\n"
+            return Text(f"{figure!r}\n")
         with self._lock:
             if not self._is_among_first(run, key):
-                return figure_mark("")
+                return Figure()
             formats = current_formats() if is_in_kernel() else self.formats if self.is_for_kernel else None
             try:
-                return figure_mark(image_of(figure, formats))
+                return Figure(image_of(figure, formats))
             except Exception as error:  # noqa: BLE001  # As in a notebook, the function itself has succeeded.
-                return whole(f"a figure cannot be drawn: {type(error).__name__}: {error!s:.500}\n")
+                return Text(whole(f"a figure cannot be drawn: {type(error).__name__}: {error!s:.500}\n"))
 
     def may_display(self, run: RunId, key: int) -> bool:
         """Count a displayed value, apart from the figures, and return whether it is among the first of its run."""
@@ -84,13 +85,13 @@ class StepFigures:
 
     Attributes:
         open: The managers of its open figures, as pyplot keeps them.
-        shown: The lines for those that `plt.show()` has closed, and for displayed values.
+        shown: The parts for those that `plt.show()` has closed, and for displayed values.
         has_cleared: Whether it has cleared the output of the cell. Its displays are an animation then, and cannot wait.
     """
 
     def __init__(self) -> None:
         self.open: OrderedDict[Any, Any] = OrderedDict()
-        self.shown: list[str] = []
+        self.shown: list[Part] = []
         self.has_cleared = False
         found = place_of_step()
         self._run = RunId("")
@@ -99,13 +100,13 @@ class StepFigures:
             self._run = found[0][0]
             self._key = found[1][1]
 
-    def close(self) -> list[str]:
-        """Close the open figures, and return their lines."""
+    def close(self) -> list[Figure | Text]:
+        """Close the open figures, and return their parts."""
         managers = list(self.open.values())
         self.open.clear()
-        return [self.line_for(manager.canvas.figure) for manager in managers]
+        return [self.part_for(manager.canvas.figure) for manager in managers]
 
-    def line_for(self, figure: Any) -> str:
+    def part_for(self, figure: Any) -> Figure | Text:
         """See `Painter.output_for`."""
         return painter.output_for(figure, self._run, self._key)
 
@@ -115,9 +116,9 @@ class StepFigures:
 
     def added_to(self, printed: str) -> str:
         """Return the output with the shown figures in place of their empty marks, followed by the open ones."""
-        first, *parts = printed.split(figure_mark(""), len(self.shown))
+        first, *texts = printed.split(encode(Figure()), len(self.shown))
         # The marks of the last ones are missing if the output was cut.
-        parts += [""] * (len(self.shown) - len(parts))
-        lines = [line + part for line, part in zip(self.shown, parts, strict=True)]
-        still_open = "".join(self.close()).replace(FIGURE_MARK, OPEN_FIGURE_MARK)
-        return "".join([first, *lines, still_open])
+        texts += [""] * (len(self.shown) - len(texts))
+        shown = [encode(part) + text for part, text in zip(self.shown, texts, strict=True)]
+        still_open = [Figure(part.image, is_open=True) if isinstance(part, Figure) else part for part in self.close()]
+        return "".join([first, *shown, encode(*still_open)])

@@ -17,14 +17,25 @@ from itertools import groupby
 from types import MappingProxyType, TracebackType
 from typing import Any, TextIO
 
-from mpreg_lab.log_records import replaces
 from mpreg_lab.support.patches import Patch, Patches, private_patch
 from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.system import after_fork
 from mpreg_lab.values.copies.step_warnings import issued, lines_of_warning
 from mpreg_lab.workflow.record import Failure, Progress
-from mpreg_lab.workflow.steps.notices import DATA, LOGGED, Notice, NoticeKind, records_in
-from mpreg_lab.workflow.steps.text import figure_mark, marked, whole
+from mpreg_lab.workflow.steps.findings import Findings
+from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
+from mpreg_lab.workflow.steps.output_codec import (
+    Figure,
+    LogRecords,
+    Part,
+    as_error,
+    encode,
+    find,
+    substitute,
+    supersedes,
+    without_data,
+)
+from mpreg_lab.workflow.steps.text import whole
 
 from .figures import StepFigures
 from .step_log import StepLog, outlet
@@ -80,7 +91,7 @@ class Printed:
         """Created when the output first moves the cursor, which is rare."""
         self._progress: Progress | None = None
         self._figures: StepFigures | None = None
-        self._notices: tuple[Notice, ...] = ()
+        self._notices: tuple[Notice | Findings, ...] = ()
         self._writes = 0
         self._seen = 0  # the number of writes at the last call of `news`
 
@@ -101,14 +112,18 @@ class Printed:
         if self.recorder is not None:
             self.recorder.show_figures()
             return
-        for line in self.figures.close():
-            self.figures.shown.append(line)
-            self.write(figure_mark(""))
+        for part in self.figures.close():
+            self.show(part)
 
-    def add_notice(self, notice: Notice) -> None:
-        """Add a notice, unless the step has it. Ours follow the output, and do not count for the limit."""
-        if notice.kind == NoticeKind.WARNING:
-            line = notice.as_output()
+    def show(self, part: Part) -> None:
+        """Give a figure or a displayed value its place in the output."""
+        self.figures.shown.append(part)
+        self.write(encode(Figure()))
+
+    def add_notice(self, notice: Notice | Findings) -> None:
+        """Add a notice or findings, once. Ours follow the output, and do not count for the limit."""
+        if isinstance(notice, Notice) and notice.kind == NoticeKind.WARNING:
+            line = encode(notice)
             # The data must be neither cut off nor overwritten.
             is_safe = self._screen is None and self._length + len(line) <= LIMIT and _MOVE.search(line) is None
             self.write(line if is_safe else f"{notice.text}\n", is_error=True)
@@ -142,7 +157,7 @@ class Printed:
         self._writes += 1
         parts = self._parts if self._screen is None else self._records
         last = len(parts) - 1
-        if last >= 0 and replaces(mark, parts[last]):
+        if last >= 0 and supersedes(mark, parts[last]):
             parts[last] = mark
         else:
             parts.append(mark)
@@ -166,7 +181,7 @@ class Printed:
             return None
         self._seen = self._writes
         text = self._text
-        shown = text if self._log is None else LOGGED.sub("", text)
+        shown = text if self._log is None else substitute(text, LogRecords)
         return text + "".join(self._records), self._progress or _progress_of_bar(shown)
 
     @property
@@ -179,9 +194,9 @@ class Printed:
         screen = self._screen  # A subprocess can still print while another thread takes the output.
         if screen is None and self._length < LIMIT and _MOVE.search(text) is not None:
             screen = self._screen = _Screen()
-            self._records += filter(None, map(records_in, self._parts))
+            self._records += map(encode, find("".join(self._parts), LogRecords))
             for position, part in enumerate(self._parts):
-                screen.write(DATA.sub("", part), is_error=position in self._errors)
+                screen.write(without_data(part), is_error=position in self._errors)
         if screen is not None:
             screen.write(text, is_error=is_error)
             return
@@ -201,12 +216,12 @@ class Printed:
             return self._text
         runs = groupby(enumerate(parts), lambda numbered: numbered[0] in errors)
         texts = ((is_error, "".join(part for _, part in run)) for is_error, run in runs)
-        return whole("".join(marked(text) if is_error else text for is_error, text in texts))
+        return whole("".join(as_error(text) if is_error else text for is_error, text in texts))
 
     def take(self) -> str:
         """Return the output and reset it for the next step. If it was cut, a last line states how much.
 
-        What was written to standard error has marks, and so have figures: see `text.ERROR_MARK`.
+        See `output_codec.py` for its parts.
         """
         if not self._writes:
             return ""
@@ -221,7 +236,8 @@ class Printed:
     def _take_notices(self) -> str:
         notices = self._notices
         self._notices = ()
-        lines = [marked(each.as_output()) if each.category else each.as_output() for each in notices]
+        warnings = [each for each in notices if isinstance(each, Notice) and each.category]
+        lines = [as_error(encode(each)) if each in warnings else encode(each) for each in notices]
         return _CELL.sub("notebook cell", "".join(lines))
 
     def _take_text(self) -> str:

@@ -14,10 +14,10 @@ from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from mpreg_lab import runtime
-from mpreg_lab.log_records import deliver, mark_of
+from mpreg_lab.log_records import deliver
 from mpreg_lab.protocol.messages import CallFailed, CallReturned, Outcome
 from mpreg_lab.system import HAS_FORKS
-from mpreg_lab.workflow.steps.notices import LOG_MARK
+from mpreg_lab.workflow.steps.output_codec import LogRecords, encode, log_line
 
 if TYPE_CHECKING:
     from .fork_records import ForkRecords
@@ -79,8 +79,8 @@ class _Outlet:
         """Post a record, which is JSON, and return its mark. The log 0 has the records outside of steps."""
         with self._lock:
             number = next(self._numbers)
-            self.post(f'{LOG_MARK}["{kind}","{self._sender}",{log},{number},{record}]')
-        return mark_of(self.key, self._sender, log, number)
+            self.post(log_line(f'["{kind}","{self._sender}",{log},{number},{record}]'))
+        return encode(LogRecords(self.key, self._sender, log, number))
 
     def release(self, marks: str) -> None:
         """Let the program handle the records of these marks now."""

@@ -24,9 +24,9 @@ from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.values.packing.blame import CannotTravelError, check_serialisable, is_plain
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.record import StepRecord, StepStatus
-from mpreg_lab.workflow.steps.findings import Findings, findings_in
+from mpreg_lab.workflow.steps.findings import Findings
 from mpreg_lab.workflow.steps.names import line_of
-from mpreg_lab.workflow.steps.notices import FINDINGS_MARK
+from mpreg_lab.workflow.steps.output_codec import find, may_have
 
 SLOW_LOOP_S = 2.0
 """A loop that is one step says so after this time."""
@@ -37,10 +37,10 @@ _UNSENDABLE = UnserialisableResultError.__name__
 def observed_in(run: Run, outcome: Outcome, variables: Mapping[str, object]) -> Observed | None:
     """Return the findings of a run that has ended. None: it has none."""
     table = run.record.table
-    rows = sorted(row for row, printed in table.printed.copy().items() if FINDINGS_MARK in printed)
+    rows = sorted(row for row, printed in table.printed.copy().items() if may_have(printed, Findings))
     if not rows:
         return None
-    findings = {str(table.names[row]): findings_in(table.printed[row]) for row in rows}
+    findings = {str(table.names[row]): find(table.printed[row], Findings) for row in rows}
     found = [each for of_step in findings.values() for each in of_step]
     has_only_draws = not any(each.arguments or each.links or _kinds(each) - {"draw"} for each in found)
     if has_only_draws and not outcome.uses.seeded and not observed_seeds():
@@ -75,7 +75,7 @@ def say_overtaking(run: Run, uses: Uses) -> None:
     if len(uses.with_files) < 2 and not any(use.has_writing_items for use in uses.statements):
         return
     table = run.record.table
-    findings = {str(table.names[row]): findings_in(printed) for row, printed in table.printed.copy().items()}
+    findings = {str(table.names[row]): find(printed, Findings) for row, printed in table.printed.copy().items()}
     for warning in overtaking_warnings(uses, findings, run.record):
         terminal.warn(warning)
 

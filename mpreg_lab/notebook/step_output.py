@@ -7,6 +7,7 @@ import shlex
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from itertools import groupby
 
 from mpreg_lab import terminal
 from mpreg_lab.cells.workflows.outcome import Outcome
@@ -21,8 +22,17 @@ from mpreg_lab.workflow.stage_output import keys_with_output, output_of
 from mpreg_lab.workflow.steps import names
 from mpreg_lab.workflow.steps.blocks import Missing
 from mpreg_lab.workflow.steps.containers import find
-from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, without_notices
-from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, MARKED, OPEN_FIGURE_MARK, figure_mark, unmarked
+from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
+from mpreg_lab.workflow.steps.output_codec import (
+    Figure,
+    Part,
+    Text,
+    decode,
+    encode,
+    is_plain,
+    unmarked,
+    without_notices,
+)
 
 from . import outlets
 from .cell_stages import LoopFailures
@@ -69,7 +79,7 @@ class StepOutput:
         self._is_rerun = False
         self._shown_before: set[StepName] = set()
         self._writing = threading.Lock()
-        self._open = ""
+        self._open: list[Part] = []
         """The figures that steps have left open. As in Python, they wait for `plt.show()` or the end of the cell."""
 
     @contextmanager
@@ -115,7 +125,7 @@ class StepOutput:
             self._write(key, output)
         self._say_what_is_missing()
         self._show_last_value(assign)
-        self._show(self._open)
+        self._show(encode(*self._open))
 
     def _show_last_value(self, assign: Callable[[], object]) -> None:
         outcome = self._outcome
@@ -179,14 +189,24 @@ class StepOutput:
                 self._without_output[names.line_of(self._run.record.table.names[key])] = None
             return notice.kind == NoticeKind.NO_OUTPUT
 
-        printed = without_notices(printed, is_about_output)
-        printed, mark, figures = printed.partition(OPEN_FIGURE_MARK)
-        if FIGURE_MARK in printed:
-            printed = printed.replace(FIGURE_MARK, self._open + FIGURE_MARK, 1)
-            self._open = ""
-        self._open += mark + figures
+        if not is_plain(printed):
+            printed = self._with_open_figures(without_notices(printed, is_about_output))
         self._show(printed)
         deliver(printed)  # The records in text for which the cell has no room.
+
+    def _with_open_figures(self, printed: str) -> str:
+        """Return an output with the figures that were open before its first one. Keep those that it leaves open."""
+        shown: list[Part] = []
+        parts = decode(printed)
+        for part in parts:
+            if isinstance(part, Figure) and part.is_open:
+                self._open += [part, *parts]
+            elif isinstance(part, Figure):
+                shown += [*self._open, part]
+                self._open = []
+            else:
+                shown.append(part)
+        return encode(*shown)
 
     def _is_unfinished_loop(self, key: int) -> bool:
         """Whether a step is the rest of a loop that has ended without running, because a stage has failed."""
@@ -200,18 +220,22 @@ class StepOutput:
         return output_of(self._run.record, key, output)
 
     def _show(self, printed: str) -> None:
+        if is_plain(printed) and len(printed) <= self._room:
+            terminal.write(printed)
+            self._room -= len(printed)
+            return
         printed = terminal.without_repeats(printed, self._notes)
         printed = without_notices(printed, lambda notice: notice.is_advice and not may_advise())
-        for position, part in enumerate(FIGURE.split(printed)):
-            if position % 2:
-                terminal.write(figure_mark(part))
+        for are_figures, parts in groupby(decode(printed), lambda part: isinstance(part, Figure)):
+            if are_figures:
+                terminal.write(encode(*parts))
             elif self._room >= 0:
-                self._write_text(part)
+                self._write_text(list(parts))
 
-    def _write_text(self, printed: str) -> None:
-        text = unmarked(printed)
+    def _write_text(self, parts: list[Part]) -> None:
+        text = unmarked(encode(*parts))
         if len(text) <= self._room:
-            _write_streams(printed)
+            _write_streams(parts)
         else:
             terminal.write(text[: self._room])
             run = line_for(self._run, self._variables)
@@ -221,19 +245,17 @@ class StepOutput:
         self._room -= len(text)
 
 
-def _write_streams(printed: str) -> None:
+def _write_streams(parts: list[Part]) -> None:
     """Write each part to its stream. A kernel sends the streams separately, so only a flush keeps their order."""
-    first, *parts = MARKED.split(printed)
-    terminal.write(first)
     previous = terminal.stdout()
-    for position, text in enumerate(parts):
-        stream = terminal.stdout() if position % 2 else terminal.stderr()
-        if text and stream is not previous:
+    for part in parts:
+        stream = terminal.stderr() if isinstance(part, Text) and part.is_error else terminal.stdout()
+        if stream is not previous:
             previous.flush()
             previous = stream
         if stream is terminal.stdout():
-            terminal.write(text)
+            terminal.replay(part)
         else:
-            terminal.write(unmarked(text), stream)
+            terminal.write(unmarked(encode(part)), stream)
     if previous is not terminal.stdout():
         previous.flush()

@@ -17,7 +17,8 @@ from mpreg_lab.types import Frame, RunId, StepName
 from mpreg_lab.values.payload import CannotTravelError, Payload, message_of, notes_of
 from mpreg_lab.values.shared_memory import pieces
 from mpreg_lab.workflow.model import Ref
-from mpreg_lab.workflow.steps.text import END_MARK, ERROR_MARK, whole
+from mpreg_lab.workflow.steps.output_codec import unmarked_json
+from mpreg_lab.workflow.steps.text import whole
 
 from .messages import Calls, Message, Submit
 
@@ -43,11 +44,8 @@ def parts(message: Message) -> list[bytes | memoryview]:
 
 def _text(message: Message) -> str:
     text = _json_encoder.encode(message).decode()
-    if '"printed"' not in text:
-        return text
-    for mark in _MARKS:
-        text = text.replace(mark, "")
-    return _FIGURE.sub("[figure]", _NOTICE_DATA.sub("", text))
+    # Clients that use JSON receive the output of a step as one text.
+    return unmarked_json(text) if '"printed"' in text else text
 
 
 def _binary(message: Message) -> list[bytes | memoryview]:
@@ -442,12 +440,6 @@ def _arguments(payload: Payload) -> Payload:
     raise ProtocolError("invalid message: arguments must have the form [[...], {...}]")
 
 
-_MARKS = [msgspec.json.encode(mark).decode()[1:-1] for mark in (ERROR_MARK, END_MARK)]
-"""Clients that use JSON receive the output of a step as one text."""
-_NOTICE_DATA = re.compile(r"\\u001b_[45][A-Za-z0-9+/=]*\\u001b\\\\")
-"""`notices.DATA` and the marks of `text.display_mark` in JSON."""
-_FIGURE = re.compile(r"\\u001b_3[A-Za-z0-9+/=]*\\u001b\\\\")
-"""`text.FIGURE` in JSON, without its line end."""
 _json_encoder = msgspec.json.Encoder(enc_hook=_json_payload)
 _json_decoder: msgspec.json.Decoder[Message] = msgspec.json.Decoder(Message, dec_hook=_payload_of_json)
 

@@ -23,9 +23,9 @@ from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, fingerprint
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.inspection.libraries import is_library
-from mpreg_lab.workflow.stage_output import turn_mark
 from mpreg_lab.workflow.steps.blocks import LINKED_STAGES, STAGES, WHOLE, Missing, run_block, runs_block
 from mpreg_lab.workflow.steps.notices import REPEATED_CALLS, Notice, NoticeKind
+from mpreg_lab.workflow.steps.output_codec import Turns, encode
 from mpreg_lab.workflow.steps.wrappers import wrapper
 
 from .copies import why_no_copy
@@ -319,7 +319,7 @@ class Replay:
     def _show(self, index: int) -> None:
         """Give the output of the stages up to this one its place in the output of the rest."""
         if (output := current_output()) is not None:
-            mark = turn_mark(self._number, self._first_turn, self._position * len(self._sizes) + index)
+            mark = encode(Turns(self._number, self._first_turn, self._position * len(self._sizes) + index))
             output.mark(mark, previous=self._mark)
             self._mark = mark
 

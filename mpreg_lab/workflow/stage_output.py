@@ -6,21 +6,13 @@ turns so far.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 
 from mpreg_lab.types import StepName
 
 from .record import RunRecord
-from .steps.findings import findings_in
-from .steps.notices import TURN_MARK
-
-_TURNS = re.compile(f"{re.escape(TURN_MARK)}(\\d{{1,9}})/(\\d{{1,9}})/(\\d{{1,9}})\x1b\\\\")
-
-
-def turn_mark(loop: int, first: int, last: int) -> str:
-    """Return the mark for the output of some turns, as far as it has not been shown."""
-    return f"{TURN_MARK}{loop}/{first}/{last}\x1b\\"
+from .steps.findings import Findings
+from .steps.output_codec import Turns, find, substitute
 
 
 def steps_in_turn(record: RunRecord, stages: Sequence[str]) -> list[StepName]:
@@ -36,7 +28,7 @@ def items_with_linked_excerpts(record: RunRecord, stage: str) -> list[StepName]:
     [loop] = [stages for line in record.cell.lines.values() for stages in line.stages if stage in stages]
     steps = steps_in_turn(record, loop[loop.index(stage) :][:2])
     printed = [record.table.printed.get(record.steps[step]._key, "") for step in steps[1::2]]
-    return [step for step, text in zip(steps[::2], printed, strict=True) if findings_in(text)]
+    return [step for step, text in zip(steps[::2], printed, strict=True) if find(text, Findings)]
 
 
 def with_stages(record: RunRecord, steps: Sequence[StepName]) -> list[StepName]:
@@ -74,14 +66,14 @@ def with_turns(printed: str, outputs: Sequence[Sequence[str]]) -> str:
     """Return the output of a rest with that of its stages, which is given for each loop and turn."""
     shown = [0] * len(outputs)
 
-    def inserted(found: re.Match[str]) -> str:
-        loop, first, last = map(int, found.groups())
-        if loop >= len(outputs):  # A function can print anything.
+    def inserted(turns: Turns) -> str:
+        if turns.loop >= len(outputs):  # A function can print anything.
             return ""
-        first, shown[loop] = max(first, shown[loop]), last + 1
-        return "".join(outputs[loop][first : last + 1])
+        first = max(turns.first, shown[turns.loop])
+        shown[turns.loop] = turns.last + 1
+        return "".join(outputs[turns.loop][first : turns.last + 1])
 
-    return _TURNS.sub(inserted, printed)
+    return substitute(printed, Turns, inserted)
 
 
 def keys_with_output(record: RunRecord, output: Mapping[int, str]) -> list[int]:

@@ -195,6 +195,7 @@ SEES_ONLY = {
         "workflow.steps.masking",
         "workflow.steps.names",
         "workflow.steps.notices",
+        "workflow.steps.output_codec",
         "workflow.steps.text",
         "workflow.model",
         "errors",

@@ -8,7 +8,7 @@ import threading
 from collections.abc import Iterator
 
 from mpreg_lab.engine.output import LIMIT, Printed, capture, install, uninstall
-from mpreg_lab.workflow.steps.text import marked
+from mpreg_lab.workflow.steps.output_codec import as_error
 
 
 # Not a fixture, because pytest replaces the streams between the setup and the call of a test.
@@ -32,7 +32,7 @@ def test_what_a_step_prints_goes_to_the_step():
             sys.stdout.writelines(["a", "b"])
         print("after")
 
-    assert printed.take() == "hello\n" + marked("oh\n") + "ab"
+    assert printed.take() == "hello\n" + as_error("oh\n") + "ab"
     assert (out.getvalue(), err.getvalue()) == ("after\n", "")
 
 

@@ -10,7 +10,7 @@ from mpreg_lab.testing.saved_outputs import without_advice
 from mpreg_lab.view.summaries.alerts import alerts
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepTable
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
-from mpreg_lab.workflow.steps.text import ERROR_MARK
+from mpreg_lab.workflow.steps.output_codec import as_error, encode
 from tests.notebook.real_kernel import WAIT_S, real_kernel
 
 SETUP = """
@@ -89,7 +89,7 @@ def test_a_python_warning_is_in_the_header_unless_a_filter_ignores_it(outputs_of
 @pytest.mark.parametrize(("kind", "count"), [(NoticeKind.REPEATED_DRAWS, 1), (NoticeKind.COSTLY_COPIES, 0)])
 def test_only_the_notices_about_results_are_in_the_header(kind, count):
     record = RunRecord(StepTable(["a"], ["f"], [()], [()]))
-    record.table.printed[0] = ERROR_MARK + Notice(kind, ("f",), "a sentence", category="CopyWarning").as_output()
+    record.table.printed[0] = as_error(encode(Notice(kind, ("f",), "a sentence", category="CopyWarning")))
     record.end(RunStatus.DONE, 1.0)
 
     assert [alert.details for alert in alerts(record)] == ["a sentence"] * count

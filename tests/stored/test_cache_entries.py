@@ -6,7 +6,7 @@ from pathlib import Path
 from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.steps.notices import NoticeKind
-from mpreg_lab.workflow.steps.text import DISPLAYED, FIGURE
+from mpreg_lab.workflow.steps.output_codec import Display, Figure, find
 
 FIXTURE = Path(__file__).parent / "fixtures" / "cache-entries-1"
 """The files of `read("numbers.txt", 2)`. The key of a result depends on the version of Python, so it is left out."""
@@ -50,8 +50,8 @@ def test_a_cell_gets_the_output_of_a_result_or_a_notice(tmp_path, monkeypatch):
     shutil.copyfile(FIXTURE.with_name("cache-entries-2") / "result", entry)
     rows, step = step_of("store", 2, CellLines({}))
     assert (rows, step.status, step.printed) == ([2, 4, 6], "cached", "3 numbers\nbold\n[figure]\n")
-    assert DISPLAYED.search(step._table.printed[0]), "the displayed value has the key of another program"
-    assert FIGURE.search(step._table.printed[0])[1]
+    assert find(step._table.printed[0], Display), "the displayed value has the key of another program"
+    assert find(step._table.printed[0], Figure)[0].image
     assert step_of("store", 2)[1].printed == ""
 
 

@@ -32,8 +32,8 @@ from mpreg_lab.values.payload import Payload, add_note
 from mpreg_lab.workflow.model import Ref, Step, Workflow, references, with_references
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION, Plan, function_name, validate
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepState, StepStatus, in_doubt
-from mpreg_lab.workflow.steps.notices import NOTICE_MARK
-from mpreg_lab.workflow.steps.text import without_images
+from mpreg_lab.workflow.steps.notices import Notice
+from mpreg_lab.workflow.steps.output_codec import may_have, without_images
 
 from .kept_arguments import BUDGET_BYTES, COPY_BYTES, KeptCall, has_tiny_arguments
 
@@ -160,7 +160,7 @@ class FuturesRun(RowRun):
         if (row := self.queue.rows.get(key)) is not None and not self._record.table.status[key].succeeded:
             self._labels[key], row.arguments = row.step.name, None
             self._failed[key] = row
-        if NOTICE_MARK in self._record.table.printed.get(key, ""):
+        if may_have(self._record.table.printed.get(key, ""), Notice):
             self._has_notice = True
         super()._end_step(key)
 

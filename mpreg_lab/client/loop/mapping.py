@@ -32,7 +32,8 @@ from mpreg_lab.values.blocks import TableBlocks
 from mpreg_lab.values.copies.differences import warn_again
 from mpreg_lab.workflow.record import RunRecord
 from mpreg_lab.workflow.steps.limits import length_of_shortest
-from mpreg_lab.workflow.steps.notices import NOTICE_MARK
+from mpreg_lab.workflow.steps.notices import Notice
+from mpreg_lab.workflow.steps.output_codec import may_have
 from mpreg_lab.workflow.steps.step_options import RAISE, SKIP
 from mpreg_lab.workflow.steps.wrappers import name_of
 
@@ -277,7 +278,7 @@ class MapLoop:
     def _count_before_output(self, printed: dict[int, str], keys: range) -> int:
         """Return how many of these results come before output that must wait for them, as in a plain loop."""
         for key in filter(printed.__contains__, keys[1:]):
-            if not self.is_read_at_once or NOTICE_MARK in printed[key]:  # A filter can turn a notice into an error.
+            if not self.is_read_at_once or may_have(printed[key], Notice):  # A filter can turn a notice into an error.
                 return key - keys.start
         return len(keys)
 

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import re
-from base64 import b64decode
 from collections.abc import Iterable
 
 from mpreg_lab.inline_figures import Formats, displayed_forms
@@ -12,16 +9,17 @@ from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.values import data_uri, is_picture
 from mpreg_lab.workflow.record import RunRecord
 from mpreg_lab.workflow.steps.blocks import Missing, variable
-from mpreg_lab.workflow.steps.text import DISPLAY_MARK, DISPLAYED, FIGURE, FIGURE_MARK, MOST_FIGURES
-
-_SHOWN = re.compile(f"{FIGURE.pattern}|{DISPLAYED.pattern}", re.DOTALL)
+from mpreg_lab.workflow.steps.output_codec import Display, Figure, decode, has_pictures
+from mpreg_lab.workflow.steps.text import MOST_FIGURES
 
 
 def figures_in(outputs: Iterable[str]) -> list[str]:
     """Return the first figures and displayed images in the output of steps, as data URIs."""
     found: list[str] = []
-    for shown in (shown for printed in outputs for shown in _SHOWN.finditer(printed)):
-        forms = json.loads(b64decode(shown[2])) if shown[2] else displayed_forms(shown[1], Formats())[0]
+    for shown in (part for printed in filter(has_pictures, outputs) for part in decode(printed)):
+        if not isinstance(shown, Figure | Display):
+            continue
+        forms = shown.forms() if isinstance(shown, Display) else displayed_forms(shown.image, Formats())[0]
         if kind := next(filter(forms.get, ("image/png", "image/jpeg", "image/svg+xml")), None):
             found.append(data_uri(forms[kind], kind))
         if len(found) == MOST_FIGURES:
@@ -50,5 +48,4 @@ def is_worth_showing(record: RunRecord, name: str, value: object) -> bool:
     for each in todo:
         todo += set(table.needs[each]) - sources
         sources.update(table.needs[each])
-    outputs = [table.printed.get(each, "") for each in sources]
-    return not any(FIGURE_MARK in output or DISPLAY_MARK in output for output in outputs)
+    return not any(has_pictures(table.printed.get(each, "")) for each in sources)

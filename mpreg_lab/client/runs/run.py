@@ -68,7 +68,7 @@ from mpreg_lab.workflow.scheduling.fallbacks import LeftOutError, fallbacks_for,
 from mpreg_lab.workflow.stage_output import keys_with_output, output_of, without_later_turns
 from mpreg_lab.workflow.steps.blocks import Missing
 from mpreg_lab.workflow.steps.names import by_name
-from mpreg_lab.workflow.steps.text import FIGURE, FIGURE_MARK, figure_mark
+from mpreg_lab.workflow.steps.output_codec import Figure, encode, find, may_have
 
 from .code_versions import note_unmodified, note_versions
 from .completion import Completion
@@ -537,9 +537,9 @@ class Run(SavedRun):
         """Show the figures that steps have drawn with pyplot, in the order of the steps, except returned ones."""
         table = self.record.table
         notes: set[str] = set()
-        for key in sorted(key for key, printed in table.printed.copy().items() if FIGURE_MARK in printed):
+        for key in sorted(key for key, printed in table.printed.copy().items() if may_have(printed, Figure)):
             if not self._returns_picture(table.names[key]):
-                figures = "".join(map(figure_mark, FIGURE.findall(table.printed[key])))
+                figures = encode(*find(table.printed[key], Figure))
                 terminal.write(terminal.without_repeats(figures, notes))
 
     def _returns_picture(self, step: StepName) -> bool:

@@ -112,7 +112,7 @@ class StepWatch:
             result = function(*args, **kwargs)
         finally:  # A step that has come too early often fails.
             if uses is not None and (files := uses.end()) and (output := current_output()) is not None:
-                output.add_notice(Findings(files=files).as_notice())
+                output.add_notice(Findings(files=files))
         if type(result) is dict and GENERATORS in result:
             seeds.stop()
             # A block only returns the states that have changed. A seed can lead to the state that it has found.
@@ -197,7 +197,7 @@ class StepWatch:
         if (arguments or links or others) and (output := current_output()) is not None:
             changes = tuple([(change.name, change.kind) for change in others])
             has_copies = self._has_copies or are_copies
-            output.add_notice(Findings(arguments, links, changes, has_copies, not program.is_here).as_notice())
+            output.add_notice(Findings(arguments, links, changes, has_copies, not program.is_here))
 
 
 @wrapper

@@ -26,7 +26,7 @@ from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import imported
 from mpreg_lab.values.packing.code_pickling import code_pickler
 from mpreg_lab.values.unpickling import load_with
-from mpreg_lab.workflow.steps.text import DISPLAY_KEY
+from mpreg_lab.workflow.steps.output_codec import DISPLAY_KEY
 
 from . import log_settings, plotly_settings, structlog_settings, unfinished_imports
 from .assignments import assignments

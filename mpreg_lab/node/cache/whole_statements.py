@@ -14,8 +14,9 @@ from mpreg_lab.protocol.file_states import Observed
 from mpreg_lab.protocol.lookups import StagesSeen
 from mpreg_lab.workflow.record import StepTable
 from mpreg_lab.workflow.stage_output import with_turns
-from mpreg_lab.workflow.steps.findings import Findings, findings_in, without_findings
+from mpreg_lab.workflow.steps.findings import Findings
 from mpreg_lab.workflow.steps.names import line_of
+from mpreg_lab.workflow.steps.output_codec import encode, find, substitute
 
 
 def stages_seen(
@@ -51,7 +52,7 @@ def whole_output(of_rest: str, stages: StagesSeen, keywords: Collection[str]) ->
     """
     kept: list[Findings] = []
     for printed, known in [(of_rest, keywords), *((text, ()) for texts in stages.outputs for text in texts)]:
-        for findings in findings_in(printed):
+        for findings in find(printed, Findings):
             slots = {each.slot for each in findings.links} | {each.slot for each in findings.arguments}
             # Arguments in angle brackets are results of stages, which the whole statement makes itself.
             if not all(str(slot).startswith("<") for slot in slots.difference(known)):
@@ -59,5 +60,4 @@ def whole_output(of_rest: str, stages: StagesSeen, keywords: Collection[str]) ->
             links = tuple([each for each in findings.links if each.slot in known])
             changed = tuple([each for each in findings.arguments if each.slot in known])
             kept.append(replace(findings, links=links, arguments=changed))
-    marks = dict.fromkeys(findings.as_notice().as_output() for findings in kept)
-    return "".join(marks) + without_findings(with_turns(of_rest, stages.outputs))
+    return encode(*dict.fromkeys(kept)) + substitute(with_turns(of_rest, stages.outputs), Findings)

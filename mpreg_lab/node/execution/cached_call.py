@@ -51,8 +51,9 @@ from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
 from mpreg_lab.workflow.steps.blocks import WHOLE
 from mpreg_lab.workflow.steps.names import line_of
-from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, without_notices
-from mpreg_lab.workflow.steps.text import DISPLAY_KEY, DISPLAY_MARK, whole
+from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
+from mpreg_lab.workflow.steps.output_codec import DISPLAY_KEY, encode, with_display_key, without_notices
+from mpreg_lab.workflow.steps.text import whole
 from mpreg_lab.workflow.steps.whole_calls import arguments_of
 
 from .earlier_iterations import EarlierKey, keys_of_iteration
@@ -412,9 +413,9 @@ class CachedCall:
             self._cache_key = earlier.key
         self._about, self._reasons, self._is_hit = about, (), True
         if self._caching.with_output and isinstance(about, _AboutWithOutput):
-            self.output = about.output.replace(DISPLAY_MARK + about.display_key, DISPLAY_MARK + _display_key())
+            self.output = with_display_key(about.output, about.display_key, _display_key())
         elif self._caching.with_output:
-            self.output = _NO_OUTPUT.as_output()
+            self.output = encode(_NO_OUTPUT)
         return found
 
     # --- around the call ---

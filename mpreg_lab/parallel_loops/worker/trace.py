@@ -15,9 +15,9 @@ from types import TracebackType
 from typing import Any, Literal
 
 from mpreg_lab.engine.output import current_output
-from mpreg_lab.log_records import replaces
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.inspection.libraries import imported
+from mpreg_lab.workflow.steps.output_codec import supersedes
 
 from .places import Places, is_constant, is_same_state, shallow_state
 
@@ -183,7 +183,7 @@ class Recorder:
 
     def log(self, mark: str) -> None:
         """Take the mark of a log record, which only reaches its handlers if the iteration is replayed."""
-        if self.trace and self.trace[-1][0] == Event.LOG and replaces(mark, self.trace[-1][1]):
+        if self.trace and self.trace[-1][0] == Event.LOG and supersedes(mark, self.trace[-1][1]):
             self.trace.pop()
         self.trace.append((Event.LOG.value, mark))
 

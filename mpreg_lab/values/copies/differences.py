@@ -14,7 +14,8 @@ from weakref import WeakValueDictionary
 
 from mpreg_lab.support.deprecation import warn_caller
 from mpreg_lab.values.inspection.bytecode import instructions
-from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, is_repeat, without_notices
+from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, is_repeat
+from mpreg_lab.workflow.steps.output_codec import without_notices
 from mpreg_lab.workflow.steps.wrappers import contents_of, layers_of, user_function
 
 from .class_rules import rules_of

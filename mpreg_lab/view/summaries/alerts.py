@@ -8,7 +8,7 @@ import msgspec
 
 from mpreg_lab.view.formats.style import counted, line
 from mpreg_lab.workflow.record import RunRecord, RunStatus
-from mpreg_lab.workflow.steps.notices import notices_in
+from mpreg_lab.workflow.steps.output_codec import notices_in
 
 from .row_texts import warned_rows
 

@@ -13,7 +13,7 @@ from mpreg_lab.workflow.model import SENT_FUNCTION, Step
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus, StepTable
 from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.names import line_of
-from mpreg_lab.workflow.steps.text import DISPLAY_MARK, FIGURE_MARK
+from mpreg_lab.workflow.steps.output_codec import has_pictures
 
 from .iterations import IterationsRecord
 
@@ -203,5 +203,4 @@ def is_drawn(record: RunRecord, name: str, value: object) -> bool:
     step = next(iter(record.members(StepName(name))), None)
     if not is_picture(first) or step is None or step not in record.steps:
         return False
-    printed = record.table.printed.get(record.steps[step]._key, "")
-    return FIGURE_MARK in printed or DISPLAY_MARK in printed
+    return has_pictures(record.table.printed.get(record.steps[step]._key, ""))

@@ -11,7 +11,7 @@ from mpreg_lab.view.formats.style import counted, line, listed
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.cell_lines import CellLine, CellLines
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus, StepTable
-from mpreg_lab.workflow.steps.text import ERROR_MARK
+from mpreg_lab.workflow.steps.output_codec import as_error
 
 from .alerts import doubts_of
 from .cell_lines import LinesRecord
@@ -100,7 +100,7 @@ class NotebookRecord(LinesRecord):
         if cell.state == "outdated":
             table.status[row] = StepStatus.REUSED  # As for an outdated result of an earlier run.
         if cell.record is not None and (doubts := doubts_of(cell.record)):
-            table.printed[row] = f"{ERROR_MARK}Warning: {doubts[0]}\n"  # As for a step that has warned.
+            table.printed[row] = as_error(f"Warning: {doubts[0]}\n")  # As for a step that has warned.
         if cell.status is StepStatus.FAILED and cell.record is not None:
             failures = [step.failure for step in cell.record.failed if step.failure and step.fallback is None]
             if failures:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from mpreg_lab.view.formats.style import duration, line
 from mpreg_lab.workflow.record import MEASURED_S, RunRecord, RunStatus, StepTable
-from mpreg_lab.workflow.steps.text import FIGURE_MARK
+from mpreg_lab.workflow.steps.output_codec import Figure, may_have
 
 from .slot_times import covered_s
 
@@ -174,7 +174,7 @@ def _one_step(table: StepTable, span_s: float) -> Slowness | None:
     if (ran_s := _ran_s(table, row)) < max(2 * SHORTEST_S, 0.75 * span_s):
         return None
     function = table.functions[row]
-    if FIGURE_MARK in table.printed.get(row, "") or _PLOTS.search(function):
+    if may_have(table.printed.get(row, ""), Figure) or _PLOTS.search(function):
         return None  # A figure cannot be drawn in parts. If it was closed, only the name of the function tells.
     # No example of code: how the work divides is not known here.
     text = (

@@ -20,6 +20,7 @@ from mpreg_lab.workflow.plan import is_expression
 from mpreg_lab.workflow.record import LEFT_OUT, Fallback, StepTable
 from mpreg_lab.workflow.steps.containers import find, is_container
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
+from mpreg_lab.workflow.steps.output_codec import encode
 from mpreg_lab.workflow.steps.step_options import RAISE, SKIP
 
 from .retries import kinds_of
@@ -258,7 +259,7 @@ def _has_positions(value: Any) -> bool:
 
 
 def _notice_of(whole: int, good: int) -> str:
-    return Notice(NoticeKind.MISALIGNED, (str(whole), str(good)), _misaligned(whole, good)).as_output()
+    return encode(Notice(NoticeKind.MISALIGNED, (str(whole), str(good)), _misaligned(whole, good)))
 
 
 def _misaligned(whole: int, good: int) -> str:

@@ -52,7 +52,7 @@ from mpreg_lab.workflow.record import (
     StepStatus,
     StepTable,
 )
-from mpreg_lab.workflow.steps.notices import records_in
+from mpreg_lab.workflow.steps.output_codec import LogRecords, encode, find
 from mpreg_lab.workflow.steps.step_options import RAISE
 
 from .attempts import Attempts
@@ -1086,7 +1086,8 @@ class RunScheduler:
         table.status[key] = _RETRYING
         # The output of a failed attempt is discarded, but what it has logged has happened.
         reported = table.printed.pop(key, "")
-        if logged := records_in(self._logged.get(key, "") + event.printed if event.printed else reported):
+        printed = self._logged.get(key, "") + event.printed if event.printed else reported
+        if logged := encode(*find(printed, LogRecords)):
             table.printed[key] = self._logged[key] = logged
         self.record.changed(key, event.now_s)
         # After a timeout, the step still occupies its node until the Abort has been carried out. Retry it afterwards.

@@ -6,16 +6,10 @@ sentence. Only the cell knows whether a change was expected, and whether another
 
 from __future__ import annotations
 
-import base64
-import re
 from typing import Any, Literal
 
 import msgspec
 from msgspec.structs import replace
-
-from .notices import FINDINGS_MARK, Notice, NoticeKind
-
-_FINDINGS = re.compile(f"{FINDINGS_MARK}([A-Za-z0-9+/=]*)\x1b\\\\")
 
 PROCESS, ARGUMENTS = "process", "arguments"
 EVERYTHING = PROCESS, ARGUMENTS
@@ -86,10 +80,6 @@ class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
     is_apart: bool = False
     files: tuple[tuple[str, FileUse], ...] = ()
 
-    def as_notice(self) -> Notice:
-        """Return them in the form that the output of a step takes."""
-        return Notice(NoticeKind.FINDINGS, (base64.b64encode(msgspec.json.encode(self)).decode(),), "")
-
     def without_function(self) -> Findings:
         """Return them for a step whose function was sent as its first argument, with the positions of the cell."""
 
@@ -97,19 +87,3 @@ class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
             return tuple([replace(each, slot=each.slot - 1) if type(each.slot) is int else each for each in parts])
 
         return replace(self, arguments=moved(self.arguments), links=moved(self.links))
-
-
-def findings_in(printed: str) -> list[Findings]:
-    """Return the findings in the output of a step."""
-    found = []
-    for data in _FINDINGS.findall(printed) if FINDINGS_MARK in printed else ():
-        try:
-            found.append(msgspec.json.decode(base64.b64decode(data), type=Findings))
-        except (ValueError, msgspec.MsgspecError):  # A function can print anything.
-            continue
-    return found
-
-
-def without_findings(printed: str) -> str:
-    """Return the output of a step without its findings."""
-    return _FINDINGS.sub("", printed)

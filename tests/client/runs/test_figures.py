@@ -12,7 +12,8 @@ import pytest
 from IPython.core.formatters import DisplayFormatter
 
 from mpreg_lab import LocalCluster, parse_workflow
-from mpreg_lab.workflow.steps.text import MOST_FIGURES, display_mark
+from mpreg_lab.workflow.steps.output_codec import Display, encode
+from mpreg_lab.workflow.steps.text import MOST_FIGURES
 
 LATER_TASK_ENDED = threading.Event()
 
@@ -145,7 +146,7 @@ def test_values_that_a_process_displays_appear_between_its_prints(notebook, monk
     def work(count):
         import IPython.display
 
-        print(display_mark({"text/html": "<b>"}, "data\n", "0" * 32), end="")  # noqa: T201
+        print(encode(Display.of({"text/html": "<b>"}, "data", "0" * 32)), end="")  # noqa: T201
         builtins.display(pd.DataFrame({"km": [7]}), [1])
         for _ in range(count):
             IPython.display.display(IPython.display.HTML("<hr>"))

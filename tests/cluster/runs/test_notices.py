@@ -13,8 +13,9 @@ from mpreg_lab.engine.output import LIMIT, capture, install, uninstall
 from mpreg_lab.protocol.codec import encode
 from mpreg_lab.protocol.messages import CallReturned
 from mpreg_lab.values.copies.step_warnings import warn_of_step
-from mpreg_lab.workflow.steps.notices import NOTICE_MARK, Notice, NoticeKind, notices_in
-from mpreg_lab.workflow.steps.text import figure_mark
+from mpreg_lab.workflow.steps import output_codec
+from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
+from mpreg_lab.workflow.steps.output_codec import Figure, notices_in
 
 NOTICE = Notice(NoticeKind.NOT_CACHED, ("db",), "some words")
 CELL = """
@@ -30,17 +31,17 @@ def test_a_repeat_is_known_by_its_data_and_not_by_its_words(capsys):
     other = msgspec.structs.replace(NOTICE, values=("file",))
 
     for notice in (NOTICE, reworded, other):
-        terminal.write(terminal.without_repeats(f"own\n{notice.as_output()}", seen))
+        terminal.write(terminal.without_repeats(f"own\n{output_codec.encode(notice)}", seen))
 
     assert capsys.readouterr().out == "own\nsome words\nown\nown\nsome words\n"
 
 
 def test_output_that_only_looks_like_a_notice_is_none():
-    assert notices_in(f"{NOTICE_MARK}abcd\x1b\\text\n{NOTICE_MARK}a\x1b\\text\n") == []
+    assert notices_in("\x1b_4abcd\x1b\\text\n\x1b_4a\x1b\\text\n") == []
 
 
 def test_a_client_that_uses_json_receives_only_the_sentence():
-    frame = encode(CallReturned(0, 1, 0.0, 0.0, 0.0, None, NOTICE.as_output() + figure_mark("abcd")), text=True)
+    frame = encode(CallReturned(0, 1, 0.0, 0.0, 0.0, None, output_codec.encode(NOTICE, Figure("abcd"))), text=True)
 
     assert json.loads(frame)["printed"] == "some words\n[figure]\n"
 
@@ -160,7 +161,7 @@ def test_the_notices_of_inner_loops_appear_once(two_nodes, capsys):
 
 def test_a_client_on_the_network_and_a_store_have_notices_as_data(tmp_path, capsys):
     def tell(_):
-        sys.stdout.write(NOTICE.as_output() + figure_mark("abcd"))
+        sys.stdout.write(output_codec.encode(NOTICE, Figure("abcd")))
 
     workflow = Workflow([Step(name, "tell", (0,)) for name in "ab"])
     with LocalCluster(1, transport="ws", store=tmp_path) as cluster:

@@ -24,7 +24,7 @@ from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
 from mpreg_lab.values.blocks import block_of
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref
-from mpreg_lab.workflow.steps.text import unmarked
+from mpreg_lab.workflow.steps.output_codec import unmarked
 
 RUN = RunId("run")
 

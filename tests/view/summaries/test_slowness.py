@@ -5,7 +5,7 @@ import pytest
 from mpreg_lab.client.calls.advice import advise
 from mpreg_lab.view.summaries.slowness import why_not_faster
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepTable, Usage
-from mpreg_lab.workflow.steps.text import figure_mark
+from mpreg_lab.workflow.steps.output_codec import Figure, encode
 
 MB = 10**6
 
@@ -68,7 +68,7 @@ def test_a_plot_gets_no_advice_to_split_its_work():
     drawn = record_of(*steps)
     assert why_not_faster(drawn, 2).kind == "step"
 
-    drawn.table.printed[1] = figure_mark("AAAA")
+    drawn.table.printed[1] = encode(Figure("AAAA"))
 
     assert why_not_faster(drawn, 2) is None
     assert why_not_faster(record_of(*steps, function="save_plot"), 2) is None
