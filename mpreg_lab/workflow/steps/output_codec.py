@@ -91,7 +91,14 @@ _ERROR = f"{_OPEN}2{_CLOSE}"
 _ERROR_END = f"{_OPEN}1{_CLOSE}"
 _FIGURE, _NOTICE, _DISPLAY = f"{_OPEN}3", f"{_OPEN}4", f"{_OPEN}5"
 _FINDINGS, _LOG, _TURNS = f"{_NOTICE}=", f"{_NOTICE}/", f"{_NOTICE}+"
-_MARKS = {Figure: _FIGURE, Display: _DISPLAY, Findings: _FINDINGS, LogRecords: _LOG, Turns: _TURNS, Notice: _NOTICE}
+_MARKS: dict[type, str] = {
+    Figure: _FIGURE,
+    Display: _DISPLAY,
+    Findings: _FINDINGS,
+    LogRecords: _LOG,
+    Turns: _TURNS,
+    Notice: _NOTICE,
+}
 
 _DATA, _NUMBER, _END = "[A-Za-z0-9+/=]", "(?:0|[1-9][0-9]{0,17})", re.escape(_CLOSE)
 _FIGURE_LINE = re.compile(f"{_FIGURE}(?P<open>!?)(?P<image>{_DATA}*){_END}\n")
