@@ -92,6 +92,9 @@ writes_given_file = _fact()
 may_write = _fact("(sym|hard)link_to chmod")
 """By the last name: further calls that change files, unless they are given the mode "r". Only stages ask, because they
 trust `only_computes`, and nothing observes their files."""
+hints_at_write = _fact(".*write.* save.* dump system subprocess shutil urlretrieve extractall")
+"""By any name in the code that makes the items of `%%mpreg_parallel`. Names only serve to find an effect before an
+iteration is waiting. Any other is observed, and gets a warning."""
 extracts_items = _fact()
 """Functions called `extract` that have nothing to do with archives."""
 of_file_system = _fact(r"(shutil|subprocess)\..* (os|posix|nt)\.(remove|rename|replace|system|symlink)")
@@ -228,6 +231,7 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         *(*_SCIENTIFIC, has_plain_length, is_left_alone, iterates_only),
         (writes_file, "to_(csv|parquet|excel|json|pickle|feather|hdf|sql)"),
         (writes_given_file, "to_(html|latex|markdown|string|xml|stata|orc)"),
+        (hints_at_write, "to_(csv|parquet).*"),
         (opens_named_files, r"pandas\.io(\..*)?"),
         (reads_unseen, "read_hdf to_hdf HDFStore"),
         (parses_dates, r"pandas\..*(Timestamp|Period|to_datetime|date_range|period_range|datetime64)"),

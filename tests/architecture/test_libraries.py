@@ -1,4 +1,4 @@
-"""Knowledge of a library is in its file in `values/adapters`. General modules do not name it."""
+"""What is known about a library is in `libraries/catalog.py`, or in its adapter. General modules do not name it."""
 
 import ast
 import re
@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from mpreg_lab.libraries.catalog import LIBRARIES
 from mpreg_lab.support.parsing import parse_module
 from tests.architecture.imports import read_tree
 
@@ -47,9 +48,9 @@ MAY_NAME = {
         "values.payload",
     ),
     *("values.inspection.lazy_attributes", "values.copies.reducers", "engine.settings.seeds"),
-    *("engine.tracking.hooks", "engine.tracking.named", "engine.tracking.watch"),
+    *("engine.tracking.hooks", "engine.tracking.watch"),
     # They recognize a public class, usually the array of NumPy.
-    *("client.cache.cache_check", "client.calls.kept_arguments", "cluster.joblib_backend", "cluster.sending.variables"),
+    *("client.cache.cache_check", "client.calls.kept_arguments", "cluster.joblib_backend"),
     *(
         "node.loops.sent_function",
         "protocol.codec",
@@ -64,21 +65,49 @@ MAY_NAME = {
     "inline_figures",  # below the adapters; it finds the functions that IPython has for the class of figures
     "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
     "support.global_generators",  # below the adapters; it names the global generators
-    # Below the adapters too. They have tables of public names, for reading cells.
-    *("cells.reading.objects", "workflow.steps.blocks"),
+    "cells.reading.objects",  # It recognizes arrays and tables, for reading cells.
     "stages.shared_inputs",
     # They recognize the public classes and the global generators that decide how a loop is divided and checked.
     *(
         "parallel_loops.analysis.accesses",
         "parallel_loops.analysis.ahead",
         "parallel_loops.analysis.attributes",
-        "parallel_loops.analysis.division",
         "cells.reading.kinds",
     ),
-    *(f"parallel_loops.worker.{module}" for module in ("results", "rows", "places", "seeding", "trace")),
+    *(f"parallel_loops.worker.{module}" for module in ("results", "rows", "places", "trace")),
 }
 PATCHED = {"matplotlib._pylab_helpers"}
 """The private modules in the tables of patches."""
+MAY_LIST = (
+    # They copy, compare or show values. The lists in `values.comparing` also decide what is in cache keys.
+    *("values.", "view.formats.", "stages.shared_inputs.", "cluster.dask_pool.empty_copies."),
+    # They recognize arrays and tables.
+    *("cells.reading.objects.", "parallel_loops.analysis.ahead.", "parallel_loops.runtime.entry_points.tables."),
+    # Their lists go with their own code for each of these libraries.
+    *("engine.settings.", "engine.tracking.native.", "engine.tracking.network_errors."),
+    # They load libraries.
+    *("browser.", "cluster.preloading."),
+)
+"""These may list libraries outside the catalog, because their lists say nothing about calls."""
+PACKAGES = [package for packages in LIBRARIES for package in packages.split()]
+
+
+def listed_libraries(text: str) -> set[str]:
+    """Return the libraries that code lists together: in a tuple, list or set of texts, or as choices of a pattern."""
+    found: set[str] = set()
+    if len(set(re.findall(r'["|(](\w+)', text)).intersection(PACKAGES)) < 2:  # To parse all modules takes seconds.
+        return found
+    for node in ast.walk(parse_module(text)):
+        if isinstance(node, ast.Tuple | ast.List | ast.Set):
+            texts = [str(each.value) for each in node.elts if isinstance(each, ast.Constant)]
+            names = {each.partition(".")[0] for each in texts}
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+            names = {name for choices in re.findall(r"\w+(?:\|\w+)+", node.value) for name in choices.split("|")}
+        else:
+            continue
+        if len(libraries := names.intersection(PACKAGES)) > 1:
+            found |= libraries
+    return found
 
 
 def mentions(text: str) -> set[str]:
@@ -103,7 +132,25 @@ def named() -> dict[str, set[str]]:
 def test_no_further_module_names_a_library(named):
     naming = {name for name, found in named.items() if found and not f"{name}.".startswith(USERS)}
 
-    assert naming - MAY_NAME == set(), "add a function to mpreg_lab/values/adapters"
+    assert naming - MAY_NAME == set(), "add a fact to libraries/catalog.py, or a function to values/adapters"
+
+
+def test_lists_of_libraries_are_in_the_catalog():
+    modules = [module for module in read_tree(ROOT).values() if module.unit != "libraries"]
+    general = [module for module in modules if not f"{module.name}.".startswith(MAY_LIST)]
+
+    assert [module.name for module in general if listed_libraries(module.text)] == [], "add a fact to the catalog"
+    assert [module.name for module in modules if "name_patterns" in module.text] == []
+
+
+def test_a_list_or_a_pattern_of_libraries_is_found():
+    code = 'A = ("numpy", "scipy.io")\nB = r"(h5py|xarray)\\..*"\nC = ("pandas", "DataFrame")\n"Uses PIL and cv2."'
+
+    assert listed_libraries(code) == {"numpy", "scipy", "h5py", "xarray"}
+
+
+def test_each_library_has_one_entry():
+    assert {package for package in PACKAGES if PACKAGES.count(package) > 1} == set()
 
 
 def test_no_general_module_names_a_private_part_of_a_library(named):

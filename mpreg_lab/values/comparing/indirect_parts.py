@@ -23,7 +23,8 @@ _WITHOUT_TYPES = sys.stdlib_module_names | {
     *("mpreg_lab", "numpy", "pandas", "scipy", "sklearn", "statsmodels", "pyarrow", "matplotlib", "seaborn", "PIL"),
     *("torch", "xgboost", "lightgbm", "joblib", "tqdm", "requests", "httpx", "dateutil", "pytz", "attr", "attrs"),
 }
-"""Libraries whose results do not depend on annotations, whatever their source mentions."""
+"""Libraries whose results do not depend on annotations, whatever their source mentions. Cache keys depend on this list
+and the next, so they are not in `libraries.catalog`, where an entry must not outdate results."""
 _EXTENSIBLE = {"pandas": ("DataFrame", "Series", "Index"), "polars": ("DataFrame", "LazyFrame", "Series", "Expr")}
 """Classes of libraries that users give accessors and methods."""
 

@@ -8,7 +8,6 @@ and files are observed while it is read, and end the reading.
 from __future__ import annotations
 
 import gc
-import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from types import CodeType, FunctionType, GeneratorType
@@ -34,8 +33,6 @@ from .source_effects import SourceLedger
 _REMOVE_FILES = frozenset(("unlink", "rmtree", "rmdir", "TemporaryDirectory", "NamedTemporaryFile", "chdir"))
 _REMOVE_WITH_MODULE = {"os": ("remove", "rename"), "shutil": ("move",)}
 """Lists and tables have methods with these names too."""
-_MAY_WRITE = re.compile(r"write|^save|^dump$|^to_(csv|parquet)|^(system|subprocess|shutil|urlretrieve|extractall)$")
-"""Names only serve to find an effect before an iteration is waiting. Any other is observed, and gets a warning."""
 _CHECK_REST = 50
 """The variables are compared again after this multiple of the time that it takes."""
 _ALWAYS_CHECKED = 3
@@ -82,7 +79,7 @@ class LazySource:
             and not addresses.isdisjoint(prepared.addresses_of(name))
         }
         self._names = _names_in(own_code, of_code)
-        may_write = _removes_files(self._names) or any(map(_MAY_WRITE.search, self._names))
+        may_write = _removes_files(self._names) or any(map(catalog.hints_at_write, self._names))
         self.needs_trial = bool(self.shared) or may_write
         self._files = SourceLedger() if own_code and not prepared.options.independent else None
         self._settings: ProcessMarks | None = None
