@@ -10,10 +10,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from mpreg_lab.cells.loop_reasons import Cause, Reason, StaysWhole
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.cells.reading.trees import copied_tree
-from mpreg_lab.cells.workflows.loops.division import Stage, StaysWhole
+from mpreg_lab.cells.workflows.loops.division import Stage
 from mpreg_lab.cells.workflows.loops.finding import Candidate, Loop, candidates_in
 from mpreg_lab.cells.workflows.notation import Draft, Script
 from mpreg_lab.cells.workflows.rewriting import with_options
@@ -98,7 +99,7 @@ class Splitter:
         for statement in (*flow.here, *flow.steps) if flow is not None else ():
             for options in statement.written.inner_options.values():
                 if statement not in found or not found[statement].loops:
-                    reason = found[statement].reason if statement in found else flow and flow.rules.reason
+                    reason = found[statement].why_whole if statement in found else flow and flow.rules.reason
                     raise self._source.error(options[0][1], options_need_stages(reason or "it has no work"))
         divided = tuple(f"line {each.node.lineno}: the items " for each in found if found[each].loops)
         self.doubts = [doubt for doubt in draft.doubts if not doubt.startswith(divided)]
@@ -124,7 +125,7 @@ class Splitter:
         for candidate in self._candidates.get(line.name, ()):
             is_shown = Act.PRINTS in candidate.statement.effects.acts and not candidate.statement.written.inner_options
             if keep == "returned" and is_shown and candidate.loops:  # See `failures`, which needs the results.
-                candidate.reason = "with --keep returned, a failed item would lose its output"
+                candidate.reason = Reason(Cause.LOSES_OUTPUT)
                 continue
             if (self._needs_options or not IS_ENABLED) and not candidate.statement.written.inner_options:
                 continue
@@ -132,8 +133,8 @@ class Splitter:
             for loop in candidate.loops:
                 try:
                     plans.append(self._plan(candidate, loop, line, known))
-                except StaysWhole as reason:
-                    candidate.reason = str(reason)
+                except StaysWhole as refusal:
+                    candidate.reason = refusal.reason
                 except WorkflowError as error:
                     raise self._source.error(loop.written, str(error)) from error
         for plan in plans:
@@ -149,7 +150,7 @@ class Splitter:
     def finish(self, script: Script, lines: dict[str, CellLine]) -> SplitCell:
         """Return the script with the plans for its stages. `lines` receives the reasons of whole loops."""
         for step, candidates in self._candidates.items():
-            reason = next((each.reason for each in candidates if each.reason and each.form != "fan-out"), "")
+            reason = next((each.why_whole for each in candidates if each.why_whole), "")
             if reason and step in lines:
                 lines[step] = replace(lines[step], why_whole=reason)
         plans, self._plans = self._plans, []  # They have all variables of the notebook.
@@ -211,12 +212,12 @@ class Splitter:
         if not lists_later and all(_is_only_iterated(name, plan) for name in of_heads):
             items = self._items(plan)
             if isinstance(items, NoItems) and not of_heads:
-                raise StaysWhole(items.reason)
+                raise StaysWhole(Reason(Cause.LISTING, items.reason))
             is_few = len(items) <= (_FEW_SLOW if division.is_slow else _FEW)
             if not isinstance(items, NoItems) and (is_few or not plan.costs.readers):
                 plan.items = items
         if plan.items == [] or (plan.items is None and candidate.form == "fan-out"):
-            raise StaysWhole
+            raise StaysWhole(Reason(Cause.NO_WORK))
         for stage in division.stages:
             plan.names[stage] = self._free_name(stage)
             plan.options[stage] = self._options(plan, stage)
@@ -226,21 +227,21 @@ class Splitter:
         """Raise StaysWhole if a comprehension that the notebook would evaluate cannot move to the nodes."""
         statement = candidate.statement
         if loop.division.reads_files and not self._nodes.share_files():
-            raise StaysWhole("it reads files, which the nodes may not have")
+            raise StaysWhole(Reason(Cause.LOCAL_FILES))
         for name in sorted((statement.inputs.keys() | statement.late) & variables.keys()):
             is_run = type(variables[name]).__module__.startswith("mpreg_lab.client.")
             if not statement.inputs.get(name) and (is_run or self._nodes.cannot_receive(variables[name])):
-                raise StaysWhole(f"{name!r} cannot be sent")
+                raise StaysWhole(Reason(Cause.LOCAL_VARIABLE, name))
         for call in ast.walk(statement.node):
             if not isinstance(call, ast.Call) or not isinstance(root_of(call.func), ast.Name):
                 continue
             is_around = any(node is loop.written for node in ast.walk(call))
             if is_around and self._nodes.places(ast.unparse(call.func)):
-                raise StaysWhole("only the cluster can make the call around it")
+                raise StaysWhole(Reason(Cause.CALL_OF_CLUSTER))
         # The notebook reports such a name before anything runs, and knows what to write instead.
         for name in shared_names(loop.division.stages):
             if name not in variables and not hasattr(builtins, name):
-                raise StaysWhole
+                raise StaysWhole(Reason(Cause.UNDEFINED))
 
     def _costs(self, plan: StagePlan) -> Costs:
         division = plan.loop.division
@@ -292,10 +293,10 @@ class Splitter:
 def _check_state(plan: StagePlan) -> None:
     """Raise StaysWhole if calls that the notebook would make may depend on those before them."""
     if plan.candidate.is_seeded:  # A library can draw although no code shows it.
-        raise StaysWhole("it may use a global random generator with a seed")
+        raise StaysWhole(Reason(Cause.MAY_DRAW))
     for name in sorted(shared_names(plan.loop.division.stages) & plan.variables.keys()):
         if has_state(plan.variables[name]):
-            raise StaysWhole(f"its calls may change {name!r}")
+            raise StaysWhole(Reason(Cause.HAS_STATE, name))
 
 
 def _length(plan: StagePlan) -> int | None:

@@ -12,8 +12,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, MutableMapp
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from itertools import permutations, product
+from types import CodeType
 from typing import Any
 
+from mpreg_lab.cells.loop_reasons import Cause, Reason
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.support.global_generators import seeded_by_name
 from mpreg_lab.values.inspection.identity_tests import IDENTITY_FUNCTIONS
@@ -158,11 +160,13 @@ class Reader:
 
     Attributes:
         variables: The current values of the names so far.
+        carries: Why the last statement may depend on its process, or leave something in it. None: it does not.
     """
 
     def __init__(self, existing: Existing, mentioned: Collection[str], skipped: Collection[object] = ()) -> None:
         self._existing, self._mentioned, self._skipped = existing, mentioned, skipped
         self.variables: dict[str, Value] = {}
+        self.carries: Reason | None = None
         self._effects, self._frame = Effects(), _Frame()
         self._calls: list[Code] = []
         self._visits = Counter[Code]()
@@ -196,7 +200,7 @@ class Reader:
             assigns_globals: Whether all global variables that its functions assign count as its own.
         """
         self._assigns_globals = assigns_globals
-        self._effects = Effects()
+        self._effects, self.carries = Effects(), None
         self._visits.clear()
         self._replaced.clear()
         self._shows_changes = isinstance(statement, ast.Expr)
@@ -218,6 +222,33 @@ class Reader:
         if name in self.variables:
             return self.variables[name]
         return constant(origin=f"builtins.{name}") if hasattr(builtins, name) else NOTHING
+
+    # --- hooks ---
+    # They are called in the order of the code, also inside functions, and must not call `read`.
+
+    def on_name(self, value: Value) -> None:
+        """Called with the value of each variable that is read."""
+
+    def on_display(self, node: ast.List | ast.Tuple, value: Value) -> None:
+        """Called with the new object of each `[a, b]` and `(a, b)`. It may refine what is known about that."""
+
+    def on_change(self, value: Value, stored: Value) -> None:
+        """Called before some objects are changed, and `stored` is added to their parts."""
+
+    def on_own_call(self, code: Code, *, is_recursive: bool) -> None:
+        """Called for each call of a function or class of the user, also if its body is then not read."""
+
+    def on_library_call(self, call: LibraryCall, result: Value, *, is_in_function: bool) -> Iterable[Act]:
+        """Called after the effects of a call into a library are noted. Returns further acts of that call."""
+        return ()
+
+    def should_guess(self, code: CodeType) -> bool:
+        """Whether to judge a function that cannot be read by its instructions. Otherwise, it has no effects."""
+        return True
+
+    def shared_defaults(self, parameters: ast.arguments) -> Value:
+        """Return further objects that the default values of a function may be in a call."""
+        return NOTHING
 
     # --- statements ---
 
@@ -251,6 +282,9 @@ class Reader:
                 self._frame.result |= self._value(node.value)
             case ast.Global():
                 self._frame.shared.update(node.names)
+            # A function inside another one, which is being read too, only assigns the variables of that call.
+            case ast.Nonlocal() if len(self._calls) < 2 or self._calls[-1].compiled is not None:
+                self.carries = Reason(Cause.FUNCTION_ASSIGNS, node.names[0])
             case ast.Assert() | ast.Raise():
                 self._act(Act.ASSERTS)
                 self._children(node)
@@ -371,6 +405,9 @@ class Reader:
 
     def _assign(self, target: ast.expr, value: Value, *, is_new: bool = False) -> None:
         match target:
+            case ast.Attribute(ast.Call(ast.Name("type")) | ast.Attribute(attr="__class__") | ast.Name("cls"), name):
+                self.carries = Reason(Cause.ASSIGNS_TO_CLASS, name)
+        match target:
             case ast.Name():
                 self._bind(target.id, value)
                 if isinstance(target.ctx, ast.Del) and not self._frame.is_local:
@@ -394,9 +431,11 @@ class Reader:
 
     def _bind(self, name: str, value: Value) -> None:
         frame = self._frame
-        self._writes += name in frame.shared
-        if name in frame.shared and (client := client_in(value)):
-            self._clients[name] = client
+        if name in frame.shared:
+            self._writes += 1
+            self.carries = Reason(Cause.FUNCTION_ASSIGNS, name)
+            if client := client_in(value):
+                self._clients[name] = client
         if frame.is_local and name not in frame.shared:
             frame.names[name] = value | frame.names.get(name, NOTHING) if frame.is_conditional else value
         elif not self._calls or (frame.module is None and (name in self._mentioned or self._assigns_globals)):
@@ -413,9 +452,12 @@ class Reader:
             self._effects.unmentioned.add(name)
 
     def _change(self, value: Value, stored: Value = NOTHING, *, is_hidden: bool = False) -> None:
+        self.on_change(value, stored)
+        if value and not is_hidden and all(each.origin for each in value):  # As in `pd.options.mode.x = 1`.
+            self.carries = Reason(Cause.CHANGES_MODULE, min(each.origin for each in value))
+            if not self._calls:
+                self._effects.settings.update(each.origin for each in value)
         is_hidden |= bool(self._calls) and not self._shows_changes
-        if value and not self._calls and not is_hidden and all(each.origin for each in value):
-            self._effects.settings.update(each.origin for each in value)
         for each in value:
             # An attribute of an instance may be one of its class, but is not the class itself.
             if Trait.CONSTANT not in each.traits and (each.code is None or len(value) == 1):
@@ -498,6 +540,7 @@ class Reader:
                 return NOTHING
             case ast.Name():
                 value = self._name(node.id, node)
+                self.on_name(value)
                 return value | self._clients[node.id] if node.id in self._clients else value
             case ast.Attribute():
                 owner, uses = self._value(node.value), self._uses
@@ -542,6 +585,8 @@ class Reader:
         if isinstance(node, ast.Compare) and isinstance(node.ops[-1], ast.In | ast.NotIn):
             self._accesses_of_method(operands_in_order[-1], "__contains__", [], {})
         value = self._combined(node, union(operands_in_order))
+        if isinstance(node, ast.List | ast.Tuple):
+            self.on_display(node, value)
         text = _joined_text(node, operands_in_order)
         return value if text == GAP else outlined(value, text)
 
@@ -568,6 +613,9 @@ class Reader:
 
     def _compare(self, left: Value, right: Value) -> None:
         """Note an `is`. Like a change, it tells an object from its copy."""
+        # Classes and the objects of libraries are the same in each step. Even texts and numbers are copies.
+        if not any(all(each.origin or each.code for each in side) for side in (left, right)):
+            self.carries = Reason(Cause.COMPARES)
         if self._calls:
             self._compared.append((left, right))
         else:
@@ -724,7 +772,10 @@ class Reader:
         if of_module:  # As in `shop.store.save(rows)`.
             self._accesses_of_method(of_module, name, args, keywords)
             self._access(accesses_of(replace(call, owner=of_module)))
-        return self._library_call(call)
+        result = self._library_call(call)
+        for act in self.on_library_call(call, result, is_in_function=bool(self._calls)):
+            self._act(act)
+        return result
 
     def _call_attribute(self, owner: Value, name: str, args: list[Value], keywords: dict[str, Value]) -> None:
         """Follow a function that an object holds, as in `self.function(item)`."""
@@ -882,7 +933,7 @@ class Reader:
                 names += _WORD.findall(text)
         for name in names:
             if not self._calls and (name in self.variables or name in self._existing.namespace):
-                self._name(name, call.node)
+                self.on_name(self._name(name, call.node))
                 if call.name in ("query", "eval"):
                     self._act(Act.NEEDS_NAMESPACE)
 
@@ -906,6 +957,7 @@ class Reader:
         """Read the body of a function or class of the user for a call, and return its result."""
         code = function.code
         assert code is not None
+        self.on_own_call(code, is_recursive=code in self._calls)
         given = union([*args, *keywords.values()])
         if code.methods is not None:
             traits = [Trait.ITERATOR] if "__next__" in code.methods else []
@@ -927,7 +979,7 @@ class Reader:
         if code.node is None:
             self._guess(code, given)
         else:
-            self._pass(code.node.args, args, keywords, frozenset(function.parts))
+            self._pass(code.node.args, args, keywords, self.shared_defaults(code.node.args).union(function.parts))
             self._body(code, code.node, given)
         self._calls.pop()
         result, self._frame = self._frame.result, outer
@@ -972,7 +1024,7 @@ class Reader:
 
     def _guess(self, code: Code, given: Value) -> None:
         """Judge a function without source code by its instructions."""
-        if code.compiled is None:
+        if code.compiled is None or not self.should_guess(code.compiled):
             return
         if code.compiled.co_flags & inspect.CO_GENERATOR:
             self._frame.result = new(Trait.ITERATOR, Trait.LOCAL, parts=given)

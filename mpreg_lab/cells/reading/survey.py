@@ -7,8 +7,10 @@ import logging
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from types import CodeType
 from typing import Any
 
+from mpreg_lab.cells.loop_reasons import Cause, Reason
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.values.comparing.snapshots import CONSTANTS
 from mpreg_lab.values.inspection.identity_tests import IDENTITY_FUNCTIONS
@@ -32,7 +34,6 @@ from .objects import (
 
 FILES, ANYTHING = "files", "anything"
 """Keys of `Facts.side_effects`. The others are the values of `Place`."""
-_COMPARES = "it compares objects with `is`"
 _LOOPS = (ast.For, ast.While, ast.comprehension, ast.MatMult)
 
 
@@ -42,8 +43,8 @@ class Facts:
 
     Attributes:
         late: The global variables of the functions that it may call.
-        side_effects: What it may use outside of its variables, each with the reason for users.
-        carries: Why it may leave something in its process for the next iteration. Empty: it does not.
+        side_effects: What it may use outside of its variables, each with the reason.
+        carries: See `Reader`.
         is_repeatable: See `conventions.is_repeatable`.
         is_slow: Whether it makes a call that usually takes long.
         may_be_slow: Whether it has a loop or a recursion, or calls something of a library that may take long.
@@ -53,8 +54,8 @@ class Facts:
 
     effects: Effects = field(default_factory=Effects)
     late: set[str] = field(default_factory=set)
-    side_effects: dict[str, str] = field(default_factory=dict)
-    carries: str = ""
+    side_effects: dict[str, Reason] = field(default_factory=dict)
+    carries: Reason | None = None
     is_repeatable: bool = True
     is_slow: bool = False
     may_be_slow: bool = False
@@ -70,6 +71,11 @@ class Facts:
     def changes(self) -> set[Object]:
         """The objects that it changes, or tells from their copies."""
         return self.effects.changes | self.effects.hidden | self.effects.compared
+
+    @property
+    def side_effect(self) -> Reason:
+        """The one of its side effects that users are told."""
+        return min(self.side_effects.values(), key=lambda reason: reason.text)
 
     @property
     def is_work(self) -> bool:
@@ -144,13 +150,13 @@ class Surveyor(Reader):
             facts.late |= more
             used = union(map(self.variable, more))
         for access in effects.accesses:
-            facts.side_effects[access.place.value] = f"it uses {access.place.value}"
+            facts.side_effects[access.place.value] = Reason(Cause.USES_PLACE, access.place.value)
         if Act.WRITES_FILE in effects.acts:
-            facts.side_effects[FILES] = "it writes files"
+            facts.side_effects[FILES] = Reason(Cause.WRITES_FILES)
         if effects.is_incomplete:
-            facts.side_effects[ANYTHING] = "it calls more functions than can be examined"
-        if Act.NEEDS_FRONTEND in effects.acts or effects.registers_callback:
-            facts.carries = "it needs the notebook's own variables"
+            facts.side_effects[ANYTHING] = Reason(Cause.MANY_FUNCTIONS)
+        needs_notebook = Act.NEEDS_FRONTEND in effects.acts or effects.registers_callback
+        facts.carries = Reason(Cause.NEEDS_NOTEBOOK) if needs_notebook else self.carries
         facts.is_slow |= Act.READS_FILE in effects.acts
         multiplies = any(isinstance(node, ast.MatMult) for node in ast.walk(statement))
         if facts.is_work or multiplies or Act.DRAWS in effects.acts:
@@ -180,73 +186,38 @@ class Surveyor(Reader):
         return reach(union(values) | self._notebook.objects)
 
     def _doubt(self, library: str) -> None:
-        package = library.partition(".")[0]
-        self._facts.side_effects.setdefault(ANYTHING, f"it uses {package}, which may have side effects")
+        self._facts.side_effects.setdefault(ANYTHING, Reason(Cause.UNKNOWN_LIBRARY, library.partition(".")[0]))
 
-    def _statement(self, node: ast.stmt) -> None:
-        # A function inside another one, which is being read too, only assigns the variables of that call.
-        if isinstance(node, ast.Nonlocal) and (len(self._calls) < 2 or self._calls[-1].compiled is not None):
-            self._facts.carries = f"a function assigns {node.names[0]!r}"
-        super()._statement(node)
-
-    def _assign(self, target: ast.expr, value: Value, *, is_new: bool = False) -> None:
-        match target:
-            case ast.Attribute(ast.Call(ast.Name("type")) | ast.Attribute(attr="__class__") | ast.Name("cls"), name):
-                self._facts.carries = f"a function assigns {name!r} of a class"
-        super()._assign(target, value, is_new=is_new)
-
-    def _pass(self, parameters: ast.arguments, args: list[Value], keywords: dict[str, Value], defaults: Value) -> None:
-        if any(isinstance(each, ast.List | ast.Dict | ast.Set | ast.Call) for each in parameters.defaults):
-            shared = new(Trait.CONTAINER)  # All calls have the same default.
-            self._notebook.objects |= shared
-            defaults |= shared
-        super()._pass(parameters, args, keywords, defaults)
-
-    def _bind(self, name: str, value: Value) -> None:
-        if name in self._frame.shared:
-            self._facts.carries = f"a function assigns {name!r}"
-        super()._bind(name, value)
-
-    def _change(self, value: Value, stored: Value = NOTHING, *, is_hidden: bool = False) -> None:
-        if value and not is_hidden and all(each.origin for each in value):
-            self._facts.carries = f"it changes {min(each.origin for each in value)}"
-        self._stored += [(each, stored - each.parts) for each in value]
-        super()._change(value, stored, is_hidden=is_hidden)
-
-    def _value(self, node: ast.expr | None) -> Value:
-        value = super()._value(node)
-        if isinstance(node, ast.List | ast.Tuple) and {type(each) for each in node.elts} == {ast.Constant}:
-            _hold_only_constants(value)
-        return value
-
-    def _compare(self, left: Value, right: Value) -> None:
-        # Classes and the objects of libraries are the same in each step. Even texts and numbers are copies.
-        if not any(all(each.origin or each.code for each in side) for side in (left, right)):
-            self._facts.carries = _COMPARES
-        super()._compare(left, right)
-
-    def _name(self, name: str, node: ast.AST) -> Value:
-        value = super()._name(name, node)
+    def on_name(self, value: Value) -> None:
         for each in reach(value) & self._notebook.foreign.keys() if self._notebook.foreign else ():
             self._doubt(self._notebook.foreign[each])
-        return value
 
-    def _follow(self, function: Object, args: list[Value], keywords: dict[str, Value]) -> Value:
-        code = function.code
-        if code is not None and code.node is not None and not self._facts.may_be_slow:
-            has_loop = any(isinstance(node, _LOOPS) for node in ast.walk(code.node))
-            self._facts.may_be_slow = has_loop or code in self._calls
-        return super()._follow(function, args, keywords)
+    def on_display(self, node: ast.List | ast.Tuple, value: Value) -> None:
+        if {type(each) for each in node.elts} == {ast.Constant}:
+            _hold_only_constants(value)
 
-    def _guess(self, code: Code, given: Value) -> None:
-        # The methods of dataclasses and named tuples have no source code either.
-        if code.compiled is not None and not code.compiled.co_name.startswith("__"):
-            self._facts.side_effects[ANYTHING] = f"the source code of {code.compiled.co_name} is unknown"
-            super()._guess(code, given)
+    def on_change(self, value: Value, stored: Value) -> None:
+        self._stored += [(each, stored - each.parts) for each in value]
 
-    def _library_call(self, call: LibraryCall) -> Value:
+    def on_own_call(self, code: Code, *, is_recursive: bool) -> None:
+        if code.node is not None and not self._facts.may_be_slow:
+            self._facts.may_be_slow = is_recursive or any(isinstance(node, _LOOPS) for node in ast.walk(code.node))
+
+    def should_guess(self, code: CodeType) -> bool:
+        if code.co_name.startswith("__"):  # The methods of dataclasses and named tuples have no source code either.
+            return False
+        self._facts.side_effects[ANYTHING] = Reason(Cause.UNKNOWN_SOURCE, code.co_name)
+        return True
+
+    def shared_defaults(self, parameters: ast.arguments) -> Value:
+        if not any(isinstance(each, ast.List | ast.Dict | ast.Set | ast.Call) for each in parameters.defaults):
+            return NOTHING
+        shared = new(Trait.CONTAINER)  # All calls of `def f(x, known=[])` have the same list.
+        self._notebook.objects |= shared
+        return shared
+
+    def on_library_call(self, call: LibraryCall, result: Value, *, is_in_function: bool) -> Iterable[Act]:
         facts = self._facts
-        result = super()._library_call(call)
         if call.origin == "builtins.range":
             _hold_only_constants(result)
         for origin in sorted({call.origin, *(each.origin for each in call.given)} - {""}):
@@ -254,29 +225,27 @@ class Surveyor(Reader):
                 self._doubt(origin)
                 self._notebook.foreign.update({each: origin for each in result if Trait.UNFAMILIAR in each.traits})
         if call.origin and call.name in IDENTITY_FUNCTIONS:
-            facts.carries = _COMPARES
+            self.carries = Reason(Cause.COMPARES)
         if call.owner and conventions.sends(call.name):
-            facts.side_effects.setdefault(ANYTHING, f"{call.name}() may have side effects")
+            facts.side_effects.setdefault(ANYTHING, Reason(Cause.UNKNOWN_METHOD, call.name))
         if call.is_setting() and not call.origin.lstrip("_py").startswith("warnings"):
-            facts.carries = "it changes a setting"
+            self.carries = Reason(Cause.CHANGES_SETTING)
         if call.origin and call.is_unused and conventions.may_set(call.name) and not catalog.of_pyplot(call.origin):
-            facts.carries = "it changes a setting"
+            self.carries = Reason(Cause.CHANGES_SETTING)
         if _may_write(call):
-            facts.side_effects[FILES] = "it writes files"
-        facts.pauses |= call.name == "sleep" and not self._calls
+            facts.side_effects[FILES] = Reason(Cause.WRITES_FILES)
+        facts.pauses |= call.name == "sleep" and not is_in_function
         facts.logs |= call.origin.startswith("logging.")
         facts.is_slow |= catalog.is_slow_in_workflow(call.name)
         is_clock = bool(call.origin and catalog.reads_clock(call.name))
-        if is_clock:
-            self._act(Act.RUNS_ALONE)
         if not (conventions.is_repeatable(call.name) or catalog.describes_model(call.origin)):
             facts.is_repeatable = False
             facts.may_be_slow |= not is_clock
-        if call.origin.startswith("logging.") and self._calls and self._logs_to_file:
-            facts.side_effects[FILES] = "its functions log to a file, whose lines keep their order"
+        if call.origin.startswith("logging.") and is_in_function and self._logs_to_file:
+            facts.side_effects[FILES] = Reason(Cause.LOGS_TO_FILE)
         self._logs_to_file |= call.origin.startswith("logging.") and (
             "File" in call.name or "filename" in call.keywords
         )
         if call.origin == "PIL.Image.open":  # Its copy has only the current frame.
             mark(result, Trait.LOCAL)
-        return result
+        return [Act.RUNS_ALONE] if is_clock else []

@@ -215,7 +215,7 @@ def judged(text, names):
         return "stages", [title_of(stage) for loop in found[0].loops for stage in loop.division.stages]
     if any(line.is_group or line.items is not None for line in cell.lines.values()):
         return "fan-out", ""
-    return "whole", found[0].reason if found else ""
+    return "whole", found[0].why_whole if found else ""
 
 
 def title_of(stage):

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 
+from mpreg_lab.cells.loop_reasons import Cause, Reason, StaysWhole
 from mpreg_lab.cells.reading.attribute_reads import Reads, Wanted
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import Object, Trait, Value, has, reach, union
@@ -19,10 +20,6 @@ from mpreg_lab.cells.workflows.statements import at
 from mpreg_lab.libraries import conventions
 from mpreg_lab.workflow.cell_lines import EXCERPT
 from mpreg_lab.workflow.steps.blocks import VALUE
-
-
-class StaysWhole(Exception):  # noqa: N818  # It is no error.
-    """A loop cannot be divided. The text is the reason for users."""
 
 
 @dataclass(eq=False)
@@ -146,7 +143,12 @@ class Divider:
     """
 
     def __init__(
-        self, surveyor: Surveyor, varying: Mapping[str, str], options: Mapping[ast.stmt, Options], *, nests: bool = True
+        self,
+        surveyor: Surveyor,
+        varying: Mapping[str, Reason],
+        options: Mapping[ast.stmt, Options],
+        *,
+        nests: bool = True,
     ) -> None:
         self._surveyor, self._options, self._nests = surveyor, options, nests
         self._varying = dict(varying)
@@ -154,7 +156,10 @@ class Divider:
         self._known: dict[str, Piece] = {}
         """The variables of this iteration that stages can read."""
         self._bound: dict[str, Piece] = {}
-        """The same with those that the rest has changed, or may have assigned."""
+        """The piece that has made each variable of this iteration.
+
+        After `row = load(f)` and the line `row.append(total)` of the rest, `row` stays here but leaves `_known`.
+        """
         self._carried: set[str] = set()
         self._reads = defaultdict[tuple[Stage, str], Reads](Reads)
         """How the rest uses each variable of a stage."""
@@ -164,9 +169,9 @@ class Divider:
         """The stage of the line above."""
         self._checks: list[Stage] = []
         self._places_ahead: set[str] = set()
-        self._places_of_rest: dict[str, str] = {}
-        self._reason = ""
-        self._end = ""
+        self._places_of_rest: dict[str, Reason] = {}
+        self._reason: Reason | None = None
+        self._end: Reason | None = None
         """Why no further line can be a stage."""
 
     def divide(self, loop: ast.For) -> Division:
@@ -182,10 +187,11 @@ class Divider:
         if not any(stage.is_work for stage in division.stages) or any(
             options not in staged for options in self._options.values()
         ):
-            raise StaysWhole(self._reason or self._end or "none of its calls can run ahead of the loop")
+            raise StaysWhole(self._reason or self._end or Reason(Cause.NOTHING_AHEAD))
+        # In `save(x) | retries(1)` above `save(total)`, the stage would overtake the writes of the rest.
         for place, reason in self._places_of_rest.items():
             if place in self._places_ahead or (self._places_ahead and place == "a program"):
-                raise StaysWhole(f"{reason} in a line without options")
+                raise StaysWhole(Reason(Cause.WITHOUT_OPTIONS, reason.text))
         self._settle(older)
         # A reduction changes the cache key of the rest, whose own work must stay cached. With `on_error("skip")`, it
         # is not known which item stays in the variables.
@@ -201,10 +207,11 @@ class Divider:
         if reason := self._unknown_input(facts):
             raise StaysWhole(reason)
         if not facts.is_repeatable or not _has_only_names(loop.target):
-            raise StaysWhole("a call makes its items. Put them into a list first")
+            raise StaysWhole(Reason(Cause.CALL_MAKES_ITEMS))
         unread = {"_"}.difference(*(piece.reads for piece in self._pieces))
+        # As the inner loop of `for x in xs: for x in ys:`, whose items the rest could not tell apart.
         if repeated := ({*self._division.variables} - unread) & facts.effects.assigns.keys():
-            raise StaysWhole(f"it assigns {min(repeated)!r} twice")
+            raise StaysWhole(Reason(Cause.ASSIGNS_TWICE, min(repeated)))
         self._add_head(at(loop, ast.For(loop.target, loop.iter, [], [])), facts)
         self._read_body(loop.body)
         self._leave(loop.orelse)
@@ -254,7 +261,7 @@ class Divider:
 
     def _leave(self, lines: Sequence[ast.stmt]) -> None:
         """Read the lines that follow the level of the stages."""
-        self._end = self._end or "its calls are in several loops or branches"
+        self._end = self._end or Reason(Cause.SEVERAL_LEVELS)
         for line in lines:
             self._add_to_rest(line, is_certain=False)
 
@@ -281,7 +288,7 @@ class Divider:
             self._read_expression(expression, line, changed)
         made = self._division.stages[count:]
         if not made and (facts.is_work or options):
-            self._reason = self._reason or reason or "its results cannot be sent from a node"
+            self._reason = self._reason or reason or Reason(Cause.LOCAL_RESULTS)
         if made and isinstance(line, ast.Expr) and made[-1].expression is line.value:
             self._checks = made[-1:]  # As `validate(table)`, it may be there to prevent the calls below it.
         self._add_to_rest(line, stages=made)
@@ -297,7 +304,7 @@ class Divider:
             division.listing = list(self._pieces)
             self._known = known
         else:
-            raise StaysWhole(f"it assigns {min(set(outputs).intersection(division.variables))!r} twice")
+            raise StaysWhole(Reason(Cause.ASSIGNS_TWICE, min(set(outputs).intersection(division.variables))))
 
     def _add_line(self, stage: Stage, previous: Stage | None) -> None:
         [line] = stage.statements
@@ -405,38 +412,38 @@ class Divider:
     def _peek(self, node: ast.expr) -> Facts:
         return self._surveyor.peek(_as_value(node))
 
-    def _obstacle(self, line: ast.stmt, facts: Facts, *, has_options: bool) -> str:
-        """Return why a statement must wait for its turn. Empty: it need not."""
+    def _obstacle(self, line: ast.stmt, facts: Facts, *, has_options: bool) -> Reason | None:
+        """Return why a statement must wait for its turn. None: it need not."""
         effects = facts.effects
         if reason := self._end or self._unknown_input(facts):
             return reason
         if facts.side_effects and not has_options:
-            return min(facts.side_effects.values())
+            return facts.side_effect
         if not effects.acts.isdisjoint((Act.PLOTS, Act.MAY_PLOT)):
-            return "it draws a figure"
+            return Reason(Cause.PLOTS)
         # A function may time its own work. Any other reading concerns the lines around it.
         if Act.RUNS_ALONE in effects.own_acts or (Act.RUNS_ALONE in effects.acts and not facts.may_be_slow):
-            return "it reads the clock"
+            return Reason(Cause.CLOCK)
         changed = self._changed_variables(facts)
         outside = facts.changes and facts.changes & self._surveyor.objects_outside(self._known)
         makers = {self._known[name] for name in changed}
         if outside or _shared_by(makers) & facts.changes or any(isinstance(each, Head) for each in makers):
-            return f"it may change {changed[0]!r}" if changed else "its calls may change an object that they share"
+            return Reason(Cause.CHANGES, changed[0]) if changed else Reason(Cause.CHANGES_SHARED)
         if not set(changed) <= facts.reads:
-            return f"it may change {changed[0]!r}"
+            return Reason(Cause.CHANGES, changed[0])
         is_definition = isinstance(line, ast.Delete | ast.Import | ast.ImportFrom) or hasattr(line, "decorator_list")
         is_certain = effects.assigns.keys() <= effects.certain and not _continues(line)
         if is_definition or not is_certain or Act.PRINTS in effects.own_acts:
-            return "its calls are inside another statement"
-        return ""
+            return Reason(Cause.NESTED_CALLS)
+        return None
 
-    def _unknown_input(self, facts: Facts) -> str:
+    def _unknown_input(self, facts: Facts) -> Reason | None:
         for name in sorted(facts.reads & self._varying.keys()):
             if name not in self._known:
                 return self._varying[name]
             if name in facts.late and name not in _names_of_lambdas(facts):
-                return f"a function reads {name!r}. Pass it as an argument"
-        return ""
+                return Reason(Cause.FUNCTION_READS, name)
+        return None
 
     def _can_return(self, line: ast.stmt, outputs: Iterable[str]) -> bool:
         """Whether the variables that a statement leaves are of use in another process."""
@@ -474,13 +481,13 @@ class Divider:
         effects = facts.effects
         certain = _always_evaluated(rest) if is_certain and not self._end else set()
         if Act.RUNS_ALONE in effects.acts:
-            raise StaysWhole("it reads the clock")
-        if _continues(line) or Act.ASSERTS in effects.acts:
-            self._end = self._end or "a condition decides which calls it makes"
+            raise StaysWhole(Reason(Cause.CLOCK))
+        if _continues(line) or Act.ASSERTS in effects.acts:  # Below `if total > 9: continue`, no call is certain.
+            self._end = self._end or Reason(Cause.CONDITION)
         changes = facts.changes
         self._changed_by_rest |= changes
         if changes and changes & _shared_by([each for each in self._live_pieces() if changes & each.objects]):
-            raise StaysWhole("it changes an object that has several names")
+            raise StaysWhole(Reason(Cause.CHANGES_ALIAS))  # `a = [x]; b = wrapped(a); a.append(total)`
         only_deletes = isinstance(line, ast.Delete) and all(map(_has_only_names, line.targets))
         for name in () if only_deletes else facts.reads:
             if isinstance(piece := self._bound.get(name), Stage):

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, TypeVar
 
+from mpreg_lab.cells.loop_reasons import Cause, Reason, StaysWhole
 from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import Trait, reach, union
@@ -20,14 +21,13 @@ from mpreg_lab.cells.workflows.syntax import Line
 from mpreg_lab.cells.workflows.translation import Cell
 from mpreg_lab.libraries import conventions
 
-from .division import Divider, Division, StaysWhole, evaluated_parts
+from .division import Divider, Division, evaluated_parts
 
 Comprehension = ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp
 N = TypeVar("N", bound=ast.AST)
 Form = Literal["block", "line", "fan-out"]
 """What the translation has made of a statement: a call of `run_block`, another single step, or a fan-out."""
 
-_NO_KNOWN_WORK = "none of its calls is known to be slow. %%mpreg_parallel measures them"
 _JUMPS = {ast.Break: "break", ast.Try: "try", ast.TryStar: "try", ast.Raise: "raise", ast.Assert: "assert"}
 _AROUND = {ast.If: "if", ast.With: "with", ast.Try: "try", ast.TryStar: "try", ast.Match: "match"}
 
@@ -54,7 +54,7 @@ class Candidate:
 
     Attributes:
         step: The name of its line of the notation.
-        reason: Why a loop of it stays whole. Empty: none does.
+        reason: Why a loop of it stays whole. None: none does.
         follows_effects: Whether a statement above it may write files or has other side effects.
         is_seeded: Whether a global random generator has a seed, or gets one in the cell.
         calls_own: Whether its value is a call of a function of the user.
@@ -64,10 +64,15 @@ class Candidate:
     step: str
     form: Form
     loops: list[Loop] = field(default_factory=list)
-    reason: str = ""
+    reason: Reason | None = None
     follows_effects: bool = False
     is_seeded: bool = False
     calls_own: bool = False
+
+    @property
+    def why_whole(self) -> str:
+        """What users are told. Empty: nothing."""
+        return "" if self.reason is None or self.form == "fan-out" else self.reason.text
 
 
 def candidates_in(cell: Cell, namespace: Mapping[str, object]) -> list[Candidate]:
@@ -113,13 +118,13 @@ def _candidate(statement: Statement, lines: Sequence[Line]) -> Candidate | None:
     return Candidate(statement, whole[0].name, "line") if whole else None
 
 
-def _why_no_candidate(node: ast.stmt) -> str:
-    """Return why a statement other than `for` has a loop with work, but no stages. Empty: it has no such loop."""
+def _why_no_candidate(node: ast.stmt) -> Reason | None:
+    """Return why a statement other than `for` has a loop with work, but no stages. None: it has no such loop."""
     if isinstance(node, ast.While):
-        return "it is a `while` loop" if has_work(node) else ""
+        return Reason(Cause.WHILE) if has_work(node) else None
     keyword = _AROUND.get(type(node))
     loops = [each for each in ast.walk(node) if isinstance(each, ast.For | ast.While | Comprehension)]
-    return f"its loop is inside `{keyword}`" if keyword and any(map(has_work, loops)) else ""
+    return Reason(Cause.INSIDE, keyword) if keyword and any(map(has_work, loops)) else None
 
 
 def _comprehensions(node: ast.expr, consumer: ast.Call | None = None) -> Iterator[tuple[ast.expr, ast.Call | None]]:
@@ -161,10 +166,11 @@ class _Finder:
             candidate.calls_own = candidate.form == "line" and isinstance(value, ast.Call) and self._is_own(value)
             self._divide(candidate)
         facts = self._facts[statement] = self._surveyor.survey(statement.node)
+        # After `out.append(wrapped(row))`, a later `rows[0]["n"] = 9` would miss the copy of that row.
         for each in self._divided:
             if any(not loop.division.fragile.isdisjoint(facts.changes) for loop in each.loops):
                 each.loops.clear()
-                each.reason = f"its results share objects that line {statement.node.lineno} may change"
+                each.reason = Reason(Cause.SHARES_RESULTS, statement.node.lineno)
 
     def _divide(self, candidate: Candidate) -> None:
         node = candidate.statement.node
@@ -176,8 +182,9 @@ class _Finder:
                     candidate.loops.append(self._of_loop(candidate.statement, written))
                 else:
                     candidate.loops.append(self._of_comprehension(candidate, written, consumer))
-            except StaysWhole as reason:
-                candidate.reason = candidate.reason or str(reason)
+            except StaysWhole as refusal:
+                if not candidate.why_whole:
+                    candidate.reason = refusal.reason
         self._divided.append(candidate)
 
     def _of_loop(self, statement: Statement, written: ast.For) -> Loop:
@@ -187,12 +194,12 @@ class _Finder:
         self._check(statement, facts, has_options=bool(options))
         for node in ast.walk(loop):
             if type(node) in _JUMPS:
-                raise StaysWhole(f"it has `{_JUMPS[type(node)]}`")
+                raise StaysWhole(Reason(Cause.JUMPS, _JUMPS[type(node)]))
         varying = self._made_in_step(statement)
         for name in facts.reads:
             if not facts.changes.isdisjoint(reach(self._surveyor.variable(name))):
-                varying[name] = f"its iterations may change {name!r}"
-        varying |= {name: f"{name!r} depends on earlier lines or iterations" for name in facts.effects.assigns}
+                varying[name] = Reason(Cause.ITERATIONS_CHANGE, name)
+        varying |= {name: Reason(Cause.CARRIED, name) for name in facts.effects.assigns}
         with self._surveyor.undone():
             division = Divider(self._surveyor, varying, options).divide(loop)
         return Loop(written, loop, division, facts.logs)
@@ -202,7 +209,7 @@ class _Finder:
         if consumer is not None and (
             self._is_own(consumer) or (isinstance(written, ast.Call) and self._is_own(written))
         ):
-            raise StaysWhole
+            raise StaysWhole(Reason(Cause.UNUSUAL_CALL))  # `first(f(x) for x in xs)` may not read all items.
         node = self._without_bars(_as_comprehension(written))
         is_fan_out = candidate.form == "fan-out"
         parts = [node.key, node.value] if isinstance(node, ast.DictComp) else [node.elt]
@@ -213,27 +220,28 @@ class _Finder:
         self._check(statement, facts, has_options=False)
         around = facts if is_fan_out else self._surveyor.peek(_as_read(vars(statement.node)["value"]))
         if any(isinstance(part, ast.NamedExpr) for part in ast.walk(statement.node)):
-            raise StaysWhole("it assigns a variable with :=")
+            raise StaysWhole(Reason(Cause.NAMED_EXPRESSION))
         if not around.changes.isdisjoint(self._surveyor.objects_outside()) or around.carries:
-            raise StaysWhole("its calls may change an object that they share")
+            raise StaysWhole(Reason(Cause.CHANGES_SHARED))
         if candidate.form != "block":
             self._check_line(candidate)
         varying = self._made_in_step(statement)
-        varying |= {name: f"a function reads {name!r}" for name in assigned_names(loop) if name in facts.late}
+        varying |= {name: Reason(Cause.READS_EARLY, name) for name in assigned_names(loop) if name in facts.late}
         with self._surveyor.undone():
             division = Divider(self._surveyor, varying, {}, nests=not is_fan_out).divide(loop)
+        # In `save(1) + len([load(x) for x in xs])`, the stage would read the files before they are written.
         if around.side_effects and division.reads_files and not _is_first_call(written, statement.node):
-            raise StaysWhole(min(around.side_effects.values()))
+            raise StaysWhole(around.side_effect)
         # The rest enters each item after the last `for` or `if`.
         if len(division.listing) != sum(1 + len(level.ifs) for level in node.generators):
-            raise StaysWhole("a condition decides which calls it makes")
+            raise StaysWhole(Reason(Cause.CONDITION))
         # The notebook has the originals, and nodes report no links to the variables of a function that they receive.
         of_functions = reach(union(map(self._surveyor.variable, facts.late)))
         returns_part = any(not of_functions.isdisjoint(stage.value & stage.objects) for stage in division.stages)
         if returns_part and candidate.form == "line" and self._flow.rules.assigns:
-            raise StaysWhole("its results may be parts of a variable")
+            raise StaysWhole(Reason(Cause.RETURNS_PARTS))  # `row_at(x)` returns `rows[x]`.
         if is_fan_out and [stage.expression for stage in division.stages] != parts:
-            raise StaysWhole
+            raise StaysWhole(Reason(Cause.NOTHING_AHEAD))
         for stage in division.stages:
             stage.is_kept = consumer is None or not conventions.keeps_no_items(_last_name(consumer))
         return Loop(written, node, division, around.logs)
@@ -242,39 +250,39 @@ class _Finder:
         """Raise StaysWhole if no call of a loop may run ahead."""
         if not facts.is_work and not has_options:
             has_inner_loop = sum(isinstance(node, ast.For | ast.While) for node in ast.walk(statement.node)) > 1
-            raise StaysWhole(_NO_KNOWN_WORK if facts.may_be_slow or has_inner_loop else "")
+            raise StaysWhole(Reason(Cause.NO_KNOWN_WORK if facts.may_be_slow or has_inner_loop else Cause.NO_WORK))
         # Also if only the rest has them. An interrupt would lose all that it has saved after each iteration.
         if facts.side_effects and not has_options:
-            raise StaysWhole(min(facts.side_effects.values()))
+            raise StaysWhole(facts.side_effect)
         if facts.carries:
             raise StaysWhole(facts.carries)
         if facts.pauses and not has_options:
-            raise StaysWhole("it pauses between its calls")
+            raise StaysWhole(Reason(Cause.PAUSES))
         acts = facts.effects.acts
         if Act.SEEDS in acts or (Act.DRAWS in acts and self._is_seeded):
-            raise StaysWhole("it uses a global random generator with a seed")
+            raise StaysWhole(Reason(Cause.SEEDED))
         if len(facts.effects.printing) > 1 and any("\r" in text for text in facts.effects.texts):
-            raise StaysWhole("it overwrites what it has printed")
+            raise StaysWhole(Reason(Cause.OVERWRITES))
         if self._leaves_out and any(map(statement.inputs.get, facts.reads)):
-            raise StaysWhole("results that it uses may be left out")
+            raise StaysWhole(Reason(Cause.LEFT_OUT))
         group = self._groups[statement]
         for other in group[: group.index(statement)]:
             if other in statement.waits or self._facts[other].side_effects or self._facts[other].carries:
-                raise StaysWhole(f"it is one step with line {other.node.lineno}")
+                raise StaysWhole(Reason(Cause.JOINED, other.node.lineno))
         is_fan_out = statement.written.is_fan_out and not statement.is_block and len(group) == 1
         if not is_fan_out and any(each.written.options for each in group):
-            raise StaysWhole("its options apply to the whole step")
+            raise StaysWhole(Reason(Cause.OPTIONS_OF_STEP))
 
     def _check_line(self, candidate: Candidate) -> None:
         """Raise StaysWhole if a line would do something else on a node than the notation does."""
         statement, flow = candidate.statement, self._flow
         early = (each for other in flow.steps for each in other.effects.early)
         if any(Trait.ITERATOR not in each.traits for each in early):
-            raise StaysWhole("a line changes a value in its arguments")
+            raise StaysWhole(Reason(Cause.CHANGES_ARGUMENT))
         if candidate.form == "fan-out":
             return
         if flow.calls_registered(statement) or flow.calls_async(statement):
-            raise StaysWhole("only the cluster can make the call around it")
+            raise StaysWhole(Reason(Cause.CALL_OF_CLUSTER))
         top = getattr(*call_place(statement.node))  # type: ignore[arg-type]  # It is a line of the notation.
         for argument in list(evaluated_parts(top))[1:] if isinstance(top, ast.Call) else ():
             if any(_comprehensions(argument, top)):
@@ -282,7 +290,7 @@ class _Finder:
             of_argument = self._surveyor.peek(_as_read(argument))
             is_timed = not of_argument.effects.acts.isdisjoint((Act.DRAWS, Act.SEEDS, Act.NEEDS_FRONTEND))
             if of_argument.is_work or of_argument.side_effects or is_timed or _selects_field(argument, statement):
-                raise StaysWhole("the call around it has other work. Give the comprehension a line of its own")
+                raise StaysWhole(Reason(Cause.WORK_AROUND))  # `fit([load(x) for x in xs], search())`
 
     def _lifted_arguments(self, statement: Statement, item: ast.expr) -> list[ast.expr]:
         """Return the arguments in the item of a fan-out that call a function of the user for each item."""
@@ -304,10 +312,10 @@ class _Finder:
         is_class = _last_name(call)[:1].isupper()  # As in `fit(Model(n))`, it only describes the work.
         return not is_class and self._surveyor.peek(_as_read(call)).is_work
 
-    def _made_in_step(self, statement: Statement) -> dict[str, str]:
+    def _made_in_step(self, statement: Statement) -> dict[str, Reason]:
         """Return the variables that statements of the same step give to a statement, each with that reason."""
         return {
-            name: f"it is one step with line {candidate.maker.node.lineno}"
+            name: Reason(Cause.JOINED, candidate.maker.node.lineno)
             for name, version in statement.inputs.items()
             if version is not None
             for candidate in version.candidates()
@@ -335,7 +343,7 @@ def _as_comprehension(node: ast.expr) -> Comprehension:
     function, *iterables = node.args
     variables = ["item"] if len(iterables) == 1 else [f"item_{n}" for n in range(1, len(iterables) + 1)]
     if any(isinstance(each, ast.Starred) for each in iterables) or any(n.id in variables for n in free_names(function)):
-        raise StaysWhole
+        raise StaysWhole(Reason(Cause.UNUSUAL_CALL))
     targets: list[ast.expr] = [ast.Name(name, ast.Store()) for name in variables]
     level = ast.comprehension(targets[0], iterables[0], [], 0)
     if len(iterables) > 1:
