@@ -12,7 +12,7 @@ from typing import Any, cast
 
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.cells.workflows.loops.division import Division, Head, Piece, Reduction, Stage
-from mpreg_lab.cells.workflows.loops.finding import Loop
+from mpreg_lab.cells.workflows.loops.verdicts import Loop
 from mpreg_lab.cells.workflows.statements import at
 from mpreg_lab.workflow.steps.blocks import VALUE
 

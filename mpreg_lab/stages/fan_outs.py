@@ -15,7 +15,7 @@ from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.cells.workflows.export import described_cell
 from mpreg_lab.cells.workflows.loops.division import Head, Piece, Reduction, Stage
-from mpreg_lab.cells.workflows.loops.finding import Candidate, Loop
+from mpreg_lab.cells.workflows.loops.verdicts import Candidate, Loop
 from mpreg_lab.cells.workflows.notation import Script
 from mpreg_lab.cells.workflows.statements import free_name
 from mpreg_lab.cells.workflows.syntax import Line, Source

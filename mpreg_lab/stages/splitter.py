@@ -15,7 +15,7 @@ from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.cells.workflows.loops.division import Stage
-from mpreg_lab.cells.workflows.loops.finding import Candidate, Loop, candidates_in
+from mpreg_lab.cells.workflows.loops.verdicts import Candidate, Loop, candidates_in
 from mpreg_lab.cells.workflows.notation import Draft, Script
 from mpreg_lab.cells.workflows.rewriting import with_options
 from mpreg_lab.cells.workflows.statements import at, free_name

@@ -5,7 +5,7 @@ import linecache
 
 import pytest
 
-from mpreg_lab.cells.workflows.loops.finding import candidates_in
+from mpreg_lab.cells.workflows.loops.verdicts import candidates_in
 from mpreg_lab.cells.workflows.notation import parse
 from mpreg_lab.errors import NotationError
 
