@@ -16,8 +16,8 @@ the loop, but takes the results of the stages instead of computing them:
 So accumulators, prints and variables need no rules. And whatever only shows during the run, such as a result that
 cannot be sent, has one remedy: the stage declines the item, and the rest computes it as plain Python does.
 
-Before the run, `finding` looks for loops, `division` divides each with the facts from `survey`, and `code` writes the
-parts. `items` lists the items and weighs the cost, `splitter` decides, and `fan_outs` adds the steps. On nodes,
+`cells.workflows.loops` gives each loop its verdict and its division. Here, `code` writes the parts, `items` lists the
+items and weighs the cost, `splitter` refuses what the values or costs forbid, and `fan_outs` adds the steps. On nodes,
 `running` runs them. To everything but the graph and the clock, a split statement must be the step that it would be
 whole: see `split_cell` and `draws` for the cache, `failures` for errors, and `lifting` for the notebook's state.
 `shared_inputs` keeps their checks cheap, and `excerpts` keeps results from travelling that the rest reads only in part.

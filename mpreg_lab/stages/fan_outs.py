@@ -15,7 +15,7 @@ from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.cells.workflows.export import described_cell
 from mpreg_lab.cells.workflows.loops.division import Head, Piece, Reduction, Stage
-from mpreg_lab.cells.workflows.loops.verdicts import Candidate, Loop
+from mpreg_lab.cells.workflows.loops.verdicts import Loop, Verdict
 from mpreg_lab.cells.workflows.notation import Script
 from mpreg_lab.cells.workflows.statements import free_name
 from mpreg_lab.cells.workflows.syntax import Line, Source
@@ -71,7 +71,7 @@ class StagePlan:
         draws: For each stage, see `draws`.
     """
 
-    candidate: Candidate
+    verdict: Verdict
     loop: Loop
     line: Line
     variables: dict[str, Any]
@@ -146,12 +146,12 @@ class StagedScript:
         """Add the stages of the loops of one line."""
         line = plans[0].line
         self._rests |= {plan: plan.rest(shape) for plan in plans}
-        if shape == "line" and plans[0].candidate.form == "line":
+        if shape == "line" and plans[0].verdict.form == "line":
             self._drop_arguments(line)
         for name in dict.fromkeys(self._rests[plan] for plan in plans):
             of_rest = [plan for plan in plans if self._rests[plan] == name]
             whole = self._steps.get(name)
-            body = self._as_block(of_rest[0], name) if of_rest[0].candidate.form == "line" else line.body
+            body = self._as_block(of_rest[0], name) if of_rest[0].verdict.form == "line" else line.body
             replays = [self._add_stages(plan) for plan in of_rest]
             if not line.is_group:
                 self._make_rest(name, body, of_rest, replays)
@@ -303,7 +303,7 @@ class StagedScript:
         owner = self._owner(plan)
         block = None if plan.line.is_group else body_of(owner.args[0])
         if block is None:
-            given = {name: plan.variables[name] for name in plan.candidate.statement.inputs if name in plan.variables}
+            given = {name: plan.variables[name] for name in plan.verdict.statement.inputs if name in plan.variables}
             definitions = {name: value for name, value in given.items() if type(value) is ModuleType}
         else:
             given, definitions = owner.kwargs | owner.kwargs.get(ALIASES, {}), block.__globals__
@@ -318,7 +318,7 @@ class StagedScript:
         self, body: FunctionType, plan: StagePlan, block: FunctionType | None, inputs: Iterable[object]
     ) -> None:
         """Give the code of a step the text of its cell, and the names by which a node imports submodules."""
-        named = sorted(plan.candidate.statement.inputs.keys() & plan.variables.keys() - plan.line.uses.keys())
+        named = sorted(plan.verdict.statement.inputs.keys() & plan.variables.keys() - plan.line.uses.keys())
         body.__doc__ = (block and block.__doc__) or described_cell(
             self._source.text, {n: plan.variables[n] for n in named}
         )
@@ -386,7 +386,7 @@ class StagedScript:
 
     def _as_block(self, plan: StagePlan, name: StepName) -> list[ast.stmt]:
         """Let Python evaluate a line or an argument on a node, so that it can be a rest. Return its code."""
-        line, statement = plan.line, plan.candidate.statement
+        line, statement = plan.line, plan.verdict.statement
         if plan.argument is None or name == line.name:
             expression, title, names = vars(statement.node)["value"], line.text, set(statement.inputs)
         else:

@@ -86,7 +86,7 @@ class SplitCell:
         return Rests(tuple(dict.fromkeys(moved)), tuple(dict.fromkeys(repeatable)), lines)
 
     def _as_one_step(self, plan: StagePlan) -> Step:
-        statement = plan.candidate.statement
+        statement = plan.verdict.statement
         body = assignment_of(statement.node, vars(statement.node)["value"])
         function, inputs = block_of(self._source, plan.line.text, body, statement.inputs, plan.variables)
         return Step(plan.line.name, SENT_FUNCTION, (function,), inputs)
@@ -143,7 +143,7 @@ def _places_of(plan: StagePlan, cell: str) -> Iterator[Place]:
     rows = [tuple(row.values()) for row in plan.rows()]
     is_plain = bool(rows) and all(type(value) in CONSTANTS for row in rows for value in row)
     items = frozenset(map(repr, rows)) if is_plain else None
-    statement = plan.candidate.statement
+    statement = plan.verdict.statement
     of_iteration = {*plan.loop.division.variables, *(name for stage in plan.names for name in stage.outputs)}
     assigned = statement.effects.assigns.keys() - of_iteration
     # Unrelated loops often have the same names for the values of one iteration.

@@ -15,7 +15,7 @@ from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.cells.workflows.loops.division import Stage
-from mpreg_lab.cells.workflows.loops.verdicts import Candidate, Loop, candidates_in
+from mpreg_lab.cells.workflows.loops.verdicts import Loop, Verdict, verdicts_of
 from mpreg_lab.cells.workflows.notation import Draft, Script
 from mpreg_lab.cells.workflows.rewriting import with_options
 from mpreg_lab.cells.workflows.statements import at, free_name
@@ -89,25 +89,23 @@ class Splitter:
         self._needs_options = needs_options
         self._source, self._cell = draft.translation()
         self._nodes = nodes
-        self._candidates: dict[str, list[Candidate]] = {}
+        self._verdicts: dict[str, list[Verdict]] = {}
         self._plans: list[StagePlan] = []
         self._names: set[str] = set(draft.names)
-        found = {candidate.statement: candidate for candidate in candidates_in(self._cell, namespace)}
-        for candidate in found.values():
-            self._candidates.setdefault(candidate.step, []).append(candidate)
-        flow = self._cell.read_flow
-        for statement in (*flow.here, *flow.steps) if flow is not None else ():
-            for options in statement.written.inner_options.values():
-                if statement not in found or not found[statement].loops:
-                    reason = found[statement].why_whole if statement in found else flow and flow.rules.reason
-                    raise self._source.error(options[0][1], options_need_stages(reason or "it has no work"))
-        divided = tuple(f"line {each.node.lineno}: the items " for each in found if found[each].loops)
+        cell, flow = self._cell, self._cell.read_flow
+        verdicts = [] if flow is None else verdicts_of(flow, namespace, cell.groups, cell.lines.values())
+        for verdict in verdicts:
+            self._verdicts.setdefault(verdict.step, []).append(verdict)
+            for options in verdict.statement.written.inner_options.values() if verdict.way == "whole" else ():
+                reason = verdict.why_whole or (flow and flow.rules.reason) or Cause.NO_WORK.value
+                raise self._source.error(options[0][1], options_need_stages(reason))
+        divided = tuple(f"line {each.statement.node.lineno}: the items " for each in verdicts if each.way == "stages")
         self.doubts = [doubt for doubt in draft.doubts if not doubt.startswith(divided)]
         """Those of the draft, except the reasons for which items that have stages would be one step."""
 
     def reads(self, name: str) -> bool:
         """Return whether the items of a loop, or the options of its stages, need a variable in the notebook."""
-        divisions = [loop.division for found in self._candidates.values() for each in found for loop in each.loops]
+        divisions = [loop.division for found in self._verdicts.values() for each in found for loop in each.loops]
         if any(name in shared_names(division.listing) for division in divisions):
             return True
         operands = [operand for division in divisions for stage in division.stages for _, operand in stage.options]
@@ -122,41 +120,43 @@ class Splitter:
             waits: Whether the cell waits for the end of its run.
         """
         plans = []
-        for candidate in self._candidates.get(line.name, ()):
-            is_shown = Act.PRINTS in candidate.statement.effects.acts and not candidate.statement.written.inner_options
-            if keep == "returned" and is_shown and candidate.loops:  # See `failures`, which needs the results.
-                candidate.reason = Reason(Cause.LOSES_OUTPUT)
+        for verdict in self._verdicts.get(line.name, ()):
+            if verdict.way != "stages":
                 continue
-            if (self._needs_options or not IS_ENABLED) and not candidate.statement.written.inner_options:
+            is_shown = Act.PRINTS in verdict.statement.effects.acts and not verdict.statement.written.inner_options
+            if keep == "returned" and is_shown:  # See `failures`, which needs the results.
+                verdict.reason = Reason(Cause.LOSES_OUTPUT)
+                continue
+            if (self._needs_options or not IS_ENABLED) and not verdict.statement.written.inner_options:
                 continue
             known = variables()
-            for loop in candidate.loops:
+            for loop in verdict.loops:
                 try:
-                    plans.append(self._plan(candidate, loop, line, known))
+                    plans.append(self._plan(verdict, loop, line, known))
                 except StaysWhole as refusal:
-                    candidate.reason = refusal.reason
+                    verdict.reason = refusal.reason
                 except WorkflowError as error:
                     raise self._source.error(loop.written, str(error)) from error
         for plan in plans:
             plan.has_fallback = plan.is_moved and waits
         self._plans += plans
-        if not plans or plans[0].candidate.form == "block":
+        if not plans or plans[0].verdict.form == "block":
             return {}
-        if plans[0].candidate.form == "fan-out":
+        if plans[0].verdict.form == "fan-out":
             calls = {stage.expression: name for stage, name in plans[0].names.items() if stage.expression}
             return with_lifted_arguments(line, calls)
         return self._without_moved(line, [plan for plan in plans if plan.is_moved])
 
     def finish(self, script: Script, lines: dict[str, CellLine]) -> SplitCell:
         """Return the script with the plans for its stages. `lines` receives the reasons of whole loops."""
-        for step, candidates in self._candidates.items():
-            reason = next((each.why_whole for each in candidates if each.why_whole), "")
+        for step, verdicts in self._verdicts.items():
+            reason = next((each.why_whole for each in verdicts if each.why_whole), "")
             if reason and step in lines:
                 lines[step] = replace(lines[step], why_whole=reason)
         plans, self._plans = self._plans, []  # They have all variables of the notebook.
         arguments = {each.line.name: each.arguments for each in script.evaluated}
         for plan in plans:
-            if plan.candidate.form == "line" and not plan.is_moved:
+            if plan.verdict.form == "line" and not plan.is_moved:
                 plan.argument = self._step_of_argument(plan, arguments[plan.line.name])
         return SplitCell(script, lines, self._source, plans)
 
@@ -164,12 +164,12 @@ class Splitter:
         """Keep the notebook from evaluating the comprehensions that get stages."""
         if not plans:
             return {}
-        candidate = plans[0].candidate
-        value = vars(candidate.statement.node)["value"]
+        verdict = plans[0].verdict
+        value = vars(verdict.statement.node)["value"]
         found = [moved_argument(line, value, vars(plan.loop)["written"], _length(plan)) for plan in plans]
         arguments = [argument for argument in found if argument is not None]
         # A function of the user stays a step of its own, whose cache key has only the value of its argument.
-        if not candidate.calls_own or len(arguments) < len(plans):
+        if not verdict.calls_own or len(arguments) < len(plans):
             return without_call(line)
         names: dict[ast.expr, StepName] = {}
         references: dict[ast.expr, object] = {}
@@ -185,7 +185,7 @@ class Splitter:
 
     def _step_of_argument(self, plan: StagePlan, codes: Mapping[str, str]) -> tuple[StepName, ast.expr] | None:
         """Return the step that the notation has made for an argument with a comprehension and results."""
-        value = vars(plan.candidate.statement.node)["value"]
+        value = vars(plan.verdict.statement.node)["value"]
         for node in reversed(enclosing(value, vars(plan.loop)["written"])):
             names = [name for name, code in codes.items() if code == self._source.segment(node)]
             if names:
@@ -193,22 +193,22 @@ class Splitter:
                 return (StepName(names[0]), node) if len(names) == 1 and is_comprehension else None
         return None
 
-    def _plan(self, candidate: Candidate, loop: Loop, line: Line, variables: dict[str, Any]) -> StagePlan:
+    def _plan(self, verdict: Verdict, loop: Loop, line: Line, variables: dict[str, Any]) -> StagePlan:
         division = loop.division
-        plan = StagePlan(candidate, loop, line, variables)
-        if candidate.form != "block":
-            self._check_move(candidate, loop, variables)
-            value = vars(candidate.statement.node)["value"]
+        plan = StagePlan(verdict, loop, line, variables)
+        if verdict.form != "block":
+            self._check_move(verdict, loop, variables)
+            value = vars(verdict.statement.node)["value"]
             plan.is_moved = line.is_group or is_moved(line, value, vars(loop)["written"])
         if plan.is_moved:
             _check_state(plan)
         results = line.uses.keys()
         # The step does not wait for a line that writes a file if it uses a result of that line anyway.
-        if candidate.follows_effects and (division.reads_files or division.is_asked_for):
+        if verdict.follows_effects and (division.reads_files or division.is_asked_for):
             plan.awaited = set(results)
         plan.costs = self._costs(plan)
         of_heads = results & shared_names(division.listing)
-        lists_later = division.lists_files and (candidate.follows_effects or not self._nodes.share_files())
+        lists_later = division.lists_files and (verdict.follows_effects or not self._nodes.share_files())
         if not lists_later and all(_is_only_iterated(name, plan) for name in of_heads):
             items = self._items(plan)
             if isinstance(items, NoItems) and not of_heads:
@@ -216,16 +216,16 @@ class Splitter:
             is_few = len(items) <= (_FEW_SLOW if division.is_slow else _FEW)
             if not isinstance(items, NoItems) and (is_few or not plan.costs.readers):
                 plan.items = items
-        if plan.items == [] or (plan.items is None and candidate.form == "fan-out"):
+        if plan.items == [] or (plan.items is None and verdict.form == "fan-out"):
             raise StaysWhole(Reason(Cause.NO_WORK))
         for stage in division.stages:
             plan.names[stage] = self._free_name(stage)
             plan.options[stage] = self._options(plan, stage)
         return plan
 
-    def _check_move(self, candidate: Candidate, loop: Loop, variables: Mapping[str, Any]) -> None:
+    def _check_move(self, verdict: Verdict, loop: Loop, variables: Mapping[str, Any]) -> None:
         """Raise StaysWhole if a comprehension that the notebook would evaluate cannot move to the nodes."""
-        statement = candidate.statement
+        statement = verdict.statement
         if loop.division.reads_files and not self._nodes.share_files():
             raise StaysWhole(Reason(Cause.LOCAL_FILES))
         for name in sorted((statement.inputs.keys() | statement.late) & variables.keys()):
@@ -292,7 +292,7 @@ class Splitter:
 
 def _check_state(plan: StagePlan) -> None:
     """Raise StaysWhole if calls that the notebook would make may depend on those before them."""
-    if plan.candidate.is_seeded:  # A library can draw although no code shows it.
+    if plan.verdict.is_seeded:  # A library can draw although no code shows it.
         raise StaysWhole(Reason(Cause.MAY_DRAW))
     for name in sorted(shared_names(plan.loop.division.stages) & plan.variables.keys()):
         if has_state(plan.variables[name]):

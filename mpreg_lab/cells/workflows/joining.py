@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
 
@@ -11,13 +11,14 @@ from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import has_array_formatter
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 
-from .flow import Flow, Statement, Version
+from .flow import Flow, Rules, Statement, Version, flow_of
 from .ordering import order
-from .rewriting import kind_of_option
+from .rewriting import Written, kind_of_option
 
 
-def link(flow: Flow) -> None:
-    """Join and order the statements that share something other than variables."""
+def linked_flow(written: Sequence[Written], namespace: Mapping[str, object], rules: Rules) -> Flow:
+    """Return the flow of a cell, and join or order the statements that share something other than variables."""
+    flow = flow_of(written, namespace, rules)
     _join_figures(flow.steps, has_only_steps=flow.rules.has_only_steps)
     doubts = len(flow.doubts)
     _join_draws(flow)
@@ -31,6 +32,7 @@ def link(flow: Flow) -> None:
                 f"line {each.node.lineno} calls more functions of your modules than can be examined. If one of them "
                 "changes a value in place, later lines may not see the change. Return the value instead"
             )
+    return flow
 
 
 def _doubt_modules(flow: Flow) -> None:

@@ -1,4 +1,4 @@
-"""Prepares the statements of a cell: separates their options, and rewrites magics and loops that only collect."""
+"""Prepares the statements of a cell: separates their options, and rewrites magics and lines that only store a call."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import reduce
 from types import ModuleType
 from typing import Any
 
 from mpreg_lab.cells.reading.objects import defines
-from mpreg_lab.cells.reading.scopes import Definition, assigned_names, free_names, names_in, root_of
+from mpreg_lab.cells.reading.scopes import Definition, assigned_names, free_names, root_of
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.support.parsing import parse_module
@@ -123,7 +123,7 @@ def _split_options(
 
 def _take_options_of_loop(loop: ast.stmt, namespace: Mapping[str, object], assigned: Collection[str]) -> Options:
     """Remove and return the options in `for x in xs: out.append(f(x)) | retries(2)`. Empty for other statements."""
-    if not isinstance(loop, ast.For) or not isinstance(last := _levels_of(loop)[1], ast.Expr):
+    if not isinstance(loop, ast.For) or not isinstance(last := levels_of(loop)[1], ast.Expr):
         return []
     return _take_options_of_append(last, namespace, assigned)
 
@@ -379,7 +379,7 @@ def with_calls_apart(statements: Sequence[Written], namespace: Mapping[str, obje
                 containers.add(name)
             case ast.Assign([ast.Subscript(ast.Name(id=name))], ast.Call() as call) | ast.Expr(
                 ast.Call(ast.Attribute(ast.Name(id=name), "append"), [ast.Call() as call])
-            ) if name in containers and name not in _reads(call) and has_work(call):
+            ) if name in containers and name not in read_by(call) and has_work(call):
                 step = ast.unparse(call)
                 yield Written(at(each.node, ast.Assign([ast.Name(step, ast.Store())], call)), each.options)
                 rest = copied_tree(each.node, {call: at(call, ast.Name(step, ast.Load()))})
@@ -388,93 +388,13 @@ def with_calls_apart(statements: Sequence[Written], namespace: Mapping[str, obje
         yield each
 
 
-def with_fan_outs(
-    statements: Sequence[Written],
-    namespace: Mapping[str, object],
-    kept: Collection[ast.For],
-    listed: Collection[ast.For],
-    watched: Collection[ast.For],
-    *,
-    assigns: bool,
-) -> list[Written]:
-    """Replace each `for x in xs: out.append(f(x))` with a comprehension.
-
-    Args:
-        kept: The loops that stay as they are.
-        listed: Those whose iterable gets a line of its own, so that it is evaluated only once.
-        watched: Those whose variables a function reads after them.
-    """
-    found: list[Written] = []
-    sizes = dict(namespace)  # For a variable of the cell, it gets the number, or a range of that length.
-    for position, each in enumerate(statements):
-        match each.node:
-            case ast.Assign([ast.Name(name)], value):
-                sizes[name] = _number(value, sizes) or range(min(_length(value, sizes), MAX_STEPS))
-        loop = each.node
-        if not isinstance(loop, ast.For) or (collected := _collected(loop, sizes)) is None:
-            found.append(each)
-            continue
-        name, items = collected
-        last = next((other for other in reversed(found) if name in names_in(other.node)), None)
-        begins_empty = last is not None and ast.unparse(last.node) == f"{name} = []"
-        if loop in kept:
-            found.append(replace(each, collects=collected if begins_empty else None))
-            continue
-        if loop in listed:
-            iterable = items.generators[0].iter
-            step = ast.unparse(iterable)
-            as_list = ast.List([ast.Starred(iterable, ast.Load())], ast.Load())
-            found.append(Written(at(loop, ast.Assign([ast.Name(step, ast.Store())], as_list)), loop=loop))
-            items.generators[0].iter = at(loop.iter, ast.Name(step, ast.Load()))
-        targets = set(assigned_names(loop))
-        is_read_later = any(targets & _reads(later.node) for later in statements[position + 1 :])
-        start = None
-        if last is not None and begins_empty:
-            found.remove(last)
-            start = last.node
-            made: list[ast.stmt] = [ast.Assign([ast.Name(name, ast.Store())], items)]
-        else:
-            part = ast.unparse(items.elt)
-            append = ast.Call(
-                ast.Attribute(ast.Name(name, ast.Load()), "append", ast.Load()), [ast.Name("_", ast.Load())], []
-            )
-            each_item = ast.comprehension(ast.Name("_", ast.Store()), ast.Name(part, ast.Load()), [], 0)
-            appends = ast.If(ast.Constant(True), [ast.Expr(ast.ListComp(append, [each_item]))], [])
-            made = [ast.Assign([ast.Name(part, ast.Store())], items), appends]
-        found.append(Written(at(loop, made[0]), each.options, loop=loop, start=start))
-        found += [Written(at(loop, node), loop=loop) for node in made[1:]]
-        if assigns or is_read_later or loop in watched:  # A loop leaves its last item in its variable.
-            empty: ast.stmt = ast.Pass()
-            for level in reversed(items.generators):
-                for test in reversed(level.ifs) if isinstance(empty, ast.For) else ():
-                    empty = ast.If(test, [empty], [])
-                empty = ast.For(level.target, level.iter, [empty], [])
-            found.append(Written(at(loop, empty), loop=loop))
-    return found
-
-
-def _reads(node: ast.AST) -> set[str]:
+def read_by(node: ast.AST) -> set[str]:
+    """Return the variables that some code reads, except those that it has assigned as a `for` statement."""
     names = {name.id for name in free_names(node)}
-    return names - set(assigned_names(node.target)) | _reads(node.iter) if isinstance(node, ast.For) else names
+    return names - set(assigned_names(node.target)) | read_by(node.iter) if isinstance(node, ast.For) else names
 
 
-def _collected(loop: ast.For, namespace: Mapping[str, object]) -> tuple[str, ast.ListComp] | None:
-    """Return the list to which a loop only appends, and the comprehension for what it appends."""
-    levels, node = _levels_of(loop)
-    for level in levels:
-        level.iter = without_bar(level.iter, namespace)
-    calls = [each.func for level in levels for each in ast.walk(level.iter) if isinstance(each, ast.Call)]
-    if any(conventions.has_local_items(ast.unparse(each).rpartition(".")[2]) for each in calls):
-        return None
-    match node:
-        case ast.Expr(ast.Call(ast.Attribute(ast.Name(id=name), "append"), [item], [])):
-            items = ast.copy_location(ast.ListComp(item, levels), loop)
-            if name not in _reads(items) and has_work(item) and not is_too_long(items, namespace):
-                return name, items
-    return None
-
-
-def _levels_of(loop: ast.For) -> tuple[list[ast.comprehension], ast.stmt]:
+def levels_of(loop: ast.For) -> tuple[list[ast.comprehension], ast.stmt]:
     """Return the loops and conditions that each have one statement inside, and the innermost statement."""
     levels: list[ast.comprehension] = []
     node: ast.stmt = loop
@@ -517,6 +437,11 @@ def is_fan_out_with_work(written: Written) -> bool:
     """Whether a statement is a comprehension whose items are worth a step each."""
     node = written.node
     return isinstance(node, ast.Assign | ast.Expr) and written.is_fan_out and has_work(getattr(*call_place(node)))
+
+
+def size_of(value: ast.expr, namespace: Mapping[str, object]) -> int | range:
+    """Return what stands for a variable of the cell in `is_too_long`: its number, or a range of its length."""
+    return _number(value, namespace) or range(min(_length(value, namespace), MAX_STEPS))
 
 
 def is_too_long(items: ast.ListComp | ast.DictComp, namespace: Mapping[str, object]) -> bool:

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.library_calls import Act
-from mpreg_lab.cells.reading.scopes import assigned_names, free_names, names_in, root_of
+from mpreg_lab.cells.reading.scopes import free_names, names_in, root_of
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.errors import NotationError
 from mpreg_lab.libraries import catalog
@@ -40,9 +40,10 @@ from mpreg_lab.workflow.steps.step_options import option_name
 
 from .early_calls import keep_needed_items, keep_unsendable_calls
 from .export import GATE
-from .flow import Flow, Rules, Statement, Version, flow_of
-from .join_reasons import carried_file, why_loop_stays, why_not_apart
-from .joining import Groups, link, shows
+from .flow import Flow, Rules, Statement, Version
+from .join_reasons import why_not_apart
+from .joining import Groups, linked_flow, shows
+from .loops.collecting import flow_with_fan_outs
 from .ordering import lists_late, too_early, waits_of
 from .outcome import Outcome
 from .rewriting import (
@@ -56,7 +57,6 @@ from .rewriting import (
     note_functions,
     statements_of,
     with_calls_apart,
-    with_fan_outs,
     with_options,
 )
 from .stated_waits import refuse_circles, refuse_later_names, without_after
@@ -148,7 +148,7 @@ def translate(
         return cell
     if cell is None and not stays:
         written = list(with_calls_apart(written, namespace))
-    flow = _linked_flow(written, namespace, rules) if stays else _flow_with_fan_outs(source, written, namespace, rules)
+    flow = linked_flow(written, namespace, rules) if stays else flow_with_fan_outs(source, written, namespace, rules)
     keep_unsendable_calls(flow, namespace)
     while True:
         source.doubts[:] = doubts + flow.doubts
@@ -168,7 +168,7 @@ def _keep_notation(
 ) -> bool:
     """Complete a cell of steps only, unless its lines must be joined or ordered. Return whether it can stay."""
     skipped = {position_of(call) for line in cell.lines.values() for call in line.local_calls}
-    flow = _linked_flow(written, namespace, dataclasses.replace(rules, skipped=skipped, on_nodes=set()))
+    flow = linked_flow(written, namespace, dataclasses.replace(rules, skipped=skipped, on_nodes=set()))
     if not _must_stay_notation(flow):
         if _needs_repair(flow):
             return False
@@ -192,66 +192,6 @@ def _keep_notation(
     return True
 
 
-def _flow_with_fan_outs(source: Source, written: Sequence[Written], namespace: Scope, rules: Rules) -> Flow:
-    """Return the flow in which each loop that only collects is a fan-out, if that does the same."""
-    kept: dict[ast.For, str] = {}
-    listed: set[ast.For] = set()
-    watched: set[ast.For] = set()
-    doubts: list[str] = []
-    while True:
-        statements = with_fan_outs(written, namespace, kept, listed, watched, assigns=rules.assigns)
-        flow = _linked_flow(statements, namespace, dataclasses.replace(rules, on_nodes=set()))
-        if seen := _seen_by_functions(flow) - watched:
-            watched |= seen
-            continue
-        unfit: dict[ast.For, list[Statement]] = {}
-        for each in (*flow.here, *flow.steps):
-            if each.written.loop and _must_loop(each):
-                unfit.setdefault(each.written.loop, []).append(each)
-        if not unfit:
-            _refuse_options_of_loops(source, statements, kept)
-            flow.doubts += doubts
-            return flow
-        for loop, (first, *others) in unfit.items():
-            # The empty loop that assigns the last item would repeat a call, such as `glob.glob(pattern)`.
-            repeats_call = not others and isinstance(first.node, ast.For) and isinstance(loop.iter, ast.Call)
-            if not repeats_call or first.changed or loop in listed:
-                changed = [*first.changed, *first.changed_globals]
-                kept[loop] = f"its items may change {changed[0]!r}" if changed else "its items depend on other lines"
-                if not first.is_here and (reason := why_loop_stays(first, Groups(flow).of(first))):
-                    doubts.append(Advice(f"line {loop.lineno}: the items {reason}, so they are one step"))
-            elif not first.effects.called:
-                listed.add(loop)
-            else:  # Only its author knows whether the items of a generator are still valid after it has ended.
-                kept[loop] = (
-                    "it must also assign its last item. If each item stays valid after the next, run it in "
-                    "parallel: write "
-                    f"`all_items = list({ast.unparse(loop.iter)})`, and loop over that"
-                )
-                doubts.append(Advice(f"line {loop.lineno}: the loop is one step, because {kept[loop]}"))
-
-
-def _seen_by_functions(flow: Flow) -> set[ast.For]:
-    """Return the loops whose variables are global ones of a function that a later statement may call."""
-    found = set()
-    read_later: set[str] = set()
-    for statement in sorted((*flow.here, *flow.steps), key=lambda each: -each.position):
-        loop = statement.written.loop
-        if loop is not None and not read_later.isdisjoint(assigned_names(loop)):
-            found.add(loop)
-        read_later |= statement.late
-    return found
-
-
-def _refuse_options_of_loops(source: Source, statements: Sequence[Written], reasons: Mapping[ast.For, str]) -> None:
-    """Refuse the options of a loop that is one step. They would hold for all of it, and not for each item."""
-    for written in statements:
-        if isinstance(written.node, ast.For) and written.options:
-            reason = reasons.get(written.node, "it has no work for each item, or items that cannot be steps")
-            message = f"options apply to each item of a fan-out, but this loop is one step, because {reason}"
-            raise source.error(written.options[0][1], message)
-
-
 def _translated(source: Source, namespace: Scope, flow: Flow, earlier: Collection[str], *wholes: StepName) -> Cell:
     cell = _Translation(source, namespace, flow, earlier, wholes).cell
     cell.with_whole = partial(_translated, source, namespace, flow, earlier, *wholes)
@@ -267,12 +207,6 @@ def own_steps(source: Source, namespace: Scope) -> set[str]:
     if in_order(written, ()) is None or any(name in line.uses.values() for name, line in cell.lines.items()):
         return set()  # As `rows = sorted(rows)`, in one line or several, it continues from an older value.
     return set(cell.lines)
-
-
-def _linked_flow(written: Sequence[Written], namespace: Scope, rules: Rules) -> Flow:
-    flow = flow_of(written, namespace, rules)
-    link(flow)
-    return flow
 
 
 def _as_notation(source: Source, namespace: Scope, written: Sequence[Written]) -> Cell | None:
@@ -325,25 +259,6 @@ def _needs_repair(flow: Flow) -> bool:
         return True
     others = [each for each in flow.steps if not flow.calls_registered(each) and not flow.calls_async(each)]
     return any(_is_misread(each, flow) for each in others)
-
-
-def _must_loop(statement: Statement) -> bool:
-    """Whether a statement that replaces a loop would not do the same."""
-    if isinstance(statement.node, ast.For):  # It evaluates the iterable once more.
-        return bool(
-            statement.changed or statement.effects.called or statement.effects.acts or statement.effects.accesses
-        )
-    if isinstance(
-        statement.node, ast.If
-    ):  # It appends the results to a list, which the items may know by another name.
-        return statement.is_here or len(statement.changed) > 1
-    assert statement.written.loop is not None
-    if carried_file(statement):
-        return True
-    is_seen = not statement.late.isdisjoint(names_in(statement.written.loop) - statement.effects.reads.keys())
-    return (
-        is_seen or bool(statement.changed_globals) or statement.is_here or statement.is_block or bool(statement.joined)
-    )
 
 
 def _is_misread(statement: Statement, flow: Flow) -> bool:

@@ -5,7 +5,8 @@ import linecache
 
 import pytest
 
-from mpreg_lab.cells.workflows.loops.verdicts import candidates_in
+from mpreg_lab.cells.loop_reasons import Cause
+from mpreg_lab.cells.workflows.loops.verdicts import verdicts_of
 from mpreg_lab.cells.workflows.notation import parse
 from mpreg_lab.errors import NotationError
 
@@ -31,6 +32,7 @@ def posted(x, session): return session.post(x)
 def wrapped(row): return [row]
 def row_at(x): return rows[x]
 def first(items): return next(iter(items))
+def mean(items): return first(items)
 def remembered(x, known=[]): known.append(x)
 def drawn(x): return x * random.random()
 def plotted(x): plt.plot([x])
@@ -162,7 +164,10 @@ WHOLE = {
     "out = sum([f(x) for x in xs]) | retries(1)": "",
     "out = sum([y := f(x) for x in xs])": "it assigns a variable with :=",
     "out = sum([saved(x) for x in xs])": "it writes files",
-    "out = first(f(x) for x in xs)": "",
+    "out = mean(f(x) for x in xs)": "",
+    "out = sum([f(x) for x in range(of_global())])": "a function reads 'x'",
+    "for x in xs:\n y = f(x)\n print(x) | retries(1)": "its calls are inside another statement",
+    "for x in xs:\n y = x\n del y\n time.sleep | retries(1)": "none of its calls can run ahead of the loop",
     "out = list(map(f, *rows))": "",
     "out = tuple([row_at(x) for x in range(2)])": "its results may be parts of a variable",
     "out = f([f(x) for x in xs], g(1))": "the call around it has other work. Give the comprehension a line of its own",
@@ -207,15 +212,18 @@ def notebook(monkeypatch):
     return names
 
 
+def verdict_of(text, names):
+    cell = parse(text, names, assigns=True, has_stages=True).translation()[1]
+    [verdict] = verdicts_of(cell.read_flow, names, cell.groups, cell.lines.values())
+    return verdict
+
+
 def judged(text, names):
     """Return what becomes of the only loop of a cell, with the names of its stages or the text of its reason."""
-    cell = parse(text, names, assigns=True, has_stages=True).translation()[1]
-    found = candidates_in(cell, names)
-    if found and found[0].loops:
-        return "stages", [title_of(stage) for loop in found[0].loops for stage in loop.division.stages]
-    if any(line.is_group or line.items is not None for line in cell.lines.values()):
-        return "fan-out", ""
-    return "whole", found[0].why_whole if found else ""
+    verdict = verdict_of(text, names)
+    assert verdict.reason is not None or verdict.way != "whole"
+    stages = [title_of(stage) for loop in verdict.loops for stage in loop.division.stages]
+    return verdict.way, stages or verdict.why_whole
 
 
 def title_of(stage):
@@ -232,6 +240,18 @@ def test_calls_that_need_no_earlier_iteration_are_stages(notebook):
 
 def test_other_loops_stay_whole_for_a_reason(notebook):
     assert {text: judged(text, notebook) for text in WHOLE} == {text: ("whole", WHOLE[text]) for text in WHOLE}
+
+
+def test_the_table_has_each_cause_that_the_code_of_a_cell_shows(notebook):
+    causes = {verdict_of(text, notebook).reason.cause for text in WHOLE}
+
+    assert {cause.name for cause in Cause if cause not in causes} == set()
+
+
+def test_a_generator_is_no_loop_if_the_call_around_it_may_not_read_all_items(notebook):
+    cell = parse("out = any(f(x) for x in xs)", notebook, has_stages=True).translation()[1]
+
+    assert verdicts_of(cell.read_flow, notebook, cell.groups, cell.lines.values()) == []
 
 
 @pytest.mark.parametrize("text", ADVICE)

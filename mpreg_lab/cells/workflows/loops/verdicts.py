@@ -1,9 +1,9 @@
-"""Finds the loops and comprehensions of a cell whose calls can run ahead, and the reasons of those that cannot."""
+"""Gives each loop of a workflow cell its verdict: a fan-out, stages, or one step for the whole loop."""
 
 from __future__ import annotations
 
 import ast
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, TypeVar
 
@@ -11,14 +11,14 @@ from mpreg_lab.cells.loop_reasons import Cause, Reason, StaysWhole
 from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import Trait, reach, union
-from mpreg_lab.cells.reading.scopes import assigned_names, free_names
+from mpreg_lab.cells.reading.scopes import assigned_names, free_names, names_in
 from mpreg_lab.cells.reading.survey import Facts, Surveyor
 from mpreg_lab.cells.reading.trees import copied_tree
-from mpreg_lab.cells.workflows.flow import Statement
+from mpreg_lab.cells.workflows.flow import Flow, Statement
+from mpreg_lab.cells.workflows.join_reasons import carried_file
 from mpreg_lab.cells.workflows.rewriting import call_place, has_work, without_bar
 from mpreg_lab.cells.workflows.statements import at
 from mpreg_lab.cells.workflows.syntax import Line
-from mpreg_lab.cells.workflows.translation import Cell
 from mpreg_lab.libraries import conventions
 
 from .division import Divider, Division, evaluated_parts
@@ -49,11 +49,11 @@ class Loop:
 
 
 @dataclass(eq=False)
-class Candidate:
-    """A statement with loops that do work.
+class Verdict:
+    """What becomes of the loops of a statement. `stages` can still refuse them once it knows the values.
 
     Attributes:
-        step: The name of its line of the notation.
+        step: The name of its line of the notation. Empty: it cannot have stages.
         reason: Why a loop of it stays whole. None: none does.
         follows_effects: Whether a statement above it may write files or has other side effects.
         is_seeded: Whether a global random generator has a seed, or gets one in the cell.
@@ -61,8 +61,8 @@ class Candidate:
     """
 
     statement: Statement
-    step: str
     form: Form
+    step: str = ""
     loops: list[Loop] = field(default_factory=list)
     reason: Reason | None = None
     follows_effects: bool = False
@@ -70,55 +70,113 @@ class Candidate:
     calls_own: bool = False
 
     @property
+    def way(self) -> Literal["fan-out", "stages", "whole"]:
+        """How its items run."""
+        if self.loops:
+            return "stages"
+        return "fan-out" if self.form == "fan-out" else "whole"
+
+    @property
     def why_whole(self) -> str:
         """What users are told. Empty: nothing."""
         return "" if self.reason is None or self.form == "fan-out" else self.reason.text
 
 
-def candidates_in(cell: Cell, namespace: Mapping[str, object]) -> list[Candidate]:
-    """Return the statements of a cell that have stages, or a reason for having none."""
-    found = {candidate.statement: candidate for candidate in _with_loops(cell)}
-    if not found:
-        return []
-    assert cell.read_flow is not None
-    statements = sorted((*cell.read_flow.here, *cell.read_flow.steps), key=lambda each: each.position)
-    finder = _Finder(cell, namespace)
+def verdicts_of(
+    flow: Flow, namespace: Mapping[str, object], groups: Sequence[list[Statement]] = (), lines: Iterable[Line] = ()
+) -> list[Verdict]:
+    """Return the verdict of each `for` statement, and of each other statement that has a loop with work.
+
+    It runs no code of the cell, and changes none of its arguments.
+
+    Args:
+        flow: The statements, with a comprehension in place of each loop that `collecting` offers as a fan-out. If
+            that is refused, `collecting` restores the loop and asks again, so that it can still get stages.
+        groups, lines: See `Cell`. Stages feed the step of their loop, so there are none before the cell has its lines.
+    """
+    of_group: dict[int | None, list[Line]] = {}
+    for line in lines:
+        of_group.setdefault(line.group, []).append(line)
+    lines_of = {statement: of_group.get(number, []) for number, group in enumerate(groups) for statement in group}
+    statements = (*flow.here, *flow.steps)
+    offered: dict[ast.For, list[Statement]] = {}
+    found: dict[Statement, Verdict] = {}
     for statement in statements:
-        finder.read(statement, found.get(statement))
-    return [candidate for candidate in found.values() if candidate.loops or candidate.reason]
+        if statement.written.loop is not None:
+            offered.setdefault(statement.written.loop, []).append(statement)
+        elif verdict := _by_syntax(statement, lines_of.get(statement, [])):
+            found[statement] = verdict
+    for loop, replacements in offered.items():
+        verdict = _of_offer(loop, replacements, lines_of)
+        found[verdict.statement] = verdict
+    if any(verdict.step for verdict in found.values()):  # Other cells lose no time.
+        finder = _Finder(flow, groups, namespace)
+        for statement in sorted(statements, key=lambda each: each.position):
+            finder.read(statement, found.get(statement))
+    return [found[statement] for statement in statements if statement in found]
 
 
-def _with_loops(cell: Cell) -> Iterator[Candidate]:
-    """Yield the statements that may have stages. It only looks at their syntax, so other cells lose no time."""
-    lines: dict[int | None, list[Line]] = {}
-    for line in cell.lines.values():
-        lines.setdefault(line.group, []).append(line)
-    for number, group in enumerate(cell.groups):
-        for statement in group:
-            if statement.written.loop is None and (candidate := _candidate(statement, lines.get(number, []))):
-                yield candidate
+def _of_offer(loop: ast.For, replacements: Sequence[Statement], lines_of: Mapping[Statement, list[Line]]) -> Verdict:
+    """Judge the statements that replace a loop which only appends."""
+    unfit = [each for each in replacements if _differs_from(loop, each)]
+    if not unfit:
+        [items] = [each for each in replacements if each.written.is_fan_out]
+        if any(line.body for line in lines_of.get(items, ())):  # As below `random.seed(1)`, a line has joined it.
+            return Verdict(items, "block", reason=Reason(Cause.NO_STEP))
+        return Verdict(items, "fan-out")
+    first = unfit[0]
+    is_listed = sum(isinstance(each.node, ast.Assign) for each in replacements) > 1
+    # The empty loop that assigns the last item would repeat a call, such as `glob.glob(pattern)`.
+    repeats_call = len(unfit) == 1 and isinstance(first.node, ast.For) and isinstance(loop.iter, ast.Call)
+    if repeats_call and not first.changed and not is_listed:
+        # Only its author knows whether the items of a generator are still valid after it has ended.
+        reason = Reason(Cause.LAST_ITEM if first.effects.called else Cause.REPEATS_CALL, ast.unparse(loop.iter))
+    elif changed := [*first.changed, *first.changed_globals]:
+        reason = Reason(Cause.ITEMS_CHANGE, changed[0])
+    else:
+        reason = Reason(Cause.ITEMS_DEPEND)
+    return Verdict(first, "block", reason=reason)
 
 
-def _candidate(statement: Statement, lines: Sequence[Line]) -> Candidate | None:
+def _differs_from(loop: ast.For, statement: Statement) -> bool:
+    """Whether a statement that replaces a loop would not do the same."""
+    effects = statement.effects
+    if isinstance(statement.node, ast.For):  # It evaluates the iterable once more.
+        return bool(statement.changed or effects.called or effects.acts or effects.accesses)
+    if isinstance(statement.node, ast.If):  # It appends to a list, which the items may know by another name.
+        return statement.is_here or len(statement.changed) > 1
+    # Unlike stages, the items may write files, as in `out.append(download(url))`, unless they all use the same one.
+    if carried_file(statement) or statement.changed_globals or statement.joined:
+        return True
+    is_seen = not statement.late.isdisjoint(names_in(loop) - effects.reads.keys())  # As `x` in `def f(): return x`.
+    return is_seen or statement.is_here or statement.is_block
+
+
+def _by_syntax(statement: Statement, lines: Sequence[Line]) -> Verdict | None:
+    """Return the verdict before any function is read. `_Finder` completes it if it has a step and no reason."""
     node = statement.node
     block = next((line for line in lines if line.body), None)
     if isinstance(node, ast.For):
-        return None if block is None else Candidate(statement, block.name, "block")
-    if block is not None and (reason := _why_no_candidate(node)):
-        return Candidate(statement, block.name, "block", reason=reason)
-    if not isinstance(node, ast.Assign | ast.AugAssign | ast.Expr) or not any(_comprehensions(node.value)):
+        if block is None:
+            return Verdict(statement, "block", reason=Reason(Cause.NO_STEP))
+        return Verdict(statement, "block", block.name)
+    if block is not None and (reason := _why_no_stages(node)):
+        return Verdict(statement, "block", block.name, reason=reason)
+    if not lines or not isinstance(node, ast.Assign | ast.AugAssign | ast.Expr) or not any(_comprehensions(node.value)):
         return None
     if block is not None:
-        return Candidate(statement, block.name, "block")
-    if statement.written.is_fan_out:
-        return next(
-            (Candidate(statement, each.name, "fan-out") for each in lines if each.is_group and each.local_calls), None
+        return Verdict(statement, "block", block.name)
+    if statement.written.is_fan_out:  # In `[total(load(f)) for f in files]`, `load(f)` can become a stage.
+        return Verdict(
+            statement, "fan-out", next((each.name for each in lines if each.is_group and each.local_calls), "")
         )
-    whole = [line for line in lines if position_of(line.statement.value) == position_of(node.value)]
-    return Candidate(statement, whole[0].name, "line") if whole else None
+    for line in lines:
+        if position_of(line.statement.value) == position_of(node.value):
+            return Verdict(statement, "line", line.name)
+    return Verdict(statement, "line", reason=Reason(Cause.NO_STEP))
 
 
-def _why_no_candidate(node: ast.stmt) -> Reason | None:
+def _why_no_stages(node: ast.stmt) -> Reason | None:
     """Return why a statement other than `for` has a loop with work, but no stages. None: it has no such loop."""
     if isinstance(node, ast.While):
         return Reason(Cause.WHILE) if has_work(node) else None
@@ -143,28 +201,27 @@ def _comprehensions(node: ast.expr, consumer: ast.Call | None = None) -> Iterato
 
 
 class _Finder:
-    """Reads the statements of a cell in order, and divides the loops of the candidates."""
+    """Reads the statements of a cell in order, and divides the loops that may have stages."""
 
-    def __init__(self, cell: Cell, namespace: Mapping[str, object]) -> None:
-        assert cell.read_flow is not None
-        self._flow, self._namespace = cell.read_flow, namespace
-        self._groups = {statement: group for group in cell.groups for statement in group}
+    def __init__(self, flow: Flow, groups: Sequence[list[Statement]], namespace: Mapping[str, object]) -> None:
+        self._flow, self._namespace = flow, namespace
+        self._groups = {statement: group for group in groups for statement in group}
         self._surveyor = Surveyor(namespace)
         self._facts: dict[Statement, Facts] = {}
-        self._divided: list[Candidate] = []
+        self._divided: list[Verdict] = []
         sets_seed = any(Act.SEEDS in each.effects.acts for each in (*self._flow.here, *self._flow.steps))
         options = [ast.unparse(option) for each in self._flow.steps for _, option in each.written.options]
         self._leaves_out = any(option.startswith("on_error") for option in options)
         self._is_seeded = sets_seed or bool(self._flow.rules.seeded)
 
-    def read(self, statement: Statement, candidate: Candidate | None) -> None:
+    def read(self, statement: Statement, verdict: Verdict | None) -> None:
         """Read the next statement."""
-        if candidate is not None and not candidate.reason:
-            candidate.follows_effects = any(facts.side_effects for facts in self._facts.values())
-            candidate.is_seeded = self._is_seeded
+        if verdict is not None and verdict.step and verdict.reason is None:
+            verdict.follows_effects = any(facts.side_effects for facts in self._facts.values())
+            verdict.is_seeded = self._is_seeded
             value = vars(statement.node).get("value")
-            candidate.calls_own = candidate.form == "line" and isinstance(value, ast.Call) and self._is_own(value)
-            self._divide(candidate)
+            verdict.calls_own = verdict.form == "line" and isinstance(value, ast.Call) and self._is_own(value)
+            self._divide(verdict)
         facts = self._facts[statement] = self._surveyor.survey(statement.node)
         # After `out.append(wrapped(row))`, a later `rows[0]["n"] = 9` would miss the copy of that row.
         for each in self._divided:
@@ -172,20 +229,20 @@ class _Finder:
                 each.loops.clear()
                 each.reason = Reason(Cause.SHARES_RESULTS, statement.node.lineno)
 
-    def _divide(self, candidate: Candidate) -> None:
-        node = candidate.statement.node
+    def _divide(self, verdict: Verdict) -> None:
+        node = verdict.statement.node
         loops: list[tuple[ast.For | ast.expr, ast.Call | None]]
         loops = [(node, None)] if isinstance(node, ast.For) else [*_comprehensions(vars(node)["value"])]
         for written, consumer in loops:
             try:
                 if isinstance(written, ast.For):
-                    candidate.loops.append(self._of_loop(candidate.statement, written))
+                    verdict.loops.append(self._of_loop(verdict.statement, written))
                 else:
-                    candidate.loops.append(self._of_comprehension(candidate, written, consumer))
+                    verdict.loops.append(self._of_comprehension(verdict, written, consumer))
             except StaysWhole as refusal:
-                if not candidate.why_whole:
-                    candidate.reason = refusal.reason
-        self._divided.append(candidate)
+                if not verdict.why_whole:
+                    verdict.reason = refusal.reason
+        self._divided.append(verdict)
 
     def _of_loop(self, statement: Statement, written: ast.For) -> Loop:
         loop = self._without_bars(written, kept=statement.written.inner_options)
@@ -204,14 +261,14 @@ class _Finder:
             division = Divider(self._surveyor, varying, options).divide(loop)
         return Loop(written, loop, division, facts.logs)
 
-    def _of_comprehension(self, candidate: Candidate, written: ast.expr, consumer: ast.Call | None) -> Loop:
-        statement = candidate.statement
+    def _of_comprehension(self, verdict: Verdict, written: ast.expr, consumer: ast.Call | None) -> Loop:
+        statement = verdict.statement
         if consumer is not None and (
             self._is_own(consumer) or (isinstance(written, ast.Call) and self._is_own(written))
         ):
-            raise StaysWhole(Reason(Cause.UNUSUAL_CALL))  # `first(f(x) for x in xs)` may not read all items.
+            raise StaysWhole(Reason(Cause.UNUSUAL_CALL))  # The user's own `mean` may not read all items.
         node = self._without_bars(_as_comprehension(written))
-        is_fan_out = candidate.form == "fan-out"
+        is_fan_out = verdict.form == "fan-out"
         parts = [node.key, node.value] if isinstance(node, ast.DictComp) else [node.elt]
         if is_fan_out:
             parts = self._lifted_arguments(statement, parts[-1])
@@ -223,8 +280,8 @@ class _Finder:
             raise StaysWhole(Reason(Cause.NAMED_EXPRESSION))
         if not around.changes.isdisjoint(self._surveyor.objects_outside()) or around.carries:
             raise StaysWhole(Reason(Cause.CHANGES_SHARED))
-        if candidate.form != "block":
-            self._check_line(candidate)
+        if verdict.form != "block":
+            self._check_line(verdict)
         varying = self._made_in_step(statement)
         varying |= {name: Reason(Cause.READS_EARLY, name) for name in assigned_names(loop) if name in facts.late}
         with self._surveyor.undone():
@@ -238,7 +295,7 @@ class _Finder:
         # The notebook has the originals, and nodes report no links to the variables of a function that they receive.
         of_functions = reach(union(map(self._surveyor.variable, facts.late)))
         returns_part = any(not of_functions.isdisjoint(stage.value & stage.objects) for stage in division.stages)
-        if returns_part and candidate.form == "line" and self._flow.rules.assigns:
+        if returns_part and verdict.form == "line" and self._flow.rules.assigns:
             raise StaysWhole(Reason(Cause.RETURNS_PARTS))  # `row_at(x)` returns `rows[x]`.
         if is_fan_out and [stage.expression for stage in division.stages] != parts:
             raise StaysWhole(Reason(Cause.NOTHING_AHEAD))
@@ -273,13 +330,13 @@ class _Finder:
         if not is_fan_out and any(each.written.options for each in group):
             raise StaysWhole(Reason(Cause.OPTIONS_OF_STEP))
 
-    def _check_line(self, candidate: Candidate) -> None:
+    def _check_line(self, verdict: Verdict) -> None:
         """Raise StaysWhole if a line would do something else on a node than the notation does."""
-        statement, flow = candidate.statement, self._flow
+        statement, flow = verdict.statement, self._flow
         early = (each for other in flow.steps for each in other.effects.early)
         if any(Trait.ITERATOR not in each.traits for each in early):
             raise StaysWhole(Reason(Cause.CHANGES_ARGUMENT))
-        if candidate.form == "fan-out":
+        if verdict.form == "fan-out":
             return
         if flow.calls_registered(statement) or flow.calls_async(statement):
             raise StaysWhole(Reason(Cause.CALL_OF_CLUSTER))
