@@ -1,4 +1,4 @@
-"""Why a loop of a workflow cell is one step. tests/cells/workflows/test_verdicts.py has an example of each cause."""
+"""Why a loop of a workflow cell is one step. tests/cells/workflows/test_verdicts.py has examples of the causes."""
 
 from __future__ import annotations
 

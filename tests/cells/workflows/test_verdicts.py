@@ -2,6 +2,7 @@
 
 import ast
 import linecache
+import sys
 
 import pytest
 
@@ -14,7 +15,7 @@ NOTEBOOK = """
 import contextlib, logging, math, os, platform, random, sqlite3, time
 from pathlib import Path
 import matplotlib.pyplot as plt, numpy as np
-xs, seen, count = [1, 2, 3], [], 0
+xs, seen, count, grid = [1, 2, 3], [], 0, np.zeros(2)
 rows = [{"n": x} for x in xs]
 def f(x, y=1): return x + y
 def g(x): return 2 * x
@@ -167,7 +168,7 @@ WHOLE = {
     "out = mean(f(x) for x in xs)": "",
     "out = sum([f(x) for x in range(of_global())])": "a function reads 'x'",
     "for x in xs:\n y = f(x)\n print(x) | retries(1)": "its calls are inside another statement",
-    "for x in xs:\n y = x\n del y\n time.sleep | retries(1)": "none of its calls can run ahead of the loop",
+    "for x in xs:\n seen[f(x)] = 1": "none of its calls can run ahead of the loop",
     "out = list(map(f, *rows))": "",
     "out = tuple([row_at(x) for x in range(2)])": "its results may be parts of a variable",
     "out = f([f(x) for x in xs], g(1))": "the call around it has other work. Give the comprehension a line of its own",
@@ -200,6 +201,11 @@ REFUSED = {
     "out = []\nfor x in lazy(1):\n out.append(f(x)) | retries(1)": "it must also assign its last item",
     "for row in rows:\n seen.append(f(row.pop('n'))) | retries(1)": "its items may change 'rows'",
 }
+ELSEWHERE = """
+NO_ITEMS ITEMS_CHANGE ITEMS_DEPEND REPEATS_CALL LAST_ITEM CHANGES_ARGUMENT MANY_FUNCTIONS
+LOSES_OUTPUT LOCAL_FILES LOCAL_VARIABLE MAY_DRAW HAS_STATE LISTING UNDEFINED
+"""
+"""The causes that WHOLE lacks. The first line has other tests here, and the second needs values and a cluster."""
 
 
 @pytest.fixture
@@ -212,8 +218,8 @@ def notebook(monkeypatch):
     return names
 
 
-def verdict_of(text, names):
-    cell = parse(text, names, assigns=True, has_stages=True).translation()[1]
+def verdict_of(text, names, *, assigns=True):
+    cell = parse(text, names, assigns=assigns, has_stages=True).translation()[1]
     [verdict] = verdicts_of(cell.read_flow, names, cell.groups, cell.lines.values())
     return verdict
 
@@ -245,7 +251,26 @@ def test_other_loops_stay_whole_for_a_reason(notebook):
 def test_the_table_has_each_cause_that_the_code_of_a_cell_shows(notebook):
     causes = {verdict_of(text, notebook).reason.cause for text in WHOLE}
 
-    assert {cause.name for cause in Cause if cause not in causes} == set()
+    assert {cause.name for cause in Cause if cause not in causes} == {*ELSEWHERE.split()}
+
+
+def test_a_change_in_the_arguments_of_a_cell_of_steps_keeps_its_comprehensions_whole(notebook):
+    text = "y = f(np.add(1, 2, out=grid))\nout = sum([g(x) for x in xs])"
+
+    assert verdict_of(text, notebook, assigns=False).why_whole == "a line changes a value in its arguments"
+
+
+def test_a_loop_stays_whole_if_it_calls_more_functions_than_are_read(notebook, tmp_path, monkeypatch):
+    parts = "".join(f"def part_{n}(x): return x\n" for n in range(150))
+    calls = ", ".join(f"part_{n}(x)" for n in range(150))
+    (tmp_path / "many_parts.py").write_text(f"{parts}def wide(x): return [{calls}]\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    try:
+        exec("from many_parts import wide", notebook)
+
+        assert judged(SUM + "out += wide(x)", notebook) == ("whole", "it calls more functions than can be examined")
+    finally:
+        sys.modules.pop("many_parts", None)
 
 
 def test_a_generator_is_no_loop_if_the_call_around_it_may_not_read_all_items(notebook):
