@@ -29,7 +29,6 @@ class Cause(Enum):
     SEVERAL_LEVELS = "its calls are in several loops or branches"
     NESTED_CALLS = "its calls are inside another statement"
     NO_KNOWN_WORK = "none of its calls is known to be slow. %%mpreg_parallel measures them"
-    NOTHING_AHEAD = "none of its calls can run ahead of the loop"
 
     # An iteration may depend on those before it.
     CARRIED = "{!r} depends on earlier lines or iterations"
@@ -86,10 +85,11 @@ class Cause(Enum):
     NO_WORK = "it has no work"
     NO_STEP = "it has no step of its own"
     UNUSUAL_CALL = "its call of `map`, or the call that reads it, is not that of Python"
+    SOME_ARGUMENTS = "only some calls in the arguments of its items can run ahead"
     UNDEFINED = "it uses a name that is not defined"
 
 
-_UNSAID = (Cause.NO_WORK, Cause.NO_STEP, Cause.UNUSUAL_CALL, Cause.UNDEFINED)
+_UNSAID = (Cause.NO_WORK, Cause.NO_STEP, Cause.UNUSUAL_CALL, Cause.SOME_ARGUMENTS, Cause.UNDEFINED)
 
 
 class Reason:

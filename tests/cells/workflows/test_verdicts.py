@@ -78,6 +78,7 @@ FAN_OUTS = [
     "out = [f(x) for x in xs]",
     "out = {x: f(x) for x in xs}",
     "out = [f(abs(x)) for x in xs]",
+    "out = [f(g(x), lazy(x)) for x in xs]",
     "out = [f(counted(x)) for x in xs]",
     LIST + "out.append(noted(x)) | retries(1)",
     "out = [noted(x) for x in xs]",
@@ -168,7 +169,7 @@ WHOLE = {
     "out = mean(f(x) for x in xs)": "",
     "out = sum([f(x) for x in range(of_global())])": "a function reads 'x'",
     "for x in xs:\n y = f(x)\n print(x) | retries(1)": "its calls are inside another statement",
-    "for x in xs:\n seen[f(x)] = 1": "none of its calls can run ahead of the loop",
+    "for x in xs:\n y = np.ones(x)\n seen[f(x)] = len(y)": "its calls are in several loops or branches",
     "out = list(map(f, *rows))": "",
     "out = tuple([row_at(x) for x in range(2)])": "its results may be parts of a variable",
     "out = f([f(x) for x in xs], g(1))": "the call around it has other work. Give the comprehension a line of its own",
@@ -202,7 +203,7 @@ REFUSED = {
     "for row in rows:\n seen.append(f(row.pop('n'))) | retries(1)": "its items may change 'rows'",
 }
 ELSEWHERE = """
-NO_ITEMS ITEMS_CHANGE ITEMS_DEPEND REPEATS_CALL LAST_ITEM CHANGES_ARGUMENT MANY_FUNCTIONS
+NO_ITEMS ITEMS_CHANGE ITEMS_DEPEND REPEATS_CALL LAST_ITEM SOME_ARGUMENTS CHANGES_ARGUMENT MANY_FUNCTIONS
 LOSES_OUTPUT LOCAL_FILES LOCAL_VARIABLE MAY_DRAW HAS_STATE LISTING UNDEFINED
 """
 """The causes that WHOLE lacks. The first line has other tests here, and the second needs values and a cluster."""

@@ -187,7 +187,8 @@ class Divider:
         if not any(stage.is_work for stage in division.stages) or any(
             options not in staged for options in self._options.values()
         ):
-            raise StaysWhole(self._reason or self._end or Reason(Cause.NOTHING_AHEAD))
+            assert self._end is not None  # Its body has been left.
+            raise StaysWhole(self._reason or self._end)
         # In `save(x) | retries(1)` above `save(total)`, the stage would overtake the writes of the rest.
         for place, reason in self._places_of_rest.items():
             if place in self._places_ahead or (self._places_ahead and place == "a program"):

@@ -298,7 +298,7 @@ class _Finder:
         if returns_part and verdict.form == "line" and self._flow.rules.assigns:
             raise StaysWhole(Reason(Cause.RETURNS_PARTS))  # `row_at(x)` returns `rows[x]`.
         if is_fan_out and [stage.expression for stage in division.stages] != parts:
-            raise StaysWhole(Reason(Cause.NOTHING_AHEAD))
+            raise StaysWhole(Reason(Cause.SOME_ARGUMENTS))
         for stage in division.stages:
             stage.is_kept = consumer is None or not conventions.keeps_no_items(_last_name(consumer))
         return Loop(written, node, division, around.logs)
