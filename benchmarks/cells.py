@@ -399,8 +399,11 @@ check = model.score(X, y)
         WORKFLOW,
     ),
 }
-IN_README = ("digits", "files", "images", "table", "models", "bootstrap", "apply")
-"""The cells of the README's table. For each magic, they include one at which it loses."""
+IN_README = (
+    *("digits", "files", "images", "table", "sweep", "series", "particles", "letters"),
+    *("models", "bootstrap", "apply", "records"),
+)
+"""The cells of the README's table. For each magic, they include cells at which it loses."""
 _LOADS = {PLAIN: "", JOBLIB: "from joblib import Parallel, delayed"}
 _NOW = "times.append(time.perf_counter())"
 

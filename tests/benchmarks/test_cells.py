@@ -36,7 +36,8 @@ def test_the_readme_gets_some_rows_of_each_magic_and_the_manual_gets_all(tmp_pat
 
     readme, manual = (page.read_text(encoding="utf-8") for page in pages)
     assert re.findall(r"row of (\w+)", readme) == list(cells.IN_README)
-    assert re.search(r"--assign`.*\n.*row of digits(.*\n){4}.*%%mpreg_parallel.*\n.*row of models", readme)
+    assert re.search(r"--assign`.*\n.*row of digits(.*\n){8}.*%%mpreg_parallel.*\n.*row of models", readme)
+    assert {"sweep", "series", "particles", "letters"} <= set(cells.IN_README)
     assert "Machine: a test." in readme
     assert set(re.findall(r"row of (\w+)", manual)) == set(cells.CELLS)
 
