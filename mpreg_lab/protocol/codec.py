@@ -156,6 +156,8 @@ _U = re.compile(r'"u"\s*:\s*"([^"\\\x00-\x1f]{1,200})"')
 
 _MAGIC = b"\xc1\x01\x00\x00"  # Neither JSON nor msgpack starts with C1. 01 is the version.
 _PREFIX = struct.Struct("<4sIII")
+"""The magic, the length of the head, the number of buffers, and 0. The lengths of the buffers follow, 8 bytes each,
+then the head in msgpack, then the buffers. Zeros pad their starts and the end of the frame to the alignment."""
 _ALIGNMENT = 64
 _FIRST_BUFFER = 4
 """The position of the first buffer among the parts of a frame. Its padding follows each buffer."""
@@ -450,7 +452,7 @@ MAX_STREAMS = 64
 """The maximum number of open streams per connection, because each of them uses resources."""
 
 _CHUNK_MAGIC = b"\xc1\x02\x00\x00"
-_CHUNK_PREFIX = struct.Struct("<4sIQQ")
+_CHUNK_PREFIX = struct.Struct("<4sIQQ")  # The magic, the stream, the length of the frame, and the offset of the data.
 
 
 def is_chunk(frame: Frame) -> bool:

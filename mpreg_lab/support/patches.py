@@ -1,7 +1,7 @@
 """The one owner of replacements in Python and in libraries: applies them when they are needed, and undoes them.
 
 A module declares its replacements as `Patches`, which changes nothing. They apply while someone holds them, also to
-libraries that are imported meanwhile. `docs/internals/patches.md` lists them.
+libraries that are imported meanwhile. `docs/internals/patches.md` lists those in the user's process.
 """
 
 from __future__ import annotations

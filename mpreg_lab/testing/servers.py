@@ -58,7 +58,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
         cluster_id: Servers with another id are rejected.
         advertised_urls: The first one is the address that other servers use. None: the address that the server listens
             on.
-        gossip_interval: Accepted for compatibility with MPREG, without effect. See docs/internals/membership.md.
+        gossip_interval: Accepted for compatibility with MPREG, without effect.
         log_level: Accepted for compatibility with MPREG, without effect.
         guests: Whether clients without a token are accepted. They can only use JSON, like the clients of MPREG.
         slots: How many sync functions run at once. None: 4, or the number of processors if that is larger.

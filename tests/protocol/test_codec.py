@@ -90,8 +90,8 @@ def test_a_golden_frame_survives_a_binary_round_trip(kind):
 
 @pytest.mark.parametrize("kind", sorted(KINDS))
 def test_the_protocol_description_has_a_row_for_each_kind(kind):
-    description = (Path(__file__).parents[2] / "docs/internals/protocol.md").read_text(encoding="utf-8")
-    assert f"| `{kind}` |" in description
+    pages = Path(__file__).parents[2] / "docs/internals/protocol.md", FRAMES / "README.md"
+    assert any(f"| `{kind}` |" in page.read_text(encoding="utf-8") for page in pages)
 
 
 def pretty(frame: Frame) -> str:

@@ -219,7 +219,7 @@ def test_exceptions_of_python_keep_their_type():
 
 
 def test_each_golden_frame_has_a_row_in_the_protocol_description():
-    description = (Path(__file__).parents[2] / "docs/reference/mpreg.md").read_text(encoding="utf-8")
+    description = (FRAMES / "README.md").read_text(encoding="utf-8")
     for path in FRAMES.glob("mpreg-*.json"):
         assert f"`{path.stem}`" in description
 

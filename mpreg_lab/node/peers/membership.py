@@ -4,7 +4,12 @@ A. Das, I. Gupta, A. Motivala: SWIM: Scalable Weakly-consistent Infection-style 
 direct and indirect probes, piggybacked rumours, suspicion and incarnation numbers.
 A. Dadgar, J. Phillips, J. Currey: Lifeguard: Local Health Awareness for More Accurate Failure Detection, 2018: local
 health, suspicions that end sooner when they are shared, and the buddy system.
-docs/internals/membership.md lists the differences from the papers.
+
+Of two rumours about a node, the later generation (the start of its process) wins, then the higher incarnation, then
+the worse state. So their order of arrival does not matter, and a restarted node need not know its earlier incarnation.
+Unlike in the papers, a node with bad health probes as often as others, so that it detects a partition sooner.
+`_rumour`, `_check_suspect` and `_check_isolation` explain the other differences. `benchmarks/membership_sim.py` has a
+simulation.
 """
 
 from __future__ import annotations

@@ -111,7 +111,7 @@ class Roster:
 
 
 class Timing(msgspec.Struct, frozen=True):
-    """The parameters of the protocol that docs/internals/membership.md describes."""
+    """The parameters of the membership protocol."""
 
     period_s: float = 0.4
     """The duration of a probe and, in most clusters, the time between probes."""
