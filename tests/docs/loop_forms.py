@@ -28,6 +28,8 @@ X, y = np.eye(4), xs
 models = {"ridge": Ridge(), "lasso": Lasso(), "weak": Ridge(9), "strong": Ridge(0.1)}
 rng = np.random.default_rng(0)
 out, by_x, total, best = [], {}, 0, 0
+with closing(sqlite3.connect("shop.db")) as _db:
+    _db.executescript("pragma synchronous = off; create table sales (x)")
 
 def f(x):
     return slow(x)
@@ -41,7 +43,7 @@ def save(x):
     return Path(f"{x}.txt").write_text(str(slow(x)))
 def query(x):
     with closing(sqlite3.connect("shop.db")) as db:
-        return slow(db.execute("select ?", [x]).fetchone()[0])
+        return slow(db.execute("select count(*) + ? from sales", [x]).fetchone()[0])
 def items():
     yield from xs
 def f_of_all(xs):
@@ -63,7 +65,7 @@ FORMS = {
     "is a call of `map`": "out = list(map(f, xs))",
     "is a call of `apply`": 'df["y"] = df["x"].apply(f)',
     "is inside a function that the cell calls": "out = f_of_all(xs)",
-    "fits the models of a dict": "for name, model in models.items():\n model.fit(X, y)\n by_x[name] = model.score(X, y)",
+    "fits the models of a dict": "for x, model in models.items():\n model.fit(X, y)\n by_x[x] = model.score(X, y)",
     "writes a file for each item": 'for x in xs:\n load(x).to_csv(f"{x}.csv")',
     "queries a database": "for x in xs:\n by_x[x] = query(x)",
     "catches errors": "for x in xs:\n try:\n  by_x[x] = f(x)\n except ValueError:\n  print(x)",
