@@ -620,7 +620,7 @@ class ProcessLauncher(Launcher):
     async def _start_spare(self, like: ProcessHandle) -> None:
         with contextlib.suppress(ClusterError):
             libraries = await like.libraries()  # Ask now, because its steps may hold the GIL.
-            await _pause_of_program()
+            await _pause_of_program(self._busy_processors)
             await self._free_processor()
             async with self._starting_spare:  # All nodes ask at about the same time, and one process is enough.
                 has_spare = self._spare is not None and self._spare.alive
@@ -855,11 +855,18 @@ def _ignore(_: Peer, message: Message) -> None:
     """Ignore messages, because the node only sends replies here."""
 
 
-async def _pause_of_program() -> None:
-    """Wait before a spare process starts. Its first import can take seconds, and would go on beside the next steps."""
+async def _pause_of_program(busy_processors: Callable[[], int]) -> None:
+    """Wait before a spare process starts. Its first import can take seconds, and would go on beside the next steps.
+
+    A program that waits for steps takes little time itself, and there are gaps between them. So both must rest.
+    """
+    looks = max(1, round(_SPARE_AFTER_S / _SPARE_LOOK_S))
     while True:
         before_s = runtime.process_time()
-        await asyncio.sleep(_SPARE_AFTER_S)
+        has_steps = False
+        for _ in range(looks):
+            await asyncio.sleep(_SPARE_AFTER_S / looks)
+            has_steps = has_steps or busy_processors() > 0
         is_idle = runtime.process_time() - before_s <= _IDLE_SHARE * max(_SPARE_AFTER_S, _SPARE_LOOK_S)
-        if is_idle or usable_processors() > 2:
+        if (is_idle and not has_steps) or usable_processors() > 2:
             return

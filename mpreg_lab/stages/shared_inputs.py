@@ -14,17 +14,13 @@ from typing import Any
 
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.changed_variables import is_of_module
-from mpreg_lab.values.comparing.fingerprint import CONSTANTS, Fingerprint, combined, fingerprint
-from mpreg_lab.values.comparing.hashing import digest_of
+from mpreg_lab.values.comparing.fingerprint import CONSTANTS, Fingerprint, fingerprint
 from mpreg_lab.values.comparing.lasting import LastingFingerprints, PrivateNames
 from mpreg_lab.values.comparing.parts import Part, Parts
-from mpreg_lab.values.packing.blame import CannotTravelError
-from mpreg_lab.values.packing.pickling import pack_value
+from mpreg_lab.values.comparing.pickles import have_equal_values, is_worth_pickling, pickle_of
 
-_MOST_PICKLED_BYTES = 1_000_000
-"""A small table or model is pickled in a fifth of the time of its fingerprint. A large one gains nothing."""
-_PICKLED_WHOLE = frozenset(("builtins", "numpy", "pandas", "pyarrow", "scipy", "sklearn"))
-"""The libraries whose pickles have all that a fingerprint has."""
+_AS_PICKLED, _CHANGED = Fingerprint(b"as pickled"), Fingerprint(b"changed")
+"""They stand for a value of which only a pickle was made before the call."""
 
 
 @dataclass(frozen=True)
@@ -32,7 +28,7 @@ class _State:
     """What a copy of a shared value was like before a call.
 
     Attributes:
-        pickled: The digest of its pickle. Empty: only its fingerprint is compared.
+        pickled: Its pickle. Empty: only its fingerprint is compared.
         is_confirmed: Whether a second copy was equal. Loading a value can give it a new random state or the time.
     """
 
@@ -58,7 +54,8 @@ class SharedInputs:
         for name in shared:
             parts.add(name, values[name])
         places = {id(part.value): (at, part.name) for at, part in enumerate(parts.found) if _is_copied_data(part)}
-        return ChangeCheck(values, process=False, fingerprints=_Fingerprints(self._states, places))
+        own = [value for name, value in values.items() if name not in shared and is_worth_pickling(value)]
+        return ChangeCheck(values, process=False, fingerprints=_Fingerprints(self._states, places, own))
 
 
 def _without_data(value: Any) -> Fingerprint:
@@ -78,22 +75,37 @@ class _Fingerprints(LastingFingerprints):
 
     Args:
         places: The key in `states` of each shared value, by its address.
+        own: The values of this item to compare by their pickles, if they have any. The caller keeps them alive.
     """
 
-    def __init__(self, states: dict[tuple[int, str], _State], places: dict[int, tuple[int, str]]) -> None:
+    def __init__(
+        self, states: dict[tuple[int, str], _State], places: dict[int, tuple[int, str]], own: Collection[Any]
+    ) -> None:
         super().__init__(is_strict=True)
         self._states, self._places = states, places
         self._begun: dict[int, tuple[Any, _State, LastingFingerprints]] = {}
+        self._unread = set(map(id, own)) - places.keys()
+        self._pickles: dict[int, bytes] = {}
 
     def __call__(self, value: Any) -> Fingerprint:
         if (place := self._places.pop(id(value), None)) is not None:
             return self._before(value, place)
         if id(value) not in self._begun:
-            return super().__call__(value)
+            return self._of_item(value)
         _, state, read = self._begun[id(value)]
-        if state.pickled and _digest_of_pickle(value) == state.pickled:
+        if state.pickled and pickle_of(value) == state.pickled:
             return state.fingerprint
         return read(value)
+
+    def _of_item(self, value: Any) -> Fingerprint:
+        if (before := self._pickles.get(id(value))) is not None:
+            return _AS_PICKLED if have_equal_values(before, pickle_of(value)) else _CHANGED
+        if id(value) in self._unread:
+            self._unread.remove(id(value))
+            if pickled := pickle_of(value):
+                self._pickles[id(value)] = pickled
+                return _AS_PICKLED
+        return super().__call__(value)
 
     def _before(self, value: Any, place: tuple[int, str]) -> Fingerprint:
         state = self._states.get(place)
@@ -110,9 +122,7 @@ def _state_of(value: Any, read: LastingFingerprints, earlier: _State | None) -> 
     found = read(value)
     private = read.private_names()
     is_complete = not (found.unknown or found.has_files)
-    is_small = found.size_bytes <= _MOST_PICKLED_BYTES
-    is_pickled_whole = is_complete and not found.references and found.libraries <= _PICKLED_WHOLE
-    pickled = _digest_of_pickle(value) if is_small and is_pickled_whole else b""
+    pickled = pickle_of(value) if is_complete and not found.references else b""
     is_same = earlier is not None and _identity_of(earlier.fingerprint) == _identity_of(found)
     return _State(found, private, pickled, is_confirmed=is_same and is_complete and private is not None)
 
@@ -120,11 +130,3 @@ def _state_of(value: Any, read: LastingFingerprints, earlier: _State | None) -> 
 def _identity_of(found: Fingerprint) -> tuple[object, ...]:
     """The check also watches the classes and functions in a value, so these must be the same objects."""
     return found.digest, *map(id, found.references)
-
-
-def _digest_of_pickle(value: Any) -> bytes:
-    try:
-        head, buffers = pack_value(value)
-    except CannotTravelError:
-        return b""
-    return combined(*map(digest_of, (head, *buffers)))

@@ -147,6 +147,8 @@ class PeakMemory:
     def growth_bytes(self) -> int | None:
         """Return by how much the largest size since `begin` exceeds the size at that time. None if that is unknown."""
         if sys.platform == "linux" and self._files:
+            if _page_faults() == self._faults:  # A process only grows by them, and its status takes long to read.
+                return 0
             most_kb = os.pread(self._files[2], 4096, 0).partition(b"VmHWM:")[2].split(maxsplit=1)[0]
             return max(0, int(most_kb) * 1024 - self._size_bytes)
         return None

@@ -10,6 +10,7 @@ from functools import partial
 from types import FunctionType
 from typing import Any
 
+from mpreg_lab.types import RunId
 from mpreg_lab.values.copies.reducers import CopyWarning
 from mpreg_lab.values.copies.step_warnings import warn_of_step
 from mpreg_lab.values.inspection.libraries import module_of
@@ -31,14 +32,10 @@ _NOUNS = {
 }
 
 
-def watch_locks(given: Any, known: Known) -> Callable[[], None] | None:
+def watch_locks(given: Any, known: Known, run: RunId | None) -> Callable[[], None] | None:
     """Return what warns, in the context of a step, of the locks in the copied variables of a callable."""
     function = user_function(given)
-    if type(function) is not FunctionType:
-        return None
-    calls = known.calls_without_lock + 1 if known.lock_code_address == id(function.__code__) else 1
-    known.calls_without_lock, known.lock_code_address = calls, id(function.__code__)
-    if calls & (calls - 1):  # Only its 1st, 2nd, 4th, 8th... call is searched.
+    if type(function) is not FunctionType or not known.without_lock.needs_search(function.__code__, run):
         return None
     variables = [(repr(name), value) for _, name, value in reached_variables(function, owner_of(given))]
     bound = [("in an argument", value) for layer in layers_of(given) for value in contents_of(layer)[1:]]

@@ -8,6 +8,7 @@ from types import FunctionType
 from typing import Any, Literal
 
 from mpreg_lab.types import RunId, StepName
+from mpreg_lab.workflow.steps.blocks import body_of
 from mpreg_lab.workflow.steps.wrappers import user_function
 
 from .changed_variables import is_of_module, watch_variables
@@ -49,6 +50,7 @@ class Guards:
         self, function: Any, run: RunId, step: StepName, copies: Copies, takes_turns: bool, is_async: bool = False
     ) -> None:
         known = known_of(function)
+        equal_in = None if body_of(function) is None else run
         self._seeds: SeedWatch | None = None
         self.after_each: Callable[[], None] | None = None
         self.after_last: Callable[[], None] | None = None
@@ -56,16 +58,16 @@ class Guards:
         self._check_locks: Callable[[], None] | None = None
         if is_checked(function):
             self._seeding = None
-            self._release = use_connections(function, known)
+            self._release = use_connections(function, known, equal_in)
             return
         if copies in ("all", "announced") or (copies == "sent" and _is_copy(user_function(function))):
             self.after_each = watch_draws(function, known, run, is_announced=copies == "announced")
             self.check_imports = watch_draws_after_imports(function)
-            self._check_locks = watch_locks(function, known)
+            self._check_locks = watch_locks(function, known, equal_in)
             self.check_at_end(watch_variables(function, known, run, step, only_sent=copies == "sent"))
         self._seeding = None if takes_turns else seeding_of(function, known, run, step)
         # Last, because nothing would release the connections if one of the others raised.
-        self._release = None if is_async else use_connections(function, known)
+        self._release = None if is_async else use_connections(function, known, equal_in)
 
     def check_at_end(self, check: Callable[[], None] | None) -> None:
         """Set the part of `after_last` that checks the variables."""

@@ -6,12 +6,34 @@ import math
 import weakref
 from collections.abc import Hashable
 from dataclasses import dataclass, field
+from types import CodeType
 from typing import Any
 
 from mpreg_lab.types import RunId
 from mpreg_lab.values.copies.differences import identity_of
 
 MOST_FUNCTIONS = 10_000
+
+
+@dataclass(slots=True)
+class Calls:
+    """Counts the calls of a function, so that only its 1st, 2nd, 4th, 8th... call is searched."""
+
+    count: int = 0
+    _address: int = 0
+    _run: RunId | None = None
+
+    def needs_search(self, code: CodeType, run: RunId | None) -> bool:
+        """Count a call. Code at another address may be a new definition with other variables, so it begins anew.
+
+        Args:
+            run: A run in which all copies of the function have the same variables, as those of a cell's line do.
+        """
+        is_same = id(code) == self._address or (run is not None and run == self._run)
+        count = self.count = self.count + 1 if is_same else 1
+        self._address = id(code)
+        self._run = run
+        return not count & (count - 1)
 
 
 @dataclass(slots=True)
@@ -24,13 +46,8 @@ class Known:
     seeded_s: float = -math.inf
     seeded_modules: tuple[Any, ...] = ()
 
-    # How often the code at an address was called without a connection.
-    code_address: int = 0
-    calls_without_connection: int = 0
-
-    # How often the code at an address was called without a copy of a lock.
-    lock_code_address: int = 0
-    calls_without_lock: int = 0
+    without_connection: Calls = field(default_factory=Calls)
+    without_lock: Calls = field(default_factory=Calls)
 
     # Whether it reaches generators, and in which run, in which copy and at which `reducers.arrivals` that was found.
     has_generators: bool = False

@@ -9,6 +9,7 @@ from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
 from mpreg_lab import runtime
+from mpreg_lab.types import RunId
 from mpreg_lab.values.comparing.parts import variables_of
 from mpreg_lab.values.copies.differences import warn_once
 from mpreg_lab.values.inspection.libraries import is_library, is_own_module, module_of
@@ -25,21 +26,16 @@ _users: dict[int, list[object]] = {}
 _lock = runtime.Lock()
 
 
-def use_connections(given: Any, known: Known) -> Callable[[], None] | None:
+def use_connections(given: Any, known: Known, run: RunId | None) -> Callable[[], None] | None:
     """Note that a call begins. Return a function to call when it has ended. None: it reaches no connection."""
     function = user_function(given)
-    if type(function) is not FunctionType:
-        return None
-    calls = known.calls_without_connection + 1 if known.code_address == id(function.__code__) else 1
-    if calls & (calls - 1):  # Only its 1st, 2nd, 4th, 8th... call is searched.
-        known.calls_without_connection = calls
+    if type(function) is not FunctionType or not known.without_connection.needs_search(function.__code__, run):
         return None
     owner = next((each.__self__ for each in layers_of(given) if type(each) is MethodType), None)
     found = _connections(function, owner)
-    known.calls_without_connection = 0 if found else calls
-    known.code_address = id(function.__code__)
     if not found:
         return None
+    known.without_connection.count = 0
     call = object()
     with _lock:
         shared = [found[address] for address in found if address in _users]

@@ -438,7 +438,8 @@ class Caller:
         payload: Payload | None
         payload = result = Payload(value)
         try:
-            if type(value) not in ATOMS and self.checks_results and not call.is_part:
+            needs_check = type(value) not in ATOMS and self.checks_results and not call.is_part
+            if needs_check and (cached is not None or not job.pack or not _is_packed(payload)):
                 check_serialisable(value, "its result")
             if cached is not None:
                 payload.fingerprint()  # Now, so that it travels with the result.
@@ -555,6 +556,15 @@ def _watch_changes(job: Job, call: Call, function: Function, args: Sequence[Any]
         return called(call.arguments.arguments(results, True)[0])
 
     return watch_changes(job.run, called(args), source, with_bound=call.key == 0)
+
+
+def _is_packed(payload: Payload) -> bool:
+    """Try to pack a result. If that succeeds, it needs no further pickle as a check."""
+    try:
+        payload.pack()
+    except CannotTravelError:
+        return False
+    return True
 
 
 def _stays_on_node(job: Job, call: Call) -> bool:

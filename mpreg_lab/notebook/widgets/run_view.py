@@ -42,8 +42,8 @@ from . import View, script, source
 
 _SMALL_STEPS = 100
 """For runs with fewer steps, all details are sent with each state. Otherwise, those that a page shows."""
-_ALL_DETAILS_S = 0.01
-"""If a run took this long per step, computing all details at its end adds little. They then need no kernel."""
+_ALL_DETAILS_S = 0.05
+"""If a run took this long per step, all details are sent at its end, and need no kernel. They take 1 ms per step."""
 _DETAIL_EVERY_S = 0.5
 _NARROWEST_PX, _WIDEST_PX = 200, 1200
 _REST = 50

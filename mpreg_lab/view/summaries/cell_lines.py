@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -75,23 +76,51 @@ def by_lines(record: RunRecord) -> RunRecord:
         return record
     still = record.copy()
     table = still.table
-    helpers = set()
-    if any(line.is_helper for line in cell.lines.values()):
-        helpers = {row for row, name in enumerate(table.names) if cell.is_helper(name)} - table.failure.keys()
-    if len(helpers) == len(table):  # The list of a fan-out has no items, or none yet.
-        helpers = set()
+    lines = _lines_of(table, cell)
     shown = LinesRecord()
     vars(shown).update(vars(still))
-    if helpers:
-        _lend_to_owners(table, helpers, cell)
-        shown.table = _without(table, helpers)
-        hidden = {table.names[row] for row in helpers}
-        shown.groups = tuple([group for group in still.groups if hidden.isdisjoint(group.steps)])
+    if lines.hidden:
+        _lend_to_owners(table, lines.owners)
+        shown.table = table.selected(lines.kept, lines.needs.copy())
+        shown.table.after = lines.after.copy()
+        shown.groups = tuple([group for group in still.groups if lines.hidden.isdisjoint(group.steps)])
     return shown
 
 
-def _lend_to_owners(table: StepTable, helpers: set[int], cell: CellLines) -> None:
-    """Give each line the times of its longest step, which may be one that computes an argument."""
+class _Lines(NamedTuple):
+    """The graph of a cell without its helpers.
+
+    Attributes:
+        hidden: The names of the helpers.
+        owners: The row of each helper that computes an argument, and the row of the step that receives it.
+        kept: The other rows. `needs` and `after` have positions among them.
+    """
+
+    hidden: set[StepName]
+    owners: list[tuple[int, int]]
+    kept: list[int]
+    needs: list[tuple[int, ...]]
+    after: dict[int, frozenset[int]]
+
+
+_NO_HELPERS = _Lines(set(), [], [], [], {})
+_latest: tuple[object, _Lines] = None, _NO_HELPERS
+"""The graph that was last asked for, and what it follows from. A live view asks at each update of its run."""
+
+
+def _lines_of(table: StepTable, cell: CellLines) -> _Lines:
+    global _latest
+    if not any(line.is_helper for line in cell.lines.values()):
+        return _NO_HELPERS
+    facts = cell.lines, list(table.names), list(table.needs), table.after, set(table.failure)
+    known, lines = _latest
+    if known != facts:
+        lines = _without_helpers(table, cell)
+        _latest = facts, lines
+    return lines
+
+
+def _owners_of(table: StepTable, helpers: set[int], cell: CellLines) -> Iterator[tuple[int, int]]:
     rows = {name: row for row, name in enumerate(table.names)}
     for helper in sorted(helpers):
         name = table.names[helper]
@@ -99,9 +128,13 @@ def _lend_to_owners(table: StepTable, helpers: set[int], cell: CellLines) -> Non
         if line is None or not line.owner:
             continue
         position = "" if name in cell.lines else name.removeprefix(line_of(name))
-        owner = rows.get(StepName(line.owner + position))
-        if owner is None:
-            continue
+        if (owner := rows.get(StepName(line.owner + position))) is not None:
+            yield helper, owner
+
+
+def _lend_to_owners(table: StepTable, owners: list[tuple[int, int]]) -> None:
+    """Give each line the times of its longest step, which may be one that computes an argument."""
+    for helper, owner in owners:
         if helper in table.printed:
             table.printed[owner] = table.printed[helper] + table.printed.get(owner, "")
         is_running = table.status[helper] is StepStatus.RUNNING
@@ -116,8 +149,11 @@ def _lend_to_owners(table: StepTable, helpers: set[int], cell: CellLines) -> Non
                 table.usage[owner] = table.usage[helper]
 
 
-def _without(table: StepTable, helpers: set[int]) -> StepTable:
-    """Return the other rows. Those that need a helper need its inputs instead."""
+def _without_helpers(table: StepTable, cell: CellLines) -> _Lines:
+    """Leave out the helpers that have not failed. Steps that need one need its inputs instead."""
+    helpers = {row for row, name in enumerate(table.names) if cell.is_helper(name)} - table.failure.keys()
+    if len(helpers) in (0, len(table)):  # All: the list of a fan-out has no items, or none yet.
+        return _NO_HELPERS
     kept = [row for row in range(len(table)) if row not in helpers]
     position = {row: index for index, row in enumerate(kept)}
     passed_on: dict[int, Sequence[int]] = {}
@@ -143,11 +179,13 @@ def _without(table: StepTable, helpers: set[int]) -> StepTable:
         passed_on[helper] = sources
         if table.after:
             values_of[helper] = received(helper).intersection(sources)
-    shown = table.selected(kept, [tuple([position[source] for source in inputs(row)]) for row in kept])
+    needs = [tuple([position[source] for source in inputs(row)]) for row in kept]
+    after = {}
     for row in kept if table.after else ():
         if awaited := set(inputs(row)) - received(row):
-            shown.after[position[row]] = frozenset([position[source] for source in awaited])
-    return shown
+            after[position[row]] = frozenset([position[source] for source in awaited])
+    hidden = {table.names[row] for row in helpers}
+    return _Lines(hidden, list(_owners_of(table, helpers, cell)), kept, needs, after)
 
 
 def why_it_waits(record: RunRecord, row: int) -> str:

@@ -829,9 +829,21 @@ def test_the_spare_process_waits_until_the_program_is_idle_unless_it_has_room(pr
     monkeypatch.setattr(processes, "_SPARE_AFTER_S", 0.0)
     monkeypatch.setattr(processes, "usable_processors", lambda: processors)
 
-    asyncio.run(processes._pause_of_program())
+    asyncio.run(processes._pause_of_program(lambda: 0))
 
     assert list(left) == readings[2 * pauses :]
+
+
+def test_the_spare_process_does_not_start_in_a_gap_between_the_steps_of_an_idle_program(monkeypatch):
+    busy_processors = iter([0, 2, 0, 0, 0, 0, 7])
+    monkeypatch.setattr(processes, "runtime", SimpleNamespace(process_time=lambda: 0.0))
+    monkeypatch.setattr(processes, "_SPARE_AFTER_S", 0.002)
+    monkeypatch.setattr(processes, "_SPARE_LOOK_S", 0.001)
+    monkeypatch.setattr(processes, "usable_processors", lambda: 2)
+
+    asyncio.run(processes._pause_of_program(busy_processors.__next__))
+
+    assert list(busy_processors) == [0, 0, 7]
 
 
 def test_the_spare_process_waits_for_a_node_that_is_still_importing(tmp_path, monkeypatch):

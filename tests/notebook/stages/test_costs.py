@@ -3,12 +3,17 @@
 import cProfile
 import pstats
 from collections import Counter
+from functools import partial
 
+import numpy as np
 import pandas as pd
 import pytest
+import scipy.stats
+from sklearn.tree import DecisionTreeRegressor
 
 from mpreg_lab.stages.shared_inputs import SharedInputs
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
+from mpreg_lab.values.comparing.pickles import pickle_of
 from tests.notebook.parallel.comparing import open_notebook
 from tests.notebook.stages.cells import SETUP, compare, fan_outs, last_run, run_cell
 
@@ -129,6 +134,63 @@ def test_a_small_table_is_compared_by_its_pickle(monkeypatch):
         assert known.check({"table": table.copy()}, ["table"]).changes() == []
 
     assert len(read) == 2
+
+
+def fitted_tree():
+    return DecisionTreeRegressor().fit([[0], [1], [2]], [0, 1, 4])
+
+
+def shops(rows=3):
+    return pd.DataFrame({"shop": ["a"] * rows, "sold": np.ones(rows), "boxes": [[1] for _ in range(rows)]})
+
+
+@pytest.mark.parametrize("make", [shops, fitted_tree])
+def test_a_small_table_or_model_of_one_item_needs_no_fingerprint(make, monkeypatch):
+    monkeypatch.delattr(LastingFingerprints, "__call__")
+
+    assert SharedInputs().check({"value": make()}, []).changes() == []
+
+
+@pytest.mark.parametrize(
+    ("make", "change"),
+    [
+        (shops, lambda table: table.iloc.__setitem__((2, 1), 5.0)),
+        (shops, lambda table: table["boxes"][1].append(2)),
+        (shops, lambda table: setattr(table.index, "name", "row")),
+        (shops, lambda table: table["boxes"][1].append(lambda: None)),
+        (partial(shops, 100_000), lambda table: table["boxes"][99_999].append(2)),
+        (fitted_tree, lambda tree: tree.set_params(max_depth=1)),
+        (fitted_tree, lambda tree: tree.tree_.value.fill(0)),
+    ],
+)
+def test_a_change_of_the_table_or_model_of_one_item_is_found(make, change):
+    value = make()
+    check = SharedInputs().check({"value": value}, [])
+
+    change(value)
+
+    assert [each.name for each in check.changes()] == ["value"]
+
+
+def test_reading_a_table_is_no_change_although_its_pickle_differs():
+    table = pd.DataFrame({"sold": [1.0, 2.0]})
+    table["left"] = 3.0
+    before = pickle_of(table)
+    check = SharedInputs().check({"table": table}, [])
+
+    table._consolidate_inplace()  # Many methods that only read a table do this.
+
+    assert pickle_of(table) != before
+    assert check.changes() == []
+
+
+def test_a_draw_from_the_global_generator_is_no_change_of_a_distribution():
+    distribution = scipy.stats.norm(1)
+    check = SharedInputs().check({"distribution": distribution}, [])
+
+    distribution.rvs()
+
+    assert check.changes() == []
 
 
 @pytest.mark.parametrize("flags", ["", "--cache"])
