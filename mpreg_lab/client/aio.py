@@ -732,6 +732,14 @@ class RunOwner:
             raise ConnectionLostError(f"the result of {step!r} was not fetched before the cluster was stopped")
         return asyncio.run_coroutine_threadsafe(_fetch(self._session, run, step, rows), self._loop)
 
+    def fetch_small(self, run: RunId, steps: Sequence[StepName]) -> dict[StepName, Payload]:
+        if self._loop.is_closed():
+            return {}
+        first, also = steps[0], tuple(steps[1:])
+        request = _request_result(self._session, Fetch("", run, first, also=also))
+        reply = asyncio.run_coroutine_threadsafe(request, self._loop).result()
+        return {first: reply.value, **reply.also}
+
     def function(self, name: FunctionName) -> Callable[..., Any] | None:
         functions = self._client._functions
         return None if functions is None else functions.latest(name)
@@ -789,13 +797,18 @@ def with_saved_results(plan: Plan) -> tuple[Plan, Results]:
 
 
 async def _fetch(session: Session, run: RunId, step: StepName, rows: tuple[int, int, str] | None) -> Payload:
+    return (await _request_result(session, Fetch.of("", run, step, (), rows))).value
+
+
+async def _request_result(session: Session, request: Fetch) -> Fetched:
+    """Send a request, which gets its `u` here."""
     if session.peer is None:
         raise ConnectError("the connection to the cluster is closed, so results can no longer be fetched")
     peer = await session.connect()
-    reply = await peer.request(Fetch.of(peer.next_u(), run, step, (), rows))
+    reply = await peer.request(msgspec.structs.replace(request, u=peer.next_u()))
     if not isinstance(reply, Fetched):
-        raise ProtocolError(f"expected the result of {step!r}, not {type(reply).__name__}")
-    return reply.value
+        raise ProtocolError(f"expected the result of {request.step!r}, not {type(reply).__name__}")
+    return reply
 
 
 def single_call(function: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Workflow:

@@ -28,6 +28,7 @@ from mpreg_lab.errors import (
     UnknownNodeError,
     WrongThreadError,
 )
+from mpreg_lab.node.entry.client_runs import ClientRuns
 from mpreg_lab.support.frames import current_frames
 from mpreg_lab.workflow.model import Group, Ref, Step, Workflow
 from mpreg_lab.workflow.record import StepStatus
@@ -471,6 +472,21 @@ def test_a_fan_out_with_a_failed_step_has_no_result(shared):
     assert run["parts[2]"] == 0.5
     with pytest.raises(ZeroDivisionError):
         run["parts"]
+
+
+def test_the_small_results_of_a_fan_out_come_in_few_requests_and_large_ones_singly(shared, monkeypatch):
+    monkeypatch.setattr("mpreg_lab.client.runs.run._FETCHED_TOGETHER", 20)
+    asked = []
+    fetched = ClientRuns._fetched
+    monkeypatch.setattr(ClientRuns, "_fetched", lambda *args: asked.append(args[2].step) or fetched(*args))
+    shared.register(lambda n: [b"x" * n], name="bytes_in_list")
+    sizes = [*range(30), 300_000, *range(9)]
+    items = [Step(f"each[{at}]", "bytes_in_list", (size,)) for at, size in enumerate(sizes)]
+    groups = [Group("each", [step.name for step in items])]
+    run = shared.run(Workflow([*items, Step("last", "echo", (1,))], ["last"], groups))
+
+    assert run["each"] == [[b"x" * size] for size in sizes]
+    assert set(asked) == {"each[0]", "each[20]", "each[30]"}
 
 
 def test_the_result_of_every_step_can_be_fetched_from_its_node(shared):

@@ -448,6 +448,9 @@ class _OwnerOfRows:
     def fetch(self, run: RunId, step: StepName, rows: tuple[int, int, str] | None = None) -> Future[Payload]:
         return self._whole.owner.fetch(run, self._names[step], rows)
 
+    def fetch_small(self, run: RunId, steps: Sequence[StepName]) -> dict[StepName, Payload]:
+        return {}
+
     def function(self, name: FunctionName) -> Callable[..., Any] | None:
         return self._whole.owner.function(name)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -155,6 +155,9 @@ class StoredRunOwner(RunOwner):
         except StoreError as exc:
             found.set_exception(exc)
         return found
+
+    def fetch_small(self, run: RunId, steps: Sequence[StepName]) -> dict[StepName, Payload]:
+        return {}
 
     def rerun(self, plan: Plan, timeout: float | None) -> Future[Run]:
         if isinstance(plan.workflow, GrowingWorkflow):

@@ -88,6 +88,8 @@ if TYPE_CHECKING:
 
 _WHY = "mpreg_why_no_arguments"
 _FETCHED_AT_ONCE = 8
+_FETCHED_TOGETHER = 500
+"""So many small results come in one reply. A request for each would take longer than brief steps do."""
 
 
 class Owner(Protocol):
@@ -98,6 +100,9 @@ class Owner(Protocol):
 
     def fetch(self, run: RunId, step: StepName, rows: tuple[int, int, str] | None = None) -> Future[Payload]:
         """Fetch the result of a step from its node. See `Fetch` for `rows`."""
+
+    def fetch_small(self, run: RunId, steps: Sequence[StepName]) -> dict[StepName, Payload]:
+        """Return those results of some steps that one request can bring. The others must be fetched singly."""
 
     def function(self, name: FunctionName) -> Callable[..., Any] | None:
         """Return the latest version of a function. None if it was not registered by this process."""
@@ -356,6 +361,12 @@ class Run(SavedRun):
         if len(missing) < 2 or self._owner.here or self._on_nodes is not self:
             yield from steps
             return
+        listed = list(missing) if len(missing) > _FETCHED_AT_ONCE else []
+        for first in range(0, len(listed), _FETCHED_TOGETHER):
+            small = self._owner.fetch_small(self.id, listed[first : first + _FETCHED_TOGETHER])
+            for step, payload in small.items():
+                payloads.setdefault(step, payload)
+        missing = deque(step for step in missing if step not in payloads)
         fetching: dict[StepName, Future[Payload]] = {}
         for step in steps:
             while missing and len(fetching) < _FETCHED_AT_ONCE:

@@ -20,7 +20,14 @@ from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.reached_variables import is_variable_name, variables_in
 from mpreg_lab.values.comparing.shallow import only_code
-from mpreg_lab.values.comparing.sharing import figure_of, is_entangled, kinds_without_parts, occurrences_in, places_in
+from mpreg_lab.values.comparing.sharing import (
+    figure_of,
+    has_parts_with_state,
+    is_entangled,
+    kinds_without_parts,
+    occurrences_in,
+    places_in,
+)
 from mpreg_lab.values.copies.class_rules import adapter, package_of
 from mpreg_lab.values.copies.copying import has_other_holders, owns_parts
 from mpreg_lab.values.copies.reducers import is_generator_class
@@ -130,6 +137,7 @@ class StepWatch:
             slot: value
             for slot, value in given.items()
             if type(value) not in unchanging and value is not self._called and slot not in _OWN_KEYWORDS
+            if type(value) is not tuple or not unchanging.issuperset(map(type, value))
         }
         if not arguments:
             return partial(self._compare, None, {}, {}) if self._variables else None
@@ -174,7 +182,8 @@ class StepWatch:
             with suppress(Exception):  # It runs code of the values' classes.
                 # Most results are new, and then are no views, and have no objects of variables.
                 is_new = not is_held and owns_parts(result)
-                sources = [_Source(*argument) for argument in arguments.items()] + ([] if is_new else self._sources)
+                searched = {} if is_new and not has_parts_with_state(result) else arguments
+                sources = [_Source(*argument) for argument in searched.items()] + ([] if is_new else self._sources)
                 links = [link for source in sources for link in source.links(result, with_views=not is_new)]
                 unchanged = [slot for slot in arguments if f"<{slot}>" not in names]
                 links += [Link(slot, (), None) for slot in unchanged if _share_figure(result, arguments[slot])]

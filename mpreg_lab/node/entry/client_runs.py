@@ -434,7 +434,8 @@ class ClientRuns:
             found = Payload({item: follow(whole, Ref(message.step, (item,))) for item in message.items})
         elif peer.shares_memory:
             await self._calls.memory.use_async(found)
-        return Fetched(message.u, found)
+        also = served.run.values.small_results(message.also) if served is not None and message.also else {}
+        return Fetched(message.u, found, also)
 
     def _on_forget(self, peer: Peer, message: Forget) -> None:
         with self._lock:

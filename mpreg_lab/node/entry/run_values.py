@@ -166,6 +166,14 @@ class RunValues:
         value: Payload | RemoteResult = self.results.values[key]
         return self.results.copies.get(key, value) if type(value) is RemoteResult else value
 
+    def small_results(self, steps: Iterable[StepName]) -> dict[StepName, Payload]:
+        """Return those results of some steps that are small, and in the memory of this node. It takes the lock."""
+        with self._lock:
+            keys = {step: self._rows.keys.get(step, -1) for step in steps}
+            found = {step: self.at_hand(key) for step, key in keys.items() if key in self.results.values}
+        here = {step: value for step, value in found.items() if isinstance(value, Payload) and not value.is_mapped}
+        return {step: value for step, value in here.items() if value.memory_bytes < SMALL_BYTES}
+
     async def result(self, step: StepName, rows: tuple[int, int, str] | None = None) -> Payload:
         """Return the result of a step, or a shared argument. See `Fetch` for `rows`.
 

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 import traitlets
 
+from mpreg_lab.support.frames import without_collections
 from mpreg_lab.view.drawing.graph import (
     LIVE_STATES,
     WIDE_PX,
@@ -42,8 +43,8 @@ from . import View, script, source
 
 _SMALL_STEPS = 100
 """For runs with fewer steps, all details are sent with each state. Otherwise, those that a page shows."""
-_ALL_DETAILS_S = 0.05
-"""If a run took this long per step, all details are sent at its end, and need no kernel. They take 1 ms per step."""
+_ALL_DETAILS_S = 0.01
+"""If a run took this long per step, computing all details at its end adds little. They then need no kernel."""
 _DETAIL_EVERY_S = 0.5
 _NARROWEST_PX, _WIDEST_PX = 200, 1200
 _REST = 50
@@ -202,7 +203,8 @@ class RunView(View):
         Can be called from any thread, at most 10 times per second. The record must not change during the call.
         """
         # Send all together, because a state refers to the boxes of its scene.
-        with self._lock, self.hold_sync():
+        # The temporary objects of a large run would start full collections, which take longer than the update.
+        with self._lock, without_collections(), self.hold_sync():
             if self._is_closed:
                 return False
             self._whole, record = record, by_lines(record)

@@ -34,6 +34,7 @@ from .fingerprint import (
     _reduced_items,
     fingerprint,
 )
+from .hashing import digest_of
 from .http_clients import may_have_traffic, without_traffic
 from .sharing import attached_to
 from .snapshots import addresses_of
@@ -185,6 +186,9 @@ class _LastingReader(_Reader):
         return super()._of_group(items)
 
     def _of_object(self, value: Any, kind: type) -> bytes:
+        if kind.__name__ in _NUMBERS and module_of(kind) == "numpy":  # Its pickle has a whole dtype.
+            self._libraries.add("numpy")
+            return digest_of(kind.__name__.encode() + value.tobytes())
         self._fingerprints.has_sets |= issubclass(kind, (set, frozenset))
         if kind is functools._lru_cache_wrapper and not is_library(module_of(value)):
             self._fingerprints.memoized[id(value)] = value

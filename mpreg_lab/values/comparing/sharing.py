@@ -39,6 +39,11 @@ def places_in(value: Any) -> Places:
         return {id(part): (part, path) for part, path in occurrences_in(value, ()) if _can_change(part)}
 
 
+def has_parts_with_state(value: Any) -> bool:
+    """Return whether `places_in` would find more than the value itself."""
+    return any(part is not value and _can_change(part) for part, _ in occurrences_in(value))
+
+
 def shared_parts(value: Any, addresses: Collection[int]) -> Iterator[tuple[Any, Path | None]]:
     """Yield each occurrence of one of some objects in a value, with its path, unless it is inside another one."""
     if (
