@@ -36,7 +36,7 @@ from mpreg_lab.client.runs.variables import RunVariables
 from mpreg_lab.client.view_guard import ViewGuard, guard_of
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import MpregError
-from mpreg_lab.support.frames import importing_much
+from mpreg_lab.support.frames import importing_much, without_collections
 from mpreg_lab.support.loop_thread import uninterrupted
 from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.system import IN_BROWSER
@@ -167,7 +167,9 @@ class RunDisplay:
         self._feed = RunFeed(self._run, show, partial(self.view.shows, "Results"), self.guard)
 
     def _show(self, update: Callable[..., bool], record: RunRecord, results: dict[str, object] | None) -> bool:
-        is_behind = update(record, results)
+        # The temporary objects of a large run would start full collections, which take longer than the update.
+        with without_collections():
+            is_behind = update(record, results)
         variables = vars(self).get("_variables")  # A display that was released has none.
         if record.cell is not None and record.status is not RunStatus.RUNNING and variables is not None:
             _settle(vars(self).get("_names", {}))

@@ -14,7 +14,6 @@ from typing import Any
 import msgspec
 import traitlets
 
-from mpreg_lab.support.frames import without_collections
 from mpreg_lab.view.drawing.graph import (
     LIVE_STATES,
     WIDE_PX,
@@ -203,8 +202,7 @@ class RunView(View):
         Can be called from any thread, at most 10 times per second. The record must not change during the call.
         """
         # Send all together, because a state refers to the boxes of its scene.
-        # The temporary objects of a large run would start full collections, which take longer than the update.
-        with self._lock, without_collections(), self.hold_sync():
+        with self._lock, self.hold_sync():
             if self._is_closed:
                 return False
             self._whole, record = record, by_lines(record)
