@@ -10,10 +10,9 @@ from functools import partial
 from types import CodeType, FunctionType
 from typing import Any, cast
 
-from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.cells.reading.trees import at, copied_tree, load, target_of
 from mpreg_lab.cells.workflows.loops.division import Division, Head, Piece, Reduction, Stage
 from mpreg_lab.cells.workflows.loops.verdicts import Loop
-from mpreg_lab.cells.workflows.statements import at
 from mpreg_lab.workflow.steps.blocks import VALUE
 
 from .excerpts import excerpt_of
@@ -37,7 +36,7 @@ def function_of(
     """
     # A function is sent and compared with those of its global variables that it names.
     no_parameters = ast.arguments([], [], None, [], [], None, [])
-    mention = ast.Lambda(no_parameters, ast.List([_read(name) for name in sorted(definitions)], ast.Load()))
+    mention = ast.Lambda(no_parameters, ast.List([load(name) for name in sorted(definitions)], ast.Load()))
     module = ast.Module([at(body[0], ast.Expr(mention)), *body], [])
     flags = like.co_flags & __future__.annotations.compiler_flag
     code = compile(ast.fix_missing_locations(module), like.co_filename, "exec", flags, dont_inherit=True)
@@ -50,7 +49,7 @@ def function_of(
 def listing_code(division: Division) -> list[ast.stmt]:
     """Return the heads of a loop, with a body that only reports the values of the loop variables."""
     first = division.listing[0].statements[0]
-    body: list[ast.stmt] = [at(first, ast.Expr(ast.Call(_read(ADD), [*map(_read, division.variables)], [])))]
+    body: list[ast.stmt] = [at(first, ast.Expr(ast.Call(load(ADD), [*map(load, division.variables)], [])))]
     for piece in reversed(division.listing):
         statement = copied_tree(piece.statements[0])
         _check_operands(statement)
@@ -68,7 +67,7 @@ def _check_operands(statement: ast.stmt) -> None:
         is_new = not isinstance(node, ast.Name | ast.Attribute | ast.Subscript)
         if is_new and not is_iterated:
             return node
-        return at(node, ast.Call(_read(CHECKED), [node, ast.Constant(is_new), ast.Constant(is_iterated)], []))
+        return at(node, ast.Call(load(CHECKED), [node, ast.Constant(is_new), ast.Constant(is_iterated)], []))
 
     for node in list(ast.walk(statement)):
         match node:
@@ -103,24 +102,24 @@ def stage_code(stage: Stage, keywords: Mapping[Stage, str]) -> list[ast.stmt]:
     """
     first = stage.statements[0]
     if isinstance(stage, Reduction):
-        source = _read(keywords[stage.needs[0]])
-        call = ast.Call(_read(excerpt_of.__name__), [source, ast.Constant(cast(Any, stage.wanted))], [])
+        source = load(keywords[stage.needs[0]])
+        call = ast.Call(load(excerpt_of.__name__), [source, ast.Constant(cast(Any, stage.wanted))], [])
         found = ast.ImportFrom(excerpt_of.__module__, [ast.alias(excerpt_of.__name__)], 0)
-        return [at(first, found), at(first, ast.Assign([_target([VALUE])], call))]
+        return [at(first, found), at(first, ast.Assign([target_of([VALUE])], call))]
     body = [piece.statements[0] for piece in brief_lines(stage)]
     for name, piece in stage.inputs.items():
         if isinstance(piece, Stage):
-            value: ast.expr = _read(keywords[piece])
+            value: ast.expr = load(keywords[piece])
             if len(piece.outputs) > 1:
                 value = ast.Subscript(value, ast.Constant(piece.outputs.index(name)), ast.Load())
-            body.append(at(first, ast.Assign([_target([name])], value)))
+            body.append(at(first, ast.Assign([target_of([name])], value)))
     nested: dict[ast.AST, ast.AST] = {
-        each.expression: at(each.expression, _read(keywords[each])) for each in stage.nested if each.expression
+        each.expression: at(each.expression, load(keywords[each])) for each in stage.nested if each.expression
     }
     body += copied_tree(stage.statements, nested)
-    values = [*map(_read, stage.outputs)]
+    values: list[ast.expr] = [*map(load, stage.outputs)]
     result = values[0] if len(values) == 1 else ast.Tuple(values, ast.Load())
-    return [*body, at(first, ast.Assign([_target([VALUE])], result))]
+    return [*body, at(first, ast.Assign([target_of([VALUE])], result))]
 
 
 def rest_code(loop: Loop, number: int) -> ast.AST:
@@ -128,7 +127,7 @@ def rest_code(loop: Loop, number: int) -> ast.AST:
     division = loop.division
 
     def replay(attribute: str) -> ast.expr:
-        return ast.Attribute(_read(replay_name(number)), attribute, ast.Load())
+        return ast.Attribute(load(replay_name(number)), attribute, ast.Load())
 
     replaced: dict[ast.AST, ast.AST] = {}
     nested = {each for stage in division.stages for each in stage.nested}
@@ -138,7 +137,7 @@ def rest_code(loop: Loop, number: int) -> ast.AST:
         taken: ast.expr = ast.Call(replay("take"), [ast.Constant(index + stage.is_reduced)], [])
         first, *others = stage.statements
         if stage.expression is None:
-            assignment = ast.Assign([_target(stage.outputs)], taken)
+            assignment = ast.Assign([target_of(stage.outputs)], taken)
             replaced[first] = at(first, ast.If(replay("is_ready"), [assignment], stage.statements))
             replaced |= {line: at(line, ast.Pass()) for line in others}
             continue
@@ -151,7 +150,7 @@ def rest_code(loop: Loop, number: int) -> ast.AST:
             taken = ast.Subscript(ast.Tuple(parts, ast.Load()), ast.Constant(0), ast.Load())
         replaced[stage.expression] = at(first, ast.IfExp(replay("is_ready"), taken, stage.expression))
 
-    enters = ast.Call(replay("enter"), [*map(_read, division.variables)], [])
+    enters = ast.Call(replay("enter"), [*map(load, division.variables)], [])
     if not isinstance(loop.node, ast.For):
         comprehension = copied_tree(loop.node, replaced)
         if isinstance(loop.written, ast.Call) and isinstance(comprehension, ast.GeneratorExp):
@@ -175,13 +174,4 @@ def _as_map(generator: ast.GeneratorExp, enters: ast.expr) -> ast.expr:
     # Only an option leaves out items, and a `map` has none. So `enters` is true.
     body = ast.BoolOp(ast.And(), [enters, generator.elt])
     function = ast.Lambda(ast.arguments([], parameters, None, [], [], None, []), body)
-    return at(generator, ast.Call(_read("map"), [function, *iterables], []))
-
-
-def _read(name: str) -> ast.expr:
-    return ast.Name(name, ast.Load())
-
-
-def _target(names: Sequence[str]) -> ast.expr:
-    targets: list[ast.expr] = [ast.Name(name, ast.Store()) for name in names]
-    return targets[0] if len(targets) == 1 else ast.Tuple(targets, ast.Store())
+    return at(generator, ast.Call(load("map"), [function, *iterables], []))

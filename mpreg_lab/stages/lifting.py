@@ -16,8 +16,8 @@ from typing import Any
 
 from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.scopes import free_names
-from mpreg_lab.cells.reading.trees import copied_tree
-from mpreg_lab.cells.workflows.statements import at, free_name
+from mpreg_lab.cells.reading.trees import at, copied_tree
+from mpreg_lab.cells.workflows.statements import free_name
 from mpreg_lab.cells.workflows.syntax import Line, Source
 from mpreg_lab.values.comparing.object_parts import parts_of
 from mpreg_lab.values.copies.reducers import is_generator_class

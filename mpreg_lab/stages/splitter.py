@@ -13,12 +13,12 @@ from msgspec.structs import replace
 from mpreg_lab.cells.loop_reasons import Cause, Reason, StaysWhole
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.scopes import free_names, root_of
-from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.cells.reading.trees import at, copied_tree
 from mpreg_lab.cells.workflows.loops.division import Stage
 from mpreg_lab.cells.workflows.loops.verdicts import Loop, Verdict, verdicts_of
 from mpreg_lab.cells.workflows.notation import Draft, Script
 from mpreg_lab.cells.workflows.rewriting import with_options
-from mpreg_lab.cells.workflows.statements import at, free_name
+from mpreg_lab.cells.workflows.statements import free_name
 from mpreg_lab.cells.workflows.syntax import Assignment, Line
 from mpreg_lab.errors import WorkflowError
 from mpreg_lab.types import StepName

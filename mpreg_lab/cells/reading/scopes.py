@@ -9,9 +9,10 @@ import re
 from collections.abc import Iterator
 from types import CodeType
 
+from .trees import Comprehension
+
 IN_QUERY = re.compile(r"(?<![\w.])@([^\W\d]\w*)")
 """A variable in a query of pandas."""
-_COMPREHENSIONS = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 Definition = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
 
 
@@ -32,7 +33,7 @@ def free_names(node: ast.AST, bound: frozenset[str] = frozenset()) -> Iterator[a
         args = node.args
         parameters = [*args.posonlyargs, *args.args, *args.kwonlyargs, args.vararg, args.kwarg]
         yield from free_names(node.body, bound.union(p.arg for p in parameters if p))
-    elif isinstance(node, _COMPREHENSIONS):
+    elif isinstance(node, Comprehension):
         first = node.generators[0].iter  # Evaluated outside the comprehension.
         yield from free_names(first, bound)
         targets = (name for g in node.generators for name in ast.walk(g.target) if isinstance(name, ast.Name))
@@ -71,7 +72,7 @@ def outer_names(node: ast.AST) -> frozenset[str]:
     used, own, shared = set[str](), set[str](), set[str]()
     todo = list(ast.iter_child_nodes(node))
     for each in todo:
-        if isinstance(each, Definition | ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp | ast.ClassDef):
+        if isinstance(each, Definition | Comprehension | ast.ClassDef):
             used |= outer_names(each)
             own.add(getattr(each, "name", ""))
             continue

@@ -9,14 +9,14 @@ import ast
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from functools import cache, reduce
+from functools import cache
 from pathlib import Path
 from types import FunctionType
 
 from mpreg_lab.libraries import conventions
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS, seeded_by_name
 from mpreg_lab.support.parsing import parse_expression, parse_module
-from mpreg_lab.workflow.steps.attributes import attribute_of
+from mpreg_lab.workflow.steps.attributes import attribute_of, look_up
 
 from .effects import Reader
 from .library_calls import Act
@@ -101,8 +101,7 @@ def _calls_of_script(arguments: str) -> frozenset[tuple[str, bool]]:
 
 def _names_a_seed(name: str, namespace: Mapping[str, object]) -> bool:
     """Whether a function, or one that it names, may seed. This is much quicker than reading their source code."""
-    first, *attributes = name.split(".")
-    todo = [reduce(attribute_of, attributes, namespace.get(first))]
+    todo = [look_up(name, namespace)]
     seen = set()
     for each in todo:
         function = attribute_of(each, "__init__") if type(each) is type else attribute_of(each, "__func__") or each

@@ -16,12 +16,11 @@ from mpreg_lab.cells.reading.effects import Reader, position_of
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import Existing, reach, union
 from mpreg_lab.cells.reading.scopes import assigned_names, names_in
-from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.cells.reading.trees import Comprehension, copied_tree
 
 from .rewriting import call_place, has_work, statements_of, with_options
 from .syntax import Source
 
-_Comprehension = ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp
 _READS_ALL = frozenset(("sum", "min", "max", "sorted", "list", "tuple", "set", "dict"))
 _LISTS_ITEMS = frozenset(("range", "len", "zip", "enumerate", "sorted", "items", "keys", "values"))
 _LONGEST = 160
@@ -82,7 +81,7 @@ def _rewritten(path: Sequence[ast.AST], taken: Collection[str], namespace: Mappi
     if any(_may_skip(parent, child) for parent, child in pairwise(path)):
         return ()
     step = _free_name(ast.unparse(call.func).rpartition(".")[2], taken)
-    loops = [node for node in path if isinstance(node, _Comprehension) and node.generators[0].iter not in path]
+    loops = [node for node in path if isinstance(node, Comprehension) and node.generators[0].iter not in path]
     if not loops:
         return f"{step.id} = {ast.unparse(call)}", ast.unparse(copied_tree(statement, {call: step}))
     loop = loops[0]
@@ -98,7 +97,7 @@ def _rewritten(path: Sequence[ast.AST], taken: Collection[str], namespace: Mappi
 
 
 def _over_results(
-    loop: _Comprehension, call: ast.Call, step: ast.Name, item: ast.Name, namespace: Mapping[str, object]
+    loop: Comprehension, call: ast.Call, step: ast.Name, item: ast.Name, namespace: Mapping[str, object]
 ) -> ast.expr | None:
     """Return a comprehension that takes the results of its call from a fan-out. None: it cannot."""
     if isinstance(loop, ast.ListComp | ast.GeneratorExp) and loop.elt is call:

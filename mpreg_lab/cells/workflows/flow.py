@@ -7,7 +7,7 @@ import builtins
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property, partial, reduce
+from functools import cached_property, partial
 from inspect import iscoroutinefunction
 from types import FunctionType, MethodType
 from typing import Any
@@ -15,10 +15,10 @@ from typing import Any
 from mpreg_lab.cells.reading.effects import Effects, Reader
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import NOTHING, Existing, Object, Trait, Value, has, reach, union
-from mpreg_lab.cells.reading.scopes import names_in, root_of
+from mpreg_lab.cells.reading.scopes import free_names, names_in, root_of
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.values.inspection.libraries import own_modules
-from mpreg_lab.workflow.steps.attributes import attribute_of
+from mpreg_lab.workflow.steps.attributes import look_up
 from mpreg_lab.workflow.steps.blocks import parts_in
 
 from .refitting import (
@@ -124,6 +124,10 @@ class Statement:
         written = self.written
         return written.loop is not None and written.is_fan_out and not written.options and self.stated is None
 
+    def uses_result(self, part: ast.AST) -> bool:
+        """Whether a part of it reads a variable that a step has assigned."""
+        return any(self.inputs.get(name.id) for name in free_names(part))
+
 
 @dataclass
 class Rules:
@@ -215,8 +219,7 @@ class Flow:
         call = getattr(*call_place(statement.node))
         if not isinstance(call, ast.Call):
             return False
-        first, *attributes = ast.unparse(call.func).split(".")
-        function = reduce(attribute_of, attributes, self._namespace.get(first))
+        function = look_up(ast.unparse(call.func), self._namespace)
         return type(function) in (FunctionType, MethodType, partial) and iscoroutinefunction(function)
 
     def _add(self, statement: Statement) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
-from functools import reduce
 from typing import Any, NamedTuple
 
 from mpreg_lab.cells.reading.objects import is_array, overlap
@@ -11,7 +10,7 @@ from mpreg_lab.values.comparing.reached_variables import is_variable_name, shown
 from mpreg_lab.values.comparing.sharing import Places, cells_of, places_in, shared_parts
 from mpreg_lab.workflow.model import SENT_FUNCTION, Attr, Ref, Step
 from mpreg_lab.workflow.plan import expression_of
-from mpreg_lab.workflow.steps.attributes import attribute_of
+from mpreg_lab.workflow.steps.attributes import look_up
 from mpreg_lab.workflow.steps.blocks import ALIASES, Missing, body_of, variable
 from mpreg_lab.workflow.steps.containers import find
 from mpreg_lab.workflow.steps.findings import OWNER, Findings, Link, Path, Slot
@@ -93,8 +92,7 @@ class Observed:
         """Return the notebook's object for the method of a step, which is sent with it or found by its name."""
         if step.function == SENT_FUNCTION:
             return owner_of(step.args[0])
-        first, *attributes = step.function.split(".")
-        return owner_of(reduce(attribute_of, attributes, self.variables.get(first)))
+        return owner_of(look_up(step.function, self.variables))
 
     def result_of(self, holder: str, fetch: Callable[[str], Any]) -> Any:
         """Return the result of a step. The variables of a block come from its one result, where they share objects."""

@@ -16,7 +16,7 @@ from functools import cache, partial
 
 from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
 from mpreg_lab.cells.reading.objects import Place
-from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.cells.reading.trees import all_names
 from mpreg_lab.libraries import conventions
 from mpreg_lab.types import StepName
 
@@ -182,7 +182,7 @@ def sources_of(statement: Statement, *, by_item: bool = True) -> set[Statement]:
             needed = _inputs_of_each_access(each)
             versions = [one for one in versions if one.name in needed]
             if not by_item:
-                partly |= _names_in(_loops_of(each))
+                partly |= all_names(*_loops_of(each))
         makers = {one.maker for one in versions if not (one.name in partly and one.maker.written.is_fan_out)}
         makers = {maker for maker in makers if not _is_side_by_side(maker)}
         # A fan-out can be empty, and then needs nothing.
@@ -199,14 +199,10 @@ def _inputs_of_each_access(statement: Statement) -> set[str]:
     loops = _loops_of(statement)
     in_loops = {node for loop in loops for node in ast.walk(loop)}
     for node in statement.effects.outside:
-        names = _names_in([node, *loops])
+        names = all_names(node, *loops)
         if node in in_loops or any(map(statement.inputs.get, names)):
             needed &= names
     return needed
-
-
-def _names_in(parts: Iterable[ast.AST]) -> set[str]:
-    return {node.id for part in parts for node in ast.walk(part) if isinstance(node, ast.Name)}
 
 
 def _is_side_by_side(statement: Statement) -> bool:
@@ -245,10 +241,8 @@ def too_early(statement: Statement, parts: Iterable[ast.AST]) -> Iterator[ast.AS
     is_late = statement.is_ordered and not statement.is_early
     for node in (node for part in parts for node in ast.walk(part)) if is_late else ():
         is_unknown = bool(statement.stated) and isinstance(node, ast.Call) and not _is_harmless(node)
-        if is_unknown or node in statement.effects.outside:
-            names = [name.id for name in free_names(node)]
-            if not any(map(statement.inputs.get, names)):
-                yield node
+        if (is_unknown or node in statement.effects.outside) and not statement.uses_result(node):
+            yield node
 
 
 def _is_harmless(call: ast.Call) -> bool:

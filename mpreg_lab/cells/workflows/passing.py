@@ -5,6 +5,8 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterator
 
+from mpreg_lab.cells.reading.trees import all_names
+
 from .rewriting import call_place
 from .syntax import Line
 from .translation import Cell
@@ -17,13 +19,13 @@ def is_only_passed(cell: Cell, name: str, *, is_list: bool) -> bool:
         is_list: Whether it will be a list of references, over which a fan-out can loop.
     """
     flow = cell.flow
-    if flow is None or flow.rules.here or any(name in _names_in(each.node) for each in flow.here):
+    if flow is None or flow.rules.here or any(name in all_names(each.node) for each in flow.here):
         return False
     if any(name in each.inputs or name in each.late for each in flow.here):
         return False
     if any(name in each.late or name in each.changed or name in each.wholes for each in flow.steps):
         return False
-    in_options = {used for each in flow.steps for _, option in each.written.options for used in _names_in(option)}
+    in_options = {used for each in flow.steps for _, option in each.written.options for used in all_names(option)}
     lines = [*cell.lines.values(), *filter(None, [cell.returned])]
     return all(_passes(line, name, in_options, is_list=is_list) for line in lines)
 
@@ -52,7 +54,3 @@ def _items_of(argument: ast.expr) -> Iterator[ast.expr]:
             yield from _items_of(item)
     else:
         yield argument
-
-
-def _names_in(node: ast.AST) -> set[str]:
-    return {each.id for each in ast.walk(node) if isinstance(each, ast.Name)}

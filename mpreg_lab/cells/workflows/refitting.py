@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from functools import reduce
 from types import FunctionType, ModuleType
 
 from mpreg_lab.cells.reading.objects import definition_of
 from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.libraries import catalog, conventions
-from mpreg_lab.workflow.steps.attributes import attribute_of
+from mpreg_lab.workflow.steps.attributes import attribute_of, look_up
 
 
 def only_fits(
@@ -116,10 +115,9 @@ def parameters_of(model: object) -> Collection[str]:
 def parameters_in(maker: ast.stmt, known: Mapping[str, object]) -> Collection[str]:
     """Like `parameters_of`, for the model of a statement that `makes_forgetful`."""
     call, *inner = [node for node in ast.walk(maker) if isinstance(node, ast.Call)]
-    first, *attributes = ast.unparse(call.func).split(".")
     if inner or not all(_is_plain(known.get(each.id)) for each in free_names(call)):
         return ()
-    return _signature(reduce(attribute_of, attributes, known.get(first)))
+    return _signature(look_up(ast.unparse(call.func), known))
 
 
 def _signature(kind: object) -> Collection[str]:

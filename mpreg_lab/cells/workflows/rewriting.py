@@ -10,22 +10,21 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import reduce
 from types import ModuleType
 from typing import Any
 
 from mpreg_lab.cells.reading.objects import defines
 from mpreg_lab.cells.reading.scopes import Definition, assigned_names, free_names, root_of
-from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.cells.reading.trees import at, copied_tree, has_only_names
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.values.inspection.libraries import module_of
-from mpreg_lab.workflow.steps.attributes import attribute_of
+from mpreg_lab.workflow.steps.attributes import attribute_of, look_up
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
 from mpreg_lab.workflow.steps.step_options import FIRST_OPTIONS, option_name
 
 from .stated_waits import Stated, without_after
-from .statements import at, is_call
+from .statements import is_call
 from .syntax import FILENAME, Source, are_strings
 
 Options = list[tuple[ast.operator, ast.expr]]
@@ -290,9 +289,7 @@ def is_definition(node: ast.AST, is_small: Callable[[str], bool]) -> bool:
 
 def only_looks_up(statement: ast.Assign) -> bool:
     """Whether an assignment gives names to items, attributes or views, and does no other work."""
-    if any(
-        isinstance(each, ast.Attribute | ast.Subscript) for target in statement.targets for each in ast.walk(target)
-    ):
+    if not all(map(has_only_names, statement.targets)):
         return False
     for node in ast.walk(statement.value):
         match node:
@@ -411,11 +408,11 @@ def without_bar(iterable: ast.expr, namespace: Mapping[str, object]) -> ast.expr
     """Return an iterable without tqdm. A fan-out reads all items first, so the bar would be full before the work."""
     if not isinstance(iterable, ast.Call):
         return iterable
-    first, *attributes = ast.unparse(iterable.func).split(".")
-    function = reduce(attribute_of, attributes, namespace.get(first))
+    called = ast.unparse(iterable.func)
+    function = look_up(called, namespace)
     # A name that the notebook lacks is imported by the cell.
-    is_bar = module_of(function).partition(".")[0] == "tqdm" or first not in namespace
-    name = attribute_of(function, "__name__") or [first, *attributes][-1]
+    is_bar = module_of(function).partition(".")[0] == "tqdm" or called.partition(".")[0] not in namespace
+    name = attribute_of(function, "__name__") or called.rpartition(".")[2]
     args = [without_bar(each, namespace) for each in iterable.args]
     given = [*args[:1], *(each.value for each in iterable.keywords if each.arg == "iterable")]
     if is_bar and name in ("trange", "tnrange"):

@@ -10,10 +10,10 @@ import builtins
 from collections import ChainMap
 from collections.abc import Collection, Mapping
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 
 from mpreg_lab.cells.reading.scopes import free_names, root_of
-from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.cells.reading.trees import at, copied_tree, has_only_names, target_of
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.steps.blocks import UNPACKS
 
@@ -27,8 +27,6 @@ from .syntax import (
     only_selects,
     without_options,
 )
-
-N = TypeVar("N", bound=ast.expr | ast.stmt)
 
 _LONGEST_NAME = 60
 _VALUE = "<value>"
@@ -130,7 +128,7 @@ class Statements:
                 raise PlainPython
 
     def _assign(self, statement: ast.stmt, target: ast.expr, value: ast.expr) -> None:
-        if any(isinstance(part, ast.Attribute | ast.Subscript) for part in ast.walk(target)):
+        if not has_only_names(target):
             raise PlainPython
         if isinstance(target, ast.Name):
             self._add(statement, target, value)
@@ -196,8 +194,7 @@ class Statements:
         used = frozenset(name.id for name in free_names(entries.key))
         self.assigned[StepName(values.id)] = self.assigned[StepName(values.id)]._replace(key_variables=used)
 
-        names: list[ast.expr] = [ast.Name(name, ast.Store()) for name in variables]
-        item = names[0] if len(names) == 1 else ast.Tuple(names, ast.Store())
+        item = target_of(variables)
         pairs = ast.Call(ast.Name(ZIP, ast.Load()), [ast.Name(items_of(values.id), ast.Load()), values], [])
         loop = ast.comprehension(ast.Tuple([item, ast.Name(_VALUE, ast.Store())], ast.Store()), pairs, [], 0)
         return at(entries, ast.DictComp(entries.key, ast.Name(_VALUE, ast.Load()), [loop]))
@@ -259,8 +256,3 @@ def is_call(value: ast.expr) -> bool:
 
 def _stored(target: ast.expr) -> list[ast.Name]:
     return [node for node in ast.walk(target) if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)]
-
-
-def at(place: ast.expr | ast.stmt, node: N) -> N:
-    """Give a new node, and its new parts, the position of another one."""
-    return ast.fix_missing_locations(ast.copy_location(node, place))

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.scopes import free_names, names_in, root_of
-from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.cells.reading.trees import all_names, assignment, at, copied_tree, load
 from mpreg_lab.errors import NotationError
 from mpreg_lab.libraries import catalog
 from mpreg_lab.support.parsing import parse_expression
@@ -60,7 +60,7 @@ from .rewriting import (
     with_options,
 )
 from .stated_waits import refuse_circles, refuse_later_names, without_after
-from .statements import Statements, at, free_name, is_call
+from .statements import Statements, free_name, is_call
 from .syntax import ITEMS, Assignment, Kind, Line, PlainPython, Source, Wait, are_strings
 from .uses import uses_of
 
@@ -222,8 +222,8 @@ def _as_notation(source: Source, namespace: Scope, written: Sequence[Written]) -
 def _read_notation(source: Source, namespace: Scope, written: Sequence[Written]) -> Cell:
     cell, read = Cell(), Statements(source, namespace)
     read.read_all([node for node, _ in without_after(source, source.tree().body, namespace)])
-    for name, assignment in read.assigned.items():
-        cell.lines[name] = line = Line(source, read.kinds, cell.free_names).read(name, assignment, read.kinds[name])
+    for name, assigned in read.assigned.items():
+        cell.lines[name] = line = Line(source, read.kinds, cell.free_names).read(name, assigned, read.kinds[name])
         line.always_runs = line.function in ("print", "display")
         if name.isidentifier():
             cell.outcome.names[name] = line.statement.lineno
@@ -281,9 +281,6 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
         # As in `print(table.info())`, an argument would print before its turn. `print(train(a))` keeps its steps.
         return True
 
-    def has_result(value: ast.expr) -> bool:
-        return any(statement.inputs.get(name.id) for name in free_names(value))
-
     def is_misread(call: ast.expr) -> bool:
         if isinstance(call, ast.BinOp) and isinstance(call.op, ast.MatMult | ast.BitOr):
             is_mistake = any(option_name(name.id) for name in free_names(call.right)) or are_strings(call.right)
@@ -292,12 +289,16 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
             return call.attr.startswith("_") and call is not top
         if not isinstance(call, ast.Call) or not _is_named_call(call, statement):
             return False
-        if has_result(call.func) and ast.unparse(call.func) not in statement.written.by_name:
+        if statement.uses_result(call.func) and ast.unparse(call.func) not in statement.written.by_name:
             return True
         for each in (*call.args, *(keyword.value for keyword in call.keywords)):
-            if isinstance(each, ast.GeneratorExp) and (not has_result(each) or ast.unparse(call.func) == "next"):
+            if isinstance(each, ast.GeneratorExp) and (
+                not statement.uses_result(each) or ast.unparse(call.func) == "next"
+            ):
                 return True
-            if each in effects.local or (has_result(each) and not isinstance(each, ast.BinOp) and is_misread(each)):
+            if each in effects.local or (
+                statement.uses_result(each) and not isinstance(each, ast.BinOp) and is_misread(each)
+            ):
                 return True
         return False
 
@@ -393,7 +394,7 @@ class _Translation:
                 raise self._source.error(each.node, message)
             node = each.node
             if each is self._last and isinstance(node, ast.Expr):
-                node = _assignment(VALUE, node.value)
+                node = assignment(VALUE, node.value)
             is_magic = "get_ipython" in each.effects.reads and not each.written.is_setup
             if (
                 is_magic
@@ -446,8 +447,8 @@ class _Translation:
     def _add_gate(self, node: ast.stmt, after: list[StepName], waits: tuple[Wait, ...]) -> StepName:
         """Add a step between two fan-outs. Otherwise, each step of one would refer to each step of the other."""
         args = [self._helper(lambda _: variable), ast.Constant(""), ast.Constant(False), ast.Constant(None)]
-        call = at(node, ast.Call(_name(SENT_FUNCTION), args, []))
-        name = self._add(_assignment(VALUE, call), {}, {VALUE: self._free_name(GATE + after[-1], ())})
+        call = at(node, ast.Call(load(SENT_FUNCTION), args, []))
+        name = self._add(assignment(VALUE, call), {}, {VALUE: self._free_name(GATE + after[-1], ())})
         self.cell.lines[name].after = after
         self.cell.lines[name].waits = waits
         return name
@@ -473,9 +474,7 @@ class _Translation:
         owner, place = call_place(node)
         item = getattr(owner, place)
         setattr(owner, place, ast.Constant(None))
-        variables = {
-            each.id for loop in node.value.generators for each in ast.walk(loop.target) if isinstance(each, ast.Name)
-        }
+        variables = all_names(*(loop.target for loop in node.value.generators))
         in_loops = {name.id for name in free_names(node)}
         if in_loops & statement.detached or (statement.detached and variables & statement.late):
             return False
@@ -485,7 +484,7 @@ class _Translation:
         inputs = _inputs_of_item(statement, item)
         text = self._source.segment(item)
         given = variables if Act.NEEDS_NAMESPACE in statement.effects.acts or "@" in text else variables & named
-        call = self._block_call([statement], text, [_assignment(VALUE, item)], inputs, VALUE, given)
+        call = self._block_call([statement], text, [assignment(VALUE, item)], inputs, VALUE, given)
         setattr(owner, place, at(item, call))
         return self._try_line(statement, node)
 
@@ -515,7 +514,7 @@ class _Translation:
         is_ordered = bool(statement.waits) and bool(acts - {Act.PRINTS, Act.FORMATS, Act.ASSERTS, Act.DRAWS})
         is_ordered &= not is_awaited and not statement.is_early
         is_early = any(
-            call is not top and not any(statement.inputs.get(name.id) for name in free_names(call))
+            call is not top and not statement.uses_result(call)
             for call in (calls if is_ordered else ast.walk(top))
             if isinstance(call, ast.Call)
         )
@@ -554,16 +553,16 @@ class _Translation:
         variables: dict[str, ast.expr] = {each.id: each for each in parts if isinstance(each, ast.Name)}
         first, *others = variables.values()
         target = ast.Tuple([first, *others], ast.Store()) if others else first
-        calls = at(node, ast.ListComp(item, [ast.comprehension(target, _name(ITEMS), [], 0)]))
+        calls = at(node, ast.ListComp(item, [ast.comprehension(target, load(ITEMS), [], 0)]))
         inputs = _inputs_of_item(statement, item)
         call = self._block_call(
-            [statement], self._source.segment(item), [_assignment(VALUE, calls)], inputs, VALUE, [ITEMS]
+            [statement], self._source.segment(item), [assignment(VALUE, calls)], inputs, VALUE, [ITEMS]
         )
         seen = self._seen([statement], inputs)
         kinds = {name: self._kinds[step] for name, step in seen.items()}
         name = self._steps[statement.outputs[ast.unparse(node.targets[0])]]
         line = Line(self._source, kinds, self.cell.free_names, seen)
-        return line.read(name, Assignment(_assignment(VALUE, at(node, call))), "step")
+        return line.read(name, Assignment(assignment(VALUE, at(node, call))), "step")
 
     def _seen(self, group: Sequence[Statement], inputs: Mapping[str, Version | None]) -> dict[str, StepName]:
         """Return the step for each name that means one. Options cannot use results, which `Line` reports."""
@@ -587,10 +586,10 @@ class _Translation:
             node, {name: self._kinds[step] for name, step in seen.items()}, targets, self._kinds, is_last=is_last
         )
         lines = {}
-        for name, assignment in read.assigned.items():
+        for name, assigned in read.assigned.items():
             line = Line(self._source, read.visible, self.cell.free_names, seen)
             line.whole = whole
-            lines[name] = line.read(name, assignment, read.kinds[name])
+            lines[name] = line.read(name, assigned, read.kinds[name])
         if read.last is not None:
             line = Line(self._source, read.visible, self.cell.free_names, seen)
             self.cell.returned = line.read_returned(read.last, read.returned)
@@ -612,7 +611,7 @@ class _Translation:
             if isinstance(each.node, ast.Expr) and (is_step or (each is self._last and each.written.has_value)):
                 key = f"<value {len(values)}>"
                 values[key] = each
-                body.append(_assignment(key, each.node.value))
+                body.append(assignment(key, each.node.value))
             else:
                 body.append(each.node)
         names = {name: self._steps[version] for name, version in outputs.items()}
@@ -631,7 +630,7 @@ class _Translation:
             if reason := why_not_apart(each, group):
                 self._source.doubts.append(Advice(f"line {each.node.lineno}: the items {reason}, so they are one step"))
         value = with_options(at(anchor, call), options)
-        self._add(at(anchor, _assignment(VALUE, value)), self._seen(group, inputs), {VALUE: step})
+        self._add(at(anchor, assignment(VALUE, value)), self._seen(group, inputs), {VALUE: step})
         self.cell.lines[step].body = body
         if not is_single:
             for key, name in names.items():
@@ -642,7 +641,7 @@ class _Translation:
             if each is self._last:
                 self.cell.outcome.last = Ref(names[key])
                 if isinstance(each.node, ast.Expr) and not is_call(each.node.value):
-                    last = at(each.node, ast.Expr(_name(VALUE)))
+                    last = at(each.node, ast.Expr(load(VALUE)))
                     self._add(last, {VALUE: names[key]}, {}, is_last=True)
 
     def _options(self, group: Sequence[Statement]) -> Options:
@@ -663,7 +662,7 @@ class _Translation:
         statement = source.maker if isinstance(source, Version) else source
         seen = {VALUE: block}
         args = [self._helper(lambda _: variable), ast.Constant(key), ast.Constant(source in self._read_later)]
-        args.append(ast.Subscript(_name(VALUE), ast.Constant(key), ast.Load()))
+        args.append(ast.Subscript(load(VALUE), ast.Constant(key), ast.Load()))
         if isinstance(source, Version):
             for previous in self._groups.outside(source, self._groups.of(statement)):
                 if previous is not None:
@@ -673,11 +672,11 @@ class _Translation:
                     or key in self._flow.made_here
                     or (key in self._namespace and self._is_read(source))
                 ):
-                    args.append(_name(key) if previous else self._argument(key, []))
+                    args.append(load(key) if previous else self._argument(key, []))
             if self._flow.latest[key] is source and key.isidentifier():
                 self.cell.outcome.results[key].insert(0, Ref(block)[key])
-        call = at(statement.node, ast.Call(_name(SENT_FUNCTION), args, []))
-        self._add(_assignment(key, call), seen, {key: step})
+        call = at(statement.node, ast.Call(load(SENT_FUNCTION), args, []))
+        self._add(assignment(key, call), seen, {key: step})
 
     def _is_read(self, version: Version) -> bool:
         inputs = (each.inputs.get(version.name) for each in self._flow.steps)
@@ -696,10 +695,10 @@ class _Translation:
         functions = {name for each in group for name in each.detached}
         names = sorted(inputs.keys() - {*variables})
         definitions = [name for name in names if inputs[name] is None and self._is_definition(name)]
-        keywords = [ast.keyword(name, _name(name)) for name in sorted(variables)]
+        keywords = [ast.keyword(name, load(name)) for name in sorted(variables)]
         for name in names:
             if inputs[name] is not None:
-                keywords.append(ast.keyword(name, _name(name)))
+                keywords.append(ast.keyword(name, load(name)))
             elif name not in definitions and (value := self._of_notebook(name, group, body)) is not None:
                 keywords.append(ast.keyword(name, value))
         keywords = self._with_aliases(keywords, group, inputs)
@@ -713,7 +712,7 @@ class _Translation:
                 ast.copy_location(part, body[0])
             body = [at(body[0], ast.Expr(mention)), *body]
         block = _Block(title, self._compiled(body, "workflow"), outputs, definitions, functions)
-        return ast.Call(_name(SENT_FUNCTION), [self._helper(block.function)], keywords)
+        return ast.Call(load(SENT_FUNCTION), [self._helper(block.function)], keywords)
 
     def _is_definition(self, name: str) -> bool:
         """Whether a name is a module, or a function or class of the cell. These travel with the code of a block."""
@@ -734,7 +733,7 @@ class _Translation:
         self.cell.undefined.add(name)
         # Its evaluation in the notebook reports it, before anything runs.
         uses = [each.effects.reads.get(name) for each in group if _is_straight(each.node)]
-        return next((at(use, _name(name)) for use in uses if isinstance(use, ast.Name)), None)
+        return next((at(use, load(name)) for use in uses if isinstance(use, ast.Name)), None)
 
     def _with_aliases(
         self, keywords: list[ast.keyword], group: Sequence[Statement], inputs: Mapping[str, Version | None]
@@ -752,10 +751,10 @@ class _Translation:
         if name in self._flow.made_here and name not in self._flow.made_here[name].effects.certain:
             return self._helper(lambda scope: scope.get(name, Missing()))  # Its branch may not have run.
         if not type(self._namespace.get(name)).__module__.startswith("mpreg_lab.") or name in self._flow.made_here:
-            return _name(name)
+            return load(name)
         items = [each for node in body for each in ast.walk(node) if isinstance(each, ast.Subscript)]
         items = [each for each in items if ast.unparse(each.value) == name and isinstance(each.slice, ast.Constant)]
-        return ast.Dict([each.slice for each in items], [*copied_tree(items)]) if items else _name(name)
+        return ast.Dict([each.slice for each in items], [*copied_tree(items)]) if items else load(name)
 
     def _compiled(self, body: list[ast.stmt], kind: str) -> CodeType:
         futures = [each.node for each in self._flow.here if getattr(each.node, "module", "") == "__future__"]
@@ -768,7 +767,7 @@ class _Translation:
     def _helper(self, make: Callable[[Scope], object]) -> ast.expr:
         name = f"<helper {len(self.cell.helpers)}>"
         self.cell.helpers[name] = make
-        return _name(name)
+        return load(name)
 
     def _is_of_cell(self, name: str) -> bool:
         """Whether a name is an import, a function or a class of the cell."""
@@ -831,11 +830,3 @@ def _detached_variable(name: str, scope: Scope) -> object:
 
 def _states(modules: Collection[str], _: Scope) -> object:
     return generator_states(modules)
-
-
-def _name(name: str) -> ast.Name:
-    return ast.Name(name, ast.Load())
-
-
-def _assignment(name: str, value: ast.expr) -> ast.Assign:
-    return at(value, ast.Assign([ast.Name(name, ast.Store())], value))

@@ -13,12 +13,12 @@ from typing import NamedTuple
 from mpreg_lab.cells.reading import kinds
 from mpreg_lab.cells.reading.objects import defines
 from mpreg_lab.cells.reading.scopes import Definition, free_names
-from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.cells.reading.trees import copied_tree, evaluated_parts
 from mpreg_lab.values.copies.copying import IMMUTABLE
 
 from .accesses import Accesses, Cost, variable_in
 from .jumps import decision_of, undecided_jumps
-from .liveness import evaluated_parts, header_of, statements_in
+from .liveness import header_of, statements_in
 from .variables import LoopVariables
 
 Simple = ast.Assign | ast.AugAssign | ast.Expr

@@ -19,7 +19,7 @@ from types import ModuleType
 
 from mpreg_lab.cells.reading.objects import is_array
 from mpreg_lab.cells.reading.scopes import free_names
-from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.cells.reading.trees import copied_tree, evaluated_parts
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 
@@ -36,7 +36,7 @@ from .accesses import (
 )
 from .ahead import replace_part, with_lookups, with_statements_ahead
 from .jumps import Growing, KeyTests, guarded_jump, undecided_jumps, with_decisions
-from .liveness import Compound, blocks_of, bound_by, evaluated_parts, header_of, jumps_in, statements_in
+from .liveness import Compound, blocks_of, bound_by, header_of, jumps_in, statements_in
 from .variables import LoopContext, LoopVariables
 
 HOISTED = "<hoisted>"

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from mpreg_lab.cells.reading.scopes import assigned_names, free_names
+from mpreg_lab.cells.reading.trees import evaluated_parts
 
 Compound = ast.If | ast.For | ast.While | ast.With | ast.Try
 _NAMING = (ast.ExceptHandler, ast.MatchAs, ast.MatchStar, ast.MatchMapping)
@@ -83,30 +84,6 @@ def unconditional_in(node: ast.AST) -> Iterator[ast.AST]:
     yield node
     for part in evaluated_parts(node):
         yield from unconditional_in(part)
-
-
-def evaluated_parts(node: ast.AST) -> list[ast.AST]:
-    """Return the direct parts of some code that are evaluated exactly once, in Python's order."""
-    match node:
-        case ast.Assign():
-            return [node.value, *node.targets]
-        case ast.AnnAssign():
-            return [] if node.value is None else [node.value, node.target]
-        case ast.Dict():
-            return [part for pair in zip(node.keys, node.values, strict=True) for part in pair if part is not None]
-        case ast.If() | ast.IfExp() | ast.Assert():
-            return [node.test]
-        case ast.For():
-            return [node.iter]
-        case ast.BoolOp():
-            return [node.values[0]]
-        case ast.Compare():
-            return [node.left, node.comparators[0]]
-        case ast.Lambda() | ast.ListComp() | ast.SetComp() | ast.DictComp() | ast.GeneratorExp():
-            return []
-        case ast.expr() | ast.keyword() | ast.Expr() | ast.AugAssign() | ast.Return():
-            return [part for part in ast.iter_child_nodes(node) if isinstance(part, ast.expr | ast.keyword)]
-    return []
 
 
 class Liveness(NamedTuple):

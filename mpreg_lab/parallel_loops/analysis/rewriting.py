@@ -34,7 +34,7 @@ from types import CodeType
 from typing import Any, Literal, cast
 
 from mpreg_lab.cells.reading.scopes import Definition, free_names
-from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.cells.reading.trees import Comprehension, copied_tree
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.values.inspection.texts import names_in
@@ -58,7 +58,6 @@ _METHODS_THAT_USE_ALL = ("join", "concat", "DataFrame", "Series")
 _RUN_TEXTS = ("query", "eval", "sql", "execute")
 _PASS_ITEMS_ON = ("enumerate", "zip")
 _BRANCHES = ast.If | ast.Match | ast.Try | ast.With
-_Comprehension = ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp
 
 
 @dataclass(frozen=True)
@@ -186,7 +185,7 @@ class _Rewriter(ast.NodeTransformer):
         node = copy.copy(code)
         if isinstance(node, ast.For):
             node.iter = self.with_callees(node.iter)
-        elif isinstance(node, _Comprehension):
+        elif isinstance(node, Comprehension):
             first = copy.copy(node.generators[0])
             first.iter = self.with_callees(first.iter)
             node.generators = [first, *node.generators[1:]]
@@ -267,7 +266,7 @@ class _Rewriter(ast.NodeTransformer):
             _redirect(node, number, "method")
         return node
 
-    def _comprehension(self, node: _Comprehension) -> ast.expr:
+    def _comprehension(self, node: Comprehension) -> ast.expr:
         loop = _as_loop(node)
         if loop is None:
             node.generators[0].iter = self.visit(node.generators[0].iter)
@@ -331,7 +330,7 @@ def _with_consumer(call: ast.Call, items: ast.IfExp) -> ast.expr:
     return choice
 
 
-def _as_loop(node: _Comprehension) -> ast.For | None:
+def _as_loop(node: Comprehension) -> ast.For | None:
     """Return the statements that a comprehension stands for. None: it has nothing to gain, or cannot be moved."""
     inner = [part for part in ast.walk(node) if part is not node]
     targets = {name for level in node.generators for name in bound_by(level.target)}

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import inspect
 import sys
+from collections.abc import Mapping
+from functools import reduce
 from typing import Any
 
 
@@ -17,6 +19,12 @@ def attribute_of(value: Any, name: str, default: Any = None) -> Any:
         return kind.__getattribute__(value, name)
     except Exception:  # noqa: BLE001  # a user's property
         return default
+
+
+def look_up(name: str, namespace: Mapping[str, object]) -> Any:
+    """Return the value of a name such as `np.linalg.det`, by `attribute_of`. None: it has none."""
+    first, *attributes = name.split(".")
+    return reduce(attribute_of, attributes, namespace.get(first))
 
 
 def signature_of(function: Any) -> inspect.Signature:

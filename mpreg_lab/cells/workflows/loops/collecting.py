@@ -8,11 +8,11 @@ from dataclasses import replace
 
 from mpreg_lab.cells.loop_reasons import Cause, Reason
 from mpreg_lab.cells.reading.scopes import assigned_names, names_in
+from mpreg_lab.cells.reading.trees import as_loops, at, load, target_of
 from mpreg_lab.cells.workflows.flow import Flow, Rules
 from mpreg_lab.cells.workflows.join_reasons import why_loop_stays
 from mpreg_lab.cells.workflows.joining import Groups, linked_flow
 from mpreg_lab.cells.workflows.rewriting import Written, has_work, is_too_long, levels_of, read_by, size_of, without_bar
-from mpreg_lab.cells.workflows.statements import at
 from mpreg_lab.cells.workflows.syntax import Source
 from mpreg_lab.libraries import conventions
 from mpreg_lab.support.remarks import Advice
@@ -111,31 +111,26 @@ def _with_fan_outs(
             iterable = items.generators[0].iter
             step = ast.unparse(iterable)
             as_list = ast.List([ast.Starred(iterable, ast.Load())], ast.Load())
-            found.append(Written(at(loop, ast.Assign([ast.Name(step, ast.Store())], as_list)), loop=loop))
-            items.generators[0].iter = at(loop.iter, ast.Name(step, ast.Load()))
+            found.append(Written(at(loop, ast.Assign([target_of([step])], as_list)), loop=loop))
+            items.generators[0].iter = at(loop.iter, load(step))
         targets = set(assigned_names(loop))
         is_read_later = any(targets & read_by(later.node) for later in statements[position + 1 :])
         start = None
         if last is not None and begins_empty:
             found.remove(last)
             start = last.node
-            made: list[ast.stmt] = [ast.Assign([ast.Name(name, ast.Store())], items)]
+            made: list[ast.stmt] = [ast.Assign([target_of([name])], items)]
         else:
             part = ast.unparse(items.elt)
-            append = ast.Call(
-                ast.Attribute(ast.Name(name, ast.Load()), "append", ast.Load()), [ast.Name("_", ast.Load())], []
-            )
-            each_item = ast.comprehension(ast.Name("_", ast.Store()), ast.Name(part, ast.Load()), [], 0)
+            append = ast.Call(ast.Attribute(load(name), "append", ast.Load()), [load("_")], [])
+            each_item = ast.comprehension(target_of(["_"]), load(part), [], 0)
             appends = ast.If(ast.Constant(True), [ast.Expr(ast.ListComp(append, [each_item]))], [])
-            made = [ast.Assign([ast.Name(part, ast.Store())], items), appends]
+            made = [ast.Assign([target_of([part])], items), appends]
         found.append(Written(at(loop, made[0]), each.options, loop=loop, start=start))
         found += [Written(at(loop, node), loop=loop) for node in made[1:]]
         if assigns or is_read_later or loop in watched:  # A loop leaves its last item in its variable.
-            empty: ast.stmt = ast.Pass()
-            for level in reversed(items.generators):
-                for test in reversed(level.ifs) if isinstance(empty, ast.For) else ():
-                    empty = ast.If(test, [empty], [])
-                empty = ast.For(level.target, level.iter, [empty], [])
+            *outer, inner = items.generators
+            empty = as_loops([*outer, ast.comprehension(inner.target, inner.iter, [], 0)], ast.Pass())
             found.append(Written(at(loop, empty), loop=loop))
     return found
 

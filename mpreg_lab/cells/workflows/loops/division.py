@@ -7,6 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
+from typing import cast
 
 from mpreg_lab.cells.loop_reasons import Cause, Reason, StaysWhole
 from mpreg_lab.cells.reading.attribute_reads import Reads, Wanted
@@ -14,9 +15,8 @@ from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import Object, Trait, Value, has, reach, union
 from mpreg_lab.cells.reading.scopes import assigned_names
 from mpreg_lab.cells.reading.survey import ANYTHING, FILES, Facts, Surveyor
-from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.cells.reading.trees import assignment, at, copied_tree, evaluated_parts, has_only_names
 from mpreg_lab.cells.workflows.rewriting import Options
-from mpreg_lab.cells.workflows.statements import at
 from mpreg_lab.libraries import conventions
 from mpreg_lab.workflow.cell_lines import EXCERPT
 from mpreg_lab.workflow.steps.blocks import VALUE
@@ -207,7 +207,7 @@ class Divider:
         facts = self._surveyor.survey(at(loop, ast.Assign([loop.target], item)))
         if reason := self._unknown_input(facts):
             raise StaysWhole(reason)
-        if not facts.is_repeatable or not _has_only_names(loop.target):
+        if not facts.is_repeatable or not has_only_names(loop.target):
             raise StaysWhole(Reason(Cause.CALL_MAKES_ITEMS))
         unread = {"_"}.difference(*(piece.reads for piece in self._pieces))
         # As the inner loop of `for x in xs: for x in ys:`, whose items the rest could not tell apart.
@@ -364,7 +364,7 @@ class Divider:
         options = self._options.get(line, [])
         if _may_be_stage(node):
             facts = self._peek(node)
-            statement = _as_value(node)
+            statement = assignment(VALUE, node)
             changed = self._changed_variables(facts)
             reason = self._obstacle(statement, facts, has_options=bool(options))
             is_work = facts.is_work or (bool(options) and not facts.is_repeatable)
@@ -384,9 +384,9 @@ class Divider:
                 stage.nested = self._nested_in(node, options)
                 self._add_stage(stage)
                 return
-            if is_work and not any(self._peek(part).is_work for part in evaluated_parts(node)):
+            if is_work and not any(self._peek(part).is_work for part in operands_of(node)):
                 self._reason = self._reason or reason
-        for part in evaluated_parts(node):
+        for part in operands_of(node):
             self._read_expression(part, line, changed_by_line)
 
     def _nested_in(self, call: ast.expr, options: Options) -> list[Stage]:
@@ -394,10 +394,10 @@ class Divider:
         if not self._nests or options or not self._is_own_call(call) or self._changed_variables(self._peek(call)):
             return []
         found = []
-        for argument in evaluated_parts(call):
-            if self._is_own_call(argument) and self._can_return(_as_value(argument), [VALUE]):
+        for argument in operands_of(call):
+            if self._is_own_call(argument) and self._can_return(assignment(VALUE, argument), [VALUE]):
                 nested = self._nested_in(argument, options)
-                found.append(Stage([_as_value(argument)], outputs=(VALUE,), expression=argument, nested=nested))
+                found.append(Stage([assignment(VALUE, argument)], outputs=(VALUE,), expression=argument, nested=nested))
                 self._add_stage(found[-1])
             elif not self._peek(argument).is_repeatable:
                 break  # It would print after the arguments that follow it.
@@ -411,7 +411,7 @@ class Divider:
     # --- what can run ahead ---
 
     def _peek(self, node: ast.expr) -> Facts:
-        return self._surveyor.peek(_as_value(node))
+        return self._surveyor.peek(assignment(VALUE, node))
 
     def _obstacle(self, line: ast.stmt, facts: Facts, *, has_options: bool) -> Reason | None:
         """Return why a statement must wait for its turn. None: it need not."""
@@ -489,7 +489,7 @@ class Divider:
         self._changed_by_rest |= changes
         if changes and changes & _shared_by([each for each in self._live_pieces() if changes & each.objects]):
             raise StaysWhole(Reason(Cause.CHANGES_ALIAS))  # `a = [x]; b = wrapped(a); a.append(total)`
-        only_deletes = isinstance(line, ast.Delete) and all(map(_has_only_names, line.targets))
+        only_deletes = isinstance(line, ast.Delete) and all(map(has_only_names, line.targets))
         for name in () if only_deletes else facts.reads:
             if isinstance(piece := self._bound.get(name), Stage):
                 piece.is_needed = True
@@ -552,28 +552,16 @@ class Divider:
         stage.is_reduced = True
         source = ast.unparse(stage.expression) if stage.expression else ", ".join(stage.outputs)
         title = at(stage.statements[0], ast.Name(EXCERPT + source, ast.Load()))
-        reduction = Reduction([_as_value(title)], outputs=stage.outputs, expression=title, wanted=wanted)
+        reduction = Reduction([assignment(VALUE, title)], outputs=stage.outputs, expression=title, wanted=wanted)
         reduction.follows, reduction.is_needed = [stage], True
         return [reduction]
 
 
-def evaluated_parts(node: ast.expr) -> Iterator[ast.expr]:
-    """Yield the parts of an expression that Python evaluates exactly once, in that order."""
-    match node:
-        case ast.Lambda() | ast.ListComp() | ast.SetComp() | ast.DictComp() | ast.GeneratorExp():
-            pass
-        case ast.IfExp(first) | ast.BoolOp(values=[first, *_]) | ast.NamedExpr(value=first):
-            yield first
-        case ast.Compare(left, _, [right, *_]):
-            yield from (left, right)
-        case ast.Dict(keys, values):
-            yield from (part for pair in zip(keys, values, strict=True) for part in pair if part is not None)
-        case ast.Call(function, args, keywords):
-            yield function.value if isinstance(function, ast.Attribute) else function
-            yield from args
-            yield from (keyword.value for keyword in keywords)
-        case _:
-            yield from (child for child in ast.iter_child_nodes(node) if isinstance(child, ast.expr))
+def operands_of(node: ast.expr) -> Iterator[ast.expr]:
+    """Yield the values among the `evaluated_parts` of an expression: `model`, `X` and `y` for `model.fit(X, y=y)`."""
+    for part in evaluated_parts(node):
+        is_method = isinstance(part, ast.Attribute) and part is getattr(node, "func", None)
+        yield vars(part)["value"] if is_method or isinstance(part, ast.keyword) else cast(ast.expr, part)
 
 
 def _evaluated_by(line: ast.stmt) -> list[ast.expr]:
@@ -586,7 +574,7 @@ def _evaluated_by(line: ast.stmt) -> list[ast.expr]:
 def _always_evaluated(line: ast.stmt) -> set[ast.expr]:
     found = _evaluated_by(line)
     for node in found:
-        found += evaluated_parts(node)
+        found += operands_of(node)
     return set(found)
 
 
@@ -624,10 +612,6 @@ def _continues(line: ast.stmt) -> bool:
     return any(isinstance(node, ast.Continue) for node in ast.walk(line))
 
 
-def _has_only_names(target: ast.expr) -> bool:
-    return not any(isinstance(node, ast.Attribute | ast.Subscript) for node in ast.walk(target))
-
-
 def _names_of_lambdas(facts: Facts) -> set[str]:
     """Return the variables that only the lambdas and generators of a statement read late."""
     defined = {each.code for each in facts.effects.defined if each.code}
@@ -653,10 +637,6 @@ def _holders_of(objects: set[Object], among: set[Object]) -> set[Object]:
         added = {each for each in among if not added.isdisjoint(each.parts)} - found
         found = found | added
     return found
-
-
-def _as_value(node: ast.expr) -> ast.Assign:
-    return at(node, ast.Assign([ast.Name(VALUE, ast.Store())], node))
 
 
 def _name_of(stage: Stage) -> str:

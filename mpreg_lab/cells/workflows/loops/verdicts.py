@@ -13,17 +13,15 @@ from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import Trait, reach, union
 from mpreg_lab.cells.reading.scopes import assigned_names, free_names, names_in
 from mpreg_lab.cells.reading.survey import Facts, Surveyor
-from mpreg_lab.cells.reading.trees import copied_tree
+from mpreg_lab.cells.reading.trees import Comprehension, as_loops, at, copied_tree, load, target_of
 from mpreg_lab.cells.workflows.flow import Flow, Statement
 from mpreg_lab.cells.workflows.join_reasons import carried_file
 from mpreg_lab.cells.workflows.rewriting import call_place, has_work, without_bar
-from mpreg_lab.cells.workflows.statements import at
 from mpreg_lab.cells.workflows.syntax import Line
 from mpreg_lab.libraries import conventions
 
-from .division import Divider, Division, evaluated_parts
+from .division import Divider, Division, operands_of
 
-Comprehension = ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp
 N = TypeVar("N", bound=ast.AST)
 Form = Literal["block", "line", "fan-out"]
 """What the translation has made of a statement: a call of `run_block`, another single step, or a fan-out."""
@@ -195,7 +193,7 @@ def _comprehensions(node: ast.expr, consumer: ast.Call | None = None) -> Iterato
             if consumer is not None and conventions.reads_all(_last_name(consumer)):
                 yield node, consumer
         case _:
-            for part in evaluated_parts(node):
+            for part in operands_of(node):
                 is_first = isinstance(node, ast.Call) and node.args == [part, *node.args[1:]]
                 yield from _comprehensions(part, node if isinstance(node, ast.Call) and is_first else None)
 
@@ -272,7 +270,7 @@ class _Finder:
         parts = [node.key, node.value] if isinstance(node, ast.DictComp) else [node.elt]
         if is_fan_out:
             parts = self._lifted_arguments(statement, parts[-1])
-        loop = _as_loop(node, parts)
+        loop = at(node, as_loops(node.generators, ast.Expr(ast.Tuple(parts, ast.Load()))))
         facts = self._surveyor.peek(loop)
         self._check(statement, facts, has_options=False)
         around = facts if is_fan_out else self._surveyor.peek(_as_read(vars(statement.node)["value"]))
@@ -341,7 +339,7 @@ class _Finder:
         if flow.calls_registered(statement) or flow.calls_async(statement):
             raise StaysWhole(Reason(Cause.CALL_OF_CLUSTER))
         top = getattr(*call_place(statement.node))  # type: ignore[arg-type]  # It is a line of the notation.
-        for argument in list(evaluated_parts(top))[1:] if isinstance(top, ast.Call) else ():
+        for argument in list(operands_of(top))[1:] if isinstance(top, ast.Call) else ():
             if any(_comprehensions(argument, top)):
                 continue
             of_argument = self._surveyor.peek(_as_read(argument))
@@ -353,14 +351,14 @@ class _Finder:
         """Return the arguments in the item of a fan-out that call a function of the user for each item."""
         assert isinstance(statement.node, ast.Assign | ast.Expr)
         levels = vars(statement.node.value)["generators"]
-        if not isinstance(item, ast.Call) or any(_reads_result(level, statement) for level in levels):
+        if not isinstance(item, ast.Call) or any(statement.uses_result(level) for level in levels):
             return []
         variables = {name for level in levels for name in assigned_names(level.target)}
         return [
             argument
-            for argument in list(evaluated_parts(item))[1:]
+            for argument in list(operands_of(item))[1:]
             if isinstance(argument, ast.Call)
-            and not _reads_result(argument, statement)
+            and not statement.uses_result(argument)
             and not variables.isdisjoint(name.id for name in free_names(argument))
             and self._is_worth_lifting(argument)
         ]
@@ -401,24 +399,10 @@ def _as_comprehension(node: ast.expr) -> Comprehension:
     variables = ["item"] if len(iterables) == 1 else [f"item_{n}" for n in range(1, len(iterables) + 1)]
     if any(isinstance(each, ast.Starred) for each in iterables) or any(n.id in variables for n in free_names(function)):
         raise StaysWhole(Reason(Cause.UNUSUAL_CALL))
-    targets: list[ast.expr] = [ast.Name(name, ast.Store()) for name in variables]
-    level = ast.comprehension(targets[0], iterables[0], [], 0)
-    if len(iterables) > 1:
-        level.target = ast.Tuple(targets, ast.Store())
-        level.iter = ast.Call(ast.Name("zip", ast.Load()), iterables, [])
-    call = ast.Call(function, [ast.Name(name, ast.Load()) for name in variables], [])
+    items = iterables[0] if len(iterables) == 1 else ast.Call(load("zip"), iterables, [])
+    level = ast.comprehension(target_of(variables), items, [], 0)
+    call = ast.Call(function, [*map(load, variables)], [])
     return at(node, ast.GeneratorExp(call, [level]))
-
-
-def _as_loop(node: Comprehension, parts: list[ast.expr]) -> ast.For:
-    """Return the `for` statement that evaluates some expressions for each item of a comprehension."""
-    body: ast.stmt = ast.Expr(ast.Tuple(parts, ast.Load()))
-    for level in reversed(node.generators):
-        for test in reversed(level.ifs):
-            body = ast.If(test, [body], [])
-        body = ast.For(level.target, level.iter, [body], [])
-    assert isinstance(body, ast.For)
-    return at(node, body)
 
 
 def _as_read(node: ast.expr) -> ast.stmt:
@@ -428,10 +412,6 @@ def _as_read(node: ast.expr) -> ast.stmt:
 
 def _last_name(call: ast.Call) -> str:
     return ast.unparse(call.func).rpartition(".")[2]
-
-
-def _reads_result(node: ast.AST, statement: Statement) -> bool:
-    return any(statement.inputs.get(name.id) for name in free_names(node))
 
 
 def _is_first_call(comprehension: ast.expr, statement: ast.stmt) -> bool:
@@ -445,7 +425,7 @@ def _selects_field(argument: ast.expr, statement: Statement) -> bool:
     """Whether an argument may be such as `row.total` of a dict or `scores["svc"]`, which only the notation has."""
     for node in ast.walk(argument):
         match node:
-            case ast.Attribute(whole, name) if name not in ("index", "columns") and _reads_result(whole, statement):
+            case ast.Attribute(whole, name) if name not in ("index", "columns") and statement.uses_result(whole):
                 return True
             case ast.Subscript(ast.Name(name)) if version := statement.inputs.get(name):
                 if version.maker.written.is_fan_out:
