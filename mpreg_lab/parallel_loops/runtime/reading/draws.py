@@ -75,8 +75,10 @@ class Draws:
         if not self.names:
             yield
             return
-        self.compare()
         latest = self.states(self.names)
+        digests = {name: _digest(state) for name, state in latest.items()}
+        moved = (name for name, digest in self._expected.items() if digests[name] != digest)
+        self.disturbed = self.disturbed or next(moved, "")
         at_end = latest | self._first_states(later())
         self._set_states(at_end)
         if draws_again:
@@ -91,9 +93,10 @@ class Draws:
                 self.outdated = changed
                 for lines in later():
                     lines[:] = [RanAhead(ran.printed, {}) for ran in lines]
+                self.expect_no_change()
             else:
                 self._set_states(latest)
-            self.expect_no_change()
+                self._expected = digests
 
     def _changed(self) -> str:
         return next((name for name, digest in self._expected.items() if _digest(self._state_of(name)) != digest), "")
