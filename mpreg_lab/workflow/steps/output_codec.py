@@ -117,7 +117,7 @@ _WARNING = re.compile(f"{re.escape(_ERROR)}(?:{_NOTICE}|[^\n\x1b]*(?:Warning: |W
 _NOTICE_DATA = re.compile(f"{_NOTICE}{_DATA}*{_END}")
 _DISPLAY_DATA = re.compile(f"{_DISPLAY}{_DATA}*{_END}")
 _HIDDEN_IN_JSON = re.compile(rf"\\u001b_(?:[12]|[45]{_DATA}*)\\u001b\\\\")
-_FIGURE_IN_JSON = re.compile(rf"\\u001b_3{_DATA}*\\u001b\\\\")
+_FIGURE_IN_JSON = re.compile(rf"\\u001b_3!?{_DATA}*\\u001b\\\\")
 
 
 def encode(*parts: Part | Notice) -> str:

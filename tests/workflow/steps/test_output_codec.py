@@ -119,7 +119,7 @@ def test_a_value_that_another_program_has_displayed_can_get_our_key():
 
 
 def test_users_see_only_the_texts_also_in_json():
-    printed = encode(*[part for part in STORED.values() if part != Figure("QUJD", is_open=True)])
+    printed = encode(*STORED.values())
 
-    assert unmarked(printed) == "plain\nline\nno endw\nw\n[figure]\n[figure]\nx\ny\n"
+    assert unmarked(printed) == "plain\nline\nno endw\nw\n[figure]\n[figure]\n[figure]\nx\ny\n"
     assert json.loads(unmarked_json(json.dumps(printed))) == unmarked(printed)
