@@ -66,7 +66,7 @@ MAY_NAME = {
     "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
     "support.global_generators",  # below the adapters; it names the global generators
     "cells.reading.objects",  # It recognizes arrays and tables, for reading cells.
-    "stages.shared_inputs",
+    "values.comparing.pickles",  # It has the libraries whose pickles have their whole state.
     # They recognize the public classes and the global generators that decide how a loop is divided and checked.
     *(
         "parallel_loops.analysis.accesses",
@@ -80,7 +80,7 @@ PATCHED = {"matplotlib._pylab_helpers"}
 """The private modules in the tables of patches."""
 MAY_LIST = (
     # They copy, compare or show values. The lists in `values.comparing` also decide what is in cache keys.
-    *("values.", "view.formats.", "stages.shared_inputs.", "cluster.dask_pool.empty_copies."),
+    *("values.", "view.formats.", "cluster.dask_pool.empty_copies."),
     # They recognize arrays and tables.
     *("cells.reading.objects.", "parallel_loops.analysis.ahead.", "parallel_loops.runtime.entry_points.tables."),
     # Their lists go with their own code for each of these libraries.
