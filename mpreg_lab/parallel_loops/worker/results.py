@@ -14,7 +14,7 @@ from weakref import getweakrefcount
 from mpreg_lab.engine.tracking.outside import Outside
 from mpreg_lab.values.comparing.array_views import Layout, Memory, may_be_view, view_like
 from mpreg_lab.values.comparing.object_parts import part_at
-from mpreg_lab.values.comparing.sharing import attached_to
+from mpreg_lab.values.comparing.sharing import TABLE_NAMES, attached_to
 from mpreg_lab.values.comparing.snapshots import LEAVES
 from mpreg_lab.values.copies.handles import has_finalizer, is_resource_class
 from mpreg_lab.values.inspection.libraries import imported
@@ -185,7 +185,7 @@ class Packer:
                     bound["cached object"] = cached_objects[id(part)][0]
                 if not allows_gradients and hasattr(kind, "grad_fn") and part.grad_fn is not None:
                     raise CannotReturnError("the gradients of a tensor do not flow between processes")
-                if kind.__name__ == "DataFrame" and id(part) not in tables:
+                if kind.__name__ in TABLE_NAMES and id(part) not in tables:
                     tables[id(part)] = part
                     functions.extend(_Attach(part, *each) for each in attached_to(part).items())
                 return None

@@ -36,7 +36,7 @@ from .fingerprint import (
 )
 from .hashing import digest_of
 from .http_clients import may_have_traffic, without_traffic
-from .sharing import attached_to
+from .sharing import TABLE_NAMES, attached_to
 from .snapshots import addresses_of
 
 _NONE = frozenset[str]()
@@ -192,7 +192,7 @@ class _LastingReader(_Reader):
         self._fingerprints.has_sets |= issubclass(kind, (set, frozenset))
         if kind is functools._lru_cache_wrapper and not is_library(module_of(value)):
             self._fingerprints.memoized[id(value)] = value
-        if kind.__name__ == "DataFrame" and self._fingerprints._is_strict:
+        if kind.__name__ in TABLE_NAMES and self._fingerprints._is_strict:
             self._fingerprints.attached.update(attached_to(value))
         if kind is getattr(sys.modules.get("numpy"), "memmap", None) and value.mode in ("r", "r+", "w+"):
             # All processes share its file, which can be larger than the memory.

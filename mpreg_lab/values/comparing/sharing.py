@@ -21,6 +21,7 @@ from .snapshots import CONTAINERS, LEAVES, LONG, addresses_of
 
 _MOST_OBJECTS = 50_000
 """A search ends after so many objects. It goes level by level, so it has seen the outer ones by then."""
+TABLE_NAMES = ("DataFrame", "Series")
 _NOT_DATA = (type, FunctionType, ModuleType, Enum)
 
 Places = dict[int, tuple[Any, Path | None]]
@@ -73,7 +74,7 @@ def is_entangled(part: Any, whole: Any) -> bool:
 
 def cells_of(table: Any) -> list[Any] | None:
     """Return the objects in a table, which its copies and its columns share with it. None for other values."""
-    if type(table).__name__ not in ("DataFrame", "Series") or package_of(type(table)) != "pandas":
+    if type(table).__name__ not in TABLE_NAMES or package_of(type(table)) != "pandas":
         return None
     return [
         cell for column in adapter("pandas").columns_of_objects(table) for cell in column if type(cell) not in LEAVES
@@ -81,9 +82,9 @@ def cells_of(table: Any) -> list[Any] | None:
 
 
 def attached_to(table: Any) -> dict[str, Any]:
-    """Return what the user has attached to a table, as in `table.name = "sales"`. Its copies lack that."""
+    """Return what the user has attached to a table or a column, as in `table.name = "sales"`. Its copies lack that."""
     kind = type(table)
-    if kind.__name__ != "DataFrame" or package_of(kind) != "pandas":
+    if kind.__name__ not in TABLE_NAMES or package_of(kind) != "pandas":
         return {}
     return {name: value for name, value in vars(table).copy().items() if name[0] != "_" and not hasattr(kind, name)}
 

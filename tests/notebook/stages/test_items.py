@@ -186,6 +186,10 @@ def named(n):
     table = load(n)
     table.name = n
     return table
+def weighed(n):
+    column = load(n).iloc[:, 0]
+    column.grams = n
+    return column
 """
 
 
@@ -196,6 +200,7 @@ def named(n):
         ("x = Grid(2)\n x.inner[0] = out + 1\n out = x.all[2]", "share their memory"),
         ("x = settings(n)\n out = x.rate + 0 * out\n del x", "cannot be sent"),
         ("x = named(n)\n out = x.name + 0 * out", "lack the attributes"),
+        ("x = weighed(n)\n out = x.grams + 0 * out", "lack the attributes"),
     ],
 )
 def test_a_result_whose_copy_would_differ_is_computed_by_the_loop(notebook, body, reason):
