@@ -67,3 +67,13 @@ def test_a_list_of_objects_is_read_and_rebuilt_only_a_few_times(shell, tmp_path)
         for found, (most_read, most_rebuilt) in ((here, in_notebook), (there, on_node)):
             assert found["read"] <= most_read, cell
             assert found["rebuilt"] <= most_rebuilt, cell
+
+
+@pytest.mark.slow
+def test_the_view_shows_an_assigned_result_without_a_copy_of_its_own(shell, tmp_path):
+    run(shell, f"%mpreg start 1 --processes\nLOG = {str(tmp_path / 'passes')!r}\n{NOTEBOOK}")
+    run(shell, "%%mpreg_workflow --assign --detach -o done\nmade = flock()")
+    done = shell.user_ns["done"]
+    done.wait()
+
+    assert done.shown_results()["made"] is done["made"]

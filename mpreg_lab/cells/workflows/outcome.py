@@ -91,8 +91,9 @@ class Outcome:
         return values, deleted, list(dict.fromkeys(messages))
 
     def parts(self) -> dict[StepName, Ref]:
-        """Return where `variables` finds the values that also have a step of their own, by that step."""
-        return {places[-1].step: places[0] for places in self.results.values() if len(places) > 1}
+        """Return where `variables` finds the values that have a step of their own, by that step."""
+        found = [places for places in self.results.values() if len(places) > 1 or (places and not places[0].path)]
+        return {places[-1].step: places[0] for places in found}
 
     def value(self, result_of: ResultOf) -> Any:
         """Return the value of the last statement. None if a notebook would not show it."""

@@ -28,7 +28,10 @@ _OFTEN = 0.2
 TICK_S = 0.02
 """The interval between reports of running calls."""
 _CALM_TICK_S = 0.08
-"""The same while only batches run. Each tick takes the GIL from them."""
+"""The same while only batches and long calls run. Each tick takes the GIL from them.
+
+At TICK_S, a loop of brief NumPy calls takes a sixth longer: whenever it releases the GIL, it wakes the waiting thread.
+"""
 _TOGETHER_S = 0.001
 """After this time, a thread reports the outcomes of its calls."""
 _SENT_TOGETHER_S = 0.004
@@ -123,9 +126,9 @@ class Dispatcher:
                 self.brief.check_duration()
             calm = []
             for executor, left in list(self._busy.items()):
-                has_only_batches = executor.report_running()
+                is_calm = executor.report_running()
                 if executor.unfinished:
-                    calm.append(has_only_batches)
+                    calm.append(is_calm)
                     continue
                 if left:
                     self._busy[executor] = left - 1

@@ -58,8 +58,10 @@ MAX_CHAINS = 100_000
 """The maximum number of chains on a node. It suffices for the largest workflows, and takes some hundred megabytes."""
 _IDLE_TICKS = 2
 """If no call ends during this many reports, the waiting jobs are handed back."""
-_REPORT_TICKS = 5
-"""The output and progress of running calls is part of every fifth report."""
+_NEWS_S = 0.075
+"""The output and progress of running calls is part of the first report after this time."""
+_LONG_CALL_S = 0.2
+"""A call that has run for so long will hardly end before the next report, even if reports are rarer."""
 _LONG_BATCH_S = 0.3
 """After this time, the calls of a batch have become slower. Its rest is shared among all slots, in smaller batches."""
 _SLOW_IN_BATCH_S = 0.08
@@ -157,7 +159,7 @@ class Executor:
         self._typical_s: dict[FunctionName, float] = {}  # the duration of the last call of each function
         self._next_end: asyncio.Future[None] | None = None
         self._idle_ticks = 0  # reports since the last call ended
-        self._ticks = 0
+        self._news_due_s = 0.0
         self._ended_before = 0
         self._stopped = False
         with _executors_lock:
@@ -443,12 +445,14 @@ class Executor:
         """Report the calls that have started since the last report, and the output of those that are running.
 
         Returns:
-            Whether there are jobs, and all of them are batches that advance. They need fewer reports.
+            Whether there are jobs, and all of them are long calls or batches that advance. They need fewer reports.
         """
-        self._ticks += 1
-        if self._ticks % _REPORT_TICKS == 0:
-            self._memory.check()
         now_s = runtime.monotonic()
+        has_news = now_s >= self._news_due_s
+        if has_news:
+            self._news_due_s = now_s + _NEWS_S
+            self._memory.check()
+        long_calls = 0
         jobs, advancing = self._started_jobs(), 0
         if self.probed is not None:
             self.probed.answer(jobs)
@@ -466,10 +470,12 @@ class Executor:
                 self._dispatcher.takes_long(calls.function)
             if running is None:
                 continue
+            if now_s - running[1] >= _LONG_CALL_S and not self._waiting:  # Jobs that wait may be handed back.
+                long_calls += 1
             if not job.told:
                 job.told = True
                 self._outbox.append((job, _started(job, *running), now_s))
-            elif self._ticks % _REPORT_TICKS == 0:
+            elif has_news:
                 news = job.printed.news()
                 # If the job has continued in the meantime, it can be the output of the next call.
                 if news is not None and job.current == running:
@@ -487,7 +493,7 @@ class Executor:
                 busy = {job.origin for job in self._started_jobs() if job.since_s is not None}
                 self._hand_back(lambda job: job.origin in busy)
                 self._flush()
-        return 0 < advancing == len(jobs)
+        return 0 < advancing + long_calls == len(jobs)
 
     # --- calls ---
 

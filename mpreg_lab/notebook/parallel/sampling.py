@@ -16,8 +16,8 @@ from mpreg_lab.support.frames import current_frames, is_top_level
 from mpreg_lab.system import IN_BROWSER
 
 _EVERY_S = 0.05
-_SHARE_OF_CELL = 0.01
-"""The interval grows to this share of the time so far, so a cell of a day has about a thousand samples."""
+_SHARE_OF_CELL = 0.04
+"""The interval grows to this share of the time so far. Waiting for the GIL slows a loop of brief NumPy calls."""
 _DEEPEST = 60
 
 

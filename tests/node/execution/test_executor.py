@@ -597,6 +597,24 @@ async def test_calls_that_wait_behind_a_slow_one_are_handed_back_if_one_node_sen
     bench.executor.stop()
 
 
+@pytest.mark.parametrize(("long_s", "waiting", "is_calm"), [(0, 0, True), (3600, 0, False), (0, 1, False)])
+async def test_a_long_call_needs_fewer_reports_unless_another_waits_behind_it(monkeypatch, long_s, waiting, is_calm):
+    monkeypatch.setattr("mpreg_lab.node.execution.executor._LONG_CALL_S", long_s)
+    monkeypatch.setattr("mpreg_lab.node.execution.executor._IDLE_TICKS", 10**9)
+    bench, begun, gate = Bench(slots=1), threading.Event(), threading.Event()
+    for function in (lambda: begun.set() or gate.wait(30), *[here] * waiting):
+        bench.executor.submit(Job(RUN, (bench.call(function),), {}, pack=False, origin=NodeName("a")))
+    await asyncio.to_thread(begun.wait, 30)
+
+    with bench.executor._lock:
+        found = bench.executor.report_running()
+    gate.set()
+    await bench.ended(1 + waiting)
+    bench.executor.stop()
+
+    assert found is is_calm
+
+
 async def test_calls_that_wait_behind_a_batch_of_brief_calls_stay(monkeypatch):
     monkeypatch.setattr("mpreg_lab.node.execution.executor._SLOW_IN_BATCH_S", 3600)
     monkeypatch.setattr("mpreg_lab.node.execution.executor._LONG_BATCH_S", 3600)
