@@ -104,19 +104,19 @@ class _Lines(NamedTuple):
 
 
 _NO_HELPERS = _Lines(set(), [], [], [], {})
-_latest: tuple[object, _Lines] = None, _NO_HELPERS
-"""The graph that was last asked for, and what it follows from. A live view asks at each update of its run."""
+_latest: tuple[CellLines | None, object, _Lines] = None, None, _NO_HELPERS
+"""The cell that was last asked for, the facts of its table, and its graph. A live view asks at each update."""
 
 
 def _lines_of(table: StepTable, cell: CellLines) -> _Lines:
     global _latest
     if not any(line.is_helper for line in cell.lines.values()):
         return _NO_HELPERS
-    facts = cell.lines, list(table.names), list(table.needs), table.after, set(table.failure)
-    known, lines = _latest
-    if known != facts:
+    facts = list(table.names), list(table.needs), table.after, set(table.failure)
+    known_cell, known_facts, lines = _latest
+    if known_cell is not cell or known_facts != facts:
         lines = _without_helpers(table, cell)
-        _latest = facts, lines
+        _latest = cell, facts, lines
     return lines
 
 
