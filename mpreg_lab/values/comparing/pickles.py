@@ -69,4 +69,4 @@ def have_equal_values(before: bytes, after: bytes) -> bool:
     read = LastingFingerprints(is_strict=True)
     first = read(loads((before, ())))
     second = LastingFingerprints(is_strict=True, private=read.private_names())(loads((after, ())))
-    return first.digest == second.digest
+    return first.digest == second.digest and not first.unknown  # The difference may be in an unknown part.

@@ -2,6 +2,7 @@
 
 import cProfile
 import pstats
+import sys
 from collections import Counter
 from functools import partial
 
@@ -13,7 +14,7 @@ from sklearn.tree import DecisionTreeRegressor
 
 from mpreg_lab.stages.shared_inputs import SharedInputs
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
-from mpreg_lab.values.comparing.pickles import pickle_of
+from mpreg_lab.values.comparing.pickles import have_equal_values, pickle_of
 from tests.notebook.parallel.comparing import open_notebook
 from tests.notebook.stages.cells import SETUP, compare, fan_outs, last_run, run_cell
 
@@ -294,3 +295,15 @@ def test_the_translation_makes_calls_in_proportion_to_the_lines_of_a_loop(notebo
 
     calls(1)
     assert calls(30) < 6.5 * calls(5)
+
+
+def test_pickles_that_differ_in_a_part_that_is_too_deep_to_read_count_as_a_change():
+    def pickled(innermost):
+        # Pickle needs less of the stack for each level than a fingerprint does.
+        nested = [innermost]
+        for _ in range(sys.getrecursionlimit() // 3):
+            nested = [nested]
+        return pickle_of(nested)
+
+    assert pickled(1)
+    assert not have_equal_values(pickled(1), pickled(2))
