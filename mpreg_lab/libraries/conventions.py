@@ -100,7 +100,7 @@ reads_all = _names(
 )
 """Functions and methods of libraries that read a generator in their first argument to its end."""
 keeps_no_items = _names("sum fsum prod min max f?mean")
-"""Those of them that need only one item at a time."""
+"""Functions that read a generator to its end, and need only one item at a time."""
 is_cheap_method = _names(
     """append(left)? extend insert add update setdefault pop get keys values items copy index count format join
     [lr]?split(lines)? [lr]?strip lower upper title replace (starts|ends)with is(digit|alpha|space) zfill [lr]just

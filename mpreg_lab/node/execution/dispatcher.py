@@ -28,7 +28,7 @@ _OFTEN = 0.2
 TICK_S = 0.02
 """The interval between reports of running calls."""
 _CALM_TICK_S = 0.08
-"""The same while only batches and long calls run. Each tick takes the GIL from them.
+"""The interval between reports while only batches and long calls run. Each tick takes the GIL from them.
 
 At TICK_S, a loop of brief NumPy calls takes a sixth longer: whenever it releases the GIL, it wakes the waiting thread.
 """

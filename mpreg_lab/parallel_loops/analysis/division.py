@@ -61,7 +61,7 @@ class Line:
     Attributes:
         node: In an `after` statement, HOISTED stands for each of `hoisted`.
         sends: The variables that the notebook needs before it runs the statement.
-        cost: That of the code which runs in its part.
+        cost: The cost of the code that runs in its part.
         only_stores: Whether it puts values into a container without looking at them.
         is_guarded: Whether a `try` around it can catch its exception.
         number: Its position among the `before` lines.

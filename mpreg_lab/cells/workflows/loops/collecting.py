@@ -88,8 +88,8 @@ def _with_fan_outs(
 
     Args:
         kept: The loops that stay as they are.
-        listed: Those whose iterable gets a line of its own, so that it is evaluated only once.
-        watched: Those whose variables a function reads after them.
+        listed: The loops whose iterable gets a line of its own, so that it is evaluated only once.
+        watched: The loops whose variables a function reads after them.
     """
     found: list[Written] = []
     sizes = dict(namespace)
