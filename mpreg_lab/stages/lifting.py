@@ -10,8 +10,8 @@ from __future__ import annotations
 import ast
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import count
-from types import ModuleType
+from itertools import count, islice
+from types import FunctionType, ModuleType
 from typing import Any
 
 from mpreg_lab.cells.reading.effects import position_of
@@ -20,7 +20,11 @@ from mpreg_lab.cells.reading.trees import at, copied_tree
 from mpreg_lab.cells.workflows.statements import free_name
 from mpreg_lab.cells.workflows.syntax import Line, Source
 from mpreg_lab.values.comparing.object_parts import parts_of
+from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.comparing.shallow import only_code
+from mpreg_lab.values.comparing.sharing import attached_to, occurrences_in
 from mpreg_lab.values.copies.reducers import is_generator_class
+from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref
 from mpreg_lab.workflow.steps.blocks import VALUE, run_block
 from mpreg_lab.workflow.steps.containers import TemporaryList
@@ -29,7 +33,7 @@ from .code import function_of
 
 _CALL = "<call>"
 _MOST_PARTS = 1000
-"""The search for a generator ends here. A node still notices each change that it has missed."""
+"""The search for a generator or a table ends here. A node still notices each change that it has missed."""
 
 
 def is_moved(line: Line, value: ast.expr, comprehension: ast.expr) -> bool:
@@ -66,6 +70,29 @@ def has_state(value: object) -> bool:
         else:
             parts += [each for _, each in parts_of(part, most=_MOST_PARTS)]
     return False
+
+
+def lost_attribute(code: ast.AST, variables: Mapping[str, object]) -> str:
+    """Return an attribute of a table that some code may read, and that a copy lacks. Empty: none is known.
+
+    A node need not fail without it, as in `table.weight if hasattr(table, "weight") else 1`.
+    """
+    parts = Parts(only_code, in_modules=False)
+    for name in sorted({each.id for each in free_names(code)} & variables.keys()):
+        parts.add(name, variables[name])
+    attached: set[str] = set()
+    for part in parts.found:
+        for value, _ in islice(occurrences_in(part.value), _MOST_PARTS):
+            attached.update(attached_to(value))
+    if not attached:
+        return ""
+    named: set[object] = {node.attr for node in ast.walk(code) if isinstance(node, ast.Attribute)}
+    named.update(node.value for node in ast.walk(code) if isinstance(node, ast.Constant))
+    for function in parts.references:
+        if type(function) is FunctionType:
+            mentioned = mentions(function.__code__)
+            named.update(mentioned.names, mentioned.texts)
+    return min(attached & named, default="")
 
 
 def enclosing(value: ast.expr, comprehension: ast.expr) -> list[ast.expr]:

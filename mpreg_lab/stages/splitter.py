@@ -45,6 +45,7 @@ from .lifting import (
     enclosing,
     has_state,
     is_moved,
+    lost_attribute,
     moved_argument,
     with_lifted_arguments,
     with_references,
@@ -291,12 +292,14 @@ class Splitter:
 
 
 def _check_state(plan: StagePlan) -> None:
-    """Raise StaysWhole if calls that the notebook would make may depend on those before them."""
+    """Raise StaysWhole if calls that the notebook would make may depend on those before them, or on originals."""
     if plan.verdict.is_seeded:  # A library can draw although no code shows it.
         raise StaysWhole(Reason(Cause.MAY_DRAW))
     for name in sorted(shared_names(plan.loop.division.stages) & plan.variables.keys()):
         if has_state(plan.variables[name]):
             raise StaysWhole(Reason(Cause.HAS_STATE, name))
+    if attribute := lost_attribute(plan.loop.written, plan.variables):
+        raise StaysWhole(Reason(Cause.LOST_ATTRIBUTE, attribute))
 
 
 def _length(plan: StagePlan) -> int | None:

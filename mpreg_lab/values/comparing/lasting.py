@@ -56,16 +56,20 @@ class LastingFingerprints:
         is_strict: Whether all private attributes of the user's own classes count. They may be a cache, or may not.
             Those of a library's models then count too, because some keep all of their fit there.
         private: The result of `private_names` after a reading of an equal copy, which counts as the first reading.
+        with_attached: Whether the attributes count that were set on a table. It then differs from its copies.
 
     Attributes:
         has_sets: Whether a value so far had a set. A fingerprint does not have its order.
-        attached: If it is strict, the attributes of the tables so far that neither a fingerprint nor a copy has.
+        attached: If it is strict, the attributes of the tables so far that a copy does not have.
         memoized: The user's functions with `functools.cache` so far, by address. Their caches are left out.
         cached_properties: The values that were left out of the user's objects, by name and the address of the object.
     """
 
-    def __init__(self, *, is_strict: bool = False, private: PrivateNames | None = None) -> None:
+    def __init__(
+        self, *, is_strict: bool = False, private: PrivateNames | None = None, with_attached: bool = False
+    ) -> None:
         self._is_strict = is_strict
+        self._with_attached = with_attached
         self._of_copy = private or {}
         self.has_sets = False
         self.attached: set[str] = set()
@@ -158,7 +162,10 @@ class _LastingReader(_Reader):
     def _contents_of(self, value: Any, kind: type) -> Iterable[Any]:
         if (lasting := rules_of(kind).lasting) is not None:
             return lasting(value)
-        return _contents(value, kind, with_lazy=True, state_of=self._fingerprints.state_of)
+        contents = _contents(value, kind, with_lazy=True, state_of=self._fingerprints.state_of)
+        if self._fingerprints._with_attached and (attached := attached_to(value)):
+            return *contents, attached
+        return contents
 
     def _reduced(self, items: list[Any], kind: type) -> list[Any] | None:
         if rules_of(kind).lasting is not None:

@@ -14,6 +14,7 @@ from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.values.unpickling import loads
 
 from .lasting import LastingFingerprints
+from .sharing import attached_to
 
 _MOST_BYTES = 1_000_000
 """A larger value gains nothing, because its fingerprint reads arrays without copying them."""
@@ -44,6 +45,8 @@ class _Pickler(pickle.Pickler):
         # A method is pickled by its name. A generator can be the global one, whose draws change no value.
         if module.partition(".")[0] not in _PICKLED_WHOLE or kind is MethodType or module.startswith("numpy.random"):
             raise _UnsuitableError
+        if attached_to(obj):
+            raise _UnsuitableError
         return NotImplemented
 
 
@@ -53,7 +56,7 @@ def is_worth_pickling(value: Any) -> bool:
 
 
 def pickle_of(value: Any) -> bytes:
-    """Return a pickle that has the whole state of a value. Empty: it is large, or has objects or code of others."""
+    """Return a pickle that has the whole state of a value. Empty: it would be large, or may lack a part."""
     file = _File()
     try:
         _Pickler(file, 5).dump(value)
