@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from dataclasses import dataclass
 from types import SimpleNamespace
 
@@ -188,7 +187,9 @@ class _SavedCell(IPyNbCell):
         plugin.pytest_itemcollected(self)
 
     def format_output_compare(self, key: str, saved: str, new: str) -> None:
-        start = max(len(os.path.commonprefix([saved, new])) - 40, 0)  # noqa: RUF071  # These are no paths.
+        length = min(len(saved), len(new))
+        first_difference = next((at for at in range(length) if saved[at] != new[at]), length)
+        start = max(first_difference - 40, 0)
         self.difference = f"{key}: {new[start : start + 160]!r} instead of {saved[start : start + 160]!r}"
 
 

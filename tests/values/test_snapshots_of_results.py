@@ -8,7 +8,7 @@ from mpreg_lab.values.unpickling import loads
 
 def test_many_times_travel_beside_the_pickle():
     times = np.arange(600_000).astype("datetime64[s]").reshape(2, -1).T
-    times[0, 0] = np.datetime64("NaT")
+    times[0, 0] = np.datetime64("NaT", "s")
 
     packed = pack_value(times)
     copy = loads((packed[0], tuple(map(bytes, packed[1]))))

@@ -41,7 +41,7 @@ CHANGES = {
     "a new attribute": (LAZY + "x = Corpus()", "x.size = 2", "x"),
     "one of many objects": (LAZY + "x = [Corpus() for _ in range(40)]", "x[30].words.pop()", "x"),
     "one of many arrays": ("import numpy as np\nx = list(np.zeros((40, 4)))", "x[30][3] = 1", "x"),
-    "the shape of one of many arrays": ("import numpy as np\nx = list(np.zeros((40, 4)))", "x[3].shape = 2, 2", "x"),
+    "the shape of one of many arrays": ("import numpy as np\nx = list(np.zeros((40, 4)))", "x[3].resize(2, 2)", "x"),
     "one of many scalars": ("import numpy as np\nx = list(np.zeros(40))", "x[30] = -x[30]", "x"),
     "one of many counters": (
         "from collections import Counter\nx = [Counter('ab') for _ in range(40)]",
