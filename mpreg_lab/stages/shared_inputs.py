@@ -81,7 +81,7 @@ class _Fingerprints(LastingFingerprints):
     def __init__(
         self, states: dict[tuple[int, str], _State], places: dict[int, tuple[int, str]], own: Collection[Any]
     ) -> None:
-        super().__init__(is_strict=True, with_attached=True)
+        super().__init__(is_strict=True)
         self._states, self._places = states, places
         self._begun: dict[int, tuple[Any, _State, LastingFingerprints]] = {}
         self._unread = set(map(id, own)) - places.keys()
@@ -110,9 +110,9 @@ class _Fingerprints(LastingFingerprints):
     def _before(self, value: Any, place: tuple[int, str]) -> Fingerprint:
         state = self._states.get(place)
         if state is not None and state.is_confirmed:
-            read = LastingFingerprints(is_strict=True, with_attached=True, private=state.private)
+            read = LastingFingerprints(is_strict=True, private=state.private)
         else:
-            read = LastingFingerprints(is_strict=True, with_attached=True)
+            read = LastingFingerprints(is_strict=True)
             state = self._states[place] = _state_of(value, read, state)
         self._begun[id(value)] = value, state, read
         return state.fingerprint

@@ -20,7 +20,6 @@ from mpreg_lab.engine.settings.library_values import Assigned
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.engine.tracking.hooks import current_ledgers
 from mpreg_lab.engine.tracking.outside import Outside
-from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.comparing.object_parts import Path, part_at
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.shallow import only_code
@@ -178,8 +177,7 @@ class _Running:
     def __init__(self, work: FunctionType, plan: Plan, loaded: LoadedWork, hints: Hints) -> None:
         if plan.is_checked and loaded.check is None:
             with loaded.walks.in_use():
-                fingerprints = LastingFingerprints(is_strict=True, with_attached=True)
-                loaded.check = ChangeCheck({"the loop": work}, process=False, fingerprints=fingerprints)
+                loaded.check = ChangeCheck({"the loop": work}, process=False, is_strict=True)
                 loaded.check.expect_many_checks()
         if loaded.parts is None and not hints.is_independent:
             loaded.parts = Parts(only_code).follow(work) if loaded.check is None else loaded.check.parts

@@ -55,8 +55,8 @@ class LastingFingerprints:
     Args:
         is_strict: Whether all private attributes of the user's own classes count. They may be a cache, or may not.
             Those of a library's models then count too, because some keep all of their fit there.
+            So do the attributes that were set on a table, which therefore differs from its copies.
         private: The result of `private_names` after a reading of an equal copy, which counts as the first reading.
-        with_attached: Whether the attributes count that were set on a table. It then differs from its copies.
 
     Attributes:
         has_sets: Whether a value so far had a set. A fingerprint does not have its order.
@@ -65,11 +65,8 @@ class LastingFingerprints:
         cached_properties: The values that were left out of the user's objects, by name and the address of the object.
     """
 
-    def __init__(
-        self, *, is_strict: bool = False, private: PrivateNames | None = None, with_attached: bool = False
-    ) -> None:
+    def __init__(self, *, is_strict: bool = False, private: PrivateNames | None = None) -> None:
         self._is_strict = is_strict
-        self._with_attached = with_attached
         self._of_copy = private or {}
         self.has_sets = False
         self.attached: set[str] = set()
@@ -163,7 +160,7 @@ class _LastingReader(_Reader):
         if (lasting := rules_of(kind).lasting) is not None:
             return lasting(value)
         contents = _contents(value, kind, with_lazy=True, state_of=self._fingerprints.state_of)
-        if self._fingerprints._with_attached and (attached := attached_to(value)):
+        if kind.__name__ in TABLE_NAMES and self._fingerprints._is_strict and (attached := attached_to(value)):
             return *contents, attached
         return contents
 

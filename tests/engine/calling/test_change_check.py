@@ -200,3 +200,14 @@ print(*[change.kind for change in check.changes()])
     ended = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True)
 
     assert ended.stdout.splitlines() == ["[]", "numpy.random rcParams figure", "figure"]
+
+
+@pytest.mark.parametrize("count", [1, 100])
+def test_a_strict_check_notices_an_attribute_that_is_set_on_one_of_some_tables(count):
+    tables = [pd.DataFrame({"x": [n]}) for n in range(count)]
+    check = ChangeCheck({"tables": tables}, process=False, is_strict=True)
+    assert check.changes() == []
+
+    tables[count // 2].weight = 10
+
+    assert check.changes() == [Change("tables", "value")]

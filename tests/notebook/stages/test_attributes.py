@@ -80,3 +80,15 @@ def test_a_parallel_loop_notices_an_attribute_that_a_call_has_set(notebook, valu
     assert "changes 'value'" in seen.said
     if "threads" not in seen.said:  # Threads have changed the original, so the loop only warns.
         assert notebook.run("print(out, value.latest)").printed == "[6, 1, 1, 1] 9\n"
+
+
+@pytest.mark.parametrize("value", VALUES)
+def test_the_items_of_a_parallel_loop_keep_an_attribute_that_a_call_has_set(notebook, value):
+    notebook.begin(f"{SETUP}{GAINS}values = [{value} for _ in range(4)]")
+
+    seen = notebook.run("%%mpreg_parallel --always\nout = [evaluate(value, 6) for value in values]")
+
+    assert "changes 'value'" in seen.said
+    if "threads" not in seen.said:  # Iterations on threads are never repeated, so the loop only warns.
+        after = notebook.run("print(out, [value.latest for value in values])")
+        assert after.printed == "[6, 6, 6, 6] [6, 6, 6, 6]\n"

@@ -42,7 +42,6 @@ from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.parallel_loops.worker import work
 from mpreg_lab.values.comparing.fingerprint import only_references
-from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.reached_variables import variables_in
 from mpreg_lab.values.comparing.shallow import only_code
@@ -318,8 +317,7 @@ class Prepared:
         self._scope = self._own_scope()
         watched = {name: self._scope[name] for name in self.outer} | self._read_ahead()
         began_s = runtime.thread_time()
-        fingerprints = LastingFingerprints(is_strict=True, with_attached=True)
-        self._check = ChangeCheck({} if self.options.independent else watched, fingerprints=fingerprints)
+        self._check = ChangeCheck({} if self.options.independent else watched, is_strict=True)
         self._check.expect_many_checks()
         self.check_s = runtime.thread_time() - began_s
         if self.context.on_threads:
