@@ -35,6 +35,8 @@ FOLLOWED = frozenset(
     )
 )
 """The nodes get the settings of these packages, or have their own."""
+_CONTEXTS_FOLLOWED = FOLLOWED | {"mpmath"}
+"""The contexts of mpmath only set its precision, which `library_values` sends."""
 _LEAVE_RESULTS_ALONE = ("tqdm", "rich", "ipywidgets", "joblib", "threadpoolctl", "distributed", "pytest", "_pytest")
 _MOST_LINES = 1000
 _MOST_OBJECTS = 100_000
@@ -111,7 +113,7 @@ def _state_of(item: ast.withitem, frame: FrameType) -> tuple[str, str] | None:
     is_call = named is not expression
     is_definition = issubclass(type(value), type | FunctionType | MethodType | BuiltinFunctionType)
     library = library_of(module_of(value if is_definition else type(value)))
-    is_ignored = library in FOLLOWED or library in _LEAVE_RESULTS_ALONE or library in sys.stdlib_module_names
+    is_ignored = library in _CONTEXTS_FOLLOWED or library in _LEAVE_RESULTS_ALONE or library in sys.stdlib_module_names
     if is_ignored or not is_library(library):
         return None
     if is_call:
