@@ -32,6 +32,7 @@ def test_a_new_cluster_shows_the_same_iterations(notebook, cell, summary):
     notebook.begin()
     notebook.run(f"%%mpreg_parallel --always\n{cell}")
     cluster = notebook.shell.user_ns["cluster"]
+    assert cluster.runs[-1].join(60)  # The cell waits for its results, but not for the report that the run has ended.
     assert cluster.runs.stored.flush(60)
 
     with LocalCluster(1, store=cluster.store) as later:
