@@ -8,13 +8,15 @@ are *moved* to the nodes, which have only copies of the notebook's objects, and 
 from __future__ import annotations
 
 import ast
+import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import count, islice
+from itertools import count
 from types import FunctionType, ModuleType
 from typing import Any
 
 from mpreg_lab.cells.reading.effects import position_of
+from mpreg_lab.cells.reading.reach import Reach
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.cells.reading.trees import at, copied_tree
 from mpreg_lab.cells.workflows.statements import free_name
@@ -22,7 +24,7 @@ from mpreg_lab.cells.workflows.syntax import Line, Source
 from mpreg_lab.values.comparing.object_parts import parts_of
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.shallow import only_code
-from mpreg_lab.values.comparing.sharing import attached_to, occurrences_in
+from mpreg_lab.values.comparing.sharing import attached_to
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref
@@ -33,7 +35,7 @@ from .code import function_of
 
 _CALL = "<call>"
 _MOST_PARTS = 1000
-"""The search for a generator or a table ends here. A node still notices each change that it has missed."""
+"""The search for a generator ends here. A node still notices each change that it has missed."""
 
 
 def is_moved(line: Line, value: ast.expr, comprehension: ast.expr) -> bool:
@@ -77,13 +79,13 @@ def lost_attribute(code: ast.AST, variables: Mapping[str, object]) -> str:
 
     A node need not fail without it, as in `table.weight if hasattr(table, "weight") else 1`.
     """
+    if "pandas" not in sys.modules:  # The search costs about as much as a copy of the variables.
+        return ""
     parts = Parts(only_code, in_modules=False)
     for name in sorted({each.id for each in free_names(code)} & variables.keys()):
         parts.add(name, variables[name])
-    attached: set[str] = set()
-    for part in parts.found:
-        for value, _ in islice(occurrences_in(part.value), _MOST_PARTS):
-            attached.update(attached_to(value))
+    tables = Reach(part.value for part in parts.found).tables
+    attached = {name for table in tables for name in attached_to(table)}
     if not attached:
         return ""
     named: set[object] = {node.attr for node in ast.walk(code) if isinstance(node, ast.Attribute)}

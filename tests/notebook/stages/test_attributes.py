@@ -65,6 +65,17 @@ def test_calls_in_an_argument_see_the_attributes_of_a_table(notebook, calls, exp
     assert "'weight'" in reasons(run)
 
 
+@pytest.mark.parametrize("others", [10, 2000, 60_000])
+def test_the_attribute_of_a_table_is_seen_behind_many_other_objects(notebook, others):
+    data = f"_records = [{{'rows': [n]}} for n in range({others})] + [{{'rows': table}}]"
+    function = "def of_last(n):\n    return weighted(_records[-1]['rows'], n)"
+
+    run = compare(notebook, "out = added([of_last(n) for n in months])", f"{WEIGHTS}{data}\n{function}")
+
+    assert run["out"] == 60
+    assert "'weight'" in reasons(run)
+
+
 def test_an_attribute_that_no_call_reads_does_not_prevent_stages(notebook):
     run = compare(notebook, "out = added([total(each) for each in tables])", WEIGHTS)
 
