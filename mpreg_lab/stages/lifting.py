@@ -16,7 +16,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from mpreg_lab.cells.reading.effects import position_of
-from mpreg_lab.cells.reading.reach import Reach
+from mpreg_lab.cells.reading.reach import tables_in
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.cells.reading.trees import at, copied_tree
 from mpreg_lab.cells.workflows.statements import free_name
@@ -84,7 +84,7 @@ def lost_attribute(code: ast.AST, variables: Mapping[str, object]) -> str:
     parts = Parts(only_code, in_modules=False)
     for name in sorted({each.id for each in free_names(code)} & variables.keys()):
         parts.add(name, variables[name])
-    tables = Reach(part.value for part in parts.found).tables
+    tables = tables_in(part.value for part in parts.found)
     attached = {name for table in tables for name in attached_to(table)}
     if not attached:
         return ""

@@ -11,6 +11,7 @@ from types import BuiltinFunctionType, CodeType, FunctionType, GeneratorType, Mo
 from typing import Any
 from weakref import ProxyTypes
 
+from mpreg_lab.values.adapters.pandas import columns_of_objects
 from mpreg_lab.values.comparing.object_parts import all_parts_of, has_cells
 from mpreg_lab.values.comparing.snapshots import LEAVES, addresses_of, plain_data
 from mpreg_lab.values.inspection.libraries import is_library, module_of
@@ -32,7 +33,7 @@ class Reach:
         generators: The generators among them, whose code runs when they are read.
         functions: The user's functions among them, and the `__next__` methods that are written in Python.
         identities: The addresses of those that equal only themselves, as far as code is likely to compare them.
-        tables: The DataFrames and Series among them.
+        tables: The DataFrames and Series among them. Their cells are not searched.
         is_lazy: Whether there is a generator, or an iterator that is written in Python.
     """
 
@@ -102,6 +103,16 @@ class Reach:
             self.tables.append(value)
             return []
         return all_parts_of(value) if is_deep else []
+
+
+def tables_in(values: Iterable[Any]) -> list[Any]:
+    """Return the DataFrames and Series that some values lead to, also through the cells of other tables."""
+    found: dict[int, Any] = {}
+    while new := [table for table in Reach(values).tables if id(table) not in found]:
+        found.update((id(table), table) for table in new)
+        columns = [column for table in new for column in columns_of_objects(table)]
+        values = [column.tolist() for column in columns if not LEAVES.issuperset(map(type, column))]
+    return list(found.values())
 
 
 def _has_attributes(value: Any) -> bool:

@@ -76,6 +76,23 @@ def test_the_attribute_of_a_table_is_seen_behind_many_other_objects(notebook, ot
     assert "'weight'" in reasons(run)
 
 
+@pytest.mark.parametrize(
+    ("holder", "place"),
+    [
+        ("pd.Series({'a': table, 'b': 'text'})", "['a']"),
+        ("pd.DataFrame({'n': [1], 'data': [{'rows': table}]})", "['data'][0]['rows']"),
+        ("pd.Series({'a': pd.Series({'b': table})})", "['a']['b']"),
+    ],
+)
+def test_the_attribute_of_a_table_is_seen_inside_another_table(notebook, holder, place):
+    function = f"def of_inner(n):\n    return weighted(_holder{place}, n)"
+
+    run = compare(notebook, "out = added([of_inner(n) for n in months])", f"{WEIGHTS}_holder = {holder}\n{function}")
+
+    assert run["out"] == 60
+    assert "'weight'" in reasons(run)
+
+
 def test_an_attribute_that_no_call_reads_does_not_prevent_stages(notebook):
     run = compare(notebook, "out = added([total(each) for each in tables])", WEIGHTS)
 
