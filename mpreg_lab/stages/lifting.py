@@ -8,7 +8,6 @@ are *moved* to the nodes, which have only copies of the notebook's objects, and 
 from __future__ import annotations
 
 import ast
-import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import count
@@ -79,8 +78,6 @@ def lost_attribute(code: ast.AST, variables: Mapping[str, object]) -> str:
 
     A node need not fail without it, as in `table.weight if hasattr(table, "weight") else 1`.
     """
-    if "pandas" not in sys.modules:  # The search costs about as much as a copy of the variables.
-        return ""
     parts = Parts(only_code, in_modules=False)
     for name in sorted({each.id for each in free_names(code)} & variables.keys()):
         parts.add(name, variables[name])

@@ -73,6 +73,7 @@ MAY_NAME = {
         "parallel_loops.analysis.ahead",
         "parallel_loops.analysis.attributes",
         "cells.reading.kinds",
+        "cells.reading.reach",
     ),
     *(f"parallel_loops.worker.{module}" for module in ("results", "rows", "places", "trace")),
 }

@@ -107,6 +107,8 @@ class Reach:
 
 def tables_in(values: Iterable[Any]) -> list[Any]:
     """Return the DataFrames and Series that some values lead to, also through the cells of other tables."""
+    if "pandas" not in sys.modules:  # The search costs about as much as a copy of the values.
+        return []
     found: dict[int, Any] = {}
     while new := [table for table in Reach(values).tables if id(table) not in found]:
         found.update((id(table), table) for table in new)
