@@ -11,21 +11,16 @@ import ast
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import count
-from types import FunctionType, ModuleType
+from types import ModuleType
 from typing import Any
 
 from mpreg_lab.cells.reading.effects import position_of
-from mpreg_lab.cells.reading.reach import tables_in
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.cells.reading.trees import at, copied_tree
 from mpreg_lab.cells.workflows.statements import free_name
 from mpreg_lab.cells.workflows.syntax import Line, Source
 from mpreg_lab.values.comparing.object_parts import parts_of
-from mpreg_lab.values.comparing.parts import Parts
-from mpreg_lab.values.comparing.shallow import only_code
-from mpreg_lab.values.comparing.sharing import attached_to
 from mpreg_lab.values.copies.reducers import is_generator_class
-from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref
 from mpreg_lab.workflow.steps.blocks import VALUE, run_block
 from mpreg_lab.workflow.steps.containers import TemporaryList
@@ -71,27 +66,6 @@ def has_state(value: object) -> bool:
         else:
             parts += [each for _, each in parts_of(part, most=_MOST_PARTS)]
     return False
-
-
-def lost_attribute(code: ast.AST, variables: Mapping[str, object]) -> str:
-    """Return an attribute of a table that some code may read, and that a copy lacks. Empty: none is known.
-
-    A node need not fail without it, as in `table.weight if hasattr(table, "weight") else 1`.
-    """
-    parts = Parts(only_code, in_modules=False)
-    for name in sorted({each.id for each in free_names(code)} & variables.keys()):
-        parts.add(name, variables[name])
-    tables = tables_in(part.value for part in parts.found)
-    attached = {name for table in tables for name in attached_to(table)}
-    if not attached:
-        return ""
-    named: set[object] = {node.attr for node in ast.walk(code) if isinstance(node, ast.Attribute)}
-    named.update(node.value for node in ast.walk(code) if isinstance(node, ast.Constant))
-    for function in parts.references:
-        if type(function) is FunctionType:
-            mentioned = mentions(function.__code__)
-            named.update(mentioned.names, mentioned.texts)
-    return min(attached & named, default="")
 
 
 def enclosing(value: ast.expr, comprehension: ast.expr) -> list[ast.expr]:

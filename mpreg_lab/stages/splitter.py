@@ -45,13 +45,13 @@ from .lifting import (
     enclosing,
     has_state,
     is_moved,
-    lost_attribute,
     moved_argument,
     with_lifted_arguments,
     with_references,
     without_call,
 )
 from .split_cell import SplitCell
+from .table_attributes import lost_attribute
 
 IS_ENABLED = True
 """False: only loops with options get stages. The tests compare each split statement with the whole one."""

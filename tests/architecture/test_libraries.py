@@ -66,6 +66,7 @@ MAY_NAME = {
     "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
     "support.global_generators",  # below the adapters; it names the global generators
     "cells.reading.objects",  # It recognizes arrays and tables, for reading cells.
+    "stages.table_attributes",  # It searches only if pandas is imported.
     "values.comparing.pickles",  # It has the libraries whose pickles have their whole state.
     # They recognize the public classes and the global generators that decide how a loop is divided and checked.
     *(
@@ -73,7 +74,6 @@ MAY_NAME = {
         "parallel_loops.analysis.ahead",
         "parallel_loops.analysis.attributes",
         "cells.reading.kinds",
-        "cells.reading.reach",
     ),
     *(f"parallel_loops.worker.{module}" for module in ("results", "rows", "places", "trace")),
 }

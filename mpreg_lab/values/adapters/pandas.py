@@ -7,7 +7,7 @@ import gc
 import sys
 import weakref
 from collections import Counter
-from collections.abc import Callable, Collection, Hashable, Iterator
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -343,6 +343,12 @@ def _references_in_dict() -> int:
 
 
 _IN_DICT = _references_in_dict()
+
+
+def names_set_on(tables: Iterable[Any]) -> set[str]:
+    """Return the attributes that users may have set on some tables. A lazy cache of pandas can be among them."""
+    names = {name for table in tables for name in list(vars(table)) if not hasattr(type(table), name)}
+    return names - _OF_EACH_SERIES
 
 
 def columns_of_objects(table: Any) -> list[Any]:

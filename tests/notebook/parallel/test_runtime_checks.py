@@ -9,9 +9,9 @@ import matplotlib.pyplot as plt
 import numpy as np
 import pytest
 
-from mpreg_lab.cells.reading.reach import Reach
 from mpreg_lab.engine.tracking.outside import Outside
 from mpreg_lab.errors import UnserialisableResultError
+from mpreg_lab.parallel_loops.runtime.preparing.reach import Reach
 from mpreg_lab.parallel_loops.runtime.replaying.shared_files import SharedFiles
 from mpreg_lab.parallel_loops.worker import results
 

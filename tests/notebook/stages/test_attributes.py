@@ -93,6 +93,75 @@ def test_the_attribute_of_a_table_is_seen_inside_another_table(notebook, holder,
     assert "'weight'" in reasons(run)
 
 
+@pytest.mark.parametrize(
+    ("holder", "call"),
+    [
+        ("{'w': weighted}", "_holder['w'](table, n)"),
+        ("[in_global]", "_holder[0](n)"),
+        ("[functools.partial(weighted, table)]", "_holder[0](n)"),
+        ("{'w': in_global}.get", "_holder('w')(n)"),
+        ("[Scorer()]", "_holder[0].score(n)"),
+        ("np.vectorize(in_global)", "int(_holder(n))"),
+    ],
+)
+def test_the_attribute_of_a_table_is_seen_by_code_inside_a_value(notebook, holder, call):
+    scorer = "import functools\nclass Scorer:\n    def score(self, n):\n        return in_global(n)\n"
+    function = f"def scored(n):\n    return {call}"
+
+    run = compare(
+        notebook, "out = added([scored(n) for n in months])", f"{WEIGHTS}{scorer}_holder = {holder}\n{function}"
+    )
+
+    assert run["out"] == 60
+
+
+@pytest.mark.parametrize(
+    ("setup", "value"),
+    [
+        ("_data = load(1)\n_data._factor = 10", "data._factor if hasattr(data, '_factor') else 1"),
+        ("_data = load(2)\n_data.attrs['base'] = table", "weighted(data.attrs['base'], 1)"),
+    ],
+    ids=["private", "in attrs"],
+)
+def test_calls_in_an_argument_see_less_usual_attributes(notebook, setup, value):
+    function = f"def scaled(data, n):\n    return n * ({value})"
+
+    run = compare(notebook, "out = added([scaled(_data, n) for n in months])", f"{WEIGHTS}{setup}\n{function}")
+
+    assert run["out"] == 60
+    assert "attribute" in reasons(run)
+
+
+def test_the_attribute_of_a_table_is_seen_by_a_helper_in_a_module(notebook, tmp_path):
+    (tmp_path / "weighing.py").write_text(
+        "def factor(table):\n    return table.weight if hasattr(table, 'weight') else 1\n"
+        "def scaled(table, n):\n    return n * factor(table)\n"
+    )
+    imports = f"import sys\nsys.path.append({str(tmp_path)!r})\nimport weighing"
+
+    run = compare(notebook, "out = added([weighing.scaled(table, n) for n in months])", WEIGHTS + imports)
+
+    assert run["out"] == 60
+    assert "'weight'" in reasons(run)
+
+
+@pytest.mark.parametrize(
+    "setup",
+    [
+        "class Sales(pd.DataFrame):\n    _metadata = ['weight']\n_data = Sales(load(1))\n_data.weight = 10",
+        "class Sales(pd.DataFrame):\n    pass\n_data = Sales(load(1))\n_data.weight = 10",
+        "_data = pd.Series([1], name='a')",
+    ],
+    ids=["declared", "subclass", "of pandas"],
+)
+def test_attributes_that_a_copy_has_do_not_prevent_stages(notebook, setup):
+    function = "def scaled(data, n):\n    return weighted(data, n) if n else (data._name, data._attrs, data._flags)"
+
+    run = compare(notebook, "out = added([scaled(_data, n) for n in months])", f"{WEIGHTS}{setup}\n{function}")
+
+    assert list(fan_outs(run).values()) == [3]
+
+
 def test_an_attribute_that_no_call_reads_does_not_prevent_stages(notebook):
     run = compare(notebook, "out = added([total(each) for each in tables])", WEIGHTS)
 

@@ -19,7 +19,6 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.cells.reading import kinds
-from mpreg_lab.cells.reading.reach import Reach
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.guards import CHECKS_ITSELF
 from mpreg_lab.engine.settings.library_values import libraries_of
@@ -53,6 +52,7 @@ from mpreg_lab.values.payload import CannotTravelError
 from mpreg_lab.workflow.steps.blocks import STANDS_FOR, with_globals
 
 from .library_settings import LibrarySettings
+from .reach import Reach
 from .seed_streams import seeds_of_user
 from .sent_work import SentWork
 from .sets import SetFlow

@@ -15,7 +15,6 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.cells.reading import kinds
-from mpreg_lab.cells.reading.reach import Reach
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.output import are_standard
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
@@ -23,6 +22,7 @@ from mpreg_lab.libraries import catalog
 from mpreg_lab.parallel_loops.analysis.accesses import is_own_function
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
+from mpreg_lab.parallel_loops.runtime.preparing.reach import Reach
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.inspection.bytecode import mentions

@@ -11,13 +11,11 @@ from types import BuiltinFunctionType, CodeType, FunctionType, GeneratorType, Mo
 from typing import Any
 from weakref import ProxyTypes
 
-from mpreg_lab.values.adapters.pandas import columns_of_objects
+from mpreg_lab.cells.reading import kinds
+from mpreg_lab.cells.reading.objects import is_array
 from mpreg_lab.values.comparing.object_parts import all_parts_of, has_cells
 from mpreg_lab.values.comparing.snapshots import LEAVES, addresses_of, plain_data
 from mpreg_lab.values.inspection.libraries import is_library, module_of
-
-from . import kinds
-from .objects import is_array
 
 _CODE = (type, ModuleType, BuiltinFunctionType, CodeType, Enum)
 _CALLING_ITERATORS = ("map", "filter", "callable_iterator", "starmap", "accumulate", "takewhile", "dropwhile")
@@ -33,7 +31,6 @@ class Reach:
         generators: The generators among them, whose code runs when they are read.
         functions: The user's functions among them, and the `__next__` methods that are written in Python.
         identities: The addresses of those that equal only themselves, as far as code is likely to compare them.
-        tables: The DataFrames and Series among them. Their cells are not searched.
         is_lazy: Whether there is a generator, or an iterator that is written in Python.
     """
 
@@ -42,7 +39,6 @@ class Reach:
         self.generators: list[Any] = []
         self.functions: list[FunctionType] = []
         self.identities: set[int] = set()
-        self.tables: list[Any] = []
         self.is_lazy = False
         seen: dict[int, Any] = {}
         level = list(values)
@@ -99,22 +95,7 @@ class Reach:
             return []
         if isinstance(value, _CONTAINERS) or hasattr(kind, "__next__") or _has_attributes(value):
             self.addresses.add(id(value))
-        if kinds.is_table(value):
-            self.tables.append(value)
-            return []
-        return all_parts_of(value) if is_deep else []
-
-
-def tables_in(values: Iterable[Any]) -> list[Any]:
-    """Return the DataFrames and Series that some values lead to, also through the cells of other tables."""
-    if "pandas" not in sys.modules:  # The search costs about as much as a copy of the values.
-        return []
-    found: dict[int, Any] = {}
-    while new := [table for table in Reach(values).tables if id(table) not in found]:
-        found.update((id(table), table) for table in new)
-        columns = [column for table in new for column in columns_of_objects(table)]
-        values = [column.tolist() for column in columns if not LEAVES.issuperset(map(type, column))]
-    return list(found.values())
+        return all_parts_of(value) if is_deep and not kinds.is_table(value) else []
 
 
 def _has_attributes(value: Any) -> bool:
