@@ -1,6 +1,7 @@
 """Cells with MLflow, plotly, rich and mpmath. `.ci/run weekly` installs the libraries."""
 
 import os
+import warnings
 
 import pytest
 
@@ -66,12 +67,27 @@ def test_a_run_that_an_earlier_cell_has_started_counts_too(tracking):
     assert tracking.shell.ev("logged()") == [["m0", "m1"]]
 
 
-@pytest.mark.parametrize("work", ["mpreg_lab.parallel_map(digits, [1, 2])", "cluster.submit(digits, 1).result()"])
-def test_other_work_inside_a_context_of_its_library_gets_a_warning(notebook, work):
-    notebook.begin("import mpmath, mpreg_lab\ndef digits(n):\n  return str(mpmath.sqrt(n + 1))")
+other_work = pytest.mark.parametrize("work", ["mpreg_lab.parallel_map(f, [1, 2])[0]", "cluster.submit(f, 1).result()"])
 
-    with pytest.warns(RuntimeWarning, match=r"outside of `with mpmath.workdps\(\)`"):
-        notebook.shell.run_cell(f"with mpmath.workdps(40):\n  {work}").raise_error()
+
+@other_work
+def test_other_work_inside_a_context_of_its_library_gets_a_warning(tracking, work):
+    tracking.run("def f(n):\n  return mlflow.active_run() is None")
+
+    with pytest.warns(RuntimeWarning, match="outside of the active run of mlflow"):
+        tracking.shell.run_cell(f"with mlflow.start_run():\n  is_outside = {work}").raise_error()
+
+    assert tracking.shell.ev("is_outside")
+
+
+@other_work
+def test_other_work_gets_the_precision_of_its_context_and_no_warning(notebook, work):
+    notebook.begin("import mpmath, mpreg_lab\ndef f(n):\n  return str(mpmath.sqrt(n + 1))")
+
+    with warnings.catch_warnings(action="error", category=RuntimeWarning):
+        notebook.shell.run_cell(f"with mpmath.workdps(40):\n  root = {work}").raise_error()
+
+    assert notebook.shell.ev("root") == "1.41421356237309504880168872420969807857"
 
 
 def test_a_loop_in_a_function_keeps_the_precision_of_its_context(notebook):
