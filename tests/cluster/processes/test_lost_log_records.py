@@ -55,13 +55,21 @@ class Handlers:
         formatted.setFormatter(Upper())
         plain = logging.FileHandler(folder / "plain")
         # Each record begins a new file.
-        rotating = logging.handlers.RotatingFileHandler(folder / "rotating", maxBytes=1, backupCount=9)
-        logger.handlers = [filtered, formatted, plain, rotating, logging.StreamHandler(self.stream), self.to_widget]
+        self.rotating = logging.handlers.RotatingFileHandler(folder / "rotating", maxBytes=1, backupCount=9)
+        logger.handlers = [
+            filtered,
+            formatted,
+            plain,
+            self.rotating,
+            logging.StreamHandler(self.stream),
+            self.to_widget,
+        ]
 
     def received(self):
         texts = {name: (self.folder / name).read_text() for name in ("filtered", "formatted", "plain")}
-        rotated = sorted(self.folder.glob("rotating*"), reverse=True)
-        texts["rotating"] = "".join(path.read_text() for path in rotated)
+        with self.rotating.lock:  # A record that arrives meanwhile would rename the files.
+            rotated = sorted(self.folder.glob("rotating*"), reverse=True)
+            texts["rotating"] = "".join(path.read_text() for path in rotated)
         texts["stream"] = self.stream.getvalue()
         texts["widget"] = "".join(output["text"] for output in self.to_widget.widget.outputs)
         return {name: text.split() for name, text in texts.items()}
