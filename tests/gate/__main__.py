@@ -59,10 +59,13 @@ def check(programs: list[Program], options: argparse.Namespace) -> int:
             _say(str(finding))
 
     def check_alone(checker: Checker, program: Program) -> None:
+        first = verdicts[program.name]
         checker.renew()
         check_one(checker, program)
         if not verdicts[program.name].findings:
             _say(f"UNSTEADY {program.name}: it passes in new kernels. Look for a race, or for state that stays.")
+            if first.has_wrong_result:  # Users get the wrong result of a race too.
+                verdicts[program.name] = first
 
     with _package(options.commit) as package:
         sys.path.insert(0, str(package))  # For its nbval plugin.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -27,6 +28,12 @@ class Verdict:
 
     findings: list[Finding] = field(default_factory=list)
     reasons: set[Reason] = field(default_factory=set)
+
+    @property
+    def has_wrong_result(self) -> bool:
+        """Whether a cell has a worse result. Cells do not count once a kernel has failed, as on a busy machine."""
+        end = min((finding.cell for finding in self.findings if finding.aspect == "run"), default=math.inf)
+        return any(finding.aspect == "result" and finding.cell < end for finding in self.findings)
 
 
 def all_programs() -> list[Program]:

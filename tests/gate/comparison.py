@@ -153,6 +153,9 @@ def _changes(cell: Cell, outcome: Outcome, then: Facts) -> list[tuple[str, str]]
         changes.append(("parallel", f"{now.width} steps can run at once instead of {then.width}"))
     if lost := [name for name in then.hits if seen.hits.get(name) is False]:
         changes.append(("cache", f"these steps are computed again: {', '.join(lost)}"))
+    # Which steps of a failed run have ended depends on timing.
+    if not now.error and (vanished := [name for name in then.hits if name not in seen.hits]):
+        changes.append(("cache", f"these cached steps have vanished: {', '.join(vanished)}"))
     if new := set(now.messages) - set(then.messages):
         text = seen.printed[-300:] if new == {"note"} else seen.messages[:300]
         changes.append(("messages", f"new {', '.join(sorted(new))}: {text!r}"))
