@@ -1,7 +1,8 @@
 """Time slow cells plainly, rewritten for joblib, and unchanged under a magic: `make bench ONLY=cells`.
 
-Each tool runs each cell twice in a new kernel. It is loaded at the top of the notebook, before the imports and the
-data. The first time includes the start of its workers, and the time by which it has delayed these first cells.
+Each tool runs each cell twice in a new kernel, with its defaults, so libraries use all processors in plain Python. It
+is loaded at the top of the notebook, before the imports and the data. The first time includes the start of its workers,
+and the time by which it has delayed these first cells.
 """
 
 from __future__ import annotations
@@ -47,6 +48,10 @@ class Measured(NamedTuple):
     result: float
 
 
+_SAMPLES = """
+from sklearn import datasets, ensemble, model_selection, tree
+X, y = datasets.make_regression(N, 30, noise=5, random_state=0)
+"""
 CELLS = {
     "models": Cell(
         "compare {} forests",
@@ -386,6 +391,123 @@ check = sum(len(letter.get_payload()) for letter in letters)
 """,
         WORKFLOW,
     ),
+    "forest": Cell(
+        "one forest with `n_jobs=-1` on {} rows",
+        10_000,
+        _SAMPLES,
+        """
+model = ensemble.RandomForestRegressor(20, n_jobs=-1, random_state=0).fit(X, y)
+check = model.score(X, y)
+""",
+        "",
+        WORKFLOW,
+    ),
+    "boosting": Cell(
+        "one boosted model on {} rows",
+        100_000,
+        _SAMPLES,
+        """
+model = ensemble.HistGradientBoostingRegressor(max_iter=200, early_stopping=False)
+model.fit(X, y)
+check = model.score(X, y)
+""",
+        "",
+        WORKFLOW,
+    ),
+    "search": Cell(
+        "`GridSearchCV(n_jobs=-1)` on {} rows",
+        10_000,
+        _SAMPLES,
+        """
+depths = {"max_depth": [6, 8, 10, 12]}
+search = model_selection.GridSearchCV(tree.DecisionTreeRegressor(random_state=0), depths, n_jobs=-1).fit(X, y)
+check = search.best_score_
+""",
+        "",
+        WORKFLOW,
+    ),
+    "matrices": Cell(
+        "a product and a system of {} equations",
+        4000,
+        "import numpy as np",
+        """
+factors = np.random.default_rng(0).normal(size=(N, N))
+weights = np.linalg.solve(factors @ factors.T + N * np.eye(N), np.ones(N))
+check = weights.sum()
+""",
+        "",
+        WORKFLOW,
+    ),
+    "threads": Cell(
+        "three boosted models on {} rows, each of which uses threads",
+        50_000,
+        _SAMPLES
+        + """
+def score(rate):
+    model = ensemble.HistGradientBoostingRegressor(learning_rate=rate, max_iter=200, early_stopping=False)
+    return model.fit(X, y).score(X, y)
+""",
+        """
+scores = [score(rate) for rate in (0.03, 0.1, 0.3)]
+check = max(scores)
+""",
+        "check = max(Parallel(-1)(delayed(score)(rate) for rate in (0.03, 0.1, 0.3)))",
+        WORKFLOW,
+    ),
+    "cleaning": Cell(
+        "seven lines that clean a table of {} rows",
+        1_000_000,
+        """
+import numpy as np
+import pandas as pd
+rng = np.random.default_rng(0)
+stations = [f" station {n}" for n in range(80)]
+hours = pd.date_range("2024", periods=8000, freq="h").astype(str)
+raw = pd.DataFrame({"station": rng.choice(stations, N), "hour": rng.choice(hours, N), "kelvin": rng.normal(283, 9, N)})
+""",
+        """
+df = raw.drop_duplicates(["station", "hour"])
+df["station"] = df["station"].str.strip()
+df["hour"] = pd.to_datetime(df["hour"])
+df["celsius"] = df["kelvin"] - 273.15
+df = df[df["celsius"].between(-15, 35)]
+df = df.sort_values(["station", "hour"])
+check = df.groupby("station")["celsius"].mean().sum()
+""",
+        "",
+        WORKFLOW,
+    ),
+    "tokens": Cell(
+        "five lines that split {} texts into words",
+        40_000,
+        """
+import pandas as pd
+texts = [" ".join(f"Word{n * place % 4999}" for place in range(30)) for n in range(N)]
+""",
+        """
+df = pd.DataFrame({"text": texts})
+df["words"] = df["text"].str.lower().str.split()
+df["words"] = df["words"].apply(lambda words: [word for word in words if not word.endswith("0")])
+df["distinct"] = df["words"].apply(lambda words: len(set(words)))
+check = df["distinct"].sum()
+""",
+        "",
+        WORKFLOW,
+    ),
+    "walk": Cell(
+        "a walk of {} steps, each of which needs the last",
+        1_500_000,
+        "",
+        """
+visited = []
+check = 1
+for tick in range(N):
+    check = (17 * check + tick) % 2003
+    visited.append((tick, check))
+""",
+        "",
+        WORKFLOW,
+    ),
     "steps": Cell(
         "three brief steps with scikit-learn",
         1,
@@ -473,13 +595,12 @@ def directly_after_load(rounds: int) -> str:
 def main() -> None:
     """Only a measurement of all cells at their full size writes the pages."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.cells", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=3, help="each takes about eight minutes")
+    parser.add_argument("--rounds", type=int, default=3, help="each takes about twelve minutes")
     parser.add_argument("--scale", type=float, default=1.0, help="a factor for the number of items")
     parser.add_argument("--only", nargs="+", choices=CELLS, help="only these cells")
     options = parser.parse_args()
     if options.rounds < 1 or options.scale <= 0:
         parser.error("--rounds and --scale must be positive")
-    os.environ.update(OMP_NUM_THREADS="1", OPENBLAS_NUM_THREADS="1")
     os.environ["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
     footer = f"Machine: {os.cpu_count()} processors, Python {platform.python_version()}"
     footer += ", busy with other work. " if psutil.cpu_percent(1) > 20 else ". "

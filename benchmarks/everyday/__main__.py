@@ -38,7 +38,7 @@ class Runner:
     """A new process with one tool, which runs a job when it is asked to. See `jobs.main`."""
 
     def __init__(self, tool: str, scale: float, cleanup: ExitStack) -> None:
-        environment = os.environ | dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"), "1")
+        environment = dict(os.environ)
         environment["PYTHONPATH"] = os.pathsep.join(map(str, [ROOT, LIBRARIES] if tool == PANDARALLEL else [ROOT]))
         command = [sys.executable, "-m", "benchmarks.everyday.jobs", tool, str(scale)]
         self._tool = tool

@@ -23,7 +23,6 @@ def main() -> None:
     options = parser.parse_args()
     if options.count < 1 or options.scale < 0.01:
         parser.error("--count must be at least 1, and --scale at least 0.01")
-    os.environ.update(OMP_NUM_THREADS="1", OPENBLAS_NUM_THREADS="1")
     footer = f"Machine: {os.cpu_count()} processors, Python {platform.python_version()}. One round."
     with os.fdopen(os.dup(1), "w", encoding="utf-8") as report:
         os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # for what items print, also in joblib's workers

@@ -54,7 +54,7 @@ def measure(contender: str, load: str, size: Size) -> Figures:
     """
     own, theirs = Pipe()
     with own, tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder, tempfile.TemporaryFile("w+") as log:
-        settings = {"PYTHONPATH": str(ROOT), "TMPDIR": folder, "OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"}
+        settings = {"PYTHONPATH": str(ROOT), "TMPDIR": folder}
         with theirs:
             command = [sys.executable, "-m", "benchmarks.memory.worker", str(theirs.fileno())]
             worker = psutil.Popen(
