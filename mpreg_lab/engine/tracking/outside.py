@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import glob
 import os
+import stat
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
@@ -12,11 +13,13 @@ from mpreg_lab.protocol.file_states import Aspect
 
 from . import hooks
 from .ledger import NETWORK, SUBPROCESS, Ledger, Writing
+from .states import working_directory
 from .watch import patches
 
 Stamp = tuple[int, int] | None
 OPENED_DATABASE = "opened the database"
 USED_SUBPROCESS = f"used {SUBPROCESS}"
+_MOST_PATHS = 10_000
 
 
 class Outside(NamedTuple):
@@ -42,7 +45,7 @@ def stamp_of(path: str) -> Stamp:
         status = os.stat(path)
     except (OSError, ValueError):
         return None
-    return None if os.path.isdir(path) else (status.st_mtime_ns, status.st_size)
+    return None if stat.S_ISDIR(status.st_mode) else (status.st_mtime_ns, status.st_size)
 
 
 class OutsideLedger(Ledger):
@@ -57,6 +60,7 @@ class OutsideLedger(Ledger):
         self._written: set[str] = set()
         self._given: dict[str, Stamp] = {}
         self._databases: list[str] = []
+        self._paths: dict[tuple[str, bool, str], str] = {}
         self._rereads = False
         self._irreversible = ""
 
@@ -101,12 +105,12 @@ class OutsideLedger(Ledger):
         name = self._path(path, own=own)
         if name in self._written:
             self._rereads = True
-        elif name:
-            self._read.setdefault(name, stamp_of(name))
+        elif name and name not in self._read:
+            self._read[name] = stamp_of(name)
 
     def knows_all_about(self, path: str) -> bool:
         name = self._path(path, own=True)
-        return name not in self._written and (name in self._read or os.path.isdir(path))
+        return name not in self._written and (not name or name in self._read or os.path.isdir(path))
 
     def read_all(self, path: str, *, own: bool = False) -> None:
         if "://" in path:
@@ -174,5 +178,12 @@ class OutsideLedger(Ledger):
 
     def _path(self, path: str, *, own: bool) -> str:
         """Return the absolute path. Empty for files that hold no data of the user."""
-        name = self._name(path, own=own)
-        return "" if name is None else self._absolute(name)
+        # Each iteration may look at the same paths, and judging one takes ten times as long as `os.stat`.
+        key = path, own, "" if os.path.isabs(path) else working_directory()
+        found = self._paths.get(key)
+        if found is None:
+            if len(self._paths) >= _MOST_PATHS:
+                self._paths = {}
+            name = self._name(path, own=own)
+            found = self._paths[key] = "" if name is None else self._absolute(name)
+        return found
