@@ -283,7 +283,9 @@ def _origin(frame: FrameType | None) -> Origin | None:
         if module in _REPLACING:
             pass
         elif is_ours:
-            if module.startswith(_BOOKKEEPING) or not (own or module.startswith(_CALLERS)):
+            if module.startswith(_BOOKKEEPING) or not (
+                own or module.startswith(_CALLERS) or _has_user_code(first, frame)
+            ):
                 return None
             break
         elif first is None:
@@ -293,6 +295,15 @@ def _origin(frame: FrameType | None) -> Origin | None:
                 first, own = frame, not is_library(module)
         frame = frame.f_back
     return Origin(frozenset(through), first, own or first is None, is_shared_cache and not own)
+
+
+def _has_user_code(inner: FrameType | None, outer: FrameType) -> bool:
+    """Whether code of the user lies between two frames, as when the statements of a cell call a library."""
+    while inner is not None and inner is not outer:
+        if not is_library(str(inner.f_globals.get("__name__"))):
+            return True
+        inner = inner.f_back
+    return False
 
 
 @functools.lru_cache(1024)
