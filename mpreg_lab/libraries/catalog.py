@@ -74,8 +74,11 @@ only_computes = _fact(
 `%%mpreg_parallel` does not ask, because it observes the work and can repeat it."""
 is_familiar = _fact("builtins collections datetime decimal fractions pathlib re")
 """The packages whose methods follow `conventions`."""
-opens_no_files = _fact("math cmath time random statistics itertools string hashlib json")
-"""Further packages that open no files by themselves."""
+opens_no_files = _fact(
+    """_?(builtins|collections|datetime|decimal|fractions|re|math|cmath|time|random|statistics|itertools|string)
+    _?(hashlib|json|copy|heapq|bisect|operator|functools|dataclasses)"""
+)
+"""The modules of Python that open no files, except with `open`. Nodes watch the files of all other calls."""
 describes_model = _fact()
 """Calls that are as repeatable as `conventions.is_repeatable`, because they only keep their parameters."""
 iterates_only = _fact(r"(pathlib|glob|csv)(\..*)?")
@@ -89,9 +92,12 @@ writes_file = _fact(
 )
 writes_given_file = _fact()
 """Both by the last name. Without a path, the second return a text."""
+exports_file = _fact()
+exports_to_given_file = _fact()
+"""Further writers, by the last name. They can be stages if their path is computed, as for a file of each item."""
 may_write = _fact("(sym|hard)link_to chmod")
 """By the last name: further calls that change files, unless they are given the mode "r". Only stages ask, because they
-trust `only_computes`, and nothing observes their files."""
+trust `only_computes`, and a node only finds a shared file afterwards."""
 hints_at_write = _fact(".*write.* save.* dump system subprocess shutil urlretrieve extractall")
 """By any name in the code that makes the items of `%%mpreg_parallel`. Names only serve to find an effect before an
 iteration is waiting. Any other is observed, and gets a warning."""
@@ -251,26 +257,33 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         *(*_SCIENTIFIC, is_left_alone),
         (may_take_long, "minimize.* curve_fit least_squares differential_evolution solve_ivp odeint (dbl|n)?quad eigs"),
         (may_take_long, "permutation_test.*"),
+        (exports_file, "mmwrite hb_write"),
+        (reads_unseen, "mmread mmwrite"),
         (opens_named_files, r"scipy\.io(\..*)?"),
     ),
     "sklearn": (
         *(*_SCIENTIFIC, of_estimators, forgets_fits),
         (takes_long, "fit(_transform|_predict)? cross_val.* (learning|validation)_curve"),
         (may_take_long, "permutation_importance silhouette_score"),
+        (exports_file, "dump_svmlight_file"),
+        (exports_to_given_file, "export_graphviz"),
         (describes_model, r"sklearn\..*\.([A-Z]\w*|make_pipeline)"),
         (iterates_only, r"sklearn\.model_selection(\..*)?"),
     ),
     "imblearn": (only_computes, forgets_fits, (takes_long, "fit_resample")),
-    "xgboost lightgbm": (only_computes, forgets_fits),
+    "xgboost lightgbm": (only_computes, forgets_fits, (exports_to_given_file, "dump_model")),
     "statsmodels": (only_computes, is_familiar, is_known),
     "torch": (is_known, has_plain_length, (of_generator, r"torch\.(?!cuda\.|backends\.|use_deterministic).*")),
     "keras tensorflow": ((of_generator, r"(keras|tensorflow)\..*"),),
     "networkx": (only_computes, (of_generator, r"networkx\..*(layout|graph)")),
-    "sympy skimage imageio shapely bs4 dateutil": (only_computes,),
+    "skimage imageio": (only_computes, (exports_file, "(m?im|m?vol)save (mim|m?vol)write get_writer")),
+    "sympy shapely bs4 dateutil": (only_computes,),
     # Files
     "xarray": (only_computes, opens_files_natively, (writes_file, "to_(netcdf|zarr)")),
     "geopandas": (only_computes, opens_files_natively, (writes_file, "to_file")),
-    "cv2 librosa rdkit": (only_computes, opens_files_natively),
+    "cv2": (only_computes, opens_files_natively, (exports_file, "VideoWriter")),
+    "rdkit": (only_computes, opens_files_natively, (exports_file, r"MolTo\w*File (SD|Smiles|PDB)Writer")),
+    "librosa": (only_computes, opens_files_natively),
     "h5py": (opens_files_natively, has_local_objects),
     "tables netCDF4 rasterio rioxarray osgeo fiona pyogrio pyreadstat pysam cyvcf2 lxml": (opens_files_natively,),
     r"soundfile av torchaudio SimpleITK itk vtk\w* pyvista open3d fitz pymupdf": (opens_files_natively,),

@@ -120,7 +120,12 @@ edits_figure = _names("set_(title|[xy](label|lim|ticks|ticklabels|scale)) legend
 """Methods which show that their object is a figure, or a part of one."""
 opens_figure = _names("figure subplots subplot_mosaic (pair|joint|cat|rel|lm|dis)plot clustermap .*Grid")
 closes_figure = _names("show close")
-reads_file = _names("(im)?read.* scan_.* load(txt|mat|_model|_weights)? genfromtxt fromfile open.* connect .*File")
+reads_file = _names(
+    """(im|mim|mm|hb_)?read.* scan_.* load(txt|mat|_model|_weights|_npz|_svmlight_files?)? genfromtxt fromfile open.*
+    connect .*File"""
+)
+names_file = _names("f buf uri fname file(name)? out_file target (file)?path(_or_buf(fer)?)?")
+"""The keywords by which readers and writers take their file."""
 opens_file = _names(r"open(_file|_group)? \w*(File|Dataset|Store|Writer)")
 lists_files = _names("[ri]?glob listdir iterdir scandir walk exists is_?(file|dir) stat getsize")
 seeds = _names("seed manual_seed(_all)? set_(random_)?seed seed_everything")

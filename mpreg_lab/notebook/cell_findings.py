@@ -72,7 +72,7 @@ def say_lost_changes(observed: Observed, outcome: Outcome) -> None:
 
 def say_overtaking(run: Run, uses: Uses) -> None:
     """Warn of the lines of a run that have used a file too early."""
-    if len(uses.with_files) < 2 and not any(use.has_writing_items for use in uses.statements):
+    if not uses.with_files:
         return
     table = run.record.table
     findings = {str(table.names[row]): find(printed, Findings) for row, printed in table.printed.copy().items()}

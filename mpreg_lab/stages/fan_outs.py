@@ -38,7 +38,7 @@ from mpreg_lab.workflow.model import (
 from mpreg_lab.workflow.parameters import parameters_of_stage
 from mpreg_lab.workflow.plan import function_name
 from mpreg_lab.workflow.steps.blocks import ALIASES, DRAW, LINKED_STAGES, STAGES, VALUE, WHOLE, body_of, is_detached
-from mpreg_lab.workflow.steps.findings import EVERYTHING, PROCESS
+from mpreg_lab.workflow.steps.findings import EVERYTHING, FILES, PROCESS
 from mpreg_lab.workflow.steps.keywords import COSTS
 from mpreg_lab.workflow.steps.step_options import SKIP
 from mpreg_lab.workflow.steps.whole_calls import whole_call
@@ -186,6 +186,8 @@ class StagedScript:
     def _add_stages(self, plan: StagePlan) -> dict[str, Any]:
         """Add the fan-outs of a loop, and return the arguments of its `Replay`."""
         division = plan.loop.division
+        if _can_decline(plan):
+            self._script.outcome.uses.ordered_stages.update(plan.names.values())
         variables = division.variables
         rows = plan.rows()
         items: Any = None
@@ -232,7 +234,8 @@ class StagedScript:
         function, inputs = self._call(plan, list_items, name, listing_code(division), names)
         step = self._step(plan, name, function, inputs | {COSTS: plan.costs}, {}, waits=True)
         self._added.setdefault(self._owner(plan).name, []).append(step)
-        watched = EVERYTHING if self._is_linked(plan) else (PROCESS,)
+        watched: tuple[str, ...] = EVERYTHING if self._is_linked(plan) else (PROCESS,)
+        watched += self._file_watch(plan)
         place = f"line {plan.loop.written.lineno}"
         line = CellLine(place, name, is_helper=True, is_code=True, watched=watched, lists_for=self._rests[plan])
         self._note(plan, name, line, [step])
@@ -331,6 +334,8 @@ class StagedScript:
         watched: tuple[str, ...] = (PROCESS,) if self._script.outcome.uses.seeded else ()
         if self._is_linked(plan) or not (_can_decline(plan) or plan.has_fallback):
             watched = EVERYTHING
+        if type(stage) is not Reduction:
+            watched += self._file_watch(plan)
         label = ", ".join(stage.outputs) if stage.expression is None else plan.names[stage]
         is_brief = stage.expression is not None and not stage.is_work
         return CellLine(
@@ -345,6 +350,16 @@ class StagedScript:
             is_temporary=plan.line.is_group or not stage.is_needed,
             is_reduced=stage.is_reduced,
         )
+
+    def _file_watch(self, plan: StagePlan) -> tuple[str, ...]:
+        """Return what nodes must watch of the files of a loop's steps."""
+        uses = self._script.outcome.uses
+        group = plan.line.group
+        if group is None:
+            return ()
+        of_line = self._lines[plan.line.name].watched
+        has_items_in_order = _can_decline(plan) and uses.with_files.get(group, False)
+        return uses.file_watch(group) if has_items_in_order or FILES in of_line else ()
 
     def _note(self, plan: StagePlan, name: StepName, line: CellLine, steps: Sequence[Step]) -> None:
         reasons = tuple([wait.reason for wait in plan.line.waits])
@@ -430,7 +445,9 @@ class StagedScript:
         self._steps[name] = replace(step, args=(function,), kwargs=step.kwargs | {keyword: replays})
         stages = tuple([tuple(plan.names.values()) for plan in plans])
         has_work = any(plan.loop.division.rest_has_work for plan in plans)
-        self._lines[name] = replace(self._lines[name], stages=stages, has_serial_work=has_work)
+        of_files = [each for plan in plans for each in self._file_watch(plan)]
+        watched = tuple(dict.fromkeys((*self._lines[name].watched, *of_files)))
+        self._lines[name] = replace(self._lines[name], stages=stages, has_serial_work=has_work, watched=watched)
 
 
 def _can_decline(plan: StagePlan) -> bool:

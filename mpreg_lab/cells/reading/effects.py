@@ -98,7 +98,8 @@ class Effects:
         registers_callback: Whether it gives an object of a library a callback that changes something.
         is_incomplete: Whether it reaches more functions than were read.
         unread: A function that it calls, and that is nested too deeply to be read. Empty: there is none.
-        is_opaque: Whether it calls something that may use files, although its name does not say so.
+        is_opaque: Whether it calls something that may write files, whatever its name says.
+        given_files: The paths that it passes to such calls, each with whether one is not known to only read it.
     """
 
     reads: dict[str, ast.AST] = field(default_factory=dict)
@@ -129,6 +130,7 @@ class Effects:
     is_incomplete: bool = False
     unread: str = ""
     is_opaque: bool = False
+    given_files: dict[str, bool] = field(default_factory=dict)
 
 
 @dataclass
@@ -239,8 +241,12 @@ class Reader:
         """Called for each call of a function or class of the user, also if its body is then not read."""
 
     def on_library_call(self, call: LibraryCall, result: Value, *, is_in_function: bool) -> Iterable[Act]:
-        """Called after the effects of a call into a library are noted. Returns further acts of that call."""
-        return ()
+        """Called after the effects of a call into a library are noted. Returns further acts of that call.
+
+        An export to a computed path orders the lines of a cell. The survey of a loop leaves it to the nodes, because
+        each item usually has its own file.
+        """
+        return [Act.WRITES_FILE] if call.exports_file() else []
 
     def should_guess(self, code: CodeType) -> bool:
         """Whether to judge a function that cannot be read by its instructions. Otherwise, it has no effects."""
@@ -832,7 +838,9 @@ class Reader:
         self._effects.paths.update(paths_of(call, acts))
         if call.origin.startswith("builtins.") and call.args:
             self._accesses_of_method(call.args[0], "__len__" if call.name == "len" else "__iter__", [], {})
-        self._effects.is_opaque |= not acts & FILE_ACTS and call.is_opaque()
+        self._effects.is_opaque |= call.is_opaque()
+        for path in call.files_for_native_code(acts):
+            self._effects.given_files[path] = self._effects.given_files.get(path, False) or Act.READS_FILE not in acts
         result = call.result(plots=Act.PLOTS in acts)
         describe_result(call, result)
         if client_in(result):

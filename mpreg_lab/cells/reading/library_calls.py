@@ -7,7 +7,7 @@ import inspect
 import itertools
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import cached_property
@@ -46,6 +46,8 @@ class Act(Enum):
 
 
 FILE_ACTS = frozenset((Act.READS_FILE, Act.LISTS_FILES, Act.WRITES_FILE))
+_FILE_NAME = re.compile(r"[^:]?.?[^:*?]{0,500}\.[A-Za-z]\w*")
+_WRITING_MODE = re.compile(r"[wax]([bt+]*|[:|](gz|bz2|xz|zst)?)")
 ACTS_BY_NAME = {
     Act.PRINTS: conventions.prints,
     Act.FORMATS: conventions.formats,
@@ -109,11 +111,37 @@ class LibraryCall:
         return package not in sys.stdlib_module_names and not catalog.is_familiar(package)
 
     def is_opaque(self) -> bool:
-        """Whether its name does not tell if it uses files."""
-        if not self.origin:
-            return not self.owner or has(self.owner, Trait.UNFAMILIAR)
-        package = self.origin.partition(".")[0]
-        return self.name in ("eval", "exec") or not (catalog.is_familiar(package) or catalog.opens_no_files(package))
+        """Whether it may run code that writes files. Only Python's own functions and containers are known not to."""
+        origins = {self.origin, *(each.origin for each in self.given)} - {""}
+        if self.name in ("eval", "exec") or not all(catalog.opens_no_files(each.partition(".")[0]) for each in origins):
+            return True
+        if self.origin:
+            return False
+        return not self.owner or any(each.traits.isdisjoint((Trait.CONTAINER, Trait.CONSTANT)) for each in self.owner)
+
+    def _given_files(self) -> list[str]:
+        """Return the arguments that are fully known, and look like the path of a file."""
+        texts = map(text_of, (*self.args, *self.keywords.values()))
+        return [text for text in texts if text.isprintable() and _FILE_NAME.fullmatch(text)]
+
+    def files_for_native_code(self, acts: Collection[Act]) -> list[str]:
+        """Return the files that it may use unseen. The files of known writers already decide the order of lines."""
+        is_of_python = self.origin.partition(".")[0] in sys.stdlib_module_names
+        if is_of_python or Act.WRITES_FILE in acts or not self.is_opaque():
+            return []
+        return self._given_files()
+
+    def exports_file(self) -> bool:
+        """Whether it is one of `catalog.exports_file`, opens an archive to write, or gets its target by keyword."""
+        name = self.name
+        if catalog.exports_file(name):
+            return True
+        if conventions.reads_file(name):
+            return any(_WRITING_MODE.fullmatch(each.text) for each in self.given)
+        if not (catalog.writes_given_file(name) or catalog.exports_to_given_file(name)):
+            return False
+        targets = [value for key, value in self.keywords.items() if conventions.names_file(key) and self.is_on(key)]
+        return bool(self._given_files()) or any(not has(each, Trait.LOCAL) for each in targets)
 
     def is_on(self, keyword: str) -> bool:
         """Whether a keyword argument is given, and may be something else than False or None."""
@@ -189,6 +217,8 @@ class LibraryCall:
         name = self.name
         has_mode = any(re.fullmatch("[wax][bt+]*", each.text) for each in self.given)
         if catalog.of_file_system(self.origin) or (has_mode and conventions.reads_file(name)):
+            return True
+        if self.exports_file() and self._given_files():  # For computed paths, see `Reader.on_library_call`.
             return True
         return bool(self.args) and bool(catalog.writes_given_file(name) or self.moves_path())
 

@@ -34,7 +34,7 @@ _DATABASE_URL = re.compile(r"[\w+]+://")
 _CHANGES_ROWS = re.compile(r"\b(insert|update|delete|merge|into|nextval|setval)\b")
 _OPEN_ENDED = re.compile(rf"[{GAP}*$]|^\./|\s-m\s")
 """Parts of a command that can stand for any file."""
-_MODE = re.compile("[rwax][bt+]*")
+_MODE = re.compile(r"[rwax]([bt+]*|[:|](gz|bz2|xz|zst|\*)?)")
 _SAFE_METHODS = ("get", "head", "options")
 _STATEMENTS = ("select", "insert", "update", "delete")
 _ANY_CODE = "<code>"
@@ -248,6 +248,8 @@ def paths_of(call: LibraryCall, acts: Collection[Act]) -> Iterator[Access]:
         uses = [(f"{text_of(call.owner)}/{text_of(first)}", False)]
     else:
         values = [call.owner] if conventions.uses_own_path(call.name) else [call.owner, first, _argument(call, 1)]
+        values += [value for keyword, value in call.keywords.items() if conventions.names_file(keyword)]
+        values += call.args[2:3] if catalog.exports_file(call.name) else ()
         texts = [text for text in map(text_of, values) if text != GAP and not _MODE.fullmatch(text)]
         uses = [(next(iter(texts), GAP), Act.WRITES_FILE in acts)]
     if conventions.reads_file(call.name) and any(re.fullmatch(r"[ra]b?\+b?", each.text) for each in call.given):

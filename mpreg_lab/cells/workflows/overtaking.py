@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from itertools import combinations
 from pathlib import PurePath
 
+from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.libraries import conventions
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.record import RunRecord, StepStatus
+from mpreg_lab.workflow.stage_output import steps_in_turn
 from mpreg_lab.workflow.steps.findings import FileUse, Findings
 from mpreg_lab.workflow.steps.names import line_of
 
@@ -19,6 +21,8 @@ from .uses import Use, Uses
 
 _MOST_PATTERNS = 20
 """Each item can have a pattern of its own, and comparing all with all files would take long."""
+Files = dict[str, set[FileUse]]
+"""How a step has used each path."""
 
 
 @dataclass
@@ -32,16 +36,20 @@ class _Visit:
 
 def overtaking_warnings(uses: Uses, findings: Mapping[str, list[Findings]], record: RunRecord) -> Iterator[str]:
     """Yield one warning for each line that has started too early, and for each loop whose items share a file."""
-    for use in uses.statements:
-        if use.has_writing_items and (path := _file_between_items(use, uses, findings)):
-            yield (
-                f"line {use.line}: the items of the loop run in parallel, but one has changed {PurePath(path).name!r}, "
-                "and another has used it. The result may differ from that of plain Python. If the items need their "
-                "order, run the loop in a plain cell. Otherwise, write it as a comprehension"
-            )
+    files = _files_of_steps(uses, findings, with_possible_reads=True)
+    if all(how == {"read"} for of_step in files.values() for how in of_step.values()):
+        return
+    # Of the items of a loop, only some may reach the call that names a file.
+    of_items = _files_of_steps(uses, findings, with_possible_reads=False)
+    for use, path in _files_in_loops(uses, of_items, record):
+        yield (
+            f"line {use.line}: the items of the loop run in parallel, but one has changed {PurePath(path).name!r}, "
+            "and another has used it. The result may differ from that of plain Python. If the items need their "
+            "order, run the loop in a plain cell. Otherwise, give each its own file, or assign a list comprehension"
+        )
     lines = {use.group: use for use in uses.statements}
     warned = set()
-    for path, visits in _visits(uses, findings, record).items():
+    for path, visits in _visits(uses, files, record).items():
         if all(visit.how == {"read"} for visit in visits.values()):
             continue
         for first, second in combinations(sorted(visits), 2):
@@ -52,15 +60,93 @@ def overtaking_warnings(uses: Uses, findings: Mapping[str, list[Findings]], reco
                 yield _warning(lines[first], lines[second], path)
 
 
-def _file_between_items(loop: Use, uses: Uses, findings: Mapping[str, list[Findings]]) -> str:
+def _files_of_steps(
+    uses: Uses, findings: Mapping[str, list[Findings]], *, with_possible_reads: bool
+) -> dict[str, Files]:
+    """Return the files that each step has opened, and those that it seems to have used in native code."""
+    files: dict[str, Files] = {}
+    for name, found in findings.items():
+        for path, how in (file for each in found for file in each.files):
+            files.setdefault(name, {}).setdefault(path, set()).add(how)
+    # A stamp does not tell who has changed a file. If Python has seen a writer, that explains the change.
+    explained = {path for of_step in files.values() for path, how in of_step.items() if how != {"read"}}
+    unknown = {(use.group, text) for use in uses.statements for text, may_write in use.given_files.items() if may_write}
+    for name, found in findings.items():
+        group = uses.groups.get(name, uses.groups.get(line_of(name)))
+        for file in (file for each in found for file in each.stamped):
+            may_write = (group, file.text) in unknown
+            if may_write and file.path in explained:
+                continue
+            if may_write and file.has_changed:
+                files.setdefault(name, {}).setdefault(file.path, set()).add("changed")
+            elif with_possible_reads:
+                files.setdefault(name, {}).setdefault(file.path, {"read"})
+    return files
+
+
+def _files_in_loops(uses: Uses, files: Mapping[str, Files], record: RunRecord) -> Iterator[tuple[Use, str]]:
+    """Yield each loop whose steps have passed on a file, with its path."""
+    lines = record.cell.lines if record.cell is not None else {}
+    for use in uses.statements:
+        if use.has_writing_items:
+            fan_outs = [name for name, group in uses.groups.items() if group == use.group]
+            if path := _file_between_items(use, fan_outs, files):
+                yield use, path
+    for rest, line in lines.items():
+        members = [use for use in uses.statements if use.group == uses.groups.get(rest)] if line.stages else []
+        loops = [stages for stages in line.stages if stages[0] in uses.ordered_stages]
+        if not members or not loops:
+            continue
+        use = next((each for each in members if each.is_serial), members[0])
+        paths = [_file_between_items(use, stages, files) for stages in loops]
+        if path := max(paths) or _file_between_stages(loops, rest, files, record):
+            yield use, path
+
+
+def _file_between_stages(
+    loops: Sequence[Sequence[str]], rest: str, files: Mapping[str, Files], record: RunRecord
+) -> str:
+    """Return a file that a stage has used before an earlier stage, or the rest of its loop, was done with it."""
+    users: dict[str, list[StepName]] = {}
+    for name in (step for stages in loops for step in steps_in_turn(record, stages)):
+        for path in files.get(name, ()):
+            users.setdefault(path, []).append(name)
+    for path, names in users.items():
+        how = {use for name in names for use in files[name][path]}
+        if how == {"read"} and files.get(rest, {}).get(path, how) != how:
+            return path
+        if how in ({"read"}, {"appended"}):
+            continue
+        for first, second in combinations(names, 2):
+            only_read = files[first][path] | files[second][path] == {"read"}
+            if not only_read and _has_overtaken(record, second, first):
+                return path
+    return ""
+
+
+def _has_overtaken(record: RunRecord, later: StepName, earlier: StepName) -> bool:
+    """Whether a step has started before another had ended. Times alone do not tell, because nodes measure them."""
+    first = record.steps[earlier]
+    second = record.steps[later]
+    if StepStatus.CACHED in (first.status, second.status) or (second.started_s or 0.0) >= (first.ended_s or 0.0):
+        return False
+    needed = {second._key}
+    while more := {need for key in needed for need in record.table.needs[key]} - needed:
+        needed |= more
+    return first._key not in needed
+
+
+def _file_between_items(loop: Use, fan_outs: Sequence[str], files: Mapping[str, Files]) -> str:
     """Return a file that one item has changed and another has used, whenever they ran. Empty: there is none."""
     users: dict[str, set[str]] = {}
     how: dict[str, set[FileUse]] = {}
-    for name, found in findings.items():
-        if name != line_of(name) and uses.groups.get(line_of(name)) == loop.group:
-            for path, use in (file for each in found for file in each.files):
-                users.setdefault(path, set()).add(name)
-                how.setdefault(path, set()).add(use)
+    for name, of_step in files.items():
+        fan_out = line_of(name)
+        if name != fan_out and fan_out in fan_outs:
+            for path, ways in of_step.items():
+                # The steps of an item have the same position in all stages.
+                users.setdefault(path, set()).add(name.removeprefix(fan_out))
+                how.setdefault(path, set()).update(ways)
     patterns = [path for path in users if "*" in path or "?" in path][:_MOST_PATTERNS]
     for path in sorted(path for path in users if how[path] != {"read"}):
         is_log = how[path] == {"appended"} or (loop.only_inserts and conventions.is_database_file(path))
@@ -77,20 +163,31 @@ def _matches(path: str, pattern: str) -> bool:
     return has_its_depth and fnmatchcase(path, pattern.replace("**/", "*"))
 
 
-def _visits(uses: Uses, findings: Mapping[str, list[Findings]], record: RunRecord) -> dict[str, dict[int, _Visit]]:
+def _visits(uses: Uses, files: Mapping[str, Files], record: RunRecord) -> dict[str, dict[int, _Visit]]:
     """Return the visits of each file, by their groups."""
     visits: dict[str, dict[int, _Visit]] = {}
-    for name, found in findings.items():
-        files = [file for each in found for file in each.files]
+    for name, of_step in files.items():
         group = uses.groups.get(name, uses.groups.get(line_of(name)))
-        if not files or group is None or (step := record.steps[StepName(name)]).status is StepStatus.CACHED:
+        if group is None or (step := record.steps[StepName(name)]).status is StepStatus.CACHED:
             continue
-        for path, how in files:
+        for path, how in of_step.items():
             visit = visits.setdefault(path, {}).setdefault(group, _Visit())
-            visit.how.add(how)
+            visit.how |= how
             visit.started_s = min(visit.started_s, step.started_s or 0.0)
             visit.ended_s = max(visit.ended_s, step.ended_s or 0.0)
+    _add_searches(uses, visits)
     return visits
+
+
+def _add_searches(uses: Uses, visits: dict[str, dict[int, _Visit]]) -> None:
+    """Count a pattern or a listing as a visit of the files in it whose writer the code has not shown."""
+    known_writers = {use.group for use in uses.statements if Act.WRITES_FILE in use.acts}
+    searches = [path for path in visits if "*" in path or "?" in path or path.endswith(("/", "\\"))][:_MOST_PATTERNS]
+    for path, of_file in visits.items():
+        if any("changed" in visit.how for group, visit in of_file.items() if group not in known_writers):
+            for search in searches:
+                if _matches(path, f"{search}*" if search.endswith(("/", "\\")) else search):
+                    of_file.update(visits[search] | of_file)
 
 
 def _warning(earlier: Use, later: Use, path: str) -> str:

@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
-from mpreg_lab.cells.reading.library_calls import Act
+from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
 from mpreg_lab.cells.reading.objects import Place
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.values.comparing.snapshots import CONSTANTS
-from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, LOOKS, PROCESS
+from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, LOOKS, PROCESS, STAMP
 
 from .flow import Flow, Statement
 from .rewriting import call_place, has_work
@@ -44,6 +44,7 @@ class Use:
         is_serial: Whether it has a loop or an `apply` whose items are not steps.
         has_writing_items: Whether it is a `for` statement whose items run in parallel, and may write files.
         only_inserts: See `shared_places.only_inserts`.
+        given_files: See `Effects`.
     """
 
     line: int
@@ -68,6 +69,7 @@ class Use:
     is_serial: bool
     has_writing_items: bool
     only_inserts: bool
+    given_files: dict[str, bool]
 
 
 @dataclass
@@ -85,6 +87,7 @@ class Uses:
         followed: For each group, a bit for each one that it needs or waits for, directly or not. With `after()`, all.
         collected: The steps with the variables in which `for` statements collect results.
         with_files: The groups whose code may use files, each with whether it may change them.
+        ordered_stages: The stages of the loops whose authors have not declared the items independent.
     """
 
     statements: list[Use] = field(default_factory=list)
@@ -99,6 +102,7 @@ class Uses:
     followed: dict[int, int] = field(default_factory=dict)
     with_files: dict[int, bool] = field(default_factory=dict)
     collected: list[str] = field(default_factory=list)
+    ordered_stages: set[str] = field(default_factory=set)
 
     def may_overtake(self, later: int, earlier: int) -> bool:
         """Whether a group can start before an earlier one has ended, without its author having asked for that."""
@@ -112,16 +116,18 @@ class Uses:
     def watched(self) -> dict[str, tuple[str, ...]]:
         """Return what a node must watch during each step or fan-out. Comparing large arguments takes time."""
         needed = {use.group for use in self.statements if self.assigns or use.shares_values} | self._seen_later()
-        loops = [use for use in self.statements if use.has_writing_items]
-        optional = {
-            ARGUMENTS: needed,
-            FILES: self._racing() | {use.group for use in loops},
-            LOOKS: {use.group for use in loops if Act.LISTS_FILES in use.acts},
-        }
+        sharing = self._racing() | {use.group for use in self.statements if use.has_writing_items}
+        of_files = {group: self.file_watch(group) for group in sharing}
         return {
-            name: (PROCESS, *(what for what, groups in optional.items() if group in groups))
+            name: ((PROCESS, ARGUMENTS) if group in needed else (PROCESS,)) + of_files.get(group, ())
             for name, group in self.groups.items()
         }
+
+    def file_watch(self, group: int) -> tuple[str, ...]:
+        """Return what a node must watch to find the files of a group."""
+        members = [use for use in self.statements if use.group == group]
+        looks = [LOOKS] if any(Act.LISTS_FILES in use.acts for use in members) else []
+        return FILES, *looks, *sorted({STAMP + path for use in members for path in use.given_files})
 
     def _racing(self) -> set[int]:
         """Return the groups that may use files at the same time as another one."""
@@ -178,6 +184,7 @@ def uses_of(
     # A function that seeds before it draws does not concern the other lines.
     has_seed = any(Act.SEEDS in each.effects.own_acts for each in (*flow.here, *flow.steps))
     uses.seeded = tuple(GLOBAL_GENERATORS) if has_seed else flow.rules.seeded
+    opaque = _opaque_statements(flow, namespace)
     for statement in flow.steps:
         names = {name for name in (*statement.inputs, *statement.late) if not statement.inputs.get(name)}
         data = {name for name in names if name in flow.made_here or _is_data(namespace.get(name))}
@@ -204,8 +211,9 @@ def uses_of(
             shares_values=_shares_values(statement, list(reads)),
             needs_figure=_needs_figure(statement),
             is_serial=_is_serial(statement),
-            has_writing_items=statement.expects_order and _writes_files(statement),
+            has_writing_items=statement.expects_order and (statement in opaque or _writes_files(statement)),
             only_inserts=only_inserts(statement),
+            given_files=statement.effects.given_files,
         )
         uses.statements.append(use)
         for name in _collectors(statement):
@@ -214,11 +222,28 @@ def uses_of(
     uses.followed = _followed(groups)
     for statement, group in groups.items():
         effects = statement.effects
-        writes = effects.is_opaque or Act.WRITES_FILE in effects.acts or flow.calls_registered(statement)
+        writes = statement in opaque or Act.WRITES_FILE in effects.acts
         of_databases = [access.writes for access in effects.accesses if access.place is Place.DATABASE]
-        if writes or of_databases or Act.READS_FILE in effects.acts:
+        if writes or of_databases or effects.acts & FILE_ACTS:
             uses.with_files[group] = writes or any(of_databases) or uses.with_files.get(group, False)
     return uses
+
+
+def _opaque_statements(flow: Flow, namespace: Mapping[str, object]) -> set[Statement]:
+    """Return the statements that may run code of a library, which can write any file.
+
+    That needs no call: `store[key] = value` and `report.html` run code of their objects.
+    """
+    found: set[Statement] = set()
+    for statement in flow.steps:
+        makers = [version.maker for version in statement.inputs.values() if version]
+        values = [
+            namespace.get(name) for name in (*statement.inputs, *statement.late) if not statement.inputs.get(name)
+        ]
+        has_objects = any(_is_data(value) and type(value) not in (list, tuple, dict, set, range) for value in values)
+        if statement.effects.is_opaque or flow.calls_registered(statement) or has_objects or found.intersection(makers):
+            found.add(statement)
+    return found
 
 
 def _writes_files(statement: Statement) -> bool:

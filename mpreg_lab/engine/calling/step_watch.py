@@ -42,7 +42,7 @@ from mpreg_lab.workflow.steps.blocks import (
     generator_states,
     set_generators,
 )
-from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, LOOKS, OWNER, ChangedArgument, Findings, Link, Slot
+from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, OWNER, PROCESS, ChangedArgument, Findings, Link, Slot
 from mpreg_lab.workflow.steps.wrappers import name_of, owner_of, user_function, wrapper
 
 from .change_check import Change, ChangeCheck
@@ -66,7 +66,8 @@ class StepWatch:
         self._called = called
         self._owner = owner_of(called)
         self._watched = watched
-        self._watches_files = FILES in watched
+        self._files = FileUses(watched) if FILES in watched else None
+        self._has_only_files = FILES in watched and PROCESS not in watched
         self._has_copies = copies != "none"
         self._noted: tuple[ChangeCheck, ProcessMarks] | None = None
         self._names: set[str] = set()
@@ -75,6 +76,8 @@ class StepWatch:
 
     def begin(self, guards: Guards) -> None:
         """Note the variables of the function, and the process. `end` replaces the guards' own check of variables."""
+        if self._has_only_files:
+            return
         guards.check_at_end(self.end)
         # The object of a method is compared like an argument.
         code = self._called if self._owner is None else only_code(user_function(self._called)).references
@@ -99,11 +102,9 @@ class StepWatch:
 
     def around(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Return a function that also watches the arguments of each call."""
-        return partial(_call_watched, function, self)
-
-    def watch_files_again(self) -> None:
-        """Note the files of the next call too. Otherwise, a batch notes only those of its first."""
-        self._watches_files = FILES in self._watched
+        if self._files is not None:
+            function = partial(_call_with_files, function, self._files)
+        return function if self._has_only_files else partial(_call_watched, function, self)
 
     def call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
         """Call the function, and note what it does with the global generators."""
@@ -113,13 +114,7 @@ class StepWatch:
         if states := unless_seeded or kwargs.get(GENERATORS):
             set_generators(states)
             seeds.start()  # That was no draw.
-        uses = FileUses(sees_looks=LOOKS in self._watched) if self._watches_files else None
-        self._watches_files = False  # The further calls of a batch are so brief that it would double their time.
-        try:
-            result = function(*args, **kwargs)
-        finally:  # A step that has come too early often fails.
-            if uses is not None and (files := uses.end()) and (output := current_output()) is not None:
-                output.add_notice(Findings(files=files))
+        result = function(*args, **kwargs)
         if type(result) is dict and GENERATORS in result:
             seeds.stop()
             # A block only returns the states that have changed. A seed can lead to the state that it has found.
@@ -217,6 +212,16 @@ def _call_watched(function: Callable[..., Any], watch: StepWatch, /, *args: Any,
         is_held = has_other_holders(result)
         compare(result, is_held)
     return result
+
+
+@wrapper
+def _call_with_files(function: Callable[..., Any], files: FileUses, /, *args: Any, **kwargs: Any) -> Any:
+    files.begin()
+    try:
+        return function(*args, **kwargs)
+    finally:  # A step that has come too early often fails.
+        if (findings := files.end()) is not None and (output := current_output()) is not None:
+            output.add_notice(findings)
 
 
 def _code_in(value: Any) -> tuple[Any, ...]:

@@ -66,7 +66,7 @@ from mpreg_lab.workflow.scheduling.events import (
 from mpreg_lab.workflow.scheduling.fallbacks import Shortened, ShortenedLists, fallbacks_for
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 from mpreg_lab.workflow.scheduling.sites import compared_keys, is_one_of_several, sites_in
-from mpreg_lab.workflow.steps.findings import EVERYTHING
+from mpreg_lab.workflow.steps.findings import EVERYTHING, PROCESS
 from mpreg_lab.workflow.steps.names import line_of
 
 from .run_batches import ItemArguments, LargeInRanges, item_for, returned_many
@@ -393,6 +393,8 @@ class RunCalls:
         line = None if self._cell is None else self._cell.of(step.name)
         if line is None or not line.watched:
             return ()
+        if PROCESS not in line.watched:
+            return line.watched  # A stage that compares its inputs itself.
         # A later cell can use the cached result, and its lines may see more than those of this one.
         return tuple(dict.fromkeys((*EVERYTHING, *line.watched))) if step.cache else line.watched
 

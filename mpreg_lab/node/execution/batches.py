@@ -381,7 +381,7 @@ def _make_quick_calls(
     filling_s = math.inf if state is None else FILLING_S
     grown_bytes = None
     following: int | None = position
-    guards = after_each = after_last = watch = None
+    guards = after_each = after_last = None
     try:
         while True:  # Python 3.11 does not optimise a running loop that has a condition.
             at = following
@@ -420,8 +420,6 @@ def _make_quick_calls(
                 if with_arguments and at in with_arguments:
                     args, kwargs = caller.arguments_in_batch(job, with_arguments[at], given)
                     has_objects = True
-                    if watch is not None:
-                        watch.watch_files_again()  # Such a call takes far longer than that.
                 elif copies is not None:
                     args, kwargs = copies.arguments(item, first, printed)
                     has_objects = True

@@ -15,9 +15,11 @@ PROCESS, ARGUMENTS = "process", "arguments"
 EVERYTHING = PROCESS, ARGUMENTS
 """What a node can watch during a step. PROCESS includes the variables of its functions, and the global generators."""
 FILES = "files"
-"""Only watched if another line, or another item of a loop, may run at the same time."""
+"""Only watched if another line, or another item of a loop, may run at the same time. It needs no PROCESS."""
 LOOKS = "looks"
 """With FILES: a test of a path counts as reading it, as does a pattern. An early item finds no file to open."""
+STAMP = "stamp of "
+"""With FILES, and followed by a path that the code gives to a library. Native code opens it without an audit event."""
 FileUse = Literal["read", "appended", "changed"]
 
 Slot = int | str
@@ -63,6 +65,20 @@ class Link(msgspec.Struct, frozen=True, array_like=True):
     layout: tuple[tuple[int, ...], int, tuple[int, ...], bool, int | None] | None = None
 
 
+class StampedFile(msgspec.Struct, frozen=True, array_like=True):
+    """A file whose size and time were compared before and after a step: see STAMP.
+
+    Attributes:
+        text: The path as the code has it.
+        path: The absolute path.
+        has_changed: Whether this step, or another one at the same time, has changed the file.
+    """
+
+    text: str
+    path: str
+    has_changed: bool
+
+
 class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
     """What was found during a step.
 
@@ -71,6 +87,8 @@ class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
         has_copies: Whether its functions had copies of the variables of the notebook.
         is_apart: Whether it ran in another process than the notebook.
         files: The paths that it has used. A database also counts as changed if another step has done that meanwhile.
+            A folder that it has listed ends with a separator.
+        stamped: The further files that it may have used in native code.
     """
 
     arguments: tuple[ChangedArgument, ...] = ()
@@ -79,6 +97,7 @@ class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
     has_copies: bool = False
     is_apart: bool = False
     files: tuple[tuple[str, FileUse], ...] = ()
+    stamped: tuple[StampedFile, ...] = ()
 
     def without_function(self) -> Findings:
         """Return them for a step whose function was sent as its first argument, with the positions of the cell."""
