@@ -17,9 +17,12 @@ from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import NOTHING, Existing, Object, Trait, Value, has, reach, union
 from mpreg_lab.cells.reading.scopes import free_names, names_in, root_of
 from mpreg_lab.libraries import catalog, conventions
+from mpreg_lab.values.comparing.fingerprint import only_references
+from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.inspection.libraries import own_modules
 from mpreg_lab.workflow.steps.attributes import look_up
 from mpreg_lab.workflow.steps.blocks import parts_in
+from mpreg_lab.workflow.steps.wrappers import owner_of
 
 from .refitting import (
     forgets_fits,
@@ -401,8 +404,12 @@ class Flow:
             return
         names, arguments = statement.inputs.keys() | statement.late, statement.inputs.keys()
         if self.rules.has_only_steps and not statement.is_block:
-            arguments = dict.fromkeys(_sent_names(statement.node)).keys()
-            names = arguments | _names_of(self._code_in(union(map(self._before, arguments))))
+            sent = list(_sent_names(statement.node))
+            in_code = _names_of(self._code_in(union(map(self._before, sent))))
+            if (holder := self._holder_of_function(statement, unsendable)) in sent:
+                sent.remove(holder)
+            arguments = dict.fromkeys(sent).keys()
+            names = arguments | in_code
             # A search of large data would slow down each cell.
             names = {name for name in names if not _is_long(self._namespace.get(name))}
         for name in sorted(names - self._values.keys()):
@@ -410,6 +417,22 @@ class Flow:
                 if self._can_run_here(statement):
                     self._run_here(statement, f"uses {name!r}, which cannot be sent to a node")
                 return
+
+    def _holder_of_function(self, statement: Statement, unsendable: Callable[[object, bool], bool]) -> str:
+        """Return `project` for `project.predict(x)`, if only the function can be sent, and not that variable."""
+        node = statement.node
+        call = getattr(*call_place(node)) if isinstance(node, ast.Assign | ast.Expr) else None
+        if not isinstance(call, ast.Call) or not isinstance(call.func, ast.Attribute):
+            return ""
+        path = ast.unparse(call.func)
+        holder = path.partition(".")[0]
+        function = look_up(path, self._namespace)
+        if function is None or _is_long(self._namespace[holder]) or not unsendable(self._namespace[holder], True):
+            return ""
+        if unsendable(owner_of(function), True) or unsendable(function, True):
+            return ""
+        parts = Parts(only_references).follow(*only_references(function).references)
+        return "" if any(unsendable(part.value, True) for part in parts.found) else holder
 
     def _can_run_here(self, statement: Statement) -> bool:
         """Whether the notebook can run a statement and those above it. Options need a step."""
