@@ -34,6 +34,7 @@ from mpreg_lab.view.reports.text import closing_text, progress_text, run_text
 from mpreg_lab.workflow.cache_options import with_cache
 from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.plan import did_you_mean
+from mpreg_lab.workflow.steps.notices import NoticeKind
 
 from .functions import Offered, load_offered, loading
 from .usage import ExitCode, Terminated, UsageError, complain, discard_output, tls_of, token_of
@@ -173,11 +174,14 @@ def _parsed(text: str, file: str, variables: dict[str, object], settings: Mappin
                 hint = f". {did_you_mean(name, known, 'Variables: ')}" if known else ""
                 raise UsageError(f"--set {name}: neither the workflow nor its module has such a variable{hint}")
             variables[name] = value_of(name, settings[name])
-        return parse_workflow(text, variables).workflow
+        workflow = parse_workflow(text, variables).workflow
     except AssignmentError as error:
         raise UsageError(str(error)) from error
     except NotationError as error:
         raise UsageError(f"{file}: {format_error(error)}") from error
+    if workflow.watch is not None and workflow.watch.review is not None:
+        workflow.watch.review.is_displayed = True  # A filter for warnings must not change the exit code.
+    return workflow
 
 
 def _target(options: argparse.Namespace, offered: Offered | None) -> _Target:
@@ -218,7 +222,16 @@ def _follow(run: Run, options: argparse.Namespace, answers: list[object]) -> int
     finally:
         run.cancel()
         is_reported = options.report is None or _report(run, options.report)
+        _say_notices(run, has_output=not options.json)
     return code if is_reported else ExitCode.FAILURE
+
+
+def _say_notices(run: Run, *, has_output: bool) -> None:
+    """Write the notices to standard error, except those that the parser or the output of the steps has shown."""
+    notices = run._take_notices() if has_output else [each for each in run.notices if each.kind != NoticeKind.CODE]
+    with suppress(OSError):  # The reader of the log has gone, which is no failure of the job.
+        for notice in notices:
+            complain(f"warning: {notice.text}")
 
 
 def show(run: Run) -> int:

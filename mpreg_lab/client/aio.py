@@ -562,7 +562,7 @@ class AsyncClient:
             run.produced = values
         contexts[run.id] = run._contexts
         run.at_end(partial(contexts.pop, run.id, None))
-        workflow = Workflow((), name=run.record.name, cell=run.record.cell)
+        workflow = Workflow((), name=run.record.name, cell=run.record.cell, watch=run._watch)
         submit = Submit(
             run.id, workflow, (), (), timeout_s=run.timeout, keep=True, local=local, open=True, continues=run.continues
         )

@@ -132,6 +132,11 @@ class Printed:
             self._writes += 1
 
     @property
+    def findings(self) -> list[Findings]:
+        """The findings of the step so far."""
+        return [each for each in self._notices if isinstance(each, Findings)]
+
+    @property
     def step_log(self) -> StepLog:
         """The log records of the step."""
         log = self._log
@@ -208,12 +213,12 @@ class Printed:
 
     def _marked_text(self) -> str:
         if self._screen is not None:
-            *lines, last = self._screen.text.split("\n")
+            *lines, last = self._screen.with_returns.split("\n")
             parts, errors = [*(f"{line}\n" for line in lines), last], self._screen.error_rows
         else:
             parts, errors = self._parts, self._errors
         if not errors:
-            return self._text
+            return whole("".join(parts))
         runs = groupby(enumerate(parts), lambda numbered: numbered[0] in errors)
         texts = ((is_error, "".join(part for _, part in run)) for is_error, run in runs)
         return whole("".join(as_error(text) if is_error else text for is_error, text in texts))
@@ -282,6 +287,7 @@ class _Screen:
         self.error_rows: set[int] = set()
         self._lines = [""]
         self._room = LIMIT
+        self._begins_with_return = False
 
     def write(self, text: str, *, is_error: bool) -> None:
         for part in _MOVE.split(text):
@@ -292,6 +298,7 @@ class _Screen:
                     self._next_line()
                     self._put(line, is_error)
             elif part == "\r":
+                self._begins_with_return |= self._lines == [""]
                 self._column = 0
             elif part == "\x08":
                 self._column = max(0, self._column - 1)
@@ -306,6 +313,16 @@ class _Screen:
     def text(self) -> str:
         lines = [line.rstrip(" ") for line in self._lines]
         return "\n".join(lines)
+
+    @property
+    def with_returns(self) -> str:
+        """The text with the carriage returns around an unfinished line, by which steps overwrite each other's."""
+        ended, newline, last = self.text.rpartition("\n")
+        before = "\r" if self._begins_with_return and not newline else ""
+        after = "\r" if (self._row, self._column) == (len(self._lines) - 1, 0) else ""
+        if last and (before or after):
+            last = before + self._lines[-1] + after  # Its spaces erase the rest of a longer line.
+        return ended + newline + last
 
     def _next_line(self) -> None:
         self._row += 1

@@ -1,21 +1,16 @@
-"""Tells a cell what its run has observed: lost changes, values that could not be sent, and slow loops."""
+"""Tells a cell what its run has observed: values that could not be sent, and slow loops."""
 
 from __future__ import annotations
 
 import contextvars
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 
 from mpreg_lab import runtime, terminal
-from mpreg_lab.cells.workflows.lost_changes import LostChanges
-from mpreg_lab.cells.workflows.observed import Observed
-from mpreg_lab.cells.workflows.outcome import Outcome
-from mpreg_lab.cells.workflows.overtaking import overtaking_warnings
 from mpreg_lab.cells.workflows.resuming import Rest, rest_of
 from mpreg_lab.cells.workflows.uses import Uses
 from mpreg_lab.client.runs.run import Run
-from mpreg_lab.earlier_cells import note_seeds, observed_seeds
 from mpreg_lab.errors import UnserialisableResultError
 from mpreg_lab.support.remarks import may_advise
 from mpreg_lab.types import StepName
@@ -24,60 +19,12 @@ from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.values.packing.blame import CannotTravelError, check_serialisable, is_plain
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.record import StepRecord, StepStatus
-from mpreg_lab.workflow.steps.findings import Findings
 from mpreg_lab.workflow.steps.names import line_of
-from mpreg_lab.workflow.steps.output_codec import find, may_have
 
 SLOW_LOOP_S = 2.0
 """A loop that is one step says so after this time."""
 _EVERY_S = 0.25
 _UNSENDABLE = UnserialisableResultError.__name__
-
-
-def observed_in(run: Run, outcome: Outcome, variables: Mapping[str, object]) -> Observed | None:
-    """Return the findings of a run that has ended. None: it has none."""
-    table = run.record.table
-    rows = sorted(row for row, printed in table.printed.copy().items() if may_have(printed, Findings))
-    if not rows:
-        return None
-    findings = {str(table.names[row]): find(table.printed[row], Findings) for row in rows}
-    found = [each for of_step in findings.values() for each in of_step]
-    has_only_draws = not any(each.arguments or each.links or _kinds(each) - {"draw"} for each in found)
-    if has_only_draws and not outcome.uses.seeded and not observed_seeds():
-        return None  # Listing the steps of a long fan-out takes time.
-    steps = {str(step.name): step for step in run.workflow.steps}
-    for name in findings if run.sent_functions else ():
-        if name in steps and steps[name].function in run.sent_functions:
-            findings[name] = [each.without_function() for each in findings[name]]
-    cached = {str(table.names[row]) for row in rows if table.status[row] is StepStatus.CACHED}
-    return Observed(outcome.uses, steps, findings, {**variables, **outcome.values}, cached)
-
-
-def _kinds(findings: Findings) -> set[str]:
-    return {kind for _, kind in findings.others}
-
-
-def final_steps(outcome: Outcome) -> dict[str, str]:
-    """Return the variable of each step or fan-out that is the last version of one."""
-    return {places[-1].step: name for name, places in outcome.results.items()}
-
-
-def say_lost_changes(observed: Observed, outcome: Outcome) -> None:
-    """Warn of the changes that plain Python would have kept, and note the seeds that the notebook has taken over."""
-    for warning in LostChanges(observed, final_steps(outcome), outcome.results.keys(), observed_seeds()).warnings():
-        terminal.warn(warning)
-    for findings in observed.findings.get(outcome.generators.step, ()) if outcome.generators else ():
-        note_seeds([name for name, kind in findings.others if kind == "seed"])
-
-
-def say_overtaking(run: Run, uses: Uses) -> None:
-    """Warn of the lines of a run that have used a file too early."""
-    if not uses.with_files:
-        return
-    table = run.record.table
-    findings = {str(table.names[row]): find(printed, Findings) for row, printed in table.printed.copy().items()}
-    for warning in overtaking_warnings(uses, findings, run.record):
-        terminal.warn(warning)
 
 
 def cannot_be_sent(value: object) -> bool:

@@ -20,14 +20,17 @@ from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.cells.workflows.resuming import Rest
 from mpreg_lab.client.history import Runs
 from mpreg_lab.client.runs.run import Run
+from mpreg_lab.earlier_cells import note_seeds
 from mpreg_lab.errors import MagicError, MpregError
 from mpreg_lab.stages.draws import Places
+from mpreg_lab.stages.review import final_steps, observed_in
 from mpreg_lab.support.remarks import noting_doubts
 from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.blocks import Missing
+from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
-from .cell_findings import final_steps, observed_in, rest_after, say_lost_changes, say_overtaking
+from .cell_findings import rest_after
 from .cell_stages import kept_result
 from .earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
 from .lineage import Execution, Lineage
@@ -46,7 +49,7 @@ class BuiltCell:
         history: The runs of its cluster. None: it has no steps.
         out_of_order: Its steps that it uses above their lines. The next time, they still mean its own steps.
         execution: What the other cells know of its first run.
-        doubts: See `RunRecord.doubts`.
+        doubts: The warnings that were shown while its magic ran. They become notices of its runs.
         withheld: Its constants below a failed line, which a rerun can still assign.
         resumes: Whether its magic is waiting, and can run the lines whose values cannot leave their nodes.
         rest: These lines and those that are left, if its run has failed in that way.
@@ -128,7 +131,7 @@ class CellNames:
         self._running.append(_Source(cell, run, ids))
         if run is not None:
             self._cells[run] = cell
-            run.record.doubts = cell.doubts
+            run.record.add_notices(as_notices(NoticeKind.CODE, cell.doubts))
             run._assigned_parts = cell.outcome.parts() if cell.assigns else {}
 
     def add_rerun(self, first: Run, rerun: Run) -> None:
@@ -141,7 +144,6 @@ class CellNames:
     def switch(self, run: Run, rerun: Run) -> None:
         """Note that a cell goes on with another run, before it has taken any names from the first."""
         self._cells[rerun] = self._cells[run]
-        rerun.record.doubts = run.record.doubts
         self.lineage.follow_rerun(run, rerun, self._cells[run].outcome)
         self._running = [each._replace(run=rerun) if each.run is run else each for each in self._running]
 
@@ -160,8 +162,12 @@ class CellNames:
         for source in ended:
             self._running = [each for each in self._running if each is not source]
             if source.run is None or not is_refused(source.run):
-                with noting_doubts(source.cell.doubts):
+                said: list[str] = []
+                with noting_doubts(said):
                     self._take(source)
+                if source.run is not None:
+                    source.run.record.add_notices(as_notices(NoticeKind.CODE, source.cell.doubts))
+                    source.run.record.add_notices(as_notices(NoticeKind.ASSIGNMENT, said))
         self._assigned = {name: each for name, each in self._assigned.items() if each[1] == self._identity(name)}
         for name, source in list(self._unassigned.items()):
             history = source.cell.history
@@ -175,11 +181,15 @@ class CellNames:
                 outcome.finish(source.run.__getitem__)
             except MpregError as error:
                 terminal.warn(f"The random generators of the notebook do not continue from this cell: {error}")
-        observed = None if source.run is None else observed_in(source.run, outcome, self._variables)
-        if observed is not None:
-            say_lost_changes(observed, outcome)
+        observed = None
         if source.run is not None:
-            say_overtaking(source.run, outcome.uses)
+            for notice in source.run._take_notices():
+                terminal.highlight(notice.text)
+            if source.cell.assigns or outcome.generators is not None:
+                observed = observed_in(source.run, outcome, self._variables)
+        if observed is not None and outcome.generators is not None:
+            for findings in observed.findings.get(outcome.generators.step, ()):
+                note_seeds([name for name, kind in findings.others if kind == "seed"])
         for name in outcome.names:
             self._unassigned.pop(name, None)
         if source.cell.assigns:

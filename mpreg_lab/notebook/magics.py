@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from mpreg_lab import runtime, terminal
+from mpreg_lab.cells.workflows.argument_draws import ArgumentDraws
 from mpreg_lab.cells.workflows.notation import Draft, Nested, parse
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.cells.workflows.rewriting import import_ahead
@@ -35,6 +36,7 @@ from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, MpregError, NotationError
+from mpreg_lab.stages.review import find_notices, watched_lines
 from mpreg_lab.stages.split_cell import Built, SplitCell
 from mpreg_lab.stages.splitter import Splitter
 from mpreg_lab.support.parsing import parse_module
@@ -49,13 +51,15 @@ from mpreg_lab.workflow.cache_options import every_step, with_cache
 from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.model import Keep, Ref, Workflow
 from mpreg_lab.workflow.plan import with_earlier_results
+from mpreg_lab.workflow.record import RunRecord, RunStatus
+from mpreg_lab.workflow.review import Review, with_review
 from mpreg_lab.workflow.steps.containers import find
 from mpreg_lab.workflow.steps.masking import Mask
+from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 from mpreg_lab.workflow.steps.step_options import CELL_OPTIONS, signature
 from mpreg_lab.workflow.steps.text import plain as plain_text
 
 from . import current_cell, kept_output, notebook_shell, settings
-from .argument_draws import ArgumentDraws
 from .cell_findings import cannot_be_sent
 from .cell_identity import identities_of
 from .cell_jobs import can_use_threads, check_jobs, threads_of, with_jobs
@@ -69,6 +73,7 @@ from .lineage import Execution
 from .parallel.magic import PARALLEL, run_as_magic
 from .remote_names import RemoteNames
 from .run_display import WorkflowPreview, importing_widgets, shown_if_slow, watch
+from .run_without_steps import RunWithoutSteps
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -93,7 +98,7 @@ class WorkflowCell:
     def __init__(self, notebook: Notebook, text: str, stays: str = "", continues: BuiltCell | None = None) -> None:
         self._continues = continues
         self.doubts = [] if continues is None else continues.doubts
-        """See `RunRecord.doubts`."""
+        """See `BuiltCell.doubts`."""
         self._origins: dict[str, Execution] = {}
         """Where the names come from that it uses from other workflow cells."""
         self._items: list[tuple[Run, str]] = []
@@ -163,6 +168,7 @@ class WorkflowCell:
         with self._without_traceback():
             draft = self._parse(cluster, assign=assign)
             if draft.is_empty:
+                self._keep_without_steps(name, out)
                 return None
             for doubt in self._splitter.doubts:
                 _say_doubt(doubt)
@@ -185,6 +191,7 @@ class WorkflowCell:
                 notebook.names.update(empty if assign else {})
                 cell_names(notebook.names).add(self._built(name, assign, None), None)
                 cell_names(notebook.names).update()
+                self._keep_without_steps(name, out)
                 return self._outcome.last if self._outcome.has_value else None
             with importing_widgets(notebook):
                 target = self._cluster = cluster_for(workflow, self._cluster)
@@ -211,7 +218,14 @@ class WorkflowCell:
             out = out or settings.current.variable
         run = None
         cookies = self._watching_cookies(workflow, target, waits=not detach)
-        with program, cookies, contextlib.nullcontext() if detach else displays_in_output():
+        review = Review(partial(find_notices, self._outcome, notebook.names), tuple(self.doubts), is_displayed=True)
+        workflow = msgspec.structs.replace(workflow, watch=with_review(review))
+        with (
+            program,
+            cookies,
+            _holding_open(review, waits=not detach),
+            contextlib.nullcontext() if detach else displays_in_output(),
+        ):
             try:
                 with self._without_traceback(), shown_if_slow(notebook, preview, out) as shown:
                     run = target.submit(workflow, timeout=timeout or settings.current.timeout)
@@ -238,6 +252,16 @@ class WorkflowCell:
             kinds = ("step",) if threads else ()  # The other remedies are clusters, which --threads would not use.
             advise(run.record, may_use_threads=may_use_threads, kinds=kinds, in_magic=True)
         return watched
+
+    def _keep_without_steps(self, name: str, out: str | None) -> None:
+        """Give the variable of `-o` the values of a cell that has no steps. It would keep the run of another cell."""
+        out = out or settings.current.variable
+        if not out or self._continues is not None or out in self._outcome.names:
+            return
+        record = RunRecord(name=name, began_at=self._began_at)
+        record.end(RunStatus.DONE, runtime.time() - self._began_at)
+        record.add_notices(as_notices(NoticeKind.CODE, self.doubts))
+        self._notebook.names[out] = RunWithoutSteps(record, self._outcome)
 
     def _built(self, name: str, assigns: bool, history: weakref.ref[Runs] | None) -> BuiltCell:
         """Return the cell as later cells know it, and warn of the outdated names that it uses."""
@@ -426,10 +450,7 @@ class WorkflowCell:
         self._outcome = script.outcome
         script.outcome.uses.drawn_here = self._draws.last_lines()
         self._lines, self._build_s = dict(script.lines), runtime.monotonic() - begun_s
-        lines = draft.captions(script, self._notebook.names)
-        for step, watched in script.outcome.uses.watched().items():
-            if step in lines and not lines[step].is_part:
-                lines[step] = msgspec.structs.replace(lines[step], watched=watched)
+        lines = watched_lines(draft, script, self._notebook.names)
         for step, parameters in script.outcome.joined_items.items():
             lines[step] = msgspec.structs.replace(lines[step], items=parameters)
         self._split = self._splitter.finish(script, lines)
@@ -514,6 +535,16 @@ class WorkflowCell:
             return run[key]
         modified = key in run.taken and is_modified(run[key], run.taken[key])
         return run[key] if modified else run.ref(key)
+
+
+@contextlib.contextmanager
+def _holding_open(review: Review, *, waits: bool) -> Iterator[None]:
+    """Let the store wait for the notices that arise when a cell assigns its variables."""
+    review.is_open = waits
+    try:
+        yield
+    finally:
+        review.is_open = False
 
 
 def _say_doubt(text: str) -> None:

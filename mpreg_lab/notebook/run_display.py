@@ -185,7 +185,7 @@ class RunDisplay:
         if "view" not in known:
             return
         record = known["_run"].record
-        facts = record.began_at, record.status, len(record.doubts), record.outdated
+        facts = record.began_at, record.status, len(record.notices), record.outdated
         if facts != known.get("_alerted"):
             self._alerted = facts
             known["guard"].draw(known["view"].show_alerts, record)

@@ -10,12 +10,19 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from types import CodeType
 
+from msgspec.structs import replace
+
 from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.cells.workflows.argument_draws import ArgumentDraws
 from mpreg_lab.cells.workflows.notation import Draft, Script, parse
 from mpreg_lab.cells.workflows.rewriting import Options
 from mpreg_lab.cells.workflows.syntax import WITH_ITEMS
+from mpreg_lab.earlier_cells import observed_seeds
+from mpreg_lab.support.remarks import Advice, Note
+from mpreg_lab.workflow.review import WARNS, Review, with_review
 from mpreg_lab.workflow.steps.names import normal_name
 
+from .review import find_notices, watched_lines
 from .splitter import Nodes, Splitter
 
 _NODES = Nodes(cannot_receive=lambda _: False, places=lambda _: False, share_files=lambda: True)
@@ -29,20 +36,32 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
         NotationError: If a line is invalid, or an expression in it raises an exception.
     """
     variables = {normal_name(name): value for name, value in namespace.items()} | dict(namespace)
+    draws = ArgumentDraws()
 
     def evaluate(code: CodeType, local: Mapping[str, object]) -> object:
         # A single dict, because nested lambdas and comprehensions cannot access the locals of eval.
         names = {**variables, WITH_ITEMS: lambda variable, *_keys: variable, **local}
+        draws.before(code)
         return eval(code, names)  # noqa: S307 expressions that the caller wrote
 
     draft = parse(text, variables, has_stages=True)
     splitter = Splitter(draft, variables, _NODES, needs_options=True) if any(_options_in_loops(draft)) else None
-    for doubt in draft.doubts if splitter is None else splitter.doubts:
-        warnings.warn(doubt, stacklevel=2)
-    if splitter is None:
-        return draft.build(evaluate)
-    script = draft.build(evaluate, prepare=partial(splitter.prepare, keep="all"))
-    return splitter.finish(script, draft.captions(script, variables)).build()[0]
+    messages = draft.doubts if splitter is None else splitter.doubts
+    for message in messages:
+        warnings.warn(message, stacklevel=2)
+    script = draft.build(evaluate, prepare=None if splitter is None else partial(splitter.prepare, keep="all"))
+    lines = watched_lines(draft, script, variables)
+    if splitter is not None:
+        script, lines = splitter.finish(script, lines).build()
+    uses = script.outcome.uses
+    uses.drawn_here = draws.last_lines()
+    # After the draws of steps on threads, a generator no longer shows its seed.
+    uses.seeded = tuple(sorted(observed_seeds().union(uses.seeded)))
+    doubts = [message for message in messages if not isinstance(message, Advice | Note)]
+    # Not `variables`: that copy would keep the values that the program deletes.
+    review = Review(partial(find_notices, script.outcome, namespace), doubts + script.outcome.doubts)
+    watched = {name: (*line.watched, WARNS) for name, line in lines.items() if line.watched}
+    return replace(script, workflow=replace(script.workflow, watch=with_review(review, watched)))
 
 
 def names_needed_by(text: str, namespace: Mapping[str, object]) -> set[str]:

@@ -8,6 +8,7 @@ from mpreg_lab.types import FunctionName, Resource, StepName
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.ranges import Column, ItemNames
 from mpreg_lab.workflow.record import RunRecord, StepTable
+from mpreg_lab.workflow.steps.notices import Notice
 
 from .loop_logs import decode_log, encode_log
 
@@ -31,6 +32,7 @@ class KnownSteps(msgspec.Struct, frozen=True, omit_defaults=True):
         loop: See `RunRecord.items`: the line, the start and the stop. It is not among the groups.
         loop_log: The iterations of a loop of `%%mpreg_parallel`, once it has ended. Earlier releases ignore them.
         after: See `StepTable.after`. Earlier releases ignore it too.
+        notices: See `RunRecord.notices`. Earlier releases ignore them too.
     """
 
     name: str
@@ -44,6 +46,7 @@ class KnownSteps(msgspec.Struct, frozen=True, omit_defaults=True):
     loop: tuple[str, int, int] | None = None
     loop_log: str = ""
     after: dict[int, frozenset[int]] = {}
+    notices: tuple[Notice, ...] = ()
 
     @classmethod
     def of(cls, record: RunRecord) -> KnownSteps:
@@ -71,6 +74,7 @@ class KnownSteps(msgspec.Struct, frozen=True, omit_defaults=True):
             loop=None if loop is None else (loop.line, loop.positions.start, loop.positions.stop),
             loop_log="" if record.loop is None or record.loop.status == "running" else encode_log(record.loop),
             after=table.after.copy(),
+            notices=record.notices,
         )
 
     @property
@@ -82,6 +86,7 @@ class KnownSteps(msgspec.Struct, frozen=True, omit_defaults=True):
         """Return the record of a run whose steps have not begun."""
         record = RunRecord(self._table(), groups=self.groups, name=self.name, began_at=self.began_at)
         record.table.after = self.after
+        record.notices = self.notices
         if self.loop is not None:
             line, start, stop = self.loop
             record.items = ItemNames(line, range(start, stop))

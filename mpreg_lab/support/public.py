@@ -92,8 +92,8 @@ MEMBERS = {
     "workflow.plan.Plan": "dependents keys needs order returns workflow",
     # Runs
     "client.runs.saved_run.SavedRun": """
-        compare debug events faults frame from_json graph latency load_failure partial plain profile record results
-        save_failure status time_left timeline to_dot to_html to_json to_mermaid to_svg to_trace
+        compare debug events faults frame from_json graph latency load_failure notices partial plain profile record
+        results save_failure status time_left timeline to_dot to_html to_json to_mermaid to_svg to_trace
     """,
     "client.runs.saved_run.OtherRun": "done id on_change",
     "client.runs.run.Run": """

@@ -19,6 +19,7 @@ from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import ATOMS, FunctionName, NodeName, Resource, StepName
 
 from .cell_lines import CellLines
+from .review import Watch
 from .steps.containers import TooDeepError, find, is_container, replaced
 from .steps.limits import limited
 from .steps.names import known_name, normal_name
@@ -369,11 +370,12 @@ class _WorkflowOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     keep: Keep = "all"
     cell: CellLines | None = None
+    watch: Watch | None = None
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # Pickles are the format of the store, which does not keep the cell.
+        # Pickles are the format of the store, which keeps neither the cell nor the watch.
         rebuild, (kind, fields) = cast("Any", msgspec.Struct.__reduce__(self))
-        del fields["cell"]
+        del fields["cell"], fields["watch"]
         return rebuild, (kind, fields)
 
 
@@ -407,6 +409,7 @@ class Workflow(_WorkflowOptions, frozen=True):
             *,
             keep: Keep = "all",
             cell: CellLines | None = None,
+            watch: Watch | None = None,
         ) -> None: ...
 
     def __post_init__(self) -> None:

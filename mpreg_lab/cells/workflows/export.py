@@ -415,8 +415,11 @@ def _unlike(group: Group, step: Step) -> WorkflowError:
 # --- Python -------------------------------------------------------------------------------------------------------
 
 
-def python_script(workflow: Workflow) -> str:
+def python_script(workflow: Workflow, doubts: Sequence[str] = ()) -> str:
     """Return a script that defines `workflow`, and runs it when started from the command line.
+
+    Args:
+        doubts: The warnings of its run. The script repeats them, because it lacks the functions that they come from.
 
     Raises:
         WorkflowError: If an argument cannot be written as a Python literal. Names the step and the argument.
@@ -439,7 +442,7 @@ def python_script(workflow: Workflow) -> str:
         lines = [f"text = {quoted}", f"workflow = parse_workflow(text, {names}).workflow"]
         if workflow.keep != "all":
             lines.append(f"workflow = workflow.keeping({workflow.keep!r})")
-        return _script("parse_workflow", lines)
+        return _script("parse_workflow", lines, doubts)
     uses_group = ["Group, "] if workflow.groups else []
     uses_ref = ["Ref, "] if any(map(inputs_of, workflow.steps)) else []
     parts = ["    [", *(f"        {_step(step)}," for step in workflow.steps), "    ],"]
@@ -452,7 +455,7 @@ def python_script(workflow: Workflow) -> str:
     if workflow.keep != "all":
         parts.append(f"    keep={workflow.keep!r},")
     imports = f"{''.join(uses_group)}{''.join(uses_ref)}Step, Workflow"
-    return _script(imports, ["workflow = Workflow(", *parts, ")"])
+    return _script(imports, ["workflow = Workflow(", *parts, ")"], doubts)
 
 
 def _variables(expressions: Iterable[Step]) -> str:
@@ -465,7 +468,8 @@ def _variables(expressions: Iterable[Step]) -> str:
     return _container(dict, [*values, *values.values()])
 
 
-def _script(imports: str, lines: Iterable[str]) -> str:
+def _script(imports: str, lines: Iterable[str], doubts: Sequence[str]) -> str:
+    warnings = [f"The exported run has warned: {doubt}" for doubt in doubts]
     return "\n".join(
         [
             '"""A workflow that was exported from a run. Run it on a cluster: python FILE ws://HOST:PORT"""',
@@ -477,6 +481,7 @@ def _script(imports: str, lines: Iterable[str]) -> str:
             *lines,
             "",
             'if __name__ == "__main__":',
+            *(f"    print({text!r}, file=sys.stderr)" for text in warnings),
             "    with Client(sys.argv[1]) as client:",
             "        print(client.run(workflow).results)",
             "",

@@ -12,6 +12,7 @@ from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.steps.blocks import UNLESS_SEEDED
 from mpreg_lab.workflow.steps.findings import ChangedArgument, Findings
 from mpreg_lab.workflow.steps.names import line_of
+from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 
 from .observed import Observed, Place
 from .uses import Holder, Use
@@ -63,8 +64,8 @@ class LostChanges:
                 elif kind == "figure":
                     self._with_figure.add(observed.group_of(step))
 
-    def warnings(self) -> list[str]:
-        """Return one warning for each object, in the order of the lines."""
+    def notices(self) -> list[Notice]:
+        """Return one notice for each object, in the order of the lines."""
         found: dict[str, str] = {}
         seen: set[tuple[str, Findings]] = set()
         steps = [step for step in self._observed.findings if self._observed.statements_of(step)]
@@ -74,7 +75,7 @@ class LostChanges:
                     seen.add((line_of(step), findings))
                     for subject, text in self._of_findings(step, findings):
                         found.setdefault(subject, text)
-        return list(found.values())
+        return [Notice(NoticeKind.LOST_CHANGE, (subject,), text) for subject, text in found.items()]
 
     def _of_findings(self, step: str, findings: Findings) -> Iterator[tuple[str, str]]:
         for changed in findings.arguments:

@@ -361,7 +361,7 @@ class _Evaluation:
     ) -> None:
         lines = cell.lines
         self._cell, self._prepare = cell, prepare
-        self._outcome = dataclasses.replace(cell.outcome, ran_here=bool(cell.first))
+        self._outcome = dataclasses.replace(cell.outcome, ran_here=bool(cell.first), doubts=[])
         self._values: dict[str, object] = {}
         self._scope: dict[str, Any] = {}
         self._described = ""
@@ -467,7 +467,7 @@ class _Evaluation:
                 local[ITEM] = (item,) if count == 1 else tuple([item[i] for i in range(count)])
             value: Any = self._evaluate(line.code, local)
             if line.is_group:
-                value = warning_of_reuse(value, line.statement.lineno)
+                value = warning_of_reuse(value, line.statement.lineno, self._outcome.doubts)
             calls: list[Any] = list(islice(value, MAX_FAN_OUT + 1)) if line.is_group else [((), value)]
             total = self._calls + len(self._made) + len(calls) * (1 + line.inner_steps)
             if line.whole is not None and line.is_group and total > MAX_STEPS:

@@ -41,6 +41,7 @@ class Outcome:
         has_value: Whether the last statement is an expression without a semicolon.
         last: Its value, with references in place of results.
         generators: The states in which steps leave the global random generators.
+        doubts: The warnings that the evaluation of its arguments has issued.
     """
 
     names: dict[str, int] = field(default_factory=dict)
@@ -58,6 +59,7 @@ class Outcome:
     has_value: bool = False
     last: Any = None
     generators: Ref | None = None
+    doubts: list[str] = field(default_factory=list)
 
     def variables(self, result_of: ResultOf, link: Linker | None = None) -> tuple[dict[str, Any], list[str], list[str]]:
         """Return the final values, the deleted names, and messages about values that have stayed on a node.

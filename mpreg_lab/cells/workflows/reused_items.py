@@ -16,10 +16,10 @@ _COMPARED = 1000
 """Only so many parts of an item are compared, so that a large one costs no time."""
 
 
-def warning_of_reuse(calls: Iterable[Any], line: int) -> Iterator[Any]:
+def warning_of_reuse(calls: Iterable[Any], line: int, doubts: list[str]) -> Iterator[Any]:
     """Yield the calls of a fan-out, as `Line.code` gives them, and warn if its first item changes meanwhile.
 
-    It is no error, because the function may not read the part that has changed.
+    It is no error, because the function may not read the part that has changed. `doubts` receives the warning.
     """
     watched: list[tuple[Any, object]] = []
     changed = []
@@ -38,6 +38,7 @@ def warning_of_reuse(calls: Iterable[Any], line: int) -> Iterator[Any]:
             "others, so the steps get other values than in Python. Make the iterator yield copies, as in `yield "
             "item.copy()`"
         )
+        doubts.append(message)
         warn_caller(message, RuntimeWarning)
 
 

@@ -56,6 +56,8 @@ class GrowingRun(OpenRun):
     ) -> None:
         super().__init__(client, workflow.name, timeout=timeout)
         self._record.cell = workflow.cell
+        if workflow.watch is not None:
+            self._use_watch(workflow.watch)
         self._context = context or CallerContext()
         self._whole, inputs = with_earlier_results(workflow)
         self.template = self._whole

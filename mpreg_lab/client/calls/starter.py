@@ -92,6 +92,7 @@ class Starter(Submitter):
         try:
             with program, CancelledByInterrupt(self.loop) as started:
                 run = self.start(workflow, timeout, started, doing, waits=True, listed=False)
+                run._review = None  # Its steps only look up or check those of the text.
                 run.join()
         finally:
             collecting.reset(token)

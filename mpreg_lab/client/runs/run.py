@@ -64,10 +64,12 @@ from mpreg_lab.workflow.plan import (
     unknown_function,
 )
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepRecord, StepStatus
+from mpreg_lab.workflow.review import Watch
 from mpreg_lab.workflow.scheduling.fallbacks import LeftOutError, fallbacks_for, with_fallbacks
 from mpreg_lab.workflow.stage_output import keys_with_output, output_of, without_later_turns
 from mpreg_lab.workflow.steps.blocks import Missing
 from mpreg_lab.workflow.steps.names import by_name
+from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, as_notices
 from mpreg_lab.workflow.steps.output_codec import Figure, encode, find, may_have
 
 from .code_versions import note_unmodified, note_versions
@@ -77,6 +79,7 @@ from .rerun import Rerun, warn_if_outdated
 from .reuse import Origins, Reuse
 from .run_errors import RunErrors
 from .run_results import RunResults, Taken
+from .run_review import RunReview
 from .saved_run import SavedRun, Unavailable
 from .stuck import NotedWait
 
@@ -132,6 +135,9 @@ class Run(SavedRun):
         timeout: Seconds after which the run is cancelled. None: no limit.
         plain: Whether a notebook displays the run as plain text.
     """
+
+    _watch: Watch | None = None
+    _review: RunReview | None = None
 
     def __init__(
         self,
@@ -192,6 +198,8 @@ class Run(SavedRun):
         self._refused: Exception | None = None
         self._without_stages: Callable[[], Workflow] | None = None
         """Evaluates its cell again, with values in place of the stages that compute arguments."""
+        if plan.workflow.watch is not None:
+            self._use_watch(plan.workflow.watch)
         cancel_with_step(self)
 
     @property
@@ -437,6 +445,27 @@ class Run(SavedRun):
         """Whether the run has ended, successfully or not."""
         return self._completion.done.is_set()
 
+    # --- notices ---
+
+    def _use_watch(self, watch: Watch) -> None:
+        self._watch = watch
+        if watch.review is not None:
+            self._review = RunReview(watch.review)
+            self.record.add_notices(as_notices(NoticeKind.CODE, watch.review.doubts))
+
+    @property
+    def _is_settled(self) -> bool:
+        """Whether the run has ended, and no cell is about to add notices."""
+        return self.done and (self._review is None or not self._review.shared.is_open)
+
+    def _complete_notices(self) -> None:
+        if self._review is not None and self._is_settled:
+            self._review.complete(self)
+
+    def _take_notices(self) -> list[Notice]:
+        """Return the notices that follow from the end of the run, and have not been shown. The caller shows them."""
+        return self._review.take(self) if self._review is not None and self.done else []
+
     # --- waiting ---
 
     @hide_internal_frames
@@ -480,6 +509,8 @@ class Run(SavedRun):
         if self.after_wait is not None and not self._owner.here:
             self._complete(timeout)
         self._deliver_records()
+        if self._review is not None:
+            self._review.warn(self)
         return True
 
     def _deliver_records(self) -> None:
@@ -516,6 +547,8 @@ class Run(SavedRun):
         if self.after_wait is not None:
             await in_a_thread(lambda: self._complete(timeout))
         self._deliver_records()
+        if self._review is not None:
+            self._review.warn(self)
         return True
 
     async def ended(self) -> Run:
@@ -668,6 +701,9 @@ class Run(SavedRun):
         self.cell = old.cell
         self.constants = old.constants
         self._without_stages = old._without_stages
+        # What was observed about a result holds for as long as that may be reused.
+        kept = [each for each in old._still.notices if rerun.earlier or each.kind == NoticeKind.CODE]
+        self.record.add_notices(kept)
         self._earlier_output = {old.record.table.names[key]: text for key, text in old._whole_output().items()}
         note_functions(self, self.workflow.steps)
         rerun.hand_over(self._origins, self.record)
@@ -724,12 +760,13 @@ class Run(SavedRun):
         for step in self.workflow.steps:
             if why := _why_no_arguments(step):
                 raise WorkflowError(f"step {step.name!r} cannot be exported: {why}", step=step.name)
+        doubts = [notice.text for notice in self.notices if notice.kind != NoticeKind.ASSIGNMENT]
         try:
-            text = python_script(self.template or self.workflow)
+            text = python_script(self.template or self.workflow, doubts)
         except WorkflowError:
             if self._without_stages is None:
                 raise
-            text = python_script(self._without_stages())
+            text = python_script(self._without_stages(), doubts)
         if path is not None:
             files.write_text(path, text)
         return text

@@ -6,8 +6,9 @@ import logging
 import warnings
 from collections.abc import Callable, Iterable, Mapping
 from contextvars import copy_context
+from decimal import Decimal
 from os import PathLike
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 from mpreg_lab import runtime
 from mpreg_lab.client.blocking import hide_internal_frames
@@ -21,6 +22,7 @@ from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.view.formats.style import line, listed
+from mpreg_lab.view.summaries.alerts import notices_of
 from mpreg_lab.view.summaries.cell_lines import by_lines, exported, is_drawn, visible_results
 from mpreg_lab.view.summaries.iterations import IterationsRecord
 from mpreg_lab.view.summaries.stretches import slowest
@@ -37,6 +39,7 @@ from mpreg_lab.workflow.parameters import step_with
 from mpreg_lab.workflow.plan import did_you_mean
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
 from mpreg_lab.workflow.steps.names import by_name
+from mpreg_lab.workflow.steps.notices import Notice
 
 from .cell_results import figures_in, is_worth_showing
 from .nbval_hints import with_hints
@@ -67,11 +70,32 @@ class Unavailable:
         return self._cause
 
 
-class Released(Unavailable):
-    """Stands in a table for the result of a stage that was not kept."""
+class Released(Decimal):
+    """Stands in a table for the result of a stage that was not kept.
+
+    Arrow writes a decimal NaN as a missing value, in a column of any type. pandas would show it as `NaN`, unless it
+    is equal to itself.
+    """
+
+    def __new__(cls, value: str = "NaN") -> Self:
+        return super().__new__(cls, value)
+
+    def __eq__(self, other: object) -> bool:
+        return self is other
+
+    def __ne__(self, other: object) -> bool:
+        return self is not other
+
+    def __hash__(self) -> int:
+        return id(self)
 
     def __repr__(self) -> str:
         return "<released>"
+
+    __str__ = __repr__
+
+    def __format__(self, spec: str, *_: object) -> str:
+        return repr(self)
 
 
 class SavedRun:
@@ -158,6 +182,7 @@ class SavedRun:
     @property
     def _still(self) -> RunRecord:
         """The record for views, which must not change while they read it."""
+        self._complete_notices()
         return self.record.copy() if self.record.status is RunStatus.RUNNING else self.record
 
     @property
@@ -190,6 +215,14 @@ class SavedRun:
         """Whether steps have failed with `on_error`, so that results lack items or contain replacements."""
         return self.record.partial
 
+    @property
+    def notices(self) -> tuple[Notice, ...]:
+        """The warnings that results may differ from plain Python's, each with a `kind` and a `text`."""
+        return notices_of(self._still)
+
+    def _complete_notices(self) -> None:
+        """Add the notices that follow from the end of the run. A saved run has them."""
+
     # --- views ---
 
     def frame(self, fan_out: str | None = None) -> DataFrame:
@@ -202,6 +235,7 @@ class SavedRun:
             fan_out: The name of a fan-out. The table then has only its steps, and all their results, which are fetched
                 from their nodes if necessary. If the results are dicts with the same keys, each key is a column.
                 A result of a stage that was too large to keep is an object that shows as `<released>`.
+                Parquet files have a missing value in its place.
 
         Raises:
             UnknownStepError: If the run has no fan-out of this name.
@@ -223,7 +257,7 @@ class SavedRun:
                     found[step] = known[step] if step in known else self[step]
                 except MpregError as error:
                     if is_temporary:
-                        found[step] = Released(error)
+                        found[step] = Released()
                     elif not isinstance(error, SavedRunError):
                         raise
         return fan_out_frame(self.record, group, found)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import concurrent.futures
 import logging
 from collections.abc import Callable, Container, Iterable, Iterator
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from itertools import groupby
 from typing import Any, cast
@@ -327,7 +327,7 @@ class _UnsavedRun:
     def ended(self) -> bool:
         # A parallel loop goes on after its last batch, and its log is saved with the run.
         loop = self._run.record.loop
-        return self._run.done and (loop is None or loop.status != "running")
+        return self._run._is_settled and (loop is None or loop.status != "running")
 
     def _add(self, steps: dict[int, Step]) -> None:
         """Save steps that were added. Must be called before their arguments can be modified."""
@@ -367,6 +367,9 @@ class _UnsavedRun:
         run = self._run
         ended = self.ended  # Before the record is read, so that no change is missed.
         has_all_errors = run.done
+        if ended:
+            with suppress(Exception):  # It searches values of the user, which the program may be changing.
+                run._complete_notices()
         with self._lock:
             record = run.record
             ranges = run.briefs.ranges if isinstance(run, MapRun) else []
@@ -376,7 +379,8 @@ class _UnsavedRun:
             changes = record.changes(max(0, self._version))
             self._saving_steps = len(record.table), len(record.other_groups) + len(record.items or ())
             grown = self._saving_steps != self._saved_steps
-            steps = KnownSteps.of(record) if grown or (ended and record.loop is not None) else None
+            has_additions = ended and (record.loop is not None or bool(record.notices))
+            steps = KnownSteps.of(record) if grown or has_additions else None
             origins = origins_of(run)
             if (counts := (len(origins.versions), len(origins.reused))) != self._saved_origins:
                 self._calls[VERSIONS], self._saved_origins = origins.saved(), counts

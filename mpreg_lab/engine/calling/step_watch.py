@@ -32,6 +32,7 @@ from mpreg_lab.values.copies.class_rules import adapter, package_of
 from mpreg_lab.values.copies.copying import has_other_holders, owns_parts
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.workflow.review import WARNS
 from mpreg_lab.workflow.steps.blocks import (
     ALIASES,
     GENERATORS,
@@ -75,10 +76,13 @@ class StepWatch:
         self._seeds = SeedWatch()
 
     def begin(self, guards: Guards) -> None:
-        """Note the variables of the function, and the process. `end` replaces the guards' own check of variables."""
+        """Note the variables of the function, and the process. In a cell, `end` replaces the guards' check of them."""
         if self._has_only_files:
             return
-        guards.check_at_end(self.end)
+        if WARNS in self._watched and guards.after_last is not None:
+            guards.after_last = partial(self._end_before, guards.after_last)
+        else:
+            guards.check_at_end(self.end)
         # The object of a method is compared like an argument.
         code = self._called if self._owner is None else only_code(user_function(self._called)).references
         check = ChangeCheck({name_of(self._called): code}, process=False)
@@ -99,6 +103,10 @@ class StepWatch:
         changes += [Change(name, "seed") for name in sorted(seeds.seeded | seeds.unrestored)]
         changes += [Change(name, "draw") for name in sorted(seeds.drawn)]
         self._report((), (), changes)
+
+    def _end_before(self, check: Callable[[], None]) -> None:
+        self.end()
+        check()
 
     def around(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Return a function that also watches the arguments of each call."""

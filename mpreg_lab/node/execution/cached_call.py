@@ -50,9 +50,10 @@ from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
 from mpreg_lab.workflow.steps.blocks import WHOLE
+from mpreg_lab.workflow.steps.findings import Findings
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
-from mpreg_lab.workflow.steps.output_codec import DISPLAY_KEY, encode, with_display_key, without_notices
+from mpreg_lab.workflow.steps.output_codec import DISPLAY_KEY, encode, find, with_display_key, without_notices
 from mpreg_lab.workflow.steps.text import whole
 from mpreg_lab.workflow.steps.whole_calls import arguments_of
 
@@ -416,6 +417,8 @@ class CachedCall:
             self.output = with_display_key(about.output, about.display_key, _display_key())
         elif self._caching.with_output:
             self.output = encode(_NO_OUTPUT)
+        elif self._call.watched and isinstance(about, _AboutWithOutput):
+            self.output = encode(*find(about.output, Findings))
         return found
 
     # --- around the call ---
@@ -464,6 +467,10 @@ class CachedCall:
         if self._caching.with_output:
             self.output = printed.take()  # Only now, because drawing the figures reads files of fonts.
             lasting = without_notices(self.output, lambda notice: notice.kind in _ABOUT_ONE_RUN)
+            self._about = _AboutWithOutput(**asdict(self._about), output=lasting, display_key=_display_key())
+        elif findings := printed.findings:
+            # A job keeps no output, but the warnings about a result must return with it.
+            lasting = encode(_NO_OUTPUT, *findings)
             self._about = _AboutWithOutput(**asdict(self._about), output=lasting, display_key=_display_key())
         text = self._about.encoded()
         self.problem = self._cache.keep(self._cache_key, (head, (*buffers, text)), self._job.run) or ""

@@ -15,6 +15,7 @@ from mpreg_lab.view.drawing.charts import Lane, timeline
 from mpreg_lab.view.drawing.graph import EDGE
 from mpreg_lab.view.formats.style import MARK, PALETTE, line
 from mpreg_lab.view.formats.values import Preview, ShownResult, encodable, masked, rounded_preview
+from mpreg_lab.view.summaries.alerts import notices_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import (
     FaultNote,
@@ -27,6 +28,7 @@ from mpreg_lab.workflow.record import (
     StepTable,
 )
 from mpreg_lab.workflow.steps.masking import Mask, are_word_counts
+from mpreg_lab.workflow.steps.notices import Notice
 from mpreg_lab.workflow.steps.text import plain
 
 _DEEPEST = 50
@@ -68,6 +70,8 @@ class _File(_Title):
     results: list[_Result]
     began_at: float | None = None
     earlier_s: float = 0.0
+    notices: tuple[Notice, ...] | msgspec.UnsetType = msgspec.UNSET
+    """Left out if there are none. Earlier releases ignore them."""
 
 
 def to_json(record: RunRecord, results: Mapping[str, object]) -> str:
@@ -85,6 +89,7 @@ def to_json(record: RunRecord, results: Mapping[str, object]) -> str:
             _Result(name, value) if _is_json(value) else _Result(name, shown=rounded_preview(value, _SHOWN))
             for name, value in results.items()
         ],
+        notices=notices_of(record) or msgspec.UNSET,
         **{name: getattr(record, name) for name in fields},
     )
     # Names and printed output can contain surrogates.
@@ -149,6 +154,7 @@ def from_json(text: str | bytes) -> tuple[RunRecord, dict[str, object]]:
     record = RunRecord(table, groups=file.groups, name=file.name, nodes=file.nodes, began_at=file.began_at)
     record.status, record.now_s, record.duration_s = file.status, file.now_s, file.duration_s
     record.faults, record.earlier_s = file.faults, file.earlier_s
+    record.notices = () if file.notices is msgspec.UNSET else file.notices
     results: dict[str, object] = {
         result.name: result.value if result.shown is None else ShownResult(result.shown) for result in file.results
     }

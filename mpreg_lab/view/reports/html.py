@@ -37,7 +37,7 @@ from mpreg_lab.view.formats.values import (
     result_preview,
     rounded_preview,
 )
-from mpreg_lab.view.summaries.alerts import Alert, alerts
+from mpreg_lab.view.summaries.alerts import Alert, alerts, doubts_of
 from mpreg_lab.view.summaries.cell_lines import code_of, variable_of
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
 from mpreg_lab.view.summaries.incidents import incidents
@@ -118,6 +118,8 @@ def run_page(
         is_open = " open" * (text.count("\n") < _OPEN_LINES)
         summary = "Source" if source else "Outline"
         head.append(f"<details{is_open}><summary>{summary}</summary><pre>{escape(text)}</pre></details>")
+    # A cell has these sentences above its view, whose header has them only as a tooltip.
+    head += [f'<p style="{_WARNING}">{escape(Mask()(plain(doubt)))}</p>' for doubt in doubts_of(record)]
     view = run_html(record, results, rich=True, has_additions=True, variables=variables, figures=figures)
     body = f"<header>{''.join(head)}</header>{view}"
     return _PAGE.format(policy=escape(POLICY), title=title, style=_STYLE, body=body)

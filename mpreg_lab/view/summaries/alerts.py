@@ -8,6 +8,7 @@ import msgspec
 
 from mpreg_lab.view.formats.style import counted, line
 from mpreg_lab.workflow.record import RunRecord, RunStatus
+from mpreg_lab.workflow.steps.notices import Notice
 from mpreg_lab.workflow.steps.output_codec import notices_in
 
 from .row_texts import warned_rows
@@ -28,14 +29,19 @@ def alerts(record: RunRecord) -> list[Alert]:
     return outdated + doubt_alerts(doubts_of(record))
 
 
-def doubts_of(record: RunRecord) -> list[str]:
-    """Return the messages that results may differ. Those of steps count from the end of the run on."""
-    doubts = list(record.doubts)
+def notices_of(record: RunRecord) -> tuple[Notice, ...]:
+    """Return the notices that results may differ, each once. Those of steps count from the end of the run on."""
+    found = {notice.text: notice for notice in record.notices}
     if record.status is not RunStatus.RUNNING:
         printed = record.table.printed
         notices = (notice for row in warned_rows(record.table) for notice in notices_in(printed[row]))
-        doubts += [notice.text for notice in notices if notice.is_doubt]
-    return doubts
+        found |= {notice.text: notice for notice in notices if notice.is_doubt}
+    return tuple(found.values())
+
+
+def doubts_of(record: RunRecord) -> list[str]:
+    """Return the sentences of `notices_of`."""
+    return [notice.text for notice in notices_of(record)]
 
 
 def doubt_alerts(doubts: Sequence[str]) -> list[Alert]:

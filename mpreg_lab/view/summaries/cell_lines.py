@@ -70,7 +70,9 @@ def by_lines(record: RunRecord) -> RunRecord:
     That of a parallel loop gets a step for each iteration. Others are unchanged.
     """
     if record.loop is not None and record.began_at is not None:
-        return IterationsRecord(record.loop, record.now_s + record.began_at - record.loop.began_at)
+        iterations = IterationsRecord(record.loop, record.now_s + record.began_at - record.loop.began_at)
+        iterations.notices = record.notices
+        return iterations
     cell = record.cell
     if cell is None or isinstance(record, LinesRecord | IterationsRecord):
         return record

@@ -1,10 +1,12 @@
-"""Notices: what this package tells the user about a step, as data.
+"""Notices: what this package tells the user about a step or a run, as data.
 
-A notice is a line in the output of its step: see `output_codec.py`. Code reads the data, and never the sentence.
+The notice of a step is a line in its output: see `output_codec.py`. Those of a run are in `RunRecord.notices`. Code
+reads the data, and never the sentence.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import StrEnum
 
 import msgspec
@@ -28,6 +30,12 @@ class NoticeKind(StrEnum):
     IMPORTED_MODULES = "imported modules"
     COSTLY_COPIES = "costly copies"
     DECLINED_ITEMS = "declined items"
+    LOST_CHANGE = "lost change"
+    SHARED_FILE = "shared file"
+    CODE = "code"
+    """What was said about the text or the inputs of a workflow, or about a parallel loop."""
+    ASSIGNMENT = "assignment"
+    """A variable of the notebook does not have the value that plain Python would leave in it."""
     WARNING = "warning"
     """A line of any warning that Python shows only once in a process. Its values identify the line."""
 
@@ -37,6 +45,7 @@ _DOUBTS = frozenset(
         *(NoticeKind.CHANGED_VARIABLE, NoticeKind.CHANGED_ARGUMENT, NoticeKind.CHANGED_PROCESS),
         *(NoticeKind.REPEATED_DRAWS, NoticeKind.SHARED_GENERATORS),
         *(NoticeKind.COMPARED_COPY, NoticeKind.SHARED_VALUE, NoticeKind.INCOMPLETE_COPY),
+        *(NoticeKind.LOST_CHANGE, NoticeKind.SHARED_FILE, NoticeKind.CODE, NoticeKind.ASSIGNMENT),
     )
 )
 REPEATED_CALLS = "repeated calls"
@@ -44,7 +53,7 @@ REPEATED_CALLS = "repeated calls"
 
 
 class Notice(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Something that the user should know about a step.
+    """Something that the user should know about a step or a run.
 
     Attributes:
         kind: A value of NoticeKind.
@@ -85,6 +94,11 @@ class Notice(msgspec.Struct, frozen=True, omit_defaults=True):
         place = f"{self.file}:{self.line}: " if self.file else ""
         category = f"{self.category}: " if self.category else ""
         return f"{place}{category}{self.text}".replace("\n", " ")
+
+
+def as_notices(kind: NoticeKind, texts: Iterable[str]) -> list[Notice]:
+    """Return notices of a run for sentences that name their subjects themselves."""
+    return [Notice(kind, (), str(text)) for text in texts]
 
 
 def is_repeat(notice: Notice, seen: set[str]) -> bool:

@@ -1,5 +1,6 @@
 """What the stages of a loop offer for each item, and what happens if an item fails or cannot be a step."""
 
+import pandas as pd
 import pytest
 
 from mpreg_lab import MpregError, NotationError, parse_workflow
@@ -62,6 +63,18 @@ def test_small_results_of_a_middle_stage_stay_and_large_ones_are_released(notebo
     assert released(run, "raw") == [False, True, True, False, False]
     with pytest.raises(MpregError, match=r"load\(n\).*next stage"):
         run["raw", 2]
+
+
+@pytest.mark.parametrize("value", ["np.ones(size)", "'abcdefgh' * size", "{'values': np.ones(size)}"])
+def test_a_released_result_is_a_missing_value_in_a_parquet_file(notebook, tmp_path, value):
+    functions = f"def load(n):\n    size = 2_000_000 if n == 1 else n\n    return {value}\n"
+    notebook.begin(SETUP + functions + "def total(values):\n    return sum(1 for _ in range(len(values) % 9))")
+    table = run_cell(notebook, STAGES).frame("raw")
+
+    table.to_parquet(tmp_path / "raw.parquet")
+
+    assert pd.read_parquet(tmp_path / "raw.parquet")["result"].isna().tolist() == [True, False, False]
+    assert "<released>" in table.to_string()
 
 
 @pytest.mark.parametrize("cell", [STAGES, OF_RESULT])

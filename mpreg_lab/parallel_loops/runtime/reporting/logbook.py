@@ -17,8 +17,10 @@ from typing import TYPE_CHECKING, Any
 from mpreg_lab import runtime
 from mpreg_lab.parallel_loops.analysis.division import DividedLoop, LoopPart, lines_in
 from mpreg_lab.parallel_loops.runtime.planning.meter import Stopwatch
+from mpreg_lab.support import remarks
 from mpreg_lab.view.formats.cells import cells_of
 from mpreg_lab.workflow.loop_log import Cells, LoggedBatch, LoggedIteration, LoggedLine, LoopLog, Timings
+from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
 from .outcomes import Outcomes, variables_in, variables_of_task
 
@@ -61,6 +63,8 @@ class Logbook:
         self._thread_began_s: float | None = None
         self._inner = 1
         """How many iterations an item of the loop stands for."""
+        self._records: set[RunRecord] = set()
+        self._earlier_doubts = len(remarks.doubts or ())
 
     def _now_s(self) -> float:
         return runtime.monotonic() - self._began_s
@@ -171,6 +175,7 @@ class Logbook:
         """Note that a step runs the next iterations. `waiting` begins with the current one."""
         log = self.log
         record.loop = log
+        self._records.add(record)
         numbers = range(self._next_to_send, self._next_to_send + count)
         self._next_to_send = numbers.stop
         batch = LoggedBatch(record.table, key, numbers, (record.began_at or log.began_at) - log.began_at)
@@ -212,6 +217,9 @@ class Logbook:
         """Note the end of a loop that has used nodes."""
         from mpreg_lab.engine.output import failure
 
+        notices = as_notices(NoticeKind.CODE, (remarks.doubts or [])[self._earlier_doubts :])
+        while self._records:
+            self._records.pop().add_notices(notices)
         log = self.log
         log.took_s = self._now_s()
         log.start_s = max(log.start_s, start_s)

@@ -1,0 +1,29 @@
+"""What `-o` keeps of a workflow cell whose lines have all run in the notebook, or whose fan-outs have no items."""
+
+from __future__ import annotations
+
+from typing import Any, Self
+
+from mpreg_lab.cells.workflows.outcome import Outcome
+from mpreg_lab.client.runs.saved_run import SavedRun
+from mpreg_lab.workflow.record import RunRecord
+
+
+class RunWithoutSteps(SavedRun):
+    """A run that has succeeded without a cluster. Its results are the variables of its cell, except imports."""
+
+    done = True
+    exception = None
+
+    def __init__(self, record: RunRecord, outcome: Outcome) -> None:
+        names = [name for name in outcome.values if name.isidentifier() and name not in outcome.imported]
+        super().__init__(record, {name: outcome.values[name] for name in names})
+        self.errors: dict[str, Exception] = {}
+
+    def wait(self, timeout: float | None = None) -> Self:
+        """Return the run, which has ended."""
+        return self
+
+    def shown_results(self) -> dict[str, Any]:
+        """Return no results: views leave out what a cell only assigns, because it can be a secret."""
+        return {}

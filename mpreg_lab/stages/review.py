@@ -1,0 +1,83 @@
+"""Turns what nodes have observed during the run of a text into notices, for cells, jobs and `parse_workflow` alike."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from mpreg_lab.cells.workflows.lost_changes import LostChanges
+from mpreg_lab.cells.workflows.notation import Draft, Script
+from mpreg_lab.cells.workflows.observed import Observed
+from mpreg_lab.cells.workflows.outcome import Outcome
+from mpreg_lab.cells.workflows.overtaking import overtaking_warnings
+from mpreg_lab.client.runs.run import Run
+from mpreg_lab.earlier_cells import observed_seeds
+from mpreg_lab.view.summaries.alerts import notices_of
+from mpreg_lab.workflow.cell_lines import CellLine
+from mpreg_lab.workflow.record import StepStatus
+from mpreg_lab.workflow.steps.findings import Findings
+from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, as_notices
+from mpreg_lab.workflow.steps.output_codec import find, may_have
+
+
+def watched_lines(draft: Draft, script: Script, variables: Mapping[str, object]) -> dict[str, CellLine]:
+    """Return what each step and fan-out is in its text, and what its node must watch."""
+    lines = draft.captions(script, variables)
+    for step, watched in script.outcome.uses.watched().items():
+        if step in lines and not lines[step].is_part:
+            lines[step] = replace(lines[step], watched=watched)
+    return lines
+
+
+def find_notices(outcome: Outcome, variables: Mapping[str, object], run: Run) -> list[Notice]:
+    """Return the changes that a run has lost, and the files that it has used out of order."""
+    findings = _findings_in(run)
+    notices: list[Notice] = []
+    if (observed := _observed(run, findings, outcome, variables)) is not None:
+        lost = LostChanges(observed, final_steps(outcome), outcome.results.keys(), observed_seeds())
+        # Outside of cells, a node warns of most changed variables itself.
+        warned = {each.values[-1] for each in notices_of(run.record) if each.kind == NoticeKind.CHANGED_VARIABLE}
+        notices += [each for each in lost.notices() if run.record.cell is not None or each.values[0] not in warned]
+    if any(each.files or each.stamped for of_step in findings.values() for each in of_step):
+        notices += as_notices(NoticeKind.SHARED_FILE, overtaking_warnings(outcome.uses, findings, run.record))
+    return notices
+
+
+def observed_in(run: Run, outcome: Outcome, variables: Mapping[str, object]) -> Observed | None:
+    """Return the findings of a run that has ended. None: it has none."""
+    return _observed(run, _findings_in(run), outcome, variables)
+
+
+def final_steps(outcome: Outcome) -> dict[str, str]:
+    """Return the variable of each step or fan-out that is the last version of one."""
+    return {places[-1].step: name for name, places in outcome.results.items()}
+
+
+def _findings_in(run: Run) -> dict[str, list[Findings]]:
+    table = run.record.table
+    rows = sorted(row for row, printed in table.printed.copy().items() if may_have(printed, Findings))
+    return {str(table.names[row]): find(table.printed[row], Findings) for row in rows}
+
+
+def _observed(
+    run: Run, findings: Mapping[str, list[Findings]], outcome: Outcome, variables: Mapping[str, object]
+) -> Observed | None:
+    if not findings:
+        return None
+    found = [each for of_step in findings.values() for each in of_step]
+    has_only_draws = not any(each.arguments or each.links or _kinds(each) - {"draw"} for each in found)
+    if has_only_draws and not outcome.uses.seeded and not observed_seeds():
+        return None  # Listing the steps of a long fan-out takes time.
+    steps = {str(step.name): step for step in run.workflow.steps}
+    findings = dict(findings)
+    for name in findings if run.sent_functions else ():
+        if name in steps and steps[name].function in run.sent_functions:
+            findings[name] = [each.without_function() for each in findings[name]]
+    table = run.record.table
+    cached = {str(table.names[row]) for row in table.printed.copy() if table.status[row] is StepStatus.CACHED}
+    return Observed(outcome.uses, steps, findings, {**variables, **outcome.values}, cached)
+
+
+def _kinds(findings: Findings) -> set[str]:
+    return {kind for _, kind in findings.others}

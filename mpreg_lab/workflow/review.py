@@ -1,0 +1,61 @@
+"""What a workflow that was made from a text carries, so that its runs notice where they differ from plain Python."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, cast
+
+import msgspec
+
+from .steps.names import line_of
+from .steps.notices import Notice
+
+WARNS = "warns"
+"""Among what a node watches: it also warns of changed variables itself, as for a step that is not watched."""
+
+
+@dataclass
+class Review:
+    """How a client gets the notices of a run.
+
+    Attributes:
+        find: Returns the notices for the findings of a `Run` that has ended.
+        doubts: The warnings about the text, which were shown before the run.
+        is_displayed: Whether a cell or a job shows the notices. Otherwise, a wait for the run issues warnings.
+        is_open: Whether a cell is waiting for the run, and can still add notices. The store waits for these.
+    """
+
+    find: Callable[[Any], list[Notice]]
+    doubts: Sequence[str] = ()
+    is_displayed: bool = False
+    is_open: bool = False
+
+
+class Watch(msgspec.Struct, dict=True):
+    """What nodes observe during the steps of a workflow. It does not count when workflows are compared.
+
+    Attributes:
+        lines: `CellLine.watched` for each step and fan-out. Empty if the workflow has a cell, whose lines say that.
+        review: It is no field, so messages leave it out.
+    """
+
+    lines: dict[str, tuple[str, ...]] = {}
+    review = cast("Review | None", None)
+
+    def of(self, step: str) -> tuple[str, ...]:
+        """Return what is watched during a step."""
+        return self.lines.get(step) or self.lines.get(line_of(step), ())
+
+    def __eq__(self, other: object) -> bool:
+        return other is None or isinstance(other, Watch)
+
+    def __hash__(self) -> int:
+        return hash(None)
+
+
+def with_review(review: Review, lines: dict[str, tuple[str, ...]] | None = None) -> Watch:
+    """Return the watch of a workflow whose runs get a review."""
+    watch = Watch(lines or {})
+    watch.review = review
+    return watch
