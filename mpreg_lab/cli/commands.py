@@ -21,6 +21,7 @@ from mpreg_lab.cluster.base_cluster import status_text
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.cluster.spec import default_slots, memory_limit_bytes, resource_names
 from mpreg_lab.cluster.standalone import StandaloneNode, run_node
+from mpreg_lab.engine.calling.fresh_generators import keeping_seeds
 from mpreg_lab.engine.calling.usage import measure_process, stop_measuring_process
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MpregError, require
@@ -101,12 +102,14 @@ def _demo(options: argparse.Namespace) -> int:
 def _node(options: argparse.Namespace) -> int:
     token, token_file = _node_token(options)
     tls = Tls(options.cert, options.key, options.ca) if options.cert or options.ca else None
+    with keeping_seeds():
+        functions = load_offered(options.functions).functions if options.functions else {}
     wanted = StandaloneNode(
         url=url_of(options.host, options.port, encrypted=bool(options.cert)),
         slots=options.slots,
         name=options.name,
         resources=resource_names(filter(None, map(str.strip, options.resources.split(","))), "the node"),
-        functions=load_offered(options.functions).functions if options.functions else {},
+        functions=functions,
         join=options.join,
         token=token,
         token_file=token_file,

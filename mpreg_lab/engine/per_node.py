@@ -7,7 +7,7 @@ import atexit
 import functools
 import inspect
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator, Hashable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from contextvars import Context, ContextVar, copy_context
 from typing import Any, ParamSpec, Protocol, TypeVar, overload
 
@@ -20,6 +20,7 @@ from mpreg_lab.values.payload import add_note
 from mpreg_lab.workflow.record import SetUp
 from mpreg_lab.workflow.steps.text import whole
 
+from .calling.fresh_generators import keeping_seeds
 from .program import program
 from .set_ups.definitions import family_of
 from .set_ups.per_node_values import POLL_S, Entry, PerNodeValues, Use, nodes_here
@@ -244,7 +245,8 @@ class _Request:
             watch = FileWatch(entry.definition.parts, self._args, self._kwargs, notices_outages=False)
             try:
                 variables.run(watch.start)
-                with follower.keeping_changes():
+                seeds = nullcontext() if program.is_here else keeping_seeds(self._function)
+                with follower.keeping_changes(), seeds:
                     yield variables
             finally:
                 watch.stop()

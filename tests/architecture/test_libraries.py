@@ -41,6 +41,7 @@ MAY_NAME = {
     *(
         "browser",
         "system.paths",
+        "engine.calling.fresh_generators",
         "engine.calling.generators",
         "engine.output",
         "values.comparing.indirect_parts",

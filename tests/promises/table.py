@@ -117,6 +117,10 @@ class Loop:
             run_cell(source)
         return self.notebook[name]
 
+    def earlier_work(self, function):
+        """Call a function for some items through `map`, whatever the entrance of this cell."""
+        list(self._cluster.map(self._in_notebook(function), range(20)))
+
     def end_earlier_calls(self):
         """End the burst of the futures of earlier cells, which a later future would otherwise join."""
         if (run := self._cluster.submitter._calls_run()) is not None:

@@ -3,6 +3,7 @@
 import io
 import logging
 import logging.handlers
+import random
 import sys
 import urllib.error
 import urllib.request
@@ -55,6 +56,22 @@ def test_items_that_seed_get_the_numbers_of_python(loop):
         assert loop(work, ITEMS) == [np.random.RandomState(item).random() for item in ITEMS]
     finally:
         np.random.set_bit_generator(np.random.MT19937())
+
+
+# On threads, the generators are those of the program, and keep a seed as in plain Python.
+@promise(clusters=IN_PROCESSES, may_stay=True)
+def test_the_seed_of_earlier_work_does_not_repeat_the_draws_of_items(loop):
+    def seed(_):
+        random.seed(3)
+        np.random.seed(3)
+
+    work = loop.define("import random, numpy as np\ndef work(item): return f'{random.random()} {np.random.random()}'")
+    draws = []
+    for _ in range(2):
+        loop.earlier_work(seed)
+        draws += " ".join(loop(work, ITEMS)).split()
+
+    assert len(set(draws)) == 4 * len(ITEMS)
 
 
 # --- Which settings of libraries does a call get? ---

@@ -49,7 +49,7 @@ def seeding_of(function: Any, known: Known, run: RunId, step: StepName) -> Seedi
         modules = tuple([each for each in function.__defaults__ if type(each) is ModuleType])
     is_outdated = known.seeded_run != run and abs(runtime.monotonic() - known.seeded_s) >= _CURRENT_S
     if is_outdated or known.seeded_modules != modules:
-        known.seeded = _seeded_by(function)
+        known.seeded = seeded_by(function)
         known.seeded_s = runtime.monotonic()
         known.seeded_modules = modules
     known.seeded_run = run
@@ -88,7 +88,13 @@ def end_seeding(seeding: Seeding) -> None:
     _running.pop(id(seeding), None)
 
 
-def _seeded_by(function: Any) -> frozenset[str]:
+def seeded_by_running_steps() -> set[str]:
+    """Return the generators that the code of the running steps seeds."""
+    return {name for seeding in _running.copy().values() for name in seeding.generators}
+
+
+def seeded_by(function: Any) -> frozenset[str]:
+    """Return the generators whose seeding functions the code of a function names."""
     if isinstance(function, type) and is_library(module_of(function)):
         return frozenset()
     names = [use.name for use in library_names(Parts(only_code).follow(function)) if not use.is_bare]

@@ -14,6 +14,7 @@ from mpreg_lab.workflow.steps.wrappers import user_function
 from .changed_variables import is_of_module, watch_variables
 from .copied_generators import watch_draws
 from .copied_locks import watch_locks
+from .fresh_generators import end_seeds
 from .generators import begin_seeding, end_seeding, seeding_of
 from .known_functions import known_of
 from .seed_watch import SeedWatch
@@ -89,6 +90,9 @@ class Guards:
             self._seeds.stop()
         if self._seeding is not None:
             end_seeding(self._seeding)
+            end_seeds(self._seeding.generators)
+        if self._seeds is not None and self._seeds.were_set:
+            end_seeds(self._seeds.were_set)
         if self._release is not None:
             self._release()
 

@@ -56,6 +56,11 @@ class SeedWatch:
         self._seeded_now: set[str] = set()
         self._restored_now: set[str] = set()
 
+    @property
+    def were_set(self) -> set[str]:
+        """The generators that have got a seed or a state."""
+        return self.active | self._restored_now
+
     def start(self) -> None:
         """Begin with the present states, and notice the seeds of the current context. It may be called again."""
         _watches.add(self)
@@ -129,6 +134,11 @@ class SeedWatch:
 def is_any_watching() -> bool:
     """Whether a watch is open in this process."""
     return bool(_watches)
+
+
+def set_under_open_watches() -> set[str]:
+    """Return the generators that have got a seed or a state from code that is still watched."""
+    return {name for watch in _watches.copy() for name in watch.were_set}
 
 
 def _note_call(name: str, is_seed: bool, /, *args: Any, **kwargs: Any) -> None:

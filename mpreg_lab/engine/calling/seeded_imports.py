@@ -17,6 +17,7 @@ from functools import partial
 from types import FrameType
 from typing import Any, NamedTuple
 
+from mpreg_lab import runtime
 from mpreg_lab.engine.settings.seeds import is_any_step_seeded
 from mpreg_lab.step_context import current_step
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
@@ -50,6 +51,10 @@ _reseeded: dict[str, _Seeded] = {}
 _calls = Counter[str]()
 _of_import: ContextVar[dict[str, _Seeded] | None] = ContextVar("mpreg_seeds_of_import", default=None)
 """The generators that the running import has set, with their states before."""
+_running: dict[int, tuple[dict[str, _Seeded], dict[str, tuple[int, object]]]] = {}
+"""The running imports of all threads, each with its `_of_import`, and with the `_seeds_of` that it has found."""
+seeding_lock = runtime.RLock()
+"""While it is held, no import begins to seed `random` or NumPy."""
 
 
 @contextmanager
@@ -63,6 +68,7 @@ def watching_import(module: str) -> Iterator[None]:
     seed_watch.listeners.add(_note_call)
     token = _of_import.set(found)
     try:
+        _running[id(found)] = found, before
         for name in _REPORTED:
             seed_watch.patches[name].hold(found, waits=False)
         yield
@@ -73,14 +79,25 @@ def watching_import(module: str) -> Iterator[None]:
                 _note_seed(name, found[name].origin)
             elif calls == _calls[name] and _shown_seed(name) not in (None, shown) and not is_any_step_seeded():
                 _note_seed(name, f"{name}.{GLOBAL_GENERATORS[name].seeder}(...) in {module}")
+        _running.pop(id(found), None)
         for name in _REPORTED:
             seed_watch.patches[name].release(found)
+
+
+def has_seed_of_import(name: str) -> bool:
+    """Whether a generator has the seed of an import. That import may still be running, and draw its constants."""
+    for found, before in _running.copy().values():
+        if name in found or (name not in _REPORTED and _seeds_of(name) != before[name]):
+            return True
+    if (known := _seeded.get(name)) is not None:
+        return name in _REPORTED or _seeds_of(name) == known.seeds
+    return name in _reseeded and _reseeded[name].mark == mark_of(name)
 
 
 def watch_draws_after_imports(function: Any) -> Callable[[], None]:
     """Return what to call in the context of a step after some calls of a function, which may make such an import."""
     for name, known in _reseeded.copy().items():
-        if known.mark == _mark_of(name):
+        if known.mark == mark_of(name):
             _seeded[name] = known
     return partial(_check, function, {name: _read(name, each.origin) for name, each in _seeded.copy().items()})
 
@@ -114,18 +131,19 @@ def _note_call(name: str, arguments: tuple[Any, ...], is_seed: bool) -> None:
         module, line = _line_of_import()
         is_fixed = any(each is not None and not (type(each) is int and each == os.getpid()) for each in arguments)
         first = found.get(name) or _read(name, "")
-        if not is_seed and _mark_after_setting(name, arguments) == first.mark:
+        if not is_seed and mark_after_setting(name, arguments) == first.mark:
             found.pop(name, None)
         elif is_seed or not is_library(module):  # A library that only sets a state restores it after its own draws.
-            found[name] = first._replace(origin=f"{line} in {module}" if is_fixed else "")
+            with seeding_lock:
+                found[name] = first._replace(origin=f"{line} in {module}" if is_fixed else "")
     elif is_seed and (known := _seeded.pop(name, None)) is not None:
         _reseeded[name] = _read(name, known.origin)
 
 
-def _mark_after_setting(name: str, arguments: tuple[Any, ...]) -> object:
+def mark_after_setting(name: str, arguments: tuple[Any, ...]) -> object:
     """Set a state that is about to be set anyway. NumPy accepts it in several forms, which cannot be compared."""
     original_of(getattr(sys.modules[name], GLOBAL_GENERATORS[name].setter))(*arguments)
-    return _mark_of(name)
+    return mark_of(name)
 
 
 def _line_of_import() -> tuple[str, str]:
@@ -138,10 +156,11 @@ def _line_of_import() -> tuple[str, str]:
 
 
 def _read(name: str, origin: str) -> _Seeded:
-    return _Seeded(origin, _mark_of(name), _seeds_of(name))
+    return _Seeded(origin, mark_of(name), _seeds_of(name))
 
 
-def _mark_of(name: str) -> object:
+def mark_of(name: str) -> object:
+    """Return the state of the generator of an imported module, in a form that `==` can compare."""
     return GLOBAL_GENERATORS[name].mark(sys.modules[name])
 
 

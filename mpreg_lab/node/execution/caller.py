@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.copied_locks import warn_of_locks_in
+from mpreg_lab.engine.calling.fresh_generators import begin_work, end_work
 from mpreg_lab.engine.calling.guards import Copies
 from mpreg_lab.engine.calling.import_times import take_import_s
 from mpreg_lab.engine.calling.invoke import (
@@ -30,6 +31,7 @@ from mpreg_lab.engine.calling.invoke import (
 )
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import Printed, capture_with, reclaim_streams
+from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import context_of
 from mpreg_lab.engine.settings.library_follower import follower
 from mpreg_lab.engine.settings.seeds import seed_of
@@ -66,7 +68,8 @@ from mpreg_lab.workflow.record import MEASURED_S, Usage
 from mpreg_lab.workflow.scheduling.fallbacks import aligns, check_lengths, kinds_outside_function, with_fallbacks
 from mpreg_lab.workflow.scheduling.retries import asked_delay_s, kinds_of
 from mpreg_lab.workflow.scheduling.sites import site_of
-from mpreg_lab.workflow.steps.blocks import without_waits
+from mpreg_lab.workflow.steps.blocks import body_of, without_waits
+from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.text import whole
 
@@ -183,7 +186,7 @@ class Caller:
         finally:
             if cached is not None:
                 cached.end()
-            if self.process_state is not None or follower.running:
+            if self.process_state is not None or follower.running or not program.is_here:
                 self.leave(job, call)
 
     async def call_async(
@@ -220,7 +223,7 @@ class Caller:
 
         That time is not the item's. Otherwise, items would seem slow, and go on travelling singly.
         """
-        variables = self.enter(job, call, printed)
+        variables = self.enter(job, call, printed, function)
         loading_s = 0.0
         if call.loop is not None and call.loop.repeated is not None:
             before_s = runtime.monotonic()
@@ -282,7 +285,7 @@ class Caller:
             return "announced" if call.loop is None or call.loop.function is None else "all"
         return "sent" if job.pack and call.function == SENT_FUNCTION else "none"
 
-    def enter(self, job: Job, call: Call, printed: Printed) -> Context:
+    def enter(self, job: Job, call: Call, printed: Printed, function: Function | None = None) -> Context:
         """Give a step the settings of its caller. Return its context variables, which no other step has."""
         context = context_of(job.run, job.settings, call.key)
         step = job.run, call.step, call.attempt
@@ -292,6 +295,8 @@ class Caller:
         if self.process_state is not None:
             modules.use_settings(context.options, has_changed=has_changed)
             self.process_state.begin(step, context.pandas)
+        if not program.is_here:
+            begin_work(job, continues=job.position > 0 and _continues(job, call, function))
         variables = context.enter()
         for variable, value in self.variables:
             variables.run(variable.set, value)
@@ -303,6 +308,7 @@ class Caller:
     def leave(self, job: Job, call: Call) -> None:
         """Undo what a step has changed in the process."""
         step = job.run, call.step, call.attempt
+        end_work(job)
         if self.process_state is not None:
             self.process_state.end(step)
         if follower.running:
@@ -597,6 +603,15 @@ def _unserialisable(call: Call, error: CannotTravelError) -> UnserialisableResul
         f"{error.path} is {error.culprit}. Return plain data",
         step=call.step,
     )
+
+
+def _continues(job: Job, call: Call, function: Function | None) -> bool:
+    """Whether plain Python would make a call right after the previous one of its job, so that it needs its seed.
+
+    The stages of one iteration follow each other. The items of two fan-outs do not, although they can form a chain.
+    """
+    is_chain = type(job.calls) is tuple
+    return is_chain and (line_of(call.step) == call.step or body_of(function) is not None)
 
 
 def _missing_function(call: Call) -> UnknownFunctionError:
