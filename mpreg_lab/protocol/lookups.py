@@ -60,3 +60,13 @@ class StagesSeen(msgspec.Struct, frozen=True, omit_defaults=True):
     outputs: list[list[str]]
     """For each loop, the output of its steps in the order of their turns."""
     ran_s: float = 0.0
+
+
+class EarlierWrite(msgspec.Struct, frozen=True, order=True, gc=False):
+    """A step of a cell that may have written files before a call."""
+
+    at: float
+    """When it has run, in seconds since 1970."""
+    step: str
+    files: tuple[str, ...] = ()
+    """The files that count for a call which runs a program. Empty text: any file. `*`: too many to list."""

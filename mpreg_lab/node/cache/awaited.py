@@ -12,7 +12,7 @@ from mpreg_lab.workflow.record import StepStatus, StepTable
 from mpreg_lab.workflow.scheduling.rows import Rows
 from mpreg_lab.workflow.steps.names import line_of
 
-_AFTER_ALL = 1e18
+AFTER_ALL = 1e18
 """Later than any result. JSON has no infinity."""
 
 
@@ -46,4 +46,4 @@ class AwaitedRuns:
             # It can have run in a run that has not reached the waiting step.
             return LastRun(table.cache[key].computed_at or 0.0, line_of(name))
         # In a lookup, steps without the cache only stand for earlier results.
-        return LastRun() if only_looks_up else LastRun(_AFTER_ALL, line_of(name))
+        return LastRun() if only_looks_up else LastRun(AFTER_ALL, line_of(name))

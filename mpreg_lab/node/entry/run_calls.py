@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from mpreg_lab.engine.settings.caller_context import settings_of
 from mpreg_lab.node.cache.awaited import AwaitedRuns, LastRun
+from mpreg_lab.node.cache.earlier_writes import EarlierWrites
 from mpreg_lab.node.cache.step_history import RunNotes, StepHistory
 from mpreg_lab.node.execution.caller import INLINE_BYTES
 from mpreg_lab.node.execution.calls import NOT_SENT
@@ -419,6 +420,8 @@ class RunCalls:
         caching = Caching(
             resources, step.cache_ttl_s, fresh, files, step.cache_only, batch, fan_out, with_output, *last
         )
+        if self._cell is not None and self._rows.needs[key]:
+            caching = replace(caching, writes=self._earlier_writes.before(key))
         line = self._cell.of(step.name) if self._cell is not None and with_output else None
         if line is None or not (line.is_stage or line.stages):
             return caching
@@ -427,6 +430,11 @@ class RunCalls:
     @cached_property
     def _awaited_runs(self) -> AwaitedRuns:
         return AwaitedRuns(self._scheduler.record.table, self._rows, self._cell)
+
+    @cached_property
+    def _earlier_writes(self) -> EarlierWrites:
+        assert self._cell is not None
+        return EarlierWrites(self._scheduler.record.table, self._rows, self._cell)
 
     def _is_part_of_cached(self, key: int) -> bool:
         """Whether a step takes a variable out of a cached result. It then counts as cached too."""

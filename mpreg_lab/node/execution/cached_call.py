@@ -35,6 +35,7 @@ from mpreg_lab.node.cache.call_keys import (
     shared_arguments_of,
 )
 from mpreg_lab.node.cache.draws import key_of_draw, number_of_draw
+from mpreg_lab.node.cache.earlier_writes import missed_write, write_of
 from mpreg_lab.node.cache.whole_statements import joined, whole_output
 from mpreg_lab.protocol.file_states import FileState, Observed, unescaped
 from mpreg_lab.protocol.lookups import Lookup
@@ -393,9 +394,9 @@ class CachedCall:
             self._outputs = {unescaped(each.path) for each in about.files if each.is_output}
             self._reasons = tuple([Reason(ReasonKind.FILE, whole(str(change))) for change in changes[:_MOST_FILES]])
             return None
-        if about.computed_at < self._caching.not_before:
+        if awaited := self._run_since(about):
             self._outputs = {unescaped(each.path) for each in about.files if each.is_output}
-            self._reasons = (Reason(ReasonKind.INPUT, f"it waits for `{self._caching.awaited}`, which has run again"),)
+            self._reasons = (Reason(ReasonKind.INPUT, f"it waits for `{awaited}`, which has run again"),)
             return None
         if self._lacks_files_of_items(about):
             return None
@@ -420,6 +421,16 @@ class CachedCall:
         elif self._call.watched and isinstance(about, _AboutWithOutput):
             self.output = encode(*find(about.output, Findings))
         return found
+
+    def _run_since(self, about: _About) -> str:
+        """Return an earlier step that has outdated a result by running again. Empty: there is none."""
+        caching = self._caching
+        if about.computed_at < caching.not_before:
+            return caching.awaited
+        if caching.writes is None or not about.untracked:
+            return ""
+        seen = Observed(about.files, about.untracked)
+        return missed_write(seen, about.computed_at, caching.writes + self._job.writes, is_item=bool(caching.fan_out))
 
     # --- around the call ---
 
@@ -543,6 +554,9 @@ class CachedCall:
                 more_files=len(read[_MOST_FILES:]) + len(written[_MOST_FILES:]),
                 untracked=tuple(map(whole, about.untracked)),
             )
+        if isinstance(self._job.calls, tuple | list):  # The entry node sends a chain before it knows this note.
+            own = write_of(self._call.step, note)
+            self._job.writes = (own,) if own else self._job.writes + (self._caching.writes or ())
         if key is None:
             return Lookup(note)
         observed = None

@@ -10,6 +10,7 @@ import msgspec
 
 from mpreg_lab.engine.calling.usage import Meter
 from mpreg_lab.engine.output import Printed
+from mpreg_lab.protocol.lookups import EarlierWrite
 from mpreg_lab.protocol.messages import (
     Call,
     CallFailed,
@@ -79,6 +80,7 @@ class Job(msgspec.Struct, eq=False):
     task: asyncio.Task[None] | None = None
     meter: Meter | None = None
     ahead: LookAhead | None = None  # while a thread makes the calls of a batch that uses the cache
+    writes: tuple[EarlierWrite, ...] = ()  # what the earlier calls of a chain add to `Caching.writes`
     arrived_s: float = _SET_LATER
     executor: Slots = _SET_LATER
     work: SlotUser = _SET_LATER

@@ -1,0 +1,105 @@
+"""Outdates the result of a line whose files are not all tracked, if a line before it has written since.
+
+    simulate(size)        # runs a program
+    field = read(0)       # opens f"result_{0}.h5" in native code
+
+Nodes have observed both facts, so a line whose files are all compared keeps its hit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from msgspec.structs import replace
+
+from mpreg_lab.engine.tracking.ledger import NETWORK, SUBPROCESS
+from mpreg_lab.engine.tracking.unseen import CLOCK
+from mpreg_lab.protocol.file_states import Observed
+from mpreg_lab.protocol.lookups import EarlierWrite
+from mpreg_lab.workflow.cache_notes import CacheNote
+from mpreg_lab.workflow.cell_lines import CellLines
+from mpreg_lab.workflow.record import StepTable
+from mpreg_lab.workflow.scheduling.rows import Rows
+from mpreg_lab.workflow.steps.names import line_of
+
+from .awaited import AFTER_ALL
+
+_MOST_WRITES = 8
+"""More are merged, so that the call below a large fan-out stays small."""
+_ANY_FILE, _MANY_FILES = "", "*"
+_NO_FILES = frozenset((CLOCK, NETWORK))
+
+
+def write_of(step: str, note: CacheNote) -> EarlierWrite | None:
+    """Return what a step has written when its result was computed. None: nothing, or it was not observed."""
+    if note.computed_at is None or (not note.written and _NO_FILES.issuperset(note.untracked)):
+        return None
+    # Steps that share a log outdate each other in each run. The programs below them would never be hits.
+    files = tuple([path for path in note.written if not path.endswith(".log")])
+    if not files and SUBPROCESS in note.untracked:
+        files = (_ANY_FILE,)
+    return EarlierWrite(note.computed_at, line_of(step), (_MANY_FILES,) if files and note.more_files else files)
+
+
+def missed_write(seen: Observed, computed_at: float, writes: Collection[EarlierWrite], *, is_item: bool) -> str:
+    """Return a step that may have changed an input of a call whose tracked files are unchanged. Empty: none has."""
+    untracked = set(seen.untracked) - _NO_FILES
+    later = [write for write in writes if write.at > computed_at]
+    if untracked == {SUBPROCESS}:
+        compared = {*seen.read, *seen.written}
+        written = {path for write in writes for path in write.files}
+        # If the command of an item names one of the files, the others are those of other items.
+        if is_item and (_MANY_FILES in written or not compared.isdisjoint(written)):
+            compared |= written - {_ANY_FILE}
+        later = [write for write in later if not compared.issuperset(write.files)]
+    return later[-1].step if later and untracked else ""
+
+
+class EarlierWrites:
+    """Knows the writes of the steps whose results a step of a cell uses, and of all that it waits for."""
+
+    def __init__(self, table: StepTable, rows: Rows, cell: CellLines) -> None:
+        self._table, self._rows, self._cell = table, rows, cell
+        self._passed_on: dict[int, tuple[EarlierWrite, ...]] = {}
+
+    def before(self, key: int) -> tuple[EarlierWrite, ...]:
+        """Return the writes before a step. The node of a chain adds those of its earlier calls."""
+        needs = [need for need in self._rows.needs[key] if self._table.status[need].succeeded]
+        todo = needs.copy()
+        while todo:  # Recursion would fail for a long cell.
+            last = todo.pop()
+            if last in self._passed_on:
+                continue
+            sources = self._sources(last)
+            if missing := [each for each in sources if each not in self._passed_on]:
+                todo += [last, *missing]
+            else:
+                self._passed_on[last] = self._through(last, sources)
+        return self._through(key, needs)
+
+    def _sources(self, key: int) -> Collection[int]:
+        """Return the steps whose writes a step passes on. A cell omits the waits that follow from others."""
+        note = self._table.cache.get(key)
+        if note is None or write_of(self._table.names[key], note) is None:
+            return self._rows.needs[key]
+        return self._rows.awaited.get(key, ())
+
+    def _through(self, key: int, needs: Collection[int]) -> tuple[EarlierWrite, ...]:
+        # In a lookup, steps without the cache only stand for earlier results.
+        awaited = () if self._rows.steps[key].cache_only else self._rows.awaited.get(key, ())
+        writes: set[EarlierWrite] = set()
+        for need in needs:
+            writes.update(self._passed_on[need])
+            name, note = self._table.names[need], self._table.cache.get(need)
+            if note is not None and note.computed_at is not None:
+                if write := write_of(name, note):
+                    writes.add(write)
+            elif need in awaited and not self._cell.is_part(name):
+                writes.add(EarlierWrite(AFTER_ALL, line_of(name)))
+        if len(writes) <= _MOST_WRITES:
+            return tuple(sorted(writes))
+        with_files = [write for write in writes if write.files]
+        if not with_files:
+            return (max(writes),)
+        is_unknown = any(_ANY_FILE in write.files for write in with_files)
+        return max(writes), replace(max(with_files), files=(_ANY_FILE if is_unknown else _MANY_FILES,))
