@@ -72,6 +72,8 @@ only_computes = _fact(
 )
 """Calls that have no effects besides those which `cells.reading` finds. Any other leaves the loop of a workflow whole.
 `%%mpreg_parallel` does not ask, because it observes the work and can repeat it."""
+of_command_line = _fact(r"sys(\.(argv|exit)\b.*)? argparse(\..*)? os\.makedirs")
+"""What a script needs besides, to take its arguments and prepare its output."""
 is_familiar = _fact("builtins collections datetime decimal fractions pathlib re")
 """The packages whose methods follow `conventions`."""
 opens_no_files = _fact(
@@ -144,6 +146,12 @@ sets_process = _fact(
     r""".*warnings\.(filterwarnings|simplefilter|resetwarnings) logging\.(basicConfig|disable) importlib\.reload
     (os|posix|nt)\.(chdir|umask) .*\.(seterr|set_config|set_default_dtype|setrecursionlimit|load_dotenv)"""
 )
+leaves_results = _fact(
+    r"gc\.\w+ faulthandler\.\w+ .*\.(disable_warnings|set_num_threads|setNumThreads|setUseOptimized|setLogLevel)"
+)
+"""Calls that match `conventions.may_set`, but only affect speed or messages."""
+sets_on_argument = _fact()
+"""Calls that match `conventions.may_set`, but only change their first argument."""
 returns_settings = _fact(r"decimal\.getcontext logging\.getLogger")
 
 # --- what calls return ---
@@ -251,6 +259,7 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
     ),
     "pyarrow": (
         *(only_computes, is_observed, holds_no_paths, has_lazy_tables),
+        (leaves_results, r"pyarrow\..*set_(cpu|io_thread)_count"),
         (reads_unseen, "open_input_(file|stream) get_file_info"),
     ),
     "scipy": (
@@ -275,7 +284,11 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
     "statsmodels": (only_computes, is_familiar, is_known),
     "torch": (is_known, has_plain_length, (of_generator, r"torch\.(?!cuda\.|backends\.|use_deterministic).*")),
     "keras tensorflow": ((of_generator, r"(keras|tensorflow)\..*"),),
-    "networkx": (only_computes, (of_generator, r"networkx\..*(layout|graph)")),
+    "networkx": (
+        only_computes,
+        (of_generator, r"networkx\..*(layout|graph)"),
+        (sets_on_argument, r"networkx\..*set_\w+_attributes"),
+    ),
     "skimage imageio": (only_computes, (exports_file, "(m?im|m?vol)save (mim|m?vol)write get_writer")),
     "sympy shapely bs4 dateutil": (only_computes,),
     # Files

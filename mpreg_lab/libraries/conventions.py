@@ -127,6 +127,8 @@ reads_file = _names(
 names_file = _names("f buf uri fname file(name)? out_file target (file)?path(_or_buf(fer)?)?")
 """The keywords by which readers and writers take their file."""
 opens_file = _names(r"open(_file|_group)? \w*(File|Dataset|Store|Writer)")
+takes_mode = _names(".*(open|_file|_map) FileIO")
+"""Further calls that may take the mode of a file by position."""
 lists_files = _names("[ri]?glob listdir iterdir scandir walk exists is_?(file|dir) stat getsize")
 seeds = _names("seed manual_seed(_all)? set_(random_)?seed seed_everything")
 draws = _names(
@@ -145,13 +147,21 @@ random_option = re.compile("saga?|liblinear|random").fullmatch  # A cache would 
 
 # --- databases, services and programs ---
 
-returns_output = _names("check_output get(status)?output popen")
+only_reports = _names(
+    r"""(echo|date|hostname|uname|whoami|pwd|nproc|which|ls|df|du|free|lscpu|nvidia-smi)(\s.*)? .*\s(-V|-{0,2}version)
+    git\s(rev-parse|describe|log|status|diff|show)(\s.*)? (.*\s)?(pip|conda)\s(freeze|list|show)(\s.*)?"""
+)
+"""Commands that change no file."""
 is_switch = _names("-[uvqyBI]+ --(verbose|quiet|debug|force|yes|no-.*)")
 """Options of programs that take no value."""
 makes_folder = _names("mkdir makedirs")
 removes_files = _names("unlink rmdir rmtree removedirs")
 uses_own_path = _names("(read|write)_(text|bytes)")
 tests_path = _names("exists is_?dir")
+tests_file = _names("exists is_?file")
+uses_open_file = _names("read(lines?)? write(lines|rows?|header)?")
+builds_path = _names("str Path fspath join(path)? format with_suffix removesuffix resolve abspath")
+makes_temporary_folder = _names("mkdtemp TemporaryDirectory")
 matches_files = _names("[ri]?glob")
 opens_database = _names(
     "connect open create_(async_)?engine create_pool from_url .*session(maker)? .*(Session|Client|Connection|Pool)"

@@ -103,6 +103,7 @@ class Splitter:
         divided = tuple(f"line {each.statement.node.lineno}: the items " for each in verdicts if each.way == "stages")
         self.doubts = [doubt for doubt in draft.doubts if not doubt.startswith(divided)]
         """Those of the draft, except the reasons for which items that have stages would be one step."""
+        self.doubts += [verdict.warning for verdict in verdicts if verdict.warning]
 
     def reads(self, name: str) -> bool:
         """Return whether the items of a loop, or the options of its stages, need a variable in the notebook."""

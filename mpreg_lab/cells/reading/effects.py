@@ -20,6 +20,7 @@ from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.support.global_generators import seeded_by_name
 from mpreg_lab.values.inspection.identity_tests import IDENTITY_FUNCTIONS
 
+from .item_paths import OwnCall, is_of_one_item
 from .library_calls import ACTS_BY_NAME, FILE_ACTS, Act, LibraryCall
 from .objects import (
     NOTHING,
@@ -49,6 +50,7 @@ from .places import (
     chosen_by,
     client_in,
     describe_result,
+    opened_database,
     paths_of,
 )
 from .scopes import IN_QUERY, Definition, identity_tests, outer_names
@@ -85,6 +87,8 @@ class Effects:
         accesses: The databases, services and programs that it uses, also in functions.
         accesses_by_call: The accesses of each of its own calls, without those of the calls in the arguments.
         paths: The files and folders that it is known to use, also in functions.
+        writes_file: Whether it writes a file other than through a program or a connection.
+        own_databases: For each database that it opens, whether each item of its loops has one with that name.
         outside: Its own calls and attributes that use one of these places, or a file.
         settings: The full names of the settings that it changes.
         seeds: The global generators whose own seeding functions it calls outside of functions.
@@ -116,6 +120,8 @@ class Effects:
     accesses: set[Access] = field(default_factory=set)
     accesses_by_call: dict[ast.Call, set[Access]] = field(default_factory=dict)
     paths: set[Access] = field(default_factory=set)
+    writes_file: bool = False
+    own_databases: dict[str, bool] = field(default_factory=dict)
     outside: set[ast.AST] = field(default_factory=set)
     settings: set[str] = field(default_factory=set)
     seeds: set[str] = field(default_factory=set)
@@ -174,6 +180,13 @@ class Reader:
         self._visits = Counter[Code]()
         self._own_call: ast.Call | None = None
         """The innermost call of the statement itself that is being read."""
+        self._current: ast.stmt = ast.Pass()
+        self._sites: dict[int, ast.Call] = {}
+        """The latest call at each depth of `_calls`."""
+        self._tested: dict[ast.expr, str] = {}
+        """The path of each call such as `exists`."""
+        self._missing: tuple[str, ...] = ()
+        """The paths that do not exist if the code that is being read runs."""
         self._chosen: frozenset[str] = frozenset()
         self._choices = 0
         """How many conditions are around what is being read."""
@@ -203,6 +216,7 @@ class Reader:
         """
         self._assigns_globals = assigns_globals
         self._effects, self.carries = Effects(), None
+        self._current, self._missing = statement, ()
         self._visits.clear()
         self._replaced.clear()
         self._shows_changes = isinstance(statement, ast.Expr)
@@ -224,6 +238,11 @@ class Reader:
         if name in self.variables:
             return self.variables[name]
         return constant(origin=f"builtins.{name}") if hasattr(builtins, name) else NOTHING
+
+    def is_of_one_item(self, path: ast.expr) -> bool:
+        """Whether an argument of the call that is being read differs between the items of the statement."""
+        calls = [OwnCall(self._sites.get(depth), code.node) for depth, code in enumerate(self._calls)]
+        return is_of_one_item(path, self._current, calls, self._existing.namespace)
 
     # --- hooks ---
     # They are called in the order of the code, also inside functions, and must not call `read`.
@@ -259,8 +278,10 @@ class Reader:
     # --- statements ---
 
     def _run(self, statements: Iterable[ast.stmt]) -> None:
+        missing = self._missing
         for statement in statements:
             self._statement(statement)
+        self._missing = missing
 
     def _statement(self, node: ast.stmt) -> None:
         match node:
@@ -340,13 +361,19 @@ class Reader:
     def _branches(self, node: ast.If) -> None:
         """Read an `if` and its `elif`s. Each is inside the one before, so recursion would fail for some hundreds."""
         self._value(node.test)
+        missing = self._missing
+        otherwise = (*missing, self._tested.pop(node.test, ""))
+        if isinstance(node.test, ast.UnaryOp) and isinstance(node.test.op, ast.Not):
+            self._missing += (self._tested.pop(node.test.operand, ""),)
         certain, rest = self._branch(node.body), node.orelse
+        self._missing = otherwise
         with self._conditional():
             while len(rest) == 1 and isinstance(following := rest[0], ast.If):
                 self._value(following.test)
                 certain &= self._branch(following.body)
                 rest = following.orelse
             certain &= self._branch(rest)
+        self._missing = otherwise if isinstance(node.body[-1], ast.Return) else missing
         self._effects.certain |= certain
 
     def _with(self, node: ast.With | ast.AsyncWith) -> None:
@@ -724,6 +751,7 @@ class Reader:
             effects.acts |= found.acts
             effects.accesses |= found.accesses
             effects.paths |= found.paths
+            effects.writes_file |= found.writes_file
             effects.outside |= found.outside
             effects.accesses_by_call |= found.accesses_by_call
             effects.early |= found.changes | found.early
@@ -752,6 +780,7 @@ class Reader:
         given = union([*args, *keywords.values()])
         if not self._calls:
             self._chosen = chosen_by(node, given)
+        self._sites[len(self._calls)] = node
         self._call_attribute(owner, name, args, keywords)
 
         if results := self._follow_own_code(node, function, owner, name, args, keywords):
@@ -835,7 +864,7 @@ class Reader:
             self._act(act)
         self._library_changes(call, has_purpose=bool(acts - {Act.DRAWS}))
         self._access(accesses_of(call))
-        self._effects.paths.update(paths_of(call, acts))
+        self._note_paths(call, acts)
         if call.origin.startswith("builtins.") and call.args:
             self._accesses_of_method(call.args[0], "__len__" if call.name == "len" else "__iter__", [], {})
         self._effects.is_opaque |= call.is_opaque()
@@ -846,6 +875,18 @@ class Reader:
         if client_in(result):
             self._with_access.update(self._calls)
         return result
+
+    def _note_paths(self, call: LibraryCall, acts: Collection[Act]) -> None:
+        effects = self._effects
+        is_indirect = call.origin.startswith("subprocess.") or catalog.runs_program(call.origin)
+        effects.writes_file |= Act.WRITES_FILE in acts and not (is_indirect or conventions.writes_sql(call.name))
+        for path in paths_of(call, acts):
+            effects.paths.add(path._replace(if_missing=path.address in self._missing))
+            if conventions.tests_file(call.name):
+                self._tested[call.node] = path.address
+        if database := opened_database(call):
+            is_own = any(map(self.is_of_one_item, call.node.args[:1]))
+            effects.own_databases[database] = is_own and effects.own_databases.get(database, True)
 
     def _arguments(self, node: ast.Call) -> tuple[list[Value], dict[str, Value]]:
         args: list[Value] = []
@@ -1041,6 +1082,7 @@ class Reader:
         self._effects.is_opaque = True
         self._access(accesses_of_code(code.compiled))
         for name in code.compiled.co_names:
+            self._effects.writes_file |= bool(catalog.writes_file(name))
             for act, matches in ACTS_BY_NAME.items():
                 if matches(name):
                     self._act(act)

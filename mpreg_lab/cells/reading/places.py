@@ -20,7 +20,8 @@ from .library_calls import FILE_ACTS, Act, LibraryCall
 from .objects import NOTHING, Handle, Object, Place, Trait, Value, handle_of, has, items, place_of, reach, union
 from .texts import GAP, beginning_of, files_in, formatted, outlined, text_of, words_in
 
-_IN_MEMORY = ":memory:"
+_IN_MEMORY, _OF_PROCESS = ":memory:", ":shared memory:"
+_SHARED_MEMORY = re.compile(r".+:memory:|:memory:.|.*mode=memory")
 _HOST = re.compile(r"(?:https?|wss?|s?ftp|s3|gs)://(?:[^/@]*@)?([^/?#]*)", re.I)
 _LOOPBACK = re.compile(r"^(127\.0\.0\.1|\[::1\])")
 _NOT_CODE = re.compile(r"'[^']*'|--[^\n]*|/\*.*?\*/", re.S)
@@ -34,6 +35,9 @@ _DATABASE_URL = re.compile(r"[\w+]+://")
 _CHANGES_ROWS = re.compile(r"\b(insert|update|delete|merge|into|nextval|setval)\b")
 _OPEN_ENDED = re.compile(rf"[{GAP}*$]|^\./|\s-m\s")
 """Parts of a command that can stand for any file."""
+_FIXED_PATTERN = re.compile(r"(^|\s)[\w./-]*(\*\.\w|/\*)")
+_ONE_FILE = re.compile(rf"""['"][^'"*?]*{GAP}[^'"*?/]*['"]""")
+_SCRIPT = re.compile(r"python[\d.]* (?:-[A-Zu]+ )*([\w./\\:-]+\.py) [^;&|<>]*")
 _MODE = re.compile(r"[rwax]([bt+]*|[:|](gz|bz2|xz|zst|\*)?)")
 _SAFE_METHODS = ("get", "head", "options")
 _STATEMENTS = ("select", "insert", "update", "delete")
@@ -52,7 +56,12 @@ class Access(NamedTuple):
         system: See `catalog.system_of`.
         is_fixed: Whether the verb is known, and no argument of the statement has chosen it.
         is_optional: Whether it depends on a condition.
-        only_reports: Whether it is a program without inputs that is run for its output, such as `gcc --version`.
+        only_reports: Whether it is a program that is known to change nothing, such as `gcc --version`.
+        script: The path of the Python script that is all that it runs. Empty: there is none.
+        is_in_memory: Whether it uses a database without a file, which the threads of a process share.
+        is_wide: Whether it is a query or a program that may read the files of all items of a loop.
+        appends: Whether it only adds to the end of a file.
+        if_missing: Whether it only happens if its file does not exist.
     """
 
     place: Place
@@ -63,6 +72,11 @@ class Access(NamedTuple):
     is_fixed: bool = False
     is_optional: bool = False
     only_reports: bool = False
+    script: str = ""
+    is_in_memory: bool = False
+    is_wide: bool = False
+    appends: bool = False
+    if_missing: bool = False
 
 
 def chosen_by(node: ast.Call, given: Value) -> frozenset[str]:
@@ -254,9 +268,14 @@ def paths_of(call: LibraryCall, acts: Collection[Act]) -> Iterator[Access]:
         uses = [(next(iter(texts), GAP), Act.WRITES_FILE in acts)]
     if conventions.reads_file(call.name) and any(re.fullmatch(r"[ra]b?\+b?", each.text) for each in call.given):
         uses = [(uses[0][0], False), (uses[0][0], True)]
+    appends = any(re.fullmatch("a[bt]?", each.text) for each in _mode_of(call))
     for text, writes in uses:
         if text.strip(f"{GAP}/"):
-            yield Access(Place.FILES, writes, posixpath.normpath(text.replace("\\", "/")), call.name)
+            yield Access(Place.FILES, writes, posixpath.normpath(text.replace("\\", "/")), call.name, appends=appends)
+
+
+def _mode_of(call: LibraryCall) -> Value:
+    return call.given if call.name == "open" else call.keywords.get("mode", NOTHING)
 
 
 # --- programs ---
@@ -268,13 +287,14 @@ def _of_program(call: LibraryCall) -> Iterator[Access]:
     is_fixed = program.is_known and _ANY_CODE not in call.chosen and not program.depends_on(call.chosen)
     files = [file for file in files_in([command]) if not file.endswith(".log")]
     is_open_ended = bool(_OPEN_ENDED.search(command))
-    is_captured = conventions.returns_output(call.name) or call.is_on("capture_output") or call.is_on("stdout")
-    has_inputs = (bool(files) or is_open_ended) and "--version" not in program.words
-    only_reports = bool(is_captured) and not (call.is_unused or has_inputs or ">" in command)
+    only_reports = bool(conventions.only_reports(command.rpartition("/bin/")[2])) and not re.search("[>;&|]", command)
+    only_reports &= "stdout" not in call.keywords or any(each.origin for each in call.keywords["stdout"])
+    script = None if {"cwd", "stdin"} & call.keywords.keys() else _SCRIPT.fullmatch(command)
     if is_open_ended or any(map(conventions.is_script, files)) or any(map(conventions.names_other_files, files)):
         files = []
     verb = " ".join([*program.words, *re.findall(">>", command)])
     access = Access(Place.PROGRAMS, True, "", verb, is_fixed=is_fixed, only_reports=only_reports)
+    access = access._replace(script=script[1] if script else "", is_wide=bool(_FIXED_PATTERN.search(command)))
     for file in files or [""]:
         yield access._replace(address=file)
     words = words_in([command])
@@ -298,9 +318,17 @@ def _database_file(call: LibraryCall) -> str:
     text = _database_text(call)
     if text == _IN_MEMORY:
         return text
+    if _SHARED_MEMORY.match(text):
+        return _OF_PROCESS
     if not catalog.of_database_file(call.origin) and not catalog.is_scheme_of_file(text.partition(":")[0]):
         return ""
     return _file_name(text)
+
+
+def opened_database(call: LibraryCall) -> str:
+    """Return the address of the database that a call opens by its first argument. Empty: unknown, or none."""
+    opens = conventions.opens_database(call.name) and place_of(call.origin) is Place.DATABASE
+    return _database_file(call) if opens else ""
 
 
 def _file_name(text: str) -> str:
@@ -341,9 +369,11 @@ def _of_database(call: LibraryCall) -> Iterator[Access]:
         writes = False
     else:
         return
+    is_default = not (own or given) and bool(catalog.queries_files(catalog.system_of(origin)))  # As `duckdb.sql`.
     for handle in {Handle(Place.DATABASE)} if "attach" in verbs else handles:
         if handle.address != _IN_MEMORY:
-            yield Access(Place.DATABASE, writes, handle.address, verb, handle.system)
+            is_in_memory = is_default or handle.address == _OF_PROCESS
+            yield Access(Place.DATABASE, writes, handle.address, verb, handle.system, is_in_memory=is_in_memory)
 
 
 def _named_by_url(call: LibraryCall) -> set[Handle]:
@@ -384,8 +414,11 @@ def _files_of_query(query: str, verbs: list[str], handles: Collection[Handle]) -
     is_unknown = any(catalog.queries_files(each.system) for each in handles) and bool(_NAMES_SOURCE.search(query))
     if copies or files or is_unknown or _SCANS.search(query):
         files += files_in(_QUOTED.findall(query))
+        # As in f"from 'parts/{shop}.csv'", each source may be the file of one item.
+        sources = [query[found.end() - 1 :].lstrip("( ") for found in _SCANS.finditer(query)]
+        is_wide = not sources or not all(map(_ONE_FILE.match, sources))
         for file in [""] if is_unknown or not files else files:
-            yield Access(Place.FILES, copies, file)
+            yield Access(Place.FILES, copies, file, is_wide=is_wide)
 
 
 # --- services ---

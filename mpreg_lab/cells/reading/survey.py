@@ -45,6 +45,10 @@ class Facts:
         late: The global variables of the functions that it may call.
         side_effects: What it may use outside of its variables, each with the reason.
         carries: See `Reader`.
+        changes_setting: Whether it is known to change a setting of its process.
+        may_set: A function that it calls, and whose name suggests such a change. Empty: there is none.
+        may_write: A function that it calls, and that may change a file. Empty: there is none, or a write is certain.
+        extracts_apart: Whether all such calls extract archives into a folder for each item.
         is_repeatable: See `conventions.is_repeatable`.
         is_slow: Whether it makes a call that usually takes long.
         may_be_slow: Whether it has a loop or a recursion, or calls something of a library that may take long.
@@ -56,6 +60,10 @@ class Facts:
     late: set[str] = field(default_factory=set)
     side_effects: dict[str, Reason] = field(default_factory=dict)
     carries: Reason | None = None
+    changes_setting: bool = False
+    may_set: str = ""
+    may_write: str = ""
+    extracts_apart: bool = False
     is_repeatable: bool = True
     is_slow: bool = False
     may_be_slow: bool = False
@@ -97,7 +105,10 @@ def _hold_only_constants(containers: Iterable[Object]) -> None:
 
 def _may_write(call: LibraryCall) -> bool:
     """Whether a call may change a file in a way that `cells.reading` does not take for a write."""
-    if any(each.text in ("r+", "w+", "rb+", "r+b") for each in call.given):
+    # Elsewhere, "r+" is a red cross or a regular expression.
+    opens = conventions.reads_file(call.name) or conventions.opens_file(call.name) or conventions.takes_mode(call.name)
+    modes = call.given if opens else union(value for name, value in call.keywords.items() if "mode" in name)
+    if any(each.text in ("r+", "w+", "rb+", "r+b") for each in modes):
         return True
     if call.name in ("replace", "rename"):  # These methods of texts and tables take more arguments, or keywords.
         return len(call.args) == 1 and not call.keywords and call.is_unused
@@ -153,10 +164,16 @@ class Surveyor(Reader):
             facts.side_effects[access.place.value] = Reason(Cause.USES_PLACE, access.place.value)
         if Act.WRITES_FILE in effects.acts:
             facts.side_effects[FILES] = Reason(Cause.WRITES_FILES)
+        if FILES in facts.side_effects:
+            facts.may_write, facts.extracts_apart = "", False
+        elif facts.may_write:
+            facts.side_effects[FILES] = Reason(Cause.WRITES_FILES)
         if effects.is_incomplete:
             facts.side_effects[ANYTHING] = Reason(Cause.MANY_FUNCTIONS)
         needs_notebook = Act.NEEDS_FRONTEND in effects.acts or effects.registers_callback
         facts.carries = Reason(Cause.NEEDS_NOTEBOOK) if needs_notebook else self.carries
+        if facts.carries is None and (facts.changes_setting or facts.may_set):
+            facts.carries = Reason(Cause.CHANGES_SETTING)
         facts.is_slow |= Act.READS_FILE in effects.acts
         multiplies = any(isinstance(node, ast.MatMult) for node in ast.walk(statement))
         if facts.is_work or multiplies or Act.DRAWS in effects.acts:
@@ -184,6 +201,25 @@ class Surveyor(Reader):
         """Return the objects of the notebook, of modules, and of all variables except some."""
         values = (value for name, value in self.variables.items() if name not in variables)
         return reach(union(values) | self._notebook.objects)
+
+    def is_known(self, origin: str) -> bool:
+        """Whether something of a library has no effects besides those that are found."""
+        return bool(catalog.only_computes(origin))
+
+    def _note_setting(self, call: LibraryCall) -> None:
+        origin = call.origin
+        if call.is_setting():
+            self._facts.changes_setting |= not origin.lstrip("_py").startswith("warnings")
+        elif catalog.sets_on_argument(origin):
+            self._change(call.args[0] if call.args else call.given)
+        elif origin and call.is_unused and conventions.may_set(call.name):
+            is_harmless = catalog.of_pyplot(origin) or catalog.leaves_results(origin)
+            if not is_harmless:
+                self._facts.may_set = call.name
+
+    def _extracts_apart(self, call: LibraryCall) -> bool:
+        folders = [*call.node.args[1:2], *(each.value for each in call.node.keywords if each.arg == "path")]
+        return call.name == "extract" and any(map(self.is_of_one_item, folders))
 
     def _doubt(self, library: str) -> None:
         self._facts.side_effects.setdefault(ANYTHING, Reason(Cause.UNKNOWN_LIBRARY, library.partition(".")[0]))
@@ -221,19 +257,17 @@ class Surveyor(Reader):
         if call.origin == "builtins.range":
             _hold_only_constants(result)
         for origin in sorted({call.origin, *(each.origin for each in call.given)} - {""}):
-            if not catalog.only_computes(origin):
+            if not self.is_known(origin):
                 self._doubt(origin)
                 self._notebook.foreign.update({each: origin for each in result if Trait.UNFAMILIAR in each.traits})
         if call.origin and call.name in IDENTITY_FUNCTIONS:
             self.carries = Reason(Cause.COMPARES)
         if call.owner and conventions.sends(call.name):
             facts.side_effects.setdefault(ANYTHING, Reason(Cause.UNKNOWN_METHOD, call.name))
-        if call.is_setting() and not call.origin.lstrip("_py").startswith("warnings"):
-            self.carries = Reason(Cause.CHANGES_SETTING)
-        if call.origin and call.is_unused and conventions.may_set(call.name) and not catalog.of_pyplot(call.origin):
-            self.carries = Reason(Cause.CHANGES_SETTING)
+        self._note_setting(call)
         if _may_write(call):
-            facts.side_effects[FILES] = Reason(Cause.WRITES_FILES)
+            facts.extracts_apart = (facts.extracts_apart or not facts.may_write) and self._extracts_apart(call)
+            facts.may_write = call.name
         facts.pauses |= call.name == "sleep" and not is_in_function
         facts.logs |= call.origin.startswith("logging.")
         facts.is_slow |= catalog.is_slow_in_workflow(call.name)

@@ -14,6 +14,7 @@ _KNOWN = {"sys.executable": "python"}
 _LONGEST = 20_000
 _FIELD = re.compile(r"\{[^{}]*\}|%(\(\w+\))?[sdrf]")
 _WORD = re.compile(r"[\w./\\~-]+[(\[]?")
+_UNKNOWN = re.compile(rf"[{GAP}*?]|\[.*?\]")
 _FILE = re.compile(r".*\.[A-Za-z]\w*")
 
 
@@ -56,6 +57,15 @@ def _common_start(value: Value) -> str:
 def formatted(template: str) -> str:
     """Return the result of `format` or `%` with unknown arguments."""
     return _FIELD.sub(GAP, template)
+
+
+def may_be_equal(first: str, second: str) -> bool:
+    """Whether two paths or patterns with unknown parts may name one file, judged by how they begin and end."""
+    one, other = (_UNKNOWN.split(text) for text in (first, second))
+    if len(one) == len(other) == 1:
+        return first == second
+    begin_alike = one[0].startswith(other[0]) or other[0].startswith(one[0])
+    return begin_alike and (one[-1].endswith(other[-1]) or other[-1].endswith(one[-1]))
 
 
 def words_in(texts: Iterable[str]) -> list[str]:

@@ -15,13 +15,12 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 
 from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
-from mpreg_lab.cells.reading.objects import Place
 from mpreg_lab.cells.reading.trees import all_names
 from mpreg_lab.libraries import conventions
 from mpreg_lab.types import StepName
 
 from .flow import Flow, Statement
-from .shared_places import Footprint, has_ordered_calls, may_outdate, wait_between, wait_between_posts
+from .shared_places import Footprint, has_ordered_calls, may_outdate, sees_all_items, wait_between, wait_between_posts
 from .syntax import Wait
 
 
@@ -80,8 +79,10 @@ def _follow_places(flow: Flow) -> None:
     users: dict[Statement, Footprint] = {}
     writers: dict[Statement, Footprint] = {}
     earlier = _Earlier()
+    written = {path.address for each in flow.here for path in each.effects.paths if path.writes}
     for each in flow.steps:
-        user = Footprint(each) if each.effects.accesses or each.effects.acts & FILE_ACTS else None
+        user = Footprint(each, written) if each.effects.accesses or each.effects.acts & FILE_ACTS else None
+        written.update(path.address for path in each.effects.paths if path.writes)
         writes = Act.WRITES_FILE in each.effects.acts or (user is not None and user.writes_place)
         if user is None or each.stated == ():
             _choose_waits(each, None, {}, earlier)
@@ -133,8 +134,6 @@ def _choose_waits(
     """Give a statement the fewest waits that keep its order, and that outdate its cached result."""
     given, statement.waits = statement.waits, {}
     sources = cache(partial(sources_of, statement))
-    # An item usually has its own file or URL, but a query sees the rows of all items.
-    queries = any(access.place is Place.DATABASE for access in statement.effects.accesses)
     ended = outdating = 0
     for other in sorted({*given, *others}, key=lambda each: -each.position):
         bit = 1 << other.position
@@ -147,7 +146,7 @@ def _choose_waits(
             statement.is_ordered |= found is not None
             if found is None and ended & bit:
                 found = wait_between_posts(others[other], user)
-            if found is not None and other not in sources(by_item=not (queries and others[other].writes_place)):
+            if found is not None and other not in sources(by_item=not sees_all_items(others[other], user)):
                 wait = found
         if wait is not None and not (outdating if wait.outdates else ended) & bit:
             statement.waits[other] = wait

@@ -150,6 +150,7 @@ def _file_between_items(loop: Use, fan_outs: Sequence[str], files: Mapping[str, 
     patterns = [path for path in users if "*" in path or "?" in path][:_MOST_PATTERNS]
     for path in sorted(path for path in users if how[path] != {"read"}):
         is_log = how[path] == {"appended"} or (loop.only_inserts and conventions.is_database_file(path))
+        is_log = is_log or (path in loop.existing_files and how[path] == {"appended", "read"})
         seekers = [users[pattern] for pattern in patterns if _matches(path, pattern)]
         if len(users[path].union(*seekers)) > 1 and not is_log:
             return path

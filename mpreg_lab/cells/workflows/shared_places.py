@@ -7,6 +7,7 @@ texts that show different files or hosts, and posts whose results are both kept.
 from __future__ import annotations
 
 import ast
+import os
 import re
 from collections.abc import Collection, Iterable
 from fnmatch import fnmatchcase
@@ -17,7 +18,8 @@ from mpreg_lab.cells.reading.effects import Effects
 from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
 from mpreg_lab.cells.reading.objects import Place
 from mpreg_lab.cells.reading.places import COMMITS, LOCKS, Access
-from mpreg_lab.cells.reading.texts import GAP, files_in, words_in
+from mpreg_lab.cells.reading.scripts import has_independent_runs
+from mpreg_lab.cells.reading.texts import GAP, files_in, may_be_equal, words_in
 from mpreg_lab.libraries import catalog, conventions
 
 from .flow import Statement
@@ -34,13 +36,20 @@ _READS = frozenset((Act.READS_FILE, Act.LISTS_FILES))
 class Footprint:
     """What a statement uses outside of Python.
 
+    Args:
+        written: The paths that the statements above it write. A script among them cannot be read yet.
+
     Attributes:
         is_bare: Whether it discards the result of a call that uses a place. That call counts as a write.
         writes_place: Whether it may write a database or to a service, or runs a program.
     """
 
-    def __init__(self, statement: Statement) -> None:
+    def __init__(self, statement: Statement, written: Collection[str] = ()) -> None:
         self.statement = statement
+        scripts = {each.script for each in statement.effects.accesses}
+        self._script = scripts.pop() if len(scripts) == 1 else ""
+        if self._script and any(may_be_equal(os.path.normpath(self._script), path) for path in written):
+            self._script = ""
         self.effects = effects = statement.effects
         bare = [getattr(*call_place(node)) for node in ast.walk(statement.node) if isinstance(node, ast.Expr)]
         # In `requests.post(url).raise_for_status()`, both calls are bare.
@@ -81,18 +90,26 @@ class Footprint:
         """What like calls have in common. None: it is like no other statement."""
         effects = self.effects
         is_call = bool(effects.called) and isinstance(self.statement.node, ast.Assign | ast.Expr)
+        if is_call and self._script and not self.written_files and has_independent_runs(self._script):
+            return self._script
         if not is_call or not _only_data_differs(effects.accesses, is_bare=self.is_bare):
             return None
         functions = {ast.unparse(call.func).rpartition(".")[2] for call in effects.accesses_by_call}
         return functions, self.is_bare, {each._replace(address="") for each in effects.accesses}
 
     @cached_property
+    def written_files(self) -> list[Access]:
+        """Its writes of files, except through programs and connections. Their paths can be unknown."""
+        if not self.effects.writes_file:
+            return []
+        return [each for each in self.files if each.writes] or [Access(Place.FILES, writes=True)]
+
+    @cached_property
     def hidden_writes(self) -> list[Access]:
         """Its writes that the cache of another statement may not see."""
-        writes = [each for each in self.accesses if each.writes and (self.is_bare or not each.only_reports)]
-        if not self.accesses and "a" not in self.effects.texts:  # No program is expected to read a log.
-            writes += [each for each in self.files if each.writes]
-        return [each for each in writes if not catalog.is_compared(each.system)]
+        writes = [each for each in self.accesses if each.writes and not each.only_reports]
+        changes = [each for each in writes if not (catalog.is_compared(each.system) and each.verb in (LOCKS, COMMITS))]
+        return changes + self.written_files
 
     @cached_property
     def arguments(self) -> list[str]:
@@ -108,6 +125,7 @@ def wait_between(earlier: Footprint, later: Footprint) -> Wait | None:
         if _are_like(earlier, later):
             return None
         pairs = [*product(earlier.accesses, later.accesses + later.files), *product(earlier.files, later.accesses)]
+        pairs += product(earlier.written_files, [each for each in later.accesses if each.place is Place.PROGRAMS])
         met = [pair for pair in pairs if (pair[0].writes or pair[1].writes) and _may_meet(*pair, earlier, later)]
         if met:
             outdates = any(first in earlier.hidden_writes and _is_unseen(first, second) for first, second in met)
@@ -121,6 +139,33 @@ def wait_between(earlier: Footprint, later: Footprint) -> Wait | None:
 def may_outdate(earlier: Footprint, later: Footprint) -> bool:
     """Whether a wait between two statements can outdate a cached result. It is quicker than `wait_between`."""
     return any(_is_unseen(write, use) for write in earlier.hidden_writes for use in later.accesses)
+
+
+def sees_all_items(earlier: Footprint, later: Footprint) -> bool:
+    """Whether each item of a fan-out may read what all items of an earlier one write, and not only its own file."""
+    queries = [each for each in later.accesses if each.place is Place.DATABASE]
+    if (queries and earlier.writes_place) or any(each.is_wide for each in later.accesses):
+        return True
+    scans = any(each.place is Place.FILES for each in later.accesses)
+    if (queries and not scans) or (scans and any("*" in path for path in later.paths if " " not in path)):
+        return True  # A view or an argument of the query has the pattern.
+    written = [each.address for each in earlier.effects.paths if each.writes]
+    return any(_includes_others(read, written) for read in later.effects.paths if not read.writes)
+
+
+def _includes_others(read: Access, written: Collection[str]) -> bool:
+    """Whether a file, folder or pattern that an item reads may include the files that other items have written."""
+    address = read.address
+    if conventions.tests_path(read.verb):
+        return False
+    if GAP in address:  # It can be the item's own folder, unless the items differ in the names of their files.
+        named = [path for path in written if GAP in path.rpartition("/")[2]]
+        return "*" in address and any(fnmatchcase(path, address) for path in named)
+    is_file = bool(_PATH.fullmatch(address)) and "*" not in address
+    if not written:
+        return not is_file
+    patterns = [address] if is_file else [address, "*" if address == "." else f"{address}/*"]
+    return any(may_be_equal(*pair) for pair in product(patterns, written))
 
 
 def wait_between_posts(earlier: Footprint, later: Footprint) -> Wait | None:
@@ -155,9 +200,27 @@ def file_of_all_items(statement: Statement) -> str:
     effects = statement.effects
     uses = [each for each in effects.paths if GAP not in each.address and each.verb not in _WITHOUT_CONTENT]
     uses += [each._replace(writes=False) for each in effects.accesses if each.place is Place.PROGRAMS]
-    uses += [each for each in effects.accesses if each.place is Place.DATABASE and each.verb not in _WITHOUT_ROWS]
+    queries = [each for each in effects.accesses if each.place is Place.DATABASE and each.verb not in _WITHOUT_ROWS]
+    uses += [each for each in queries if not effects.own_databases.get(each.address)]
     read, written = ({each.address for each in uses if each.writes == writes} for writes in (False, True))
-    return min((read & written) - {""}, default="")
+    return min((read & written) - {""} - existing_files(statement), default="")
+
+
+def existing_files(statement: Statement) -> set[str]:
+    """Return the files that the items of a loop only need in order while they are missing, and that exist.
+
+    Such a file is written only if it is missing, or it is a log that gets a header if it is.
+    """
+    effects = statement.effects
+    tested = {each.address for each in effects.paths if conventions.tests_file(each.verb)}
+    found = set()
+    for path in () if Act.REMOVES_FILE in effects.acts else tested:
+        uses = [each for each in (*effects.paths, *effects.accesses) if each.address == path]
+        uses = [each for each in uses if not each.if_missing and not conventions.tests_file(each.verb)]
+        is_harmless = all(each.appends and each.writes for each in uses) or not any(each.writes for each in uses)
+        if is_harmless and os.path.exists(path):  # noqa: PTH110  # Any text may come here.
+            found.add(path)
+    return found
 
 
 def only_inserts(statement: Statement) -> bool:
@@ -197,7 +260,9 @@ def _is_unseen(write: Access, use: Access) -> bool:
     """Whether a write may change what an access gets, although the cache finds no change."""
     if use.place is Place.PROGRAMS:
         return write.place is not Place.FILES or not use.address  # It compares the files on a command line.
-    if Place.FILES in (write.place, use.place) or catalog.is_compared(use.system):
+    if use.is_in_memory:
+        return write.is_in_memory
+    if Place.FILES in (write.place, use.place) or catalog.is_compared(use.system) or catalog.is_compared(write.system):
         return False
     is_unknown = use.place is Place.DATABASE and "" in (write.system, use.system)
     return is_unknown or write.system == use.system

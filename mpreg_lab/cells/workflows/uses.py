@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from types import BuiltinFunctionType, FunctionType, ModuleType
@@ -17,7 +18,7 @@ from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, LOOKS, PROCESS, 
 
 from .flow import Flow, Statement
 from .rewriting import call_place, has_work
-from .shared_places import only_inserts
+from .shared_places import existing_files, only_inserts
 
 Holder = tuple[str, str]
 """A value of a cell: ("step", the name of a step or fan-out), or ("variable", a name of the notebook)."""
@@ -44,6 +45,7 @@ class Use:
         is_serial: Whether it has a loop or an `apply` whose items are not steps.
         has_writing_items: Whether it is a `for` statement whose items run in parallel, and may write files.
         only_inserts: See `shared_places.only_inserts`.
+        existing_files: The absolute paths of `shared_places.existing_files`.
         given_files: See `Effects`.
     """
 
@@ -69,6 +71,7 @@ class Use:
     is_serial: bool
     has_writing_items: bool
     only_inserts: bool
+    existing_files: frozenset[str]
     given_files: dict[str, bool]
 
 
@@ -213,6 +216,7 @@ def uses_of(
             is_serial=_is_serial(statement),
             has_writing_items=statement.expects_order and (statement in opaque or _writes_files(statement)),
             only_inserts=only_inserts(statement),
+            existing_files=frozenset(map(os.path.abspath, existing_files(statement))),
             given_files=statement.effects.given_files,
         )
         uses.statements.append(use)

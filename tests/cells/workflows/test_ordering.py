@@ -329,7 +329,7 @@ def test_a_wait_outdates_only_for_what_the_cache_cannot_compare():
         "a = pandas.DataFrame().to_sql('t', 'mysql://')\nb = pandas.read_sql('t', 'postgresql://')": False,
         "insert(1)\nb = pandas.read_sql('t', shop.url)": False,
         "insert(1)\nb = amounts()": False,
-        "insert(1)\nb = simulate(1)": False,
+        "insert(1)\nb = simulate(1)": True,
         "shell('make')\nb = read('a.txt')": False,
         "shell('make')\nb = amounts()": False,
         "print(version())\nb = simulate(1)": False,

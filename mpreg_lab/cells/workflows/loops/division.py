@@ -140,6 +140,7 @@ class Divider:
         varying: The variables whose values before the loop are not those that its iterations see, with the reasons.
         options: The options of the lines in the loop.
         nests: Whether the inner call of `total(load(f))` gets a stage of its own.
+        may_write: Whether calls with `Facts.may_write` can run ahead without options.
     """
 
     def __init__(
@@ -149,8 +150,10 @@ class Divider:
         options: Mapping[ast.stmt, Options],
         *,
         nests: bool = True,
+        may_write: bool = False,
     ) -> None:
         self._surveyor, self._options, self._nests = surveyor, options, nests
+        self._may_write = may_write
         self._varying = dict(varying)
         self._division = Division()
         self._known: dict[str, Piece] = {}
@@ -418,7 +421,8 @@ class Divider:
         effects = facts.effects
         if reason := self._end or self._unknown_input(facts):
             return reason
-        if facts.side_effects and not has_options:
+        is_allowed = self._may_write and facts.may_write and facts.side_effects.keys() == {FILES}
+        if facts.side_effects and not has_options and not is_allowed:
             return facts.side_effect
         if not effects.acts.isdisjoint((Act.PLOTS, Act.MAY_PLOT)):
             return Reason(Cause.PLOTS)
@@ -498,7 +502,9 @@ class Divider:
                 self._carried.add(name)
         for name in effects.certain if is_certain and not self._end else ():
             self._bound.pop(name, None)
-        self._places_of_rest |= {place: why for place, why in facts.side_effects.items() if place != ANYTHING}
+        # A loop with options cannot stay whole, so a guess only causes a warning there.
+        guesses = (ANYTHING, FILES) if self._options and facts.may_write else (ANYTHING,)
+        self._places_of_rest |= {place: why for place, why in facts.side_effects.items() if place not in guesses}
         self._division.rest_has_work |= facts.is_work
 
     def _forget(self, facts: Facts) -> None:

@@ -12,7 +12,7 @@ from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import Trait, reach, union
 from mpreg_lab.cells.reading.scopes import assigned_names, free_names, names_in
-from mpreg_lab.cells.reading.survey import Facts, Surveyor
+from mpreg_lab.cells.reading.survey import FILES, Facts, Surveyor
 from mpreg_lab.cells.reading.trees import Comprehension, as_loops, at, copied_tree, load, target_of
 from mpreg_lab.cells.workflows.flow import Flow, Statement
 from mpreg_lab.cells.workflows.join_reasons import carried_file
@@ -53,6 +53,7 @@ class Verdict:
     Attributes:
         step: The name of its line of the notation. Empty: it cannot have stages.
         reason: Why a loop of it stays whole. None: none does.
+        warning: How its stages may differ from the loop, which has them because of its options. Empty: they do not.
         follows_effects: Whether a statement above it may write files or has other side effects.
         is_seeded: Whether a global random generator has a seed, or gets one in the cell.
         calls_own: Whether its value is a call of a function of the user.
@@ -63,6 +64,7 @@ class Verdict:
     step: str = ""
     loops: list[Loop] = field(default_factory=list)
     reason: Reason | None = None
+    warning: str = ""
     follows_effects: bool = False
     is_seeded: bool = False
     calls_own: bool = False
@@ -234,7 +236,7 @@ class _Finder:
         for written, consumer in loops:
             try:
                 if isinstance(written, ast.For):
-                    verdict.loops.append(self._of_loop(verdict.statement, written))
+                    verdict.loops.append(self._of_loop(verdict, written))
                 else:
                     verdict.loops.append(self._of_comprehension(verdict, written, consumer))
             except StaysWhole as refusal:
@@ -242,11 +244,14 @@ class _Finder:
                     verdict.reason = refusal.reason
         self._divided.append(verdict)
 
-    def _of_loop(self, statement: Statement, written: ast.For) -> Loop:
+    def _of_loop(self, verdict: Verdict, written: ast.For) -> Loop:
+        statement = verdict.statement
         loop = self._without_bars(written, kept=statement.written.inner_options)
         options = statement.written.inner_options
         facts = self._surveyor.peek(loop)
         self._check(statement, facts, has_options=bool(options))
+        if options:
+            verdict.warning = self._guess_beside_options(statement, loop, facts)
         for node in ast.walk(loop):
             if type(node) in _JUMPS:
                 raise StaysWhole(Reason(Cause.JUMPS, _JUMPS[type(node)]))
@@ -256,7 +261,9 @@ class _Finder:
                 varying[name] = Reason(Cause.ITERATIONS_CHANGE, name)
         varying |= {name: Reason(Cause.CARRIED, name) for name in facts.effects.assigns}
         with self._surveyor.undone():
-            division = Divider(self._surveyor, varying, options).divide(loop)
+            division = Divider(
+                self._surveyor, varying, options, may_write=bool(options) or _only_extracts(facts)
+            ).divide(loop)
         return Loop(written, loop, division, facts.logs)
 
     def _of_comprehension(self, verdict: Verdict, written: ast.expr, consumer: ast.Call | None) -> Loop:
@@ -283,7 +290,9 @@ class _Finder:
         varying = self._made_in_step(statement)
         varying |= {name: Reason(Cause.READS_EARLY, name) for name in assigned_names(loop) if name in facts.late}
         with self._surveyor.undone():
-            division = Divider(self._surveyor, varying, {}, nests=not is_fan_out).divide(loop)
+            division = Divider(
+                self._surveyor, varying, {}, nests=not is_fan_out, may_write=_only_extracts(facts)
+            ).divide(loop)
         # In `save(1) + len([load(x) for x in xs])`, the stage would read the files before they are written.
         if around.side_effects and division.reads_files and not _is_first_call(written, statement.node):
             raise StaysWhole(around.side_effect)
@@ -307,9 +316,9 @@ class _Finder:
             has_inner_loop = sum(isinstance(node, ast.For | ast.While) for node in ast.walk(statement.node)) > 1
             raise StaysWhole(Reason(Cause.NO_KNOWN_WORK if facts.may_be_slow or has_inner_loop else Cause.NO_WORK))
         # Also if only the rest has them. An interrupt would lose all that it has saved after each iteration.
-        if facts.side_effects and not has_options:
+        if facts.side_effects and not has_options and not _only_extracts(facts):
             raise StaysWhole(facts.side_effect)
-        if facts.carries:
+        if facts.carries and not (has_options and facts.carries.cause is Cause.CHANGES_SETTING):
             raise StaysWhole(facts.carries)
         if facts.pauses and not has_options:
             raise StaysWhole(Reason(Cause.PAUSES))
@@ -322,11 +331,39 @@ class _Finder:
             raise StaysWhole(Reason(Cause.LEFT_OUT))
         group = self._groups[statement]
         for other in group[: group.index(statement)]:
-            if other in statement.waits or self._facts[other].side_effects or self._facts[other].carries:
+            carried = self._facts[other].carries
+            carries = carried and not (has_options and carried.cause is Cause.CHANGES_SETTING)
+            if other in statement.waits or self._facts[other].side_effects or carries:
                 raise StaysWhole(Reason(Cause.JOINED, other.node.lineno))
         is_fan_out = statement.written.is_fan_out and not statement.is_block and len(group) == 1
         if not is_fan_out and any(each.written.options for each in group):
             raise StaysWhole(Reason(Cause.OPTIONS_OF_STEP))
+
+    def _guess_beside_options(self, statement: Statement, loop: ast.For, facts: Facts) -> str:
+        """Return a warning if a line without options may change a setting or a file. Empty: none does.
+
+        Raises:
+            StaysWhole: If a line is known to change a setting, which the stages would miss.
+        """
+        group = self._groups[statement]
+        lines = {other.node: self._facts[other] for other in group[: group.index(statement)]}
+        for node in ast.walk(loop) if facts.carries or FILES in facts.side_effects else ():
+            if isinstance(node, ast.stmt) and not hasattr(node, "body") and node not in statement.written.inner_options:
+                lines[node] = self._surveyor.peek(node)
+        if any(each.changes_setting for each in lines.values()):
+            raise StaysWhole(Reason(Cause.CHANGES_SETTING))
+        for node, each in lines.items():
+            if each.may_set:
+                return (
+                    f"line {node.lineno}: `{each.may_set}` may change a setting, which the lines with options do not "
+                    "see, because they are steps of their own. If they need it, call it in their functions"
+                )
+            if each.may_write and not facts.extracts_apart:
+                return (
+                    f"line {node.lineno}: `{each.may_write}` may change a file, but the options let the items of the "
+                    "loop run in parallel. If they share that file, remove the options"
+                )
+        return ""
 
     def _check_line(self, verdict: Verdict) -> None:
         """Raise StaysWhole if a line would do something else on a node than the notation does."""
@@ -388,6 +425,11 @@ class _Finder:
             if isinstance(level, ast.For | ast.comprehension):
                 level.iter = without_bar(level.iter, self._namespace)
         return copy
+
+
+def _only_extracts(facts: Facts) -> bool:
+    """Whether a loop has no side effect except that each item extracts files into a folder of its own."""
+    return facts.extracts_apart and facts.side_effects.keys() == {FILES}
 
 
 def _as_comprehension(node: ast.expr) -> Comprehension:
