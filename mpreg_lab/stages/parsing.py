@@ -59,7 +59,7 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
     uses.seeded = tuple(sorted(observed_seeds().union(uses.seeded)))
     doubts = [message for message in messages if not isinstance(message, Advice | Note)]
     # Not `variables`: that copy would keep the values that the program deletes.
-    review = Review(partial(find_notices, script.outcome, namespace), doubts + script.outcome.doubts)
+    review = Review(partial(find_notices, script.outcome, namespace, lines=lines), doubts + script.outcome.doubts)
     watched = {name: (*line.watched, WARNS) for name, line in lines.items() if line.watched}
     return replace(script, workflow=replace(script.workflow, watch=with_review(review, watched)))
 

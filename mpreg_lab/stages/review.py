@@ -30,8 +30,14 @@ def watched_lines(draft: Draft, script: Script, variables: Mapping[str, object])
     return lines
 
 
-def find_notices(outcome: Outcome, variables: Mapping[str, object], run: Run) -> list[Notice]:
-    """Return the changes that a run has lost, and the files that it has used out of order."""
+def find_notices(
+    outcome: Outcome, variables: Mapping[str, object], run: Run, lines: Mapping[str, CellLine] | None = None
+) -> list[Notice]:
+    """Return the changes that a run has lost, and the files that it has used out of order.
+
+    Args:
+        lines: Those of a text that is no cell, whose record lacks them.
+    """
     findings = _findings_in(run)
     notices: list[Notice] = []
     if (observed := _observed(run, findings, outcome, variables)) is not None:
@@ -40,7 +46,8 @@ def find_notices(outcome: Outcome, variables: Mapping[str, object], run: Run) ->
         warned = {each.values[-1] for each in notices_of(run.record) if each.kind == NoticeKind.CHANGED_VARIABLE}
         notices += [each for each in lost.notices() if run.record.cell is not None or each.values[0] not in warned]
     if any(each.files or each.stamped for of_step in findings.values() for each in of_step):
-        notices += as_notices(NoticeKind.SHARED_FILE, overtaking_warnings(outcome.uses, findings, run.record))
+        captions = (lines or {}) if run.record.cell is None else run.record.cell.lines
+        notices += as_notices(NoticeKind.SHARED_FILE, overtaking_warnings(outcome.uses, findings, run.record, captions))
     return notices
 
 

@@ -12,6 +12,7 @@ from pathlib import PurePath
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.libraries import conventions
 from mpreg_lab.types import StepName
+from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 from mpreg_lab.workflow.stage_output import steps_in_turn
 from mpreg_lab.workflow.steps.findings import FileUse, Findings
@@ -34,14 +35,16 @@ class _Visit:
     ended_s: float = -math.inf
 
 
-def overtaking_warnings(uses: Uses, findings: Mapping[str, list[Findings]], record: RunRecord) -> Iterator[str]:
+def overtaking_warnings(
+    uses: Uses, findings: Mapping[str, list[Findings]], record: RunRecord, captions: Mapping[str, CellLine]
+) -> Iterator[str]:
     """Yield one warning for each line that has started too early, and for each loop whose items share a file."""
     files = _files_of_steps(uses, findings, with_possible_reads=True)
     if all(how == {"read"} for of_step in files.values() for how in of_step.values()):
         return
     # Of the items of a loop, only some may reach the call that names a file.
     of_items = _files_of_steps(uses, findings, with_possible_reads=False)
-    for use, path in _files_in_loops(uses, of_items, record):
+    for use, path in _files_in_loops(uses, of_items, record, captions):
         yield (
             f"line {use.line}: the items of the loop run in parallel, but one has changed {PurePath(path).name!r}, "
             "and another has used it. The result may differ from that of plain Python. If the items need their "
@@ -84,9 +87,10 @@ def _files_of_steps(
     return files
 
 
-def _files_in_loops(uses: Uses, files: Mapping[str, Files], record: RunRecord) -> Iterator[tuple[Use, str]]:
+def _files_in_loops(
+    uses: Uses, files: Mapping[str, Files], record: RunRecord, lines: Mapping[str, CellLine]
+) -> Iterator[tuple[Use, str]]:
     """Yield each loop whose steps have passed on a file, with its path."""
-    lines = record.cell.lines if record.cell is not None else {}
     for use in uses.statements:
         if use.has_writing_items:
             fan_outs = [name for name, group in uses.groups.items() if group == use.group]

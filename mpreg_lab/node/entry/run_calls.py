@@ -117,6 +117,8 @@ class RunCalls:
         """See `NewSteps.late`."""
         self._fresh = set(submit.fresh)
         self._cell = cell = submit.workflow.cell
+        self._watch = submit.workflow.watch
+        self._is_watched = cell is not None or self._watch is not None
         self._has_temporary = cell is not None and any(line.is_temporary for line in cell.lines.values())
         self._append_starts = [0]
         """The first key of the workflow, and of each group of steps that was appended."""
@@ -293,7 +295,7 @@ class RunCalls:
             # An item has the options of the first call, and the reasons of a cached step name its inputs.
             is_alike = caching == first.caching and _seed_of(step) == first.seed and not (needs and caching)
             is_alike = is_alike and self._loop_of(key) == first.loop and not first.is_part
-            is_alike = is_alike and (self._cell is None or self._watched(step) == first.watched)
+            is_alike = is_alike and (not self._is_watched or self._watched(step) == first.watched)
             is_alike = is_alike and (not self._has_temporary or self._is_weighed(key) == first.is_weighed)
             if is_alike and list(results.shared_with(key)) == shared and not (needs and self._fallbacks):
                 own = item_for(self._arguments[key], needs, self._value_of, name)
@@ -382,7 +384,7 @@ class RunCalls:
             self._loop_of(key),
             step.function == SENT_FUNCTION and bool(self._scheduler.attempts.jobs_of(step)),
             self._cell is not None and self._cell.is_part(step.name),
-            () if self._cell is None else self._watched(step),
+            self._watched(step) if self._is_watched else (),
             not self._is_open and key not in self._results.released,
             self._is_weighed(key),
         )
@@ -392,12 +394,13 @@ class RunCalls:
 
     def _watched(self, step: Step) -> tuple[str, ...]:
         line = None if self._cell is None else self._cell.of(step.name)
-        if line is None or not line.watched:
-            return ()
-        if PROCESS not in line.watched:
-            return line.watched  # A stage that compares its inputs itself.
+        watched = () if line is None else line.watched
+        if line is None and self._watch is not None:
+            watched = self._watch.of(step.name)
+        if PROCESS not in watched:
+            return watched  # Nothing, or the files of a stage that compares its inputs itself.
         # A later cell can use the cached result, and its lines may see more than those of this one.
-        return tuple(dict.fromkeys((*EVERYTHING, *line.watched))) if step.cache else line.watched
+        return tuple(dict.fromkeys((*EVERYTHING, *watched))) if step.cache else watched
 
     def _loop_of(self, key: int) -> OfLoop | None:
         return self._loops[bisect(self._append_starts, key) - 1]

@@ -1,0 +1,107 @@
+"""A warning about a result is a notice of its run, in programs, jobs, stores and exports."""
+
+import pickle
+import subprocess
+import sys
+
+import pytest
+
+from mpreg_lab import LocalCluster, Run, parse_workflow
+
+# The reader of cells cannot see what `operator` does.
+FUNCTIONS = """
+import operator
+from pathlib import Path
+def load(): return [3, 1, 2]
+def hide(items): return len(operator.iadd(items, [0]))
+def count(items): return len(items)
+def save(name): return Path(name).write_text("text")
+"""
+LOSES = "rows = load()\nn = hide(rows)\nm = count(rows)"
+LOST = "line 2 has changed a copy of 'rows'"
+SAVES = "sizes = []\nfor name in {}:\n    sizes.append(save(name))"
+
+
+@pytest.fixture
+def variables(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    found = {"__name__": "__main__"}
+    exec(FUNCTIONS, found)
+    return found
+
+
+@pytest.fixture
+def cluster(variables, tmp_path):
+    with LocalCluster(2, store=tmp_path / "store") as cluster:
+        for name in ("load", "hide", "count", "save"):
+            cluster.register(variables[name])
+        yield cluster
+
+
+@pytest.mark.parametrize(
+    ("text", "kind", "words"),
+    [
+        (LOSES, "lost change", "has changed a copy"),
+        (LOSES + "\nsizes = [count([x]) for x in rows]", "lost change", "has changed a copy"),
+        (SAVES.format(["same.txt"] * 2), "shared file", "same.txt"),
+    ],
+)
+def test_a_program_is_warned_once_and_the_store_and_exports_keep_the_notice(cluster, variables, text, kind, words):
+    with pytest.warns(RuntimeWarning, match=words) as warned:
+        run = cluster.run(parse_workflow(text, variables).workflow).wait()
+
+    assert [warning.filename for warning in warned] == [__file__]
+    assert [notice.kind for notice in run.notices] == [kind]
+    assert Run.from_json(run.to_json()).notices == run.notices
+    assert words in run.to_html().partition("</header>")[0]
+    assert words in run.to_python().partition("__main__")[2]
+    cluster.stop()
+    with LocalCluster(1, store="store") as later:
+        assert later.runs[-1].notices == run.notices
+
+
+def test_harmless_lines_have_no_notices(cluster, variables):
+    for text in (LOSES.replace("hide", "count"), SAVES.format(["a.txt", "b.txt"])):
+        assert cluster.run(parse_workflow(text, variables).workflow).notices == (), text
+
+
+def test_a_rerun_keeps_a_notice_only_while_it_reuses_results(cluster, variables):
+    with pytest.warns(RuntimeWarning, match=LOST):
+        run = cluster.run(parse_workflow(LOSES, variables).workflow)
+
+    assert run.rerun(from_step="m").notices == run.notices
+    cluster.register(variables["count"], name="hide")
+    assert run.rerun().notices == ()
+
+
+def test_a_warning_of_the_parser_is_a_notice_and_is_not_repeated(cluster, variables):
+    def reused():
+        item = []
+        for number in range(2):
+            item.append(number)
+            yield item
+
+    with pytest.warns(RuntimeWarning, match="changes its first item") as warned:
+        script = parse_workflow("sizes = [count(item) for item in reused()]", variables | {"reused": reused})
+
+    assert [notice.text for notice in cluster.run(script.workflow).notices] == [str(warned[0].message)]
+
+
+def test_a_parsed_workflow_equals_its_pickle(variables):
+    workflow = parse_workflow(LOSES, variables).workflow
+
+    assert pickle.loads(pickle.dumps(workflow)) == workflow
+
+
+@pytest.mark.slow
+def test_a_job_warns_once_also_of_cached_results_and_keeps_its_exit_code(tmp_path):
+    (tmp_path / "steps.py").write_text(FUNCTIONS)
+    (tmp_path / "job.mpreg").write_text(LOSES)
+    command = [sys.executable, "-W", "error::RuntimeWarning", "-m", "mpreg_lab", "run", "job.mpreg"]
+    command += ["--functions", "steps.py", "--cache", "--store", "store"]
+
+    for flags, output in (["--json"], '"m": 3'), ([], "3 cached"):
+        job = subprocess.run(command + flags, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=True)
+
+        assert output in job.stdout
+        assert (job.stdout.count(LOST), job.stderr.count(LOST)) == (0, 1)
