@@ -207,7 +207,7 @@ asks = _names("chat complete converse embed.* generate parse predict")
 creates_reply = _names("post create invoke.* send_.* sendmail")
 """Requests that change nothing which other such requests read, if their replies are kept."""
 keeps_text = _names("str Path text SQL dedent fspath [lr]?strip resolve bindparams which quote")
-is_script = _names(r".*\.(py|sh|[Rr]|jl|js|pl|rb|sql|bat|ps1|exe|jar|ipynb)")
-names_other_files = _names(r".*\.(zip|tar|t?gz|bz2|xz|7z|ya?ml|toml|ini|cfg|conf)")
+is_script = _names(r".*\.(py|sh|[Rr]|jl|js|pl|rb|sql|bat|ps1|exe|jar|ipynb|awk|bash|gp|lua|m|mjs|mk|php|tcl|[Rq]md)")
+names_other_files = _names(r".*\.(zip|tar|t?gz|bz2|xz|7z|ya?ml|toml|ini|cfg|conf|tex)")
 """Files that make a program use further ones."""
 is_database_file = _names(r".*\.(d?db3?|sqlite3?|duckdb)")

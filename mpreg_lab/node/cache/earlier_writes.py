@@ -32,10 +32,13 @@ _NO_FILES = frozenset((CLOCK, NETWORK))
 
 def write_of(step: str, note: CacheNote) -> EarlierWrite | None:
     """Return what a step has written when its result was computed. None: nothing, or it was not observed."""
-    if note.computed_at is None or (not note.written and _NO_FILES.issuperset(note.untracked)):
+    # SQLite writes in native code. Its file only shows as an input that has changed during the call.
+    changed = [path for path in note.read if path in note.problem] if note.problem else []
+    written = [*note.written, *changed]
+    if note.computed_at is None or (not written and _NO_FILES.issuperset(note.untracked)):
         return None
     # Steps that share a log outdate each other in each run. The programs below them would never be hits.
-    files = tuple([path for path in note.written if not path.endswith(".log")])
+    files = tuple([path for path in written if not path.endswith(".log")])
     if not files and SUBPROCESS in note.untracked:
         files = (_ANY_FILE,)
     return EarlierWrite(note.computed_at, line_of(step), (_MANY_FILES,) if files and note.more_files else files)
