@@ -233,11 +233,12 @@ class RunVariables:
         return Variable(name, title, status, heading.type_name, heading.size, None if shown is None else shown._key)
 
     def _best(self, record: RunRecord, variables: Sequence[Variable]) -> Variable | None:
-        """Choose a fan-out that is in progress or has failed, else what the cell shows last or its loop collects.
+        """Choose a fan-out that is in progress or has failed, else what the cell shows last.
 
-        Without these, choose the last figure, fan-out or value.
+        Without these, choose the chart of a loop, what a loop collects, or the last figure, fan-out or value.
         """
         last, collected = ((), ()) if record.cell is None else (record.cell.last, record.cell.collected)
+        sweep = self._sweep(record, variables, collected)
 
         def rank(each: Variable) -> tuple[bool, ...]:
             is_begun = each.type_name == _FAN_OUT and each.status not in (StepStatus.WAITING, StepStatus.SKIPPED)
@@ -245,10 +246,29 @@ class RunVariables:
             has_value = each.status.succeeded and each.type_name != "NoneType"
             is_shown, is_collected = (has_value and each.key in names for names in (last, collected))
             is_open = is_begun and not each.status.succeeded
-            return is_open, is_shown, is_collected, is_picture, is_begun, each.status.succeeded
+            return is_open, is_shown, each.key == sweep, is_collected, is_picture, is_begun, each.status.succeeded
 
         best = max(reversed(variables), key=rank, default=None)
         return variables[0] if best is not None and not any(rank(best)) else best
+
+    def _sweep(self, record: RunRecord, variables: Sequence[Variable], collected: Sequence[str]) -> str | None:
+        """Return the fan-out whose chart tells more than the variable in which its loop collects the results."""
+        collectors = [each for each in variables if each.key in collected and each.type_name != _FAN_OUT]
+        if not collectors or record.cell is None:
+            return None
+        lines = record.cell.lines
+        done = {each.key for each in variables if each.status.succeeded}
+        number = _first_number(lines[collectors[-1].key].place)
+        rests = [each for each in lines.values() if each.stages and _first_number(each.place) <= number]
+        stages = {name for rest in rests[-1:] for loop in rest.stages for name in loop}
+        names = [name for name in lasting_fan_outs(record) if name in stages]
+        if len(names) > 1 and collectors[-1].type_name == "list":
+            return None  # Only its rows have all results of an item.
+        until_s = runtime.monotonic() + _LOADING_S
+        charted = (
+            name for name in reversed(names) if name in done and self.items.may_have_numbers(record, name, until_s)
+        )
+        return next(charted, None)
 
     # --- the chosen variable ---
 

@@ -114,6 +114,9 @@ COLLECTS = "rows = []\nfor n in months:\n t = load(n)\n rows.append({'sum': tota
         (COLLECTS + "pd.DataFrame(rows).head()", "pd.DataFrame(rows).head()"),
         (COLLECTS + "print(rows)", "rows"),
         ("best = {}\nfor n in months:\n if n > 2: break\n best[n] = score(n)\nsize = len(best)", "best"),
+        ("best = {}\nfor n in months:\n best[n] = score(n)\nsize = len(best)", "score(n)"),
+        ("best = {}\nfor n in months:\n t = load(n)\n best[n] = total(t)", "total(t)"),
+        ("tables = {}\nfor n in months:\n tables[n] = load(n)", "tables"),
     ],
 )
 def test_results_opens_on_what_the_cell_shows_or_else_collects(notebook, cell, key):
