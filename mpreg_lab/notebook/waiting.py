@@ -3,7 +3,8 @@
 A kernel executes cells on its event loop. A blocking cell therefore blocks the loop, and a click on Cancel would not be
 processed before the cell ends. This module runs the loop again from within the cell (nest-asyncio2). Messages of
 widgets, and the first questions of a reloaded page, are passed to their handlers. All other messages on the shell
-channel, such as the next cell, are held back and passed to the kernel afterwards, in order.
+channel, such as the next cell, are held back and passed to the kernel afterwards, in order. The change of a
+control waits while a callback is running: see `controls`.
 
 This requires private parts of ipykernel, pyzmq and asyncio. If one of them is missing, the cell only waits, and a
 message appears once. Tested with ipykernel 7.0 to 7.4.
@@ -32,11 +33,12 @@ from mpreg_lab.client.frontend import Waitable
 from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.values.inspection.libraries import imported
 
+from .controls import OF_WIDGETS, Backlog, ShellMessage, has_callback, is_in_callback, read_message
+
 _WAITS = (LoopThread.wait.__code__, blocking.wait.__code__)
 """The functions in which a callback waits for a cluster."""
 _BEAT_S = 0.1
 """The interval at which the loop checks for signals. A signal that arrives on another thread does not wake it."""
-_OF_WIDGETS = frozenset({"comm_open", "comm_msg", "comm_close"})
 _OF_NEW_PAGES = frozenset({"kernel_info_request", "comm_info_request"})
 """A page that was reloaded restores no widgets until these are answered."""
 _NEEDED = ("get_parent", "iopub_socket", "session", "set_parent", "shell_handlers", "_parent_ident", "_publish_status")
@@ -166,50 +168,76 @@ class _ShellChannel:
         self._loop = loop
         self._stream = _stream_of_main_shell(kernel)
         self._usual: Callable[[Any], object] = self._stream._recv_callback
-        self._arrived: deque[Any] = deque()
-        self._held: list[tuple[contextvars.Context, Any]] = []
+        self._arrived: deque[ShellMessage] = deque()
+        self._changes: deque[ShellMessage] = deque()
+        self._held: list[ShellMessage] = []
         self._context = contextvars.copy_context()
         self._cell = (kernel._parent_ident["shell"], kernel.get_parent("shell"))
 
     @contextlib.contextmanager
     def for_widgets_only(self) -> Iterator[None]:
         """Handle messages of widgets, and hold back all others until the end."""
-        if isinstance(getattr(self._usual, "__self__", None), _ShellChannel):
+        receiver = getattr(self._usual, "__self__", None)
+        if isinstance(receiver, _ShellChannel):
             # A callback of a waiting cell is itself waiting for another run.
             yield
             return
+        backlog = receiver if isinstance(receiver, Backlog) else None
+        while backlog is not None and backlog.messages:
+            self._sort(backlog.messages.popleft())
         self._stream.on_recv(self._receive, copy=False)
         try:
             yield
         finally:
-            self._stream.on_recv(self._usual, copy=False)
-            while self._arrived:
-                self._deliver_next()
-            # At once, because the loop may already have a callback that receives the next message. The kernel only
-            # queues them here.
-            for context, frames in self._held:
-                context.run(self._stream._run_callback, self._usual, frames)
+            try:
+                while self._arrived:
+                    self._deliver_next()
+            finally:
+                self._hand_back(backlog)
+
+    def _hand_back(self, backlog: Backlog | None) -> None:
+        """Pass on what was held back. At once, because the loop may already be about to receive the next message."""
+        if backlog is not None and backlog.has_ended:
+            self._usual, backlog = backlog.usual, None
+        self._stream.on_recv(self._usual, copy=False)
+        # ipykernel 6 handles all messages in one endless task, whose queue keeps their order.
+        has_task_for_each = backlog is not None or inspect.iscoroutinefunction(self._usual)
+        if has_task_for_each and is_in_callback(self._kernel):
+            backlog = backlog or Backlog(self._kernel.session, self._stream)
+            backlog.messages.extend((*self._changes, *self._held))
+            return
+        for message in (*self._changes, *self._held):  # The kernel only queues them here.
+            message.context.run(self._stream._run_callback, self._usual, message.frames)
 
     def _receive(self, frames: Any) -> None:
-        if self._type_of(frames) in _OF_WIDGETS | _OF_NEW_PAGES:
+        self._sort(read_message(self._kernel.session, frames))
+
+    def _sort(self, message: ShellMessage) -> None:
+        if message.kind in OF_WIDGETS | _OF_NEW_PAGES:
             # Schedule the handler, because no messages could be received while it waits for a run.
-            self._arrived.append(frames)
+            self._arrived.append(message)
             self._loop.call_soon(self._deliver_next)
         else:
-            # Use the current context, because the next cell must not see that of this cell.
-            self._held.append((contextvars.copy_context(), frames))
-
-    def _type_of(self, frames: Any) -> str:
-        session = self._kernel.session
-        try:
-            _, message = session.feed_identities(frames, copy=False)
-            return str(session.deserialize(message, content=False, copy=False)["header"]["msg_type"])
-        except (KeyError, TypeError, ValueError):
-            return ""  # The message is invalid or not signed correctly. The kernel handles it.
+            self._held.append(message)
 
     def _deliver_next(self) -> None:
-        if self._arrived:
-            self._context.copy().run(self._deliver, self._arrived.popleft())
+        if not self._arrived:
+            return
+        message = self._arrived.popleft()
+        if message.is_change:
+            self._changes.append(message)
+        else:
+            if message.control is not None:
+                self._deliver_form()
+            self._context.copy().run(self._deliver, message.frames)
+        while self._changes and not is_in_callback(self._kernel):
+            self._context.copy().run(self._deliver, self._changes.popleft().frames)
+
+    def _deliver_form(self) -> None:
+        """Deliver the changes that start no callback, because that of a click reads them, as in `interact_manual`."""
+        for change in [each for each in self._changes if not has_callback(each.control)]:
+            self._changes.remove(change)
+            self._context.copy().run(self._deliver, change.frames)
 
     def _deliver(self, frames: Any) -> None:
         """Like the kernel's dispatch_shell, but without replacing the signal handler and the parent message."""

@@ -141,6 +141,11 @@ class Notebook:
         """Send the message of a click, as the widget does, and return its id."""
         return self._send("comm_msg", {"comm_id": widget, "data": {"method": "custom", "content": content}}, subshell)
 
+    def move(self, slider: str, value: int) -> str:
+        """Send the message of a control that the user has changed, and return its id."""
+        data = {"method": "update", "state": {"value": value}, "buffer_paths": []}
+        return self._send("comm_msg", {"comm_id": slider, "data": data}, None)
+
     def subshell(self) -> str:
         """Open a subshell, as JupyterLab does for widgets."""
         self.client.control_channel.send(self.client.session.msg("create_subshell_request"))
@@ -362,6 +367,54 @@ def test_a_callback_may_wait_for_another_run_meanwhile(notebook: Notebook):
 
     assert [notebook.reply(cell)["status"], notebook.reply(queued)["status"]] == ["ok", "ok"]
     assert notebook.run("print(order)") == "['inner', 'queued']\n"
+
+
+CONTROLS = """
+    from ipywidgets import IntSlider
+    slider, field, button, runs = IntSlider(), IntSlider(), Button(), []
+    def show(change):
+        for part in "ab":
+            runs.append(cluster.submit(endless))
+            print(f"waits {change.new}{part}", flush=True)
+            runs[-1].join()
+        order.append((change.new, slider.value))
+    slider.observe(show, "value")
+    button.on_click(lambda _: (print("field", field.value), runs.pop().cancel()))
+    print(slider.model_id, field.model_id, button.model_id)
+"""
+
+
+@pytest.mark.parametrize("in_cell", [False, True])
+def test_changes_of_a_control_wait_for_the_running_callback_but_clicks_do_not(notebook: Notebook, in_cell: bool):
+    slider, _, button = notebook.run(CONTROLS).split()
+    cell = notebook.start("runs.append(cluster.submit(endless))\nruns[0].join()") if in_cell else None
+
+    for value in (1, 2, 3):
+        last = notebook.move(slider, value)
+    queued = notebook.send("print(order)")
+    for wait in ("1a", "1b", "2a", "2b", "3a", "3b"):
+        notebook.until(says(f"waits {wait}"))
+        notebook.click(button, {"event": "click"})
+    notebook.until(is_idle(last))
+    if cell is not None:
+        notebook.click(button, {"event": "click"})
+        notebook.reply(cell)
+
+    notebook.reply(queued)
+    notebook.until(is_idle(queued))
+    assert notebook.printed(queued) == "[(1, 1), (2, 2), (3, 3)]\n"
+
+
+def test_a_click_during_a_callback_sees_the_fields_that_were_filled_before_it(notebook: Notebook):
+    slider, field, button = notebook.run(CONTROLS).split()
+    notebook.move(slider, 1)
+
+    for value, wait in ((7, "1a"), (8, "1b")):
+        notebook.until(says(f"waits {wait}"))
+        notebook.move(field, value)
+        click = notebook.click(button, {"event": "click"})
+        notebook.until(is_idle(click))
+        assert notebook.printed(click) == f"field {value}\n"
 
 
 def test_output_and_errors_of_widget_callbacks_do_not_affect_the_cell(notebook: Notebook):
