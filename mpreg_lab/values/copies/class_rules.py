@@ -20,7 +20,10 @@ from .step_warnings import warn_of_step
 
 _T = TypeVar("_T")
 _ADAPTED = frozenset(
-    ("matplotlib", "numba", "numpy", "pandas", "pint", "polars", "pyarrow", "rdkit", "scipy", "sklearn", "torch")
+    (
+        *("matplotlib", "numba", "numpy", "pandas", "pint", "polars", "pyarrow", "rdkit", "scipy", "sklearn"),
+        *("statsmodels", "torch"),
+    )
 )
 _NEVER_REDUCED = (type(None), bool, int, float, str, bytes, bytearray, list, tuple, dict, set, frozenset, object, type)
 
