@@ -17,6 +17,7 @@ from mpreg_lab.stages.failures import computed_in_notebook, is_computed, rest_un
 from mpreg_lab.stages.parsing import parse_workflow
 from mpreg_lab.stages.split_cell import Rests
 from mpreg_lab.stages.splitter import Nodes
+from mpreg_lab.stages.trials import on_trial, sets_generators
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.view.formats.style import line
 from mpreg_lab.workflow.cache_options import lookups_of, with_cache
@@ -112,7 +113,7 @@ class LoopFailures:
             while (untried or failed) and not over.wait(_SLOW_S):
                 for name in [name for name in untried if _has_first_item(run.record, name)]:
                     untried.remove(name)
-                    if (tried := _failure_for_first_item(run, name, over)) is not None:
+                    if (tried := _failure_for_first_item(run, name, self._rests.repeatable[name], over)) is not None:
                         failed[name] = tried
                 for name, tried in failed.items():
                     if _only_waits_for(run, name):
@@ -175,18 +176,24 @@ def _has_first_item(record: RunRecord, rest: StepName) -> bool:
     return is_waiting and all(step.status.succeeded for step in steps[: len(stages)])
 
 
-def _failure_for_first_item(run: Run, name: StepName, over: threading.Event) -> Run | None:
+def _failure_for_first_item(run: Run, name: StepName, unused: frozenset[str], over: threading.Event) -> Run | None:
     """Run a rest for its first item, and return that run if it has failed."""
     try:
-        if (rest := rest_until_failure(run, name, most_items=1)) is None:
+        rest = rest_until_failure(run, name, most_items=1)
+        if rest is None or sets_generators(rest.step(name)):
             return None
-        tried = run._owner.look_up(validate(rest), None).result()
+        trial = map_steps(rest, lambda step: on_trial(step, unused))
+        tried = run._owner.look_up(validate(trial), None).result()
     except MpregError:  # The rest itself will show it.
         return None
     while not tried.done and not over.wait(_EVERY_S):
         pass
     tried.cancel()
-    return tried if tried.done and _has_own_error(tried) else None
+    if not tried.done or not _has_own_error(tried):
+        return None
+    # A text can name a variable too, as in `table.query("x > @limit")`.
+    lacks_variable = any(f"{each!r} is not defined" in str(tried.exception) for each in unused)
+    return None if lacks_variable else tried
 
 
 def _has_own_error(rest: Run) -> bool:

@@ -163,6 +163,16 @@ def rest_code(loop: Loop, number: int) -> ast.AST:
     return copied_tree(loop.node, replaced)
 
 
+def without_stages(code: ast.AST, loops: Sequence[Loop]) -> ast.AST:
+    """Return what is left of some code without the stages of its loops. It can be read, but not compiled."""
+    replaced: dict[ast.AST, ast.AST] = {}
+    for loop in loops:
+        stages = loop.division.stages
+        parts = [part for stage in stages for part in ([stage.expression] if stage.expression else stage.statements)]
+        replaced[loop.written] = copied_tree(loop.node, dict.fromkeys(parts, ast.Constant(None)))
+    return copied_tree(code, replaced)
+
+
 def _as_map(generator: ast.GeneratorExp, enters: ast.expr) -> ast.expr:
     """Turn the generator that stands for a `map` back into one, because StopIteration is an error in a generator."""
     (level,) = generator.generators

@@ -23,7 +23,7 @@ from mpreg_lab.workflow.steps.blocks import Missing
 
 from .copies import why_no_copy
 
-_FIELDS = (MemberDescriptorType, type(vars(namedtuple("Pair", "first"))["first"]))  # For its type.
+FIELDS = (MemberDescriptorType, type(vars(namedtuple("Pair", "first"))["first"]))  # For its type.
 """The descriptors of slots and of named tuples, which run no code."""
 _MARK = "<excerpt>"
 """Tells an excerpt from other namespaces. It has no class of its own, because searches for links would skip that."""
@@ -67,4 +67,4 @@ def _runs_no_own_code(value: Any, name: str) -> bool:
         found = inspect.getattr_static(value, name)
     except AttributeError:
         return False
-    return type(found) in _FIELDS or not hasattr(type(found), "__get__")
+    return type(found) in FIELDS or not hasattr(type(found), "__get__")

@@ -14,9 +14,9 @@ from mpreg_lab.values.comparing.fingerprint import CONSTANTS
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.model import SENT_FUNCTION, Step
 
-from .code import stage_code
+from .code import stage_code, without_stages
 from .draws import Place, Places
-from .fan_outs import Shape, StagedScript, StagePlan, keywords_of
+from .fan_outs import Shape, StagedScript, StagePlan, keywords_of, shared_names
 from .lifting import assignment_of, block_of
 
 Built = tuple[Script, dict[str, CellLine]]
@@ -27,12 +27,13 @@ class Rests(NamedTuple):
 
     Attributes:
         moved: The rests and lifted arguments whose calls the notebook would make.
-        repeatable: The rests that can run for their first item ahead of time, because that is brief and leaves nothing.
+        repeatable: The rests that can run for their first item ahead of time, each with the variables that only its
+            stages read. See `trials`.
         lines: For each moved rest of an argument, a step that evaluates all of its line.
     """
 
     moved: tuple[str, ...] = ()
-    repeatable: tuple[str, ...] = ()
+    repeatable: Mapping[str, frozenset[str]] = MappingProxyType({})
     lines: Mapping[str, Step] = MappingProxyType({})
 
 
@@ -72,7 +73,7 @@ class SplitCell:
     def rests(self) -> Rests:
         """Describe the stages of the script that `build` returns."""
         moved: list[str] = []
-        repeatable: list[str] = []
+        repeatable: dict[str, frozenset[str]] = {}
         lines: dict[str, Step] = {}
         for name, shape in self._shapes.items():
             plans = self._plans[name] if shape != "whole" else []
@@ -81,9 +82,9 @@ class SplitCell:
                     moved += plan.names.values() if plan.line.is_group else [plan.rest(shape)]
                 if plan.is_moved and plan.rest(shape) != name:
                     lines[plan.rest(shape)] = self._as_one_step(plan)
-            if plans and not plans[0].line.is_group and all(plan.is_repeatable for plan in plans):
-                repeatable += [plan.rest(shape) for plan in plans]
-        return Rests(tuple(dict.fromkeys(moved)), tuple(dict.fromkeys(repeatable)), lines)
+            if plans and _is_repeatable(plans):
+                repeatable |= dict.fromkeys([plan.rest(shape) for plan in plans], _only_of_stages(plans))
+        return Rests(tuple(dict.fromkeys(moved)), repeatable, lines)
 
     def _as_one_step(self, plan: StagePlan) -> Step:
         statement = plan.verdict.statement
@@ -126,6 +127,24 @@ class SplitCell:
         places.number([place for of_plan in found.values() for place in of_plan], remember=not is_dry)
         for plan, of_plan in found.items():
             plan.draws = {stage: place.draw for stage, place in zip(plan.names, of_plan, strict=True)}
+
+
+def _is_repeatable(plans: Sequence[StagePlan]) -> bool:
+    """Whether the code of a line allows a trial. An import reaches objects that are not among its variables."""
+    line = plans[0].line
+    imports = any(isinstance(node, ast.Import | ast.ImportFrom) for each in line.body for node in ast.walk(each))
+    return not (line.is_group or imports) and all(plan.is_repeatable for plan in plans)
+
+
+def _only_of_stages(plans: Sequence[StagePlan]) -> frozenset[str]:
+    """Return the variables that the rest of a line does not read while the results of its stages are ready."""
+    names = {name for plan in plans for name in shared_names(plan.loop.division.stages)}
+    for statement in plans[0].line.body or [plans[0].verdict.statement.node]:
+        if isinstance(statement, ast.Expr) and isinstance(statement.value, ast.Lambda):
+            continue  # It only lists the definitions of a block.
+        rest = without_stages(statement, [plan.loop for plan in plans])
+        names -= {node.id for node in ast.walk(rest) if isinstance(node, ast.Name)}
+    return frozenset(names)
 
 
 def _shapes_of(plans: Sequence[StagePlan]) -> list[Shape]:
