@@ -5,20 +5,26 @@ The locks of `threading` cannot be pickled, but those of asyncio can, and each n
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from types import FunctionType
+from itertools import islice
+from types import FunctionType, MappingProxyType, MemberDescriptorType, MethodType, ModuleType, SimpleNamespace
 from typing import Any
 
+from mpreg_lab.engine.program import program
 from mpreg_lab.types import RunId
+from mpreg_lab.values.comparing.fingerprint import CONSTANTS
+from mpreg_lab.values.comparing.parts import variables_of
 from mpreg_lab.values.copies.reducers import CopyWarning
 from mpreg_lab.values.copies.step_warnings import warn_of_step
-from mpreg_lab.values.inspection.libraries import module_of
+from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.libraries import is_library, is_own_module, module_of
+from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.notices import NoticeKind
 from mpreg_lab.workflow.steps.wrappers import contents_of, layers_of, name_of, owner_of, user_function
 
 from .known_functions import Known
-from .shared_connections import reached_variables
 
 _PACKAGES = ("asyncio", "threading", "anyio", "trio", "aiolimiter")
 _NOUNS = {
@@ -30,30 +36,103 @@ _NOUNS = {
     "CapacityLimiterAdapter": "limiter",
     "AsyncLimiter": "limiter",
 }
+_CALLED_WITHOUT_NAME = ("__call__", "__enter__", "__aenter__", "__getitem__")
+_IN_ARGUMENT = "in an argument"
+_BUILT_IN = frozenset((*CONSTANTS, FunctionType, list, tuple, dict))
+_MOST_VALUES = 300
+_MOST_ITEMS = 8
 
 
 def watch_locks(given: Any, known: Known, run: RunId | None) -> Callable[[], None] | None:
     """Return what warns, in the context of a step, of the locks in the copied variables of a callable."""
     function = user_function(given)
+    owner = owner_of(given)
+    if _is_own_object(function):
+        owner, function = function, attribute_of(type(function), "__call__")
     if type(function) is not FunctionType or not known.without_lock.needs_search(function.__code__, run):
         return None
-    variables = [(repr(name), value) for _, name, value in reached_variables(function, owner_of(given))]
-    bound = [("in an argument", value) for layer in layers_of(given) for value in contents_of(layer)[1:]]
-    found = list(_locks_among([*variables, *bound]))
+    bound = [value for layer in layers_of(given) for value in contents_of(layer)[1:]]
+    found = _Search(function, owner, bound).locks()
     return partial(_warn, given, found) if found else None
 
 
 def warn_of_locks_in(function: Any, args: Iterable[Any], kwargs: Mapping[str, Any]) -> None:
-    """Warn of the arguments of a call that are locks. Each call has a copy."""
+    """Warn of the arguments of a call that are locks, or objects that have one. Each call has a copy."""
     for value in (*args, *kwargs.values()):
         if noun := _noun(value):
-            _warn(function, [f"{noun} in an argument"])
+            _warn(function, [f"{noun} {_IN_ARGUMENT}"])
+        elif not program.is_here and _is_own_object(value) and any(map(_noun, _attributes_of(value).values())):
+            called = user_function(function)
+            if type(called) is FunctionType:
+                _warn(
+                    function, [lock for lock in _Search(called, None, [value]).locks() if lock.endswith(_IN_ARGUMENT)]
+                )
 
 
-def _locks_among(values: Iterable[tuple[str, Any]]) -> Iterator[str]:
-    for name, value in values:
-        if noun := _noun(value):
-            yield f"{noun} {name}"
+class _Search:
+    """Finds the locks that a function can take: it follows only the attributes and methods that the code names."""
+
+    def __init__(self, function: FunctionType, owner: object, arguments: list[Any]) -> None:
+        self._names = set(_CALLED_WITHOUT_NAME)
+        self._values: dict[int, tuple[str, Any]] = {}
+        """What is reached, by address, with its name. That is empty inside an argument."""
+        self._add("self", owner)
+        self._add("", function)
+        for value in arguments:
+            self._add("", value)
+
+    def locks(self) -> list[str]:
+        """Return their descriptions."""
+        count = 0
+        while count != len(self._values):  # A method can name an attribute of an object that was seen before.
+            count = len(self._values)
+            for name, value in list(self._values.values()):
+                for suffix, part in self._parts_of(value):
+                    self._add(name and name + suffix, part)
+        nouns = [(_noun(value), name) for name, value in self._values.values()]
+        return [f"{noun} {repr(name) if name else _IN_ARGUMENT}" for noun, name in nouns if noun]
+
+    def _add(self, name: str, value: Any) -> None:
+        is_full = len(self._values) >= _MOST_VALUES and not _noun(value)
+        if type(value) in CONSTANTS or id(value) in self._values or is_full:
+            return
+        self._values[id(value)] = name, value
+        if type(value) is FunctionType and not is_library(module_of(value)):
+            self._names |= mentions(value.__code__).names
+            for variable, part in variables_of(value):
+                self._add(variable, part)
+
+    def _parts_of(self, value: Any) -> Iterator[tuple[str, Any]]:
+        kind = type(value)
+        if kind in (list, tuple, dict, defaultdict):
+            items = value.values() if issubclass(kind, dict) else value
+            yield from [("[...]", item) for item in list(islice(items, _MOST_ITEMS))]
+        elif kind in (staticmethod, classmethod):
+            yield "", value.__func__
+        elif kind in (MethodType, partial):
+            yield from [("", part) for part in contents_of(value)]
+        elif _is_own_object(value) or kind is SimpleNamespace or _is_own_namespace(value):
+            classes = value.__mro__ if issubclass(kind, type) else kind.__mro__
+            for holder in (value, *filter(_is_own_namespace, classes)):
+                attributes = _attributes_of(holder)
+                for key in sorted(self._names.intersection(attributes)):
+                    is_slot = type(attributes[key]) is MemberDescriptorType
+                    yield f".{key}", attribute_of(value, key) if is_slot else attributes[key]
+
+
+def _is_own_object(value: Any) -> bool:
+    return type(value) not in _BUILT_IN and not is_library(module_of(type(value)))
+
+
+def _is_own_namespace(value: Any) -> bool:
+    if type(value) is ModuleType:
+        return is_own_module(value)
+    return issubclass(type(value), type) and not is_library(module_of(value))
+
+
+def _attributes_of(value: Any) -> dict[str, Any]:
+    attributes = attribute_of(value, "__dict__")
+    return attributes.copy() if type(attributes) in (dict, MappingProxyType) else {}
 
 
 def _noun(value: object) -> str:

@@ -66,7 +66,7 @@ def _release(call: object, found: dict[int, Any]) -> None:
 def _connections(function: FunctionType, owner: object) -> dict[int, tuple[str, object, str]]:
     """Return the connections of a function and its helpers by address, with name and noun. None if it has a lock."""
     found: dict[int, tuple[str, object, str]] = {}
-    for user, name, value in reached_variables(function, owner):
+    for user, name, value in _reached_variables(function, owner):
         if type(value).__name__ in _LOCKS:
             return {}
         if noun := _noun(value, user.__code__.co_names):
@@ -74,7 +74,7 @@ def _connections(function: FunctionType, owner: object) -> dict[int, tuple[str, 
     return found
 
 
-def reached_variables(function: FunctionType, owner: object) -> Iterator[tuple[FunctionType, str, Any]]:
+def _reached_variables(function: FunctionType, owner: object) -> Iterator[tuple[FunctionType, str, Any]]:
     """Yield the variables of a function and of its helpers, each with the function that names it."""
     functions = [function]
     for each in functions:

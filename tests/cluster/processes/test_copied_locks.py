@@ -3,6 +3,7 @@
 import asyncio
 import importlib
 import threading
+import warnings
 from functools import partial
 
 import pytest
@@ -45,6 +46,52 @@ def test_a_copy_gets_a_warning_that_names_limit(cluster, tmp_path, monkeypatch):
     for lock, call in ways.items():
         with pytest.warns(CopyWarning, match=f"copy of the {lock}.*limit=N"):
             assert list(call()) == [1]
+
+
+CLIENTS = """
+import asyncio, types
+class Client:
+    for_all = asyncio.Semaphore(2)
+    def __init__(self):
+        self._turn = asyncio.Lock()
+        self.by_host = {"a": asyncio.Lock()}
+    async def get(self, n): return await self._send(n)
+    async def _send(self, n):
+        async with self._turn: return n
+    async def of_host(self, n):
+        async with self.by_host["a"]: return n
+    async def of_class(self, n):
+        async with self.for_all: return n
+    async def parse(self, n): return n
+client = Client()
+app = types.SimpleNamespace(client=Client())
+async def direct(n): return await client.get(n)
+async def nested(n): return await app.client.get(n)
+async def of_host(n): return await client.of_host(n)
+async def of_class(n): return await client.of_class(n)
+async def given(n, other): return await other.get(n)
+async def parse(n, other): return await client.parse(n) * await other.parse(n)
+"""
+
+
+def test_a_lock_inside_an_object_gets_the_warning_if_the_code_can_take_it(cluster):
+    names = {"__name__": "__main__"}
+    exec(CLIENTS, names)
+    ways = {
+        "lock 'client._turn'": "direct, 1",
+        "lock 'app.client._turn'": "nested, 1",
+        "lock 'client.by_host": "of_host, 1",
+        "semaphore 'client.for_all'": "of_class, 1",
+        "lock 'self._turn'": "client.get, 1",
+        "lock in an argument": "given, 1, client",
+    }
+
+    for lock, call in ways.items():
+        with pytest.warns(CopyWarning, match=f"copy of the {lock}"):
+            assert cluster.submit(*eval(call, names)).result() == 1
+    with warnings.catch_warnings(record=True, action="always") as warned:
+        assert cluster.submit(names["parse"], 1, names["client"]).result() == 1
+    assert [each.message for each in warned if each.category is CopyWarning] == []
 
 
 def test_a_semaphore_that_cannot_be_sent_gets_advice_that_works(cluster):
