@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from functools import partial
-from types import FunctionType, MethodType, ModuleType
+from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 from mpreg_lab.types import RunId, StepName
@@ -14,6 +14,7 @@ from mpreg_lab.values.comparing.parts import DEFAULTS, Part, Parts
 from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.copies.step_warnings import warn_of_step
+from mpreg_lab.values.inspection.acted_on import acted_on
 from mpreg_lab.values.inspection.bytecode import written_by
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.workflow.steps.notices import NoticeKind
@@ -22,16 +23,20 @@ from mpreg_lab.workflow.steps.wrappers import layers_of, user_function
 from .change_check import ChangeCheck
 from .check_budget import Budget, is_data
 from .known_functions import Known
+from .library_objects import bound_values, objects_among, watch_objects
 
 _MOST_RUNS = 16
 
 
 def watch_variables(
-    called: Any, known: Known, run: RunId, step: StepName, *, only_sent: bool
+    called: Any, known: Known, run: RunId, step: StepName, *, only_sent: bool, with_bound: bool
 ) -> Callable[[], None] | None:
     """Note the variables of a function before a call or a batch. Return what compares them afterwards.
 
     Any item may be the only one that changes a variable, so none is left out.
+
+    Args:
+        with_bound: Whether the objects of libraries that the callable binds count too, as a loop's items share them.
     """
     function = user_function(called)
     if type(function) is not FunctionType:
@@ -46,31 +51,39 @@ def watch_variables(
     is_thorough = not calls & (calls - 1)  # The 1st, 2nd, 4th, 8th... time.
     if known.constant_in == run and not is_thorough:
         return None
-    variables, written = _variables_of(called, partial(_without_data, known, is_thorough), only_sent=only_sent)
-    variables = [part for part in variables if part.name not in known.changed.get(run, ())]
+    reached, codes = _variables_of(called, partial(_without_data, known, is_thorough), only_sent=only_sent)
+    warned = known.changed.get(run, ())
+    variables = [part for part in reached if _is_watched(part.value) or _is_own_object(part.value)]
+    variables = [part for part in variables if part.name not in warned]
+    written = {name for code in codes for name in written_by(code)}
+    named = [(part.name, part.value) for part in reached] + list(bound_values(called) if with_bound else ())
+    objects = objects_among(named, {name for code in codes for name in acted_on(code)})
+    objects = {name: value for name, value in objects.items() if name not in warned}
     # The user's objects are common, and rarely change. Without a visible write, only the thorough checks have them.
     can_change = any(
         part.attribute in written or (type(part.value) not in CONSTANTS and _is_watched(part.value))
         for part in variables
     )
-    known.constant_in = None if can_change else run
-    if not variables:
+    known.constant_in = None if can_change or objects else run
+    if not variables and not objects:
         return None
     check = ChangeCheck({}, process=False).watch(variables, Budget(known.large, written))
-    return lambda: _warn(function, known, run, [change.name for change in check.changes()])
+    changed_objects = watch_objects(objects, run) if objects else list
+    return lambda: _warn(function, known, run, [change.name for change in check.changes()] + changed_objects())
 
 
-def _variables_of(called: Any, read: Callable[[Any], Fingerprint], *, only_sent: bool) -> tuple[list[Part], set[str]]:
-    """Return the variables that a callable can reach, and the names into which its code writes."""
+def _variables_of(
+    called: Any, read: Callable[[Any], Fingerprint], *, only_sent: bool
+) -> tuple[list[Part], list[CodeType]]:
+    """Return the variables that a callable can reach, and the code of the functions on the way."""
     parts = Parts(read).follow(user_function(called))
     for layer in layers_of(called):
         if type(layer) is MethodType:  # It can call other methods, and functions in the attributes of its object.
             parts.follow(*read(layer.__self__).references)
     found = [part for part in parts.found if not (only_sent and is_of_module(part.owner))]
     found += [each for part in found if part.attribute == DEFAULTS for each in _variables_in(part)]
-    written = {name for each in parts.references if type(each) is FunctionType for name in written_by(each.__code__)}
-    variables = filter(_is_of_user, found)
-    return [part for part in variables if _is_watched(part.value) or _is_own_object(part.value)], written
+    codes = [each.__code__ for each in parts.references if type(each) is FunctionType]
+    return list(filter(_is_of_user, found)), codes
 
 
 def _warn(function: FunctionType, known: Known, run: RunId, changed: list[str]) -> None:

@@ -65,7 +65,8 @@ class Guards:
             self.after_each = watch_draws(function, known, run, is_announced=copies == "announced")
             self.check_imports = watch_draws_after_imports(function)
             self._check_locks = watch_locks(function, known, equal_in)
-            self.check_at_end(watch_variables(function, known, run, step, only_sent=copies == "sent"))
+            check = watch_variables(function, known, run, step, only_sent=copies == "sent", with_bound=copies == "all")
+            self.check_at_end(check)
         self._seeding = None if takes_turns else seeding_of(function, known, run, step)
         # Last, because nothing would release the connections if one of the others raised.
         self._release = None if is_async else use_connections(function, known, equal_in)
