@@ -6,13 +6,15 @@ import gc
 import sys
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from contextvars import copy_context
 from functools import cached_property, partial
 from types import FunctionType
 from typing import Any
 
 from mpreg_lab.engine.output import current_output
 from mpreg_lab.engine.program import program
-from mpreg_lab.engine.settings.process_marks import ProcessMarks
+from mpreg_lab.engine.settings.call_settings import CallSettings
+from mpreg_lab.engine.settings.process_marks import Kind, ProcessMarks
 from mpreg_lab.engine.tracking.file_uses import FileUses
 from mpreg_lab.engine.tracking.network_errors import keep_out_of_cache
 from mpreg_lab.values.comparing.array_views import Memory, may_share_memory
@@ -74,6 +76,8 @@ class StepWatch:
         self._names: set[str] = set()
         self._variables: dict[str, Any] = {}
         self._seeds = SeedWatch()
+        self._of_calls: set[tuple[str, Kind]] = set()
+        """The changed settings that have ended with their calls, before the end of the batch."""
 
     def begin(self, guards: Guards) -> None:
         """Note the variables of the function, and the process. In a cell, `end` replaces the guards' check of them."""
@@ -90,6 +94,7 @@ class StepWatch:
         if ARGUMENTS in self._watched:
             self._variables = variables_in(check.parts)
         self._noted = check, ProcessMarks(generators=())
+        self._settings = CallSettings()
         guards.watch_seeds(self._seeds)
 
     def end(self) -> None:
@@ -99,7 +104,8 @@ class StepWatch:
         check, process = self._noted
         seeds = self._seeds
         seeds.stop()
-        changes = check.changes() + [Change(*change) for change in process.changes(self._names)]
+        of_process = dict.fromkeys(process.changes(self._names) + sorted(self._of_calls))
+        changes = check.changes() + [Change(*change) for change in of_process]
         changes += [Change(name, "seed") for name in sorted(seeds.seeded | seeds.unrestored)]
         changes += [Change(name, "draw") for name in sorted(seeds.drawn)]
         self._report((), (), changes)
@@ -115,14 +121,17 @@ class StepWatch:
         return function if self._has_only_files else partial(_call_watched, function, self)
 
     def call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
-        """Call the function, and note what it does with the global generators."""
+        """Call the function, and note what it does with the global generators and its settings."""
         seeds = self._seeds
         seeds.enter()
         unless_seeded = kwargs.get(UNLESS_SEEDED)
         if states := unless_seeded or kwargs.get(GENERATORS):
             set_generators(states)
             seeds.start()  # That was no draw.
+        variables = copy_context()
         result = function(*args, **kwargs)
+        if self._noted is not None and self._settings.may_have_changed(variables):
+            self._of_calls.update(self._noted[1].changes_of_context())
         if type(result) is dict and GENERATORS in result:
             seeds.stop()
             # A block only returns the states that have changed. A seed can lead to the state that it has found.
@@ -133,9 +142,11 @@ class StepWatch:
 
     def note_arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Callable[..., None] | None:
         """Return what to call with the result. None: no argument can change, and it can share no object."""
+        unchanging = kinds_without_parts()
+        if not kwargs and self._owner is None and not self._variables and unchanging.issuperset(map(type, args)):
+            return None  # The usual item of a brief loop.
         given: dict[Slot, Any] = dict([*enumerate(args), *kwargs.items(), *kwargs.get(ALIASES, {}).items()])
         given[OWNER] = self._owner
-        unchanging = kinds_without_parts()
         arguments = {
             slot: value
             for slot, value in given.items()

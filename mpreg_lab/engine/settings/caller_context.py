@@ -38,9 +38,9 @@ for each step, by its key."""
 
 _OWN_VARIABLES = "mpreg_"
 """The prefix of the context variables of this package. They describe the caller, such as its step or its open run."""
-_PER_THREAD = ("torch", "sklearn", "jax")
+PER_THREAD = ("torch", "sklearn", "jax")
 """The libraries that keep settings for each thread. Their order is part of cache keys."""
-_DECIMAL_FIELDS = ("prec", "rounding", "Emin", "Emax", "capitals", "clamp")
+DECIMAL_FIELDS = ("prec", "rounding", "Emin", "Emax", "capitals", "clamp")
 _NONE: Options = types.MappingProxyType({})
 
 
@@ -73,7 +73,7 @@ class CallerContext:
             elif not variable.name.startswith(_OWN_VARIABLES):
                 self._variables.run(variable.set, value)
         self._per_thread: dict[str, Options] = {}
-        for name in _PER_THREAD:
+        for name in PER_THREAD:
             if name in sys.modules:
                 self._per_thread[name] = adapter(name).settings()
         self._old_numpy: Mapping[str, Options] = adapter("old_numpy").settings() if _has_old_numpy() else _NONE
@@ -113,7 +113,7 @@ class CallerContext:
         """Return a function for each imported library that has such settings. Call them on the current thread."""
         owns_process = not program.is_here
         setters = []
-        for name in _PER_THREAD:
+        for name in PER_THREAD:
             if name in sys.modules:
                 setters.append(adapter(name).setter_of(self._per_thread.get(name, _NONE), owns_process=owns_process))
         if _has_old_numpy():
@@ -244,7 +244,7 @@ def _copy_decimal_context() -> None:
 
 def _decimal_options(context: decimal.Context) -> dict[str, Any]:
     traps = " ".join(sorted(signal.__name__ for signal, is_on in context.traps.items() if is_on))
-    return {name: getattr(context, name) for name in _DECIMAL_FIELDS} | {"traps": traps}
+    return {name: getattr(context, name) for name in DECIMAL_FIELDS} | {"traps": traps}
 
 
 _DECIMAL_DEFAULTS = _decimal_options(
@@ -282,7 +282,7 @@ def _received(settings: str) -> CallerContext:
     if _has_old_numpy():
         context._old_numpy = {name: options for name, options in found.items() if name.startswith("numpy ")}
     context.pandas = found.get("pandas", _NONE)
-    context._per_thread = {name: found[name] for name in _PER_THREAD if name in found and _library(name) is not None}
+    context._per_thread = {name: found[name] for name in PER_THREAD if name in found and _library(name) is not None}
     context.assigned = context._sent = tuple(map(Assigned._make, found.get(ASSIGNED, ())))
     context._regional = {name: found[name] for name in regional.CHANGES if name in found}
     context._users = found.get(USERS, {})

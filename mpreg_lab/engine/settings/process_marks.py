@@ -103,13 +103,17 @@ class ProcessMarks:
             mark = _read(probe)
             if _differ(self._marks.get(probe.name, _after_import.get(probe.name, mark)), mark):
                 found.append((probe.name, probe.kind))
+        return found + self.changes_of_context()
+
+    def changes_of_context(self) -> list[tuple[str, Kind]]:
+        """Return the `changes` that only the current context or thread has."""
         settings = _settings_of_context()
-        if settings != self._of_context:
-            before = json.loads(self._of_context or "{}")
-            after = json.loads(settings or "{}")
-            changed = [name for name in before | after if name != "pandas" and before.get(name) != after.get(name)]
-            found += [(f"the settings of {name}", "setting") for name in changed]
-        return found
+        if settings == self._of_context:
+            return []
+        before = json.loads(self._of_context or "{}")
+        after = json.loads(settings or "{}")
+        changed = [name for name in before | after if name != "pandas" and before.get(name) != after.get(name)]
+        return [(f"the settings of {name}", "setting") for name in changed]
 
 
 def _read(probe: _Probe) -> object:

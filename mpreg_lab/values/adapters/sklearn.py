@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping
 from functools import cache, partial
 from typing import Any
@@ -25,6 +26,9 @@ def starts_anew(model: Any) -> bool:
 
 def settings() -> dict[str, Any]:
     """Return the settings of the current thread that differ from their defaults."""
+    local = getattr(sys.modules.get("sklearn._config"), "_threadlocal", None)
+    if getattr(local, "__dict__", None) == {}:  # The thread has not used its configuration: see `setter_of`.
+        return {}
     if (sklearn := imported("sklearn")) is None:
         return {}
     defaults = _defaults(sklearn)
