@@ -73,7 +73,8 @@ async def _live(orders: int, write: Callable[[bytes], None]) -> None:
         loop.call_soon_threadsafe(given.put_nowait, decode_order(line))
 
     runtime.Thread(target=_watch, args=(orders, take), name="mpreg-orders", daemon=True).start()
-    state, settings = ProcessState(), Follower()
+    settings = Follower()  # First, because it sets the defaults of pandas from which the options of a step differ.
+    state = ProcessState()
     program.is_here = False
     pools.send_code()
     capture_subprocesses()

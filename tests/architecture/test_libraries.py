@@ -33,6 +33,7 @@ MAY_NAME = {
         "engine.calling.step_watch",
         "engine.settings.caller_context",
         "engine.settings.open_contexts",
+        "engine.settings.polars_settings",
         "engine.settings.process_marks",
         "engine.settings.process_settings",
         "node.execution.process_state",

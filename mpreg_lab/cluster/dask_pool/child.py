@@ -106,8 +106,8 @@ class ChildSession(Session):
         self._other_directory = ""
         """Where steps begin, if that is not the program's directory and the program has not been told."""
         self._is_worker_there = True
+        self._settings = Follower()  # First, as in a node process.
         self._state = ProcessState()
-        self._settings = Follower()
         self._written: WrittenFiles | None = None
         self._read: ReadVariables | None = None
 

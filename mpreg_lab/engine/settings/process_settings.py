@@ -28,7 +28,7 @@ from mpreg_lab.values.packing.code_pickling import code_pickler
 from mpreg_lab.values.unpickling import load_with
 from mpreg_lab.workflow.steps.output_codec import DISPLAY_KEY
 
-from . import log_settings, plotly_settings, structlog_settings, unfinished_imports
+from . import log_settings, plotly_settings, polars_settings, structlog_settings, unfinished_imports
 from .assignments import assignments
 from .unfinished_imports import is_importing as is_importing
 
@@ -46,6 +46,7 @@ def read() -> str:
     of_logging = log_settings.sources()
     of_structlog = structlog_settings.read()
     of_plotly = plotly_settings.read()
+    of_polars = polars_settings.read()
     imports = assignments.texts, len(unfinished_imports.withheld)
     of_jax = {} if imported("jax") is None else adapter("jax").options()
     if not of_jax and imported("jax") is not None:
@@ -61,6 +62,7 @@ def read() -> str:
         float_format,
         of_structlog,
         of_plotly,
+        of_polars,
     )
     formats = current_formats()
     region = regional.mark()
@@ -72,6 +74,7 @@ def read() -> str:
             "matplotlib": {} if matplotlib is None else adapter("matplotlib").changed_parameters(parameters),
             "jax": of_jax,
             "plotly": of_plotly,
+            "polars": of_polars,
             "float_format": _pickled_format(float_format),
             "display": sources[3] and DISPLAY_KEY,
             "kernel": is_in_kernel(),
@@ -124,6 +127,8 @@ class Follower:
         # At once, because arrays lose their precision if they are unpickled before.
         after_import("jax", self._set_jax)
         after_import("pandas", self._set_float_format)
+        after_import("pandas", self._set_pandas_defaults)
+        self._polars = polars_settings.PolarsFollower()
         self._structlog = structlog_settings.StructlogFollower()
         self._plotly = plotly_settings.PlotlyFollower()
         _filters_of_imports.hold(self)
@@ -148,6 +153,9 @@ class Follower:
             self._set_jax(self._jax)
         if now.get("float_format") != before.get("float_format") and (pandas := imported("pandas")) is not None:
             self._set_float_format(pandas)
+        if now.get("kernel") != before.get("kernel") and (pandas := imported("pandas")) is not None:
+            self._set_pandas_defaults(pandas)
+        self._polars.apply(now.get("polars", {}))
         painter.knows_caller = True
         painter.is_for_kernel = now.get("kernel", False)
         names, options = now.get("figures", Formats())
@@ -161,6 +169,9 @@ class Follower:
         self._matplotlib, wanted = matplotlib, self._settings["matplotlib"]
         adapter("matplotlib").use_parameters(matplotlib, wanted, self._parameters)
         self._parameters = wanted
+
+    def _set_pandas_defaults(self, _pandas: object) -> None:
+        adapter("pandas_options").use_defaults(of_kernel=self._settings.get("kernel", False))
 
     def _set_float_format(self, pandas: Any) -> None:
         pickled = self._settings.get("float_format")

@@ -13,6 +13,7 @@ from mpreg_lab.values.inspection.libraries import PLAIN_OPTIONS, changed_options
 Options = Mapping[str, Any]
 _NONE: Options = MappingProxyType({})
 _DESCRIPTION = re.compile(r"(?ms)^([\w.]+) .*?\[default: (.*?)\] \[currently: (.*?)\]$")
+_COLUMNS_IN_KERNEL = 20
 _last: tuple[Options, Options] = (_NONE, _NONE)
 """A copy of all options when they were last read, and those that differed from their defaults."""
 
@@ -78,6 +79,23 @@ def use_options(wanted: Options) -> None:
                 (_at(tree, group, {}) if group else tree)[key] = value
                 if option.cb is not None:
                     option.cb(name)
+
+
+def use_defaults(*, of_kernel: bool) -> None:
+    """Take the defaults that pandas chooses in a kernel, or in a terminal, where it leaves out columns to fit.
+
+    They become the defaults of this process, so they are not among the `options`, and in no cache key.
+    """
+    global _last
+    tree, registered = _tables()
+    option = None if tree is None or registered is None else registered.get("display.max_columns")
+    default = _COLUMNS_IN_KERNEL if of_kernel else 0
+    if option is None or option.defval == default:
+        return
+    registered[option.key] = option._replace(defval=default)
+    if tree["display"]["max_columns"] == option.defval:
+        tree["display"]["max_columns"] = default
+    _last = _NONE, _NONE
 
 
 def _tables() -> tuple[Any, Any]:

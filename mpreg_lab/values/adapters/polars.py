@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 import re
 import sys
 from typing import Any
@@ -107,3 +108,16 @@ def _plan_of(frame: Any) -> Any:
     text = io.BytesIO()
     frame._ldf.serialize_json(text)
     return msgspec.json.decode(text.getvalue())
+
+
+def number_formats() -> dict[str, Any]:
+    """Return the settings of `Config` that are no environment variables, by the methods that set them."""
+    getters = getattr(sys.modules.get("polars.config"), "_POLARS_CFG_DIRECT_VARS", None)
+    if getters is None:  # The public way also reads dozens of variables, which is too slow for each future.
+        return dict(json.loads(sys.modules["polars"].Config.save()).get("direct", {}))
+    return {name: get() for name, get in getters.items()}
+
+
+def use_config(formats: dict[str, Any]) -> None:
+    """Apply a result of `number_formats`. That also makes polars read its environment variables again."""
+    sys.modules["polars"].Config.load(json.dumps({"direct": formats}))
