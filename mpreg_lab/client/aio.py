@@ -18,6 +18,7 @@ from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext, contexts
 from mpreg_lab.engine.settings.library_values import PRINT, libraries_in
+from mpreg_lab.engine.settings.open_contexts import FOR_ALL_THREADS
 from mpreg_lab.errors import (
     ConnectError,
     ConnectionLostError,
@@ -277,6 +278,8 @@ class AsyncClient:
                 text = f"the nodes may lack your value of {names}: the search for libraries raised {error!r}"
                 warn_caller(f"{text}. Assign it inside the function", RuntimeWarning, repeats=False)
         for library in sorted(libraries & context.open_contexts.keys()):
+            if library in FOR_ALL_THREADS and not is_copied:
+                continue
             text = f"the work uses {library}, but runs on nodes, outside of {context.open_contexts[library]}"
             warn_caller(
                 f"{text}. Enter that in the function, or call {library} on the results", RuntimeWarning, repeats=False

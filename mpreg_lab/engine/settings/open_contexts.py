@@ -14,6 +14,7 @@ import dis
 import gc
 import inspect
 import linecache
+import re
 import sys
 from collections import deque
 from collections.abc import Iterator, Mapping
@@ -21,7 +22,7 @@ from contextvars import ContextVar
 from functools import lru_cache
 from itertools import pairwise
 from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, MethodType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.values.inspection.libraries import is_library, module_of
@@ -38,11 +39,39 @@ FOLLOWED = frozenset(
 _CONTEXTS_FOLLOWED = FOLLOWED | {"mpmath"}
 """The contexts of mpmath only set its precision, which `library_values` sends."""
 _LEAVE_RESULTS_ALONE = ("tqdm", "rich", "ipywidgets", "joblib", "threadpoolctl", "distributed", "pytest", "_pytest")
+_HARMLESS = {
+    r"dask\.config\.set": (
+        r"scheduler|pool|num.workers|chunksize|temporary.directory"
+        r"|(distributed|multiprocessing|optimization|threaded)(\.|__).*"
+    ),
+    r"dask\.(diagnostics\..*|callbacks\..*|base\.annotate)": ".*",
+    r"polars\.config\.Config": "(?!.*credential).*",
+    r"scipy\.fft\..*set_workers": ".*",
+    r"numba\..*parallel_chunksize": ".*",
+    r"xgboost\.config\.config_context": "verbosity|nthread",
+}
+"""Contexts, each with the options that only decide how work is run or monitored, or that nodes follow anyway."""
+FOR_ALL_THREADS = ("dask", "xarray")
+"""Nodes on threads of the program are inside the contexts of these libraries."""
 _MOST_LINES = 1000
 _MOST_OBJECTS = 100_000
 _ABSENT: Any = object()
 
-_by_line: dict[tuple[CodeType, int], dict[str, str]] = {}
+
+class _State(NamedTuple):
+    """An item of a `with` statement that changes a library.
+
+    Attributes:
+        harmless: The pattern from `_HARMLESS`. None: it has none.
+    """
+
+    library: str
+    text: str
+    expression: ast.expr
+    harmless: str | None
+
+
+_by_line: dict[tuple[CodeType, int], list[_State]] = {}
 _is_library = lru_cache(1024)(is_library)
 
 
@@ -69,8 +98,28 @@ def _around(frame: FrameType) -> dict[str, str]:
         if len(_by_line) >= _MOST_LINES:
             _by_line.clear()
         states = [_state_of(item, frame) for item in _items_around(frame)]
-        found = _by_line[line] = dict(filter(None, states))
-    return found
+        found = _by_line[line] = list(filter(None, states))
+    return {state.library: state.text for state in found if not _is_harmless(state, frame)}
+
+
+def _is_harmless(state: _State, frame: FrameType) -> bool:
+    harmless = state.harmless
+    return harmless is not None and all(re.fullmatch(harmless, name) for name in _options_in(state.expression, frame))
+
+
+def _options_in(expression: ast.expr, frame: FrameType) -> Iterator[str]:
+    """Yield the keywords of a call, and the keys of the dicts that it gets. "" stands for what is not known."""
+    if not isinstance(expression, ast.Call):
+        yield ""
+        return
+    yield from [keyword.arg for keyword in expression.keywords if keyword.arg]
+    for argument in expression.args + [keyword.value for keyword in expression.keywords if not keyword.arg]:
+        if isinstance(argument, ast.Dict):
+            yield from [str(key.value) if isinstance(key, ast.Constant) else "" for key in argument.keys]
+        elif type(value := _value_of(argument, frame)) is dict:
+            yield from map(str, value)
+        else:
+            yield ""
 
 
 def _items_around(frame: FrameType) -> list[ast.withitem]:
@@ -103,8 +152,8 @@ def _tree_of(source: str) -> ast.AST | None:
         return None
 
 
-def _state_of(item: ast.withitem, frame: FrameType) -> tuple[str, str] | None:
-    """Return the library whose state an item changes, and the text of the item."""
+def _state_of(item: ast.withitem, frame: FrameType) -> _State | None:
+    """Return the state that an item gives a library. None: there is none."""
     expression = item.context_expr
     named = expression.func if isinstance(expression, ast.Call) else expression
     value = _value_of(named, frame)
@@ -112,7 +161,8 @@ def _state_of(item: ast.withitem, frame: FrameType) -> tuple[str, str] | None:
         return None
     is_call = named is not expression
     is_definition = issubclass(type(value), type | FunctionType | MethodType | BuiltinFunctionType)
-    library = library_of(module_of(value if is_definition else type(value)))
+    definition = value if is_definition else type(value)
+    library = library_of(module_of(definition))
     is_ignored = library in _CONTEXTS_FOLLOWED or library in _LEAVE_RESULTS_ALONE or library in sys.stdlib_module_names
     if is_ignored or not is_library(library):
         return None
@@ -120,7 +170,9 @@ def _state_of(item: ast.withitem, frame: FrameType) -> tuple[str, str] | None:
         value = None if item.optional_vars is None else _value_of(item.optional_vars, frame)
     if value is not None and not _is_held_by(library, value):
         return None
-    return library, f"`with {ast.unparse(named)}{'()' if is_call else ''}`"
+    name = f"{module_of(definition)}.{attribute_of(definition, '__name__')}"
+    harmless = next((options for pattern, options in _HARMLESS.items() if re.fullmatch(pattern, name)), None)
+    return _State(library, f"`with {ast.unparse(named)}{'()' if is_call else ''}`", expression, harmless)
 
 
 def _value_of(node: ast.expr, frame: FrameType) -> Any:
