@@ -146,6 +146,41 @@ def test_a_password_or_a_login_is_masked_although_it_consists_of_words():
     assert Mask().column(["OpenSesame!", "meadow", "garden"], "pwd")[0] == "•••"
 
 
+PASSPHRASES = ["amber-walrus-piano", "GreenValleyPiano", "quiet_river_otter", "orangepianoriveravenue"]
+
+
+def test_a_passphrase_is_masked_unless_it_stands_among_words():
+    for name in ("token", "vault_token", "auth", "credential"):
+        assert {Mask()(phrase, name) for phrase in PASSPHRASES} == {"•••"}, name
+        assert Mask().column(PASSPHRASES, name) == ["•••", "•••2", "•••3", "•••4"], name
+    for word in (
+        "twenty-year-old",
+        "internationalization",
+        "machine-learning",
+        "analog-to-digital",
+        "New York City Area",
+    ):
+        assert Mask()(word, "token") == word
+    code = ["window", "addEventListener", "click"]
+    assert Mask().column(code, "token") == code
+
+
+def test_views_lack_passphrases_and_the_keys_of_any_service(cell, shell):  # noqa: F811
+    run(shell, SETUP + "def keys(name): return pd.DataFrame({name: hashes})")
+    shell.user_ns.update(phrases=PASSPHRASES, hashes=HASHES)
+
+    shown = everything_of(cell("ys = [ask(token=token) for token in phrases]", ""))
+
+    assert not [phrase for phrase in PASSPHRASES if phrase in shown]
+    for name, is_id in {
+        "mailgun_key": False,
+        "user_acme_key": False,
+        "ShipmentKey": True,
+        "dim_sales_key": True,
+    }.items():
+        assert (HASHES[0] in cell(f"y = keys({name!r})", "").to_html()) == is_id, name
+
+
 def test_masking_can_be_turned_off(cell, shell):  # noqa: F811
     run(shell, SETUP)
 

@@ -47,10 +47,30 @@ _TAG = re.compile(r"[A-Za-z]{1,5}")
 _PLACEHOLDER = re.compile(r"(?i)secret|token|passw|key")
 _CONSONANTS = re.compile(r"(?i)[b-df-hj-np-tv-xz]{5}")
 _DIGEST = re.compile(r"(?i)[\da-f]{12,}…?|[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}")
-_OF_SERVICE = re.compile(
-    r"(^|_)(ai|openai|app|auth|client|consumer|service|master|(en|de)crypt(ion)?|crypto|cipher|aes|hmac|ssh"
-    r"|session|jwt|deploy|wallet|licen[cs]e|webhook|stream)_keys?$"
-)
+_WITH_IDS = """
+    account activity address admission agent airport album answer appointment area article asset attribute author bank
+    basket batch bill block book booking branch brand bucket building business buyer cache calendar call campaign
+    candidate car carrier cart case category cell channel child chunk city claim class cluster cohort column comment
+    company component composite compound config contact content contract conversation country county course currency
+    cust customer dataset date day deal dedup dedupe delivery department destination device diagnosis diff dim
+    dimension district doc doctor document donor driver drug edge employee encounter entity entry episode event
+    experiment facility fact family feature file flight fold foreign game gene geo geography group guest hash hospital
+    hotel household hub id idempotency image incident index instrument inventory invoice issue item job join label
+    lead line link listing loan location lookup lot machine manager market match material measurement member merchant
+    merge message meter metric model molecule month movie natural node object observation offer office order org
+    organisation organization origin owner package page pair parcel parent part participant partition partner party
+    passenger patient payer payment period person photo place plan plant player policy post practitioner prescription
+    primary procedure product profile project promotion property protein provider purchase query question receipt
+    record ref reference region report request reseller reservation respondent response result review ride room route
+    row run sale sample scenario school segment seller sensor sequence series shard shipment shop site sku snapshot
+    song sort source specimen staff state station status step store student study subject subscriber supplier
+    surrogate survey table tag target task teacher team tenant territory ticket tile time topic track trade
+    transaction trial trip txn type unique unit user variant vehicle vendor version video visit visitor warehouse week
+    year zone
+"""
+_ID = re.compile(rf"(^|_)({'|'.join(_WITH_IDS.split())})s?_key$")
+"""Only its name tells `customer_key` from `mailgun_key`. Unknown names are masked, because a leak goes unnoticed."""
+_LINKING_WORD = re.compile(r"(?i)a|an|and|as|at|by|de|for|in|la|non|of|off|on|or|per|the|to|up|with")
 _MEASURED = re.compile(r"-?\d+\.\d+|-?\d(\.\d+)?e[-+]\d+|\d{1,3}|nan")
 """A result such as `cost_per_token`, or the count of the word "password" in a text."""
 _FILE = re.compile(r"[^?]*\.[a-z][a-z\d]{1,6}")
@@ -213,10 +233,25 @@ def _is_secret(name: str, text: str) -> bool:
     if kind == "pwd":  # A password, or the working folder.
         return _looks_random(text) or not _ORDINARY.fullmatch(text)
     if kind == "token":
-        return not _is_language(text)
+        return not _is_plain_language(text)
     if kind == "credential":  # "M.D." and "Required", but not "swordfish".
-        return not (_TAG.fullmatch(text) or (text[0].isupper() and _is_language(text)))
+        return not (_TAG.fullmatch(text) or (text[0].isupper() and _is_plain_language(text)))
     return not (name == "secret" and _TAG.fullmatch(text))  # {"secret": "NOUN"}
+
+
+def _is_plain_language(text: str) -> bool:
+    """Whether a text is language even without a column of words around it."""
+    return _is_language(text) and not _may_be_passphrase(text)
+
+
+def _may_be_passphrase(text: str) -> bool:
+    """Whether a text strings words together, as `amber-walrus-piano` does. `state-of-the-art` links its words."""
+    if len(text) < 16 or " " in text or _ORDINARY.fullmatch(text) or _TERM.fullmatch(text):
+        return False
+    words = _WORDS.findall(text)
+    if any(len(word) > 20 for word in words):  # Words without separators.
+        return True
+    return len(words) >= 3 and not any(map(_LINKING_WORD.fullmatch, words))
 
 
 def _is_language(text: str) -> bool:
@@ -255,10 +290,10 @@ def _data_among(texts: Collection[str], name: str, *, are_results: bool) -> Coll
     kind = _kind(name)
     if len(texts) < 2:
         return ()
-    if kind in ("token", "credential") and 2 * sum(map(_is_language, texts)) > len(texts):
+    are_words = kind in ("token", "credential") and 2 * sum(map(_is_language, texts)) > len(texts)
+    if are_words and 2 * sum(map(_may_be_passphrase, texts)) < len(texts):
         return set(filter(_may_be_word, texts))
-    words = _words_of(name) if are_results and kind in ("key", "credential") else ""
-    names_id = words.endswith("_key") and not _OF_SERVICE.search(words)  # `customer_key`, but not `key`.
+    names_id = are_results and kind in ("key", "credential") and _ID.search(_words_of(name))
     return texts if names_id and all(map(_DIGEST.fullmatch, texts)) else ()
 
 
