@@ -914,7 +914,8 @@ def run_of_cell(client: Client, name: str, shell: InteractiveShell) -> OpenRun |
 
     def show() -> None:
         client.runs.add(run, save=False)
-        shown.append(show_live(run))
+        if is_wanted():
+            shown.append(show_live(run))
 
     def end(_: object) -> None:
         shell.events.unregister("post_run_cell", end)

@@ -68,8 +68,8 @@ def pytest_itemcollected(item: Any) -> None:
 
         # A cell without the magic may show the run of another one.
         cells = [item.cell] if "%%mpreg" in item.cell.source else item.parent.nb.cells
-        source = "\n".join(cell.source for cell in cells if cell.cell_type == "code")
-        item.compare_outputs = without_advice(without_stages(item.compare_outputs, source))
+        sources = [cell.source for cell in cells if cell.cell_type == "code"]
+        item.compare_outputs = without_advice(without_stages(item.compare_outputs, sources))
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

@@ -64,9 +64,28 @@ def without_advice(compare: Callable[..., bool]) -> Callable[..., bool]:
     def compare_others(new: Sequence[Output], saved: Sequence[Output], *args: Any, **kwargs: Any) -> bool:
         new, saved = _without_same_warnings(new, saved)
         saved, new = _without_same_warnings(saved, new)  # The kernel cannot always tell that it is under nbval.
+        if not any(map(_is_view_of_joblib, new)):
+            saved = _without_views_of_joblib(saved)
         return compare(kept(new), kept(saved), *args, **kwargs)
 
     return compare_others
+
+
+def _is_view_of_joblib(output: Output) -> bool:
+    html: str = output.get("data", {}).get("text/html", "")
+    is_displayed = output["output_type"] == "display_data"
+    return is_displayed and html.startswith('<div class="mpreg-run-static"><div><b>joblib, ')
+
+
+def _without_views_of_joblib(outputs: Sequence[Output]) -> list[Output]:
+    """Remove the views that a cell has if its tasks of joblib were slow, each with its live widget above it."""
+    kept: list[Output] = []
+    for output in outputs:
+        if not _is_view_of_joblib(output):
+            kept.append(output)
+        elif widgets := [at for at, each in enumerate(kept) if each.get("data", {}).get("text/plain") == ""]:
+            del kept[widgets[-1]]
+    return kept
 
 
 def _without_same_warnings(first: Sequence[Output], second: Sequence[Output]) -> tuple[list[Output], list[Output]]:
@@ -91,23 +110,25 @@ def _without_text(original: Output, pattern: re.Pattern[str], count: int = 0) ->
     return cast("Output", output)
 
 
-def without_stages(compare: Callable[..., bool], source: str) -> Callable[..., bool]:
+def without_stages(compare: Callable[..., bool], sources: Sequence[str]) -> Callable[..., bool]:
     """Return a comparison that tries again without the stages of runs, if the outputs of a cell differ.
 
     Args:
-        source: Code that includes the cells of these runs.
+        sources: The code of cells, among which are those of these runs.
     """
 
     def compare_lines(new: Sequence[Output], saved: Sequence[Output], *args: Any, **kwargs: Any) -> bool:
         if compare(new, saved, *args, **kwargs):
             return True
-        reduced = _reduced(new, saved, source)
+        reduced = _reduced(new, saved, sources)
         return reduced is not None and compare(*reduced, *args, **kwargs)
 
     return compare_lines
 
 
-def _reduced(new: Sequence[Output], saved: Sequence[Output], source: str) -> tuple[list[Output], list[Output]] | None:
+def _reduced(
+    new: Sequence[Output], saved: Sequence[Output], sources: Sequence[str]
+) -> tuple[list[Output], list[Output]] | None:
     """Return both sides without what differs between the releases. None: they have no such views."""
     has_raised = any(output["output_type"] == "error" for output in new)
     new_views: dict[int, SavedView] = {}
@@ -117,7 +138,7 @@ def _reduced(new: Sequence[Output], saved: Sequence[Output], source: str) -> tup
         hints = metadata.get("text/html", metadata).get(HINTS)
         if hints is None:
             continue
-        leave_out_stages(view, earlier, set(hints["lines"]), source, has_raised=has_raised)
+        leave_out_stages(view, earlier, set(hints["lines"]), sources, has_raised=has_raised)
         has_stages = hints["has_stages"] or view.stages or earlier.stages
         # A loop over a result makes its run grow, even if it then stays whole.
         has_stages = has_stages or _grows(new[new_at]) != _grows(saved[saved_at])

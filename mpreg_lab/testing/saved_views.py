@@ -7,14 +7,17 @@ reasons of the cache, tracebacks, and which step has printed what. nbval compare
 
 from __future__ import annotations
 
+import ast
 import re
+import warnings
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from html import unescape
 from typing import Any
 
+from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.view.formats.style import MARK
 
 _COUNTS = re.compile(
@@ -26,6 +29,7 @@ _ITEM_OF_STAGE = re.compile(r".+ for (?:item \d+|(?![^=]* in )[^=]+=.*)")
 """Such as `clean(df) for f=geneva.csv`. In 1.1.0, it was `each df (2)[6] (geneva.csv)`."""
 _COMPREHENSION = re.compile(r"[\[({].* for .*")
 _CALL = re.compile(r"(?!(?:for|while|with|if|try)\b).*\(.*")
+_LOOPS = (ast.For, ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 _STATE_OF_OWNER = {"failed": "skipped", "outdated": "dependent"}
 """The state of a statement whose stage has a state. As one step, it has the state of the stage."""
 
@@ -78,17 +82,17 @@ def read_view(data: Mapping[str, Any]) -> SavedView | None:
 
 
 def leave_out_stages(
-    new: SavedView, saved: SavedView, lines: Collection[str], source: str, *, has_raised: bool
+    new: SavedView, saved: SavedView, lines: Collection[str], sources: Sequence[str], *, has_raised: bool
 ) -> None:
     """Remove the stages of two views, and make their other steps equal where only stages make them differ.
 
     Args:
         lines: The names and titles of the steps and fan-outs of the new run that are no stages.
-        source: Code that includes the cell of the run.
+        sources: The code of cells, among which is that of the run.
         has_raised: Whether the cell has raised an error, which nbval compares.
     """
     pairs = (new, saved), (saved, new)
-    found = [set(_stages(view, other, lines, source)) for view, other in pairs]
+    found = [set(_stages(view, other, lines, sources)) for view, other in pairs]
     for view, stages in zip((new, saved), found, strict=True):
         view.stages = [view.rows[position] for position in stages]
         view.rows = [row for position, row in enumerate(view.rows) if position not in stages]
@@ -104,20 +108,31 @@ def leave_out_stages(
         new.errors = saved.errors = common
 
 
-def _stages(view: SavedView, other: SavedView, lines: Collection[str], source: str) -> Iterator[int]:
+def _stages(view: SavedView, other: SavedView, lines: Collection[str], sources: Sequence[str]) -> Iterator[int]:
     """Yield the positions of the rows that are stages, or that stand for them."""
     others = {row.name for row in other.rows}
     names = [item["line"] if (item := _ITEM.fullmatch(row.name)) else row.name for row in view.rows]
-    code = _letters(source)
+    code = _letters("\n".join(sources))
+    expressions = {expression for source in sources for expression in _expressions_of_loops(source)}
+
+    def is_in_loop(name: str) -> bool:
+        text = _without_layout(re.sub(r" \(\d+\)$", "", name))  # Equal stages have numbers.
+        if text.endswith("…"):
+            return any(expression.startswith(text[:-1]) for expression in expressions)
+        return text in expressions
 
     @cache
     def is_stage(name: str) -> bool:
         if name.startswith("each "):
             return True
         if name not in others and _COMPREHENSION.fullmatch(name):  # Its stages can replace it.
-            return _letters(name) in code
+            return is_in_loop(name) or _letters(name) in code
         is_line = name in lines or (name.endswith("…") and any(line.startswith(name[:-1]) for line in lines))
-        if is_line or not _CALL.fullmatch(name):
+        if is_line:
+            return False
+        if is_in_loop(name):
+            return True
+        if not _CALL.fullmatch(name):
             return False
         # What the code lacks is a line that was deleted. The stage of `map(f, xs)` is a call of `f`.
         return _letters(name) in code or f"map{_letters(name.partition('(')[0])}" in code
@@ -126,6 +141,28 @@ def _stages(view: SavedView, other: SavedView, lines: Collection[str], source: s
         return row.name not in lines and bool(_ITEM_OF_STAGE.fullmatch(row.name))
 
     return (position for position, name in enumerate(names) if is_item(view.rows[position]) or is_stage(name))
+
+
+def _expressions_of_loops(source: str) -> set[str]:
+    """Return the expressions in the loops of a cell as the names of stages have them: `1e-3` is `0.001`."""
+    # The plugin also loads without IPython, which nbval requires.
+    from IPython.core.inputtransformer2 import TransformerManager
+
+    body = re.sub(r"(?m)^%%.*", "", source)
+    try:
+        with warnings.catch_warnings(action="ignore"):  # The kernel has reported invalid escapes.
+            tree = parse_module(TransformerManager().transform_cell(body))  # type: ignore[no-untyped-call]
+    except SyntaxError:  # A cell in another language.
+        return set()
+    parts = {part for loop in ast.walk(tree) if isinstance(loop, _LOOPS) for part in ast.walk(loop)}
+    # A row with the name of a variable is a line that assigns it.
+    expressions = [part for part in parts if isinstance(part, ast.expr) and not isinstance(part, ast.Name)]
+    return {_without_layout(ast.unparse(expression)) for expression in expressions}
+
+
+def _without_layout(code: str) -> str:
+    """Remove the spaces, quotes and parentheses of some code, in which versions of Python differ."""
+    return re.sub(r"""[\s'"()]""", "", code)
 
 
 def _letters(code: str) -> str:

@@ -92,6 +92,7 @@ def test_the_graph_of_a_cell_grows_with_its_results(lab: Lab):
 
 
 SEARCH = """
+%env MPREG_PROGRESS=on
 from joblib import parallel_config
 from sklearn.datasets import load_digits
 from sklearn.model_selection import GridSearchCV
@@ -121,6 +122,7 @@ def test_scikit_learn_is_shown_live_without_a_run_of_its_own(lab: Lab):
 
 
 TASKS = """
+%env MPREG_PROGRESS=on
 import sys, threading
 from ipywidgets import Button
 from joblib import Parallel, delayed

@@ -11,7 +11,8 @@ import nbformat
 import pytest
 from nbformat.v4 import new_code_cell, new_notebook
 
-from scripts.notebooks import execute
+from mpreg_lab.testing.saved_views import Row, SavedView, leave_out_stages
+from scripts.notebooks import SHOWS_PROGRESS, execute
 
 ROOT = Path(__file__).parents[2]
 SLOW_LOOP = """
@@ -36,6 +37,32 @@ def test_a_slow_loop_adds_outputs_under_nbval_only_on_request(tmp_path: Path):
     assert "Cell 0 PASSED" in ran.stdout, ran.stdout
     assert "Cell 1 FAILED" in ran.stdout
     assert "Unexpected output fields" in ran.stdout
+
+
+JOBLIB = """
+%load_ext mpreg_lab
+import time
+from joblib import Parallel, delayed
+from mpreg_lab import LocalCluster
+cluster = LocalCluster(2)
+"""
+SLOW_TASKS = "len(Parallel(backend='mpreg')(delayed(time.sleep)(1.5) for _ in range(2)))"
+
+
+@pytest.mark.slow
+def test_slow_tasks_of_joblib_pass_whether_or_not_their_view_was_saved(tmp_path: Path):
+    notebook = new_notebook(cells=[new_code_cell(cell) for cell in (JOBLIB, SLOW_TASKS, SLOW_TASKS)])
+    notebook.cells[2].metadata["tags"] = [SHOWS_PROGRESS]
+    saved = execute(notebook, tmp_path)
+    nbformat.write(saved, tmp_path / "tasks.ipynb")
+    command = [sys.executable, "-m", "pytest", "-p", "tests.kernel_ports", "--nbval", "--nbval-current-env"]
+    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+
+    ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+
+    assert [output.data for output in saved.cells[1].outputs] == [{"text/plain": "2"}]
+    assert "joblib, 2 steps" in str(saved.cells[2].outputs)
+    assert "3 passed" in ran.stdout, ran.stdout
 
 
 CHANGED_OUTPUTS = [
@@ -105,3 +132,25 @@ def test_stages_are_not_compared_but_lines_and_results_are(tmp_path: Path):
     assert {(name, int(number)) for name, number in failed} == expected, ran.stdout
     assert ran.stdout.count("Cell outputs differ") >= len(expected)
     assert f"{4 * len(edited.cells) - len(expected)} passed" in ran.stdout
+
+
+@pytest.mark.parametrize(
+    ("code", "name", "is_stage"),
+    [
+        ('"warm" if t > 20 else "cold"', "'warm' if t > 20 else 'cold'", True),
+        ("t or -1", "t or -1 (2)", True),
+        ("fit(t, 1e-3, 0xFF)", "fit(t, 0.001, 255)", True),
+        ('find(r"\\d", "#")[0]', "(find('\\\\d', '#')[0])", True),
+        ("t @ weights + offset", "t @ weig…", True),
+        ("t * 2", "t * 3", False),
+        ("t * 2", "t", False),
+    ],
+)
+def test_a_saved_stage_is_any_expression_of_a_loop(code: str, name: str, is_stage: bool):
+    source = f"%%mpreg_workflow\n%matplotlib inline\nfor t in ts:\n    out.append({code})"
+    new = SavedView("text/html", "")
+    saved = SavedView("text/html", "", [Row(f"{name}[0] (t=1)", "done", "")])
+
+    leave_out_stages(new, saved, (), ["%%bash\nfor a in b; do", source], has_raised=False)
+
+    assert (new.text() == saved.text()) == is_stage
