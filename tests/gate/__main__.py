@@ -77,6 +77,10 @@ def check(programs: list[Program], options: argparse.Namespace) -> int:
     if options.weekly and not (options.names or options.release):
         for reason in set(reasons).difference(*(verdict.reasons for verdict in verdicts.values())):
             _say(f"No program needs this reason: {reason.reason}")
+    for name, verdict in sorted(verdicts.items()):
+        for reason in verdict.reasons:
+            if reason.released:
+                _say(f"KNOWN BREAK {name}: {reason.reason}")
     worse = [program.name for program in programs if verdicts[program.name].findings]
     _say("".join(f"WORSE {name}\n" for name in worse) + f"{len(worse)} of {len(programs)} programs are worse.")
     return 1 if worse else 0

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from tests.gate.comparison import Finding, Outcome, faults_in, findings_in, outcomes_of
+from tests.gate.comparison import Facts, Finding, Outcome, faults_in, findings_in, outcomes_of
 from tests.gate.crossings import crossings
 from tests.gate.kernels import Kernel, Way
+from tests.gate.loop_crossings import loop_crossings
 from tests.gate.programs import Program, read_programs
 from tests.gate.records import Reason, Record
 from tests.gate.trials import Seen, run_program
@@ -37,7 +38,7 @@ class Verdict:
 
 
 def all_programs() -> list[Program]:
-    return [*read_programs(), *crossings()]
+    return [*read_programs(), *crossings(), *loop_crossings()]
 
 
 class Checker:
@@ -53,23 +54,29 @@ class Checker:
         plain_runs: list[list[Seen | None]] = []
         now = self._outcomes(program, Way.PRODUCT, plain_runs)
         findings = faults_in(program, now)
+        baselines: dict[str, list[Facts]] = {}
         for record in records:
             facts = record.facts_of(program)
             if facts is None:
                 text = "it is new or was edited. Run: python -m tests.gate record"
                 findings.append(Finding(program.name, record.release, 1, "record", text))
             else:
-                findings += findings_in(program, now, record.release, facts)
+                baselines[record.release] = facts
         if self._can_stay_whole and any(outcome.seen.is_split for outcome in now):
             whole = self._outcomes(program, Way.WHOLE, plain_runs)
             findings += faults_in(program, whole)
-            findings += findings_in(program, now, WHOLE, [outcome.facts for outcome in whole])
+            baselines[WHOLE] = [outcome.facts for outcome in whole]
+        for baseline, facts in baselines.items():
+            findings += findings_in(program, now, baseline, facts)
         verdict = Verdict()
         for finding in findings:
             excuses = [reason for reason in reasons if reason.excuses(finding)]
             verdict.reasons.update(excuses)
             if not excuses:
                 verdict.findings.append(finding)
+            elif not any(reason.is_justified(finding.aspect, baselines[finding.baseline]) for reason in excuses):
+                text = f"{finding.text}. Its reason does not count: {finding.baseline} was right (see reasons.toml)"
+                verdict.findings.append(replace(finding, text=text))
         return verdict
 
     def observe(self, program: Program) -> list[Outcome]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from types import SimpleNamespace
 
@@ -15,6 +16,7 @@ from tests.gate.programs import Cell, Program
 from tests.gate.trials import FAILED_VIEW, Seen, words_of
 
 ASPECTS = ("result", "parallel", "cache", "nbval", "messages")
+_ITEM = re.compile(r"(?P<line>.*?)(?: \(\d+\))?\[\d+\]")
 
 
 class Facts(msgspec.Struct, omit_defaults=True):
@@ -154,7 +156,7 @@ def _changes(cell: Cell, outcome: Outcome, then: Facts) -> list[tuple[str, str]]
     if lost := [name for name in then.hits if seen.hits.get(name) is False]:
         changes.append(("cache", f"these steps are computed again: {', '.join(lost)}"))
     # Which steps of a failed run have ended depends on timing.
-    if not now.error and (vanished := [name for name in then.hits if name not in seen.hits]):
+    if not now.error and (vanished := _vanished_hits(outcome, then)):
         changes.append(("cache", f"these cached steps have vanished: {', '.join(vanished)}"))
     if new := set(now.messages) - set(then.messages):
         text = seen.printed[-300:] if new == {"note"} else seen.messages[:300]
@@ -171,6 +173,16 @@ def _changes(cell: Cell, outcome: Outcome, then: Facts) -> list[tuple[str, str]]
     ):
         changes.append(("nbval", difference))
     return changes
+
+
+def _vanished_hits(outcome: Outcome, then: Facts) -> list[str]:
+    """Return the cached steps that a run lacks. A step has not vanished if cached items have replaced it."""
+    missing = [name for name in then.hits if name not in outcome.seen.hits]
+    new_items = [name for name in outcome.facts.hits if _ITEM.fullmatch(name) and name not in then.hits]
+    # `sizes[0]` replaces `sizes`, and `f(k)[0]` replaces `(f(k) for k in ks)`.
+    lines = {_ITEM.fullmatch(name)["line"] for name in new_items}
+    starts = tuple(f"{line} for " for line in lines)
+    return [name for name in missing if name not in lines and not name.lstrip("([{").startswith(starts)]
 
 
 class _SavedCell(IPyNbCell):

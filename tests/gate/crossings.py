@@ -112,8 +112,8 @@ result = run.rerun(from_step=_step)["result"]
 
 def crossings() -> list[Program]:
     """Return the programs."""
-    common = _cover([values[:count] for values, count in zip(_DIMENSIONS, _COMMON, strict=True)], [])
-    rows = _cover(_DIMENSIONS, common)
+    common = cover([values[:count] for values, count in zip(_DIMENSIONS, _COMMON, strict=True)], [])
+    rows = cover(_DIMENSIONS, common)
     return [Program(f"crossings/{'-'.join(row)}", _cells(*row), is_weekly=row not in common) for row in rows]
 
 
@@ -122,7 +122,7 @@ def pairs_in(rows: Iterable[Row]) -> set[tuple[tuple[int, str], ...]]:
     return {pair for row in rows for pair in combinations(enumerate(row), 2)}
 
 
-def _cover(dimensions: Iterable[Row], rows: list[Row]) -> list[Row]:
+def cover(dimensions: Iterable[Row], rows: list[Row]) -> list[Row]:
     """Add rows until each pair occurs. The choice is the same in each process, because the records name the rows."""
     # In their natural order, the first values would meet far more often than the others.
     ordered = sorted(product(*dimensions), key=lambda row: zlib.crc32(" ".join(row).encode()))

@@ -15,6 +15,8 @@ from tests.gate.programs import Program
 
 FOLDER = Path(__file__).parent / "records"
 REASONS = FOLDER / "reasons.toml"
+_LOSSES = ("result", "parallel", "cache")
+"""The aspects whose changes are always for the worse. A message or a saved view also changes with an improvement."""
 
 
 class Entry(msgspec.Struct):
@@ -35,22 +37,36 @@ class Reason(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     Attributes:
         against: Releases, or `whole`.
         programs: Names, in which `*` stands for any text.
+        unseen: How the baseline could be wrong for such a program, although its record equals plain Python.
+        released: Why a break stays that the newest release has too. Each check lists these.
     """
 
     reason: str
     against: tuple[str, ...]
     aspects: tuple[str, ...]
     programs: tuple[str, ...]
+    unseen: str = ""
+    released: str = ""
 
     def __post_init__(self) -> None:
         if not set(self.aspects) <= set(ASPECTS):
             raise ValueError(f"the aspects are {', '.join(ASPECTS)}")
+        if self.released and list(read_releases())[-1] in self.against:
+            raise ValueError("a loss against the newest release is a new break, so it cannot be `released`")
 
     def names(self, program: str) -> bool:
         return any(fnmatchcase(program, pattern) for pattern in self.programs)
 
     def excuses(self, finding: Finding) -> bool:
         return self.names(finding.program) and finding.baseline in self.against and finding.aspect in self.aspects
+
+    def is_justified(self, aspect: str, baseline: list[Facts]) -> bool:
+        """Whether it may accept a change. A loss requires a baseline that was wrong, or that could be."""
+        if aspect not in _LOSSES or self.released:
+            return True
+        was_wrong = any(cell.differs or cell.error == "AssertionError" for cell in baseline)
+        # A doubt may cost time, but not a right result.
+        return was_wrong or (bool(self.unseen) and aspect != "result")
 
 
 class Record:
@@ -85,7 +101,7 @@ class Record:
 
 
 def read_releases() -> dict[str, str]:
-    """Return the commit of each release."""
+    """Return the commit of each release, from the oldest to the newest."""
     return tomllib.loads((FOLDER / "releases.toml").read_text("utf-8"))
 
 

@@ -1,15 +1,22 @@
 """A first part of the gate, and that the gate can fail. `python -m tests.gate check` runs all of it."""
 
+import sys
+from argparse import Namespace
 from contextlib import closing
 from dataclasses import replace
+from itertools import product
 
 import pytest
+from msgspec import structs
 
 from tests.environments import ROOT
-from tests.gate import crossings
+from tests.gate import __main__ as command
+from tests.gate import crossings, loop_crossings
 from tests.gate.checking import Checker, all_programs
+from tests.gate.comparison import Facts, Outcome, findings_in
 from tests.gate.programs import parse
 from tests.gate.records import Reason, Record, read_reasons, read_releases
+from tests.gate.trials import Seen
 
 PROGRAMS = all_programs()
 FIRST = [program for program in PROGRAMS if program.name.startswith("first/")]
@@ -67,6 +74,43 @@ def test_the_crossings_have_each_pair():
     assert len(crossings.pairs_in(rows)) == forms * (lines + flags + steps) + lines * (flags + steps) + flags * steps
 
 
+def test_the_crossings_of_loops_have_each_pair():
+    rows = [tuple(program.name.partition("/")[2].split("-")) for program in loop_crossings.loop_crossings()]
+
+    assert crossings.pairs_in(rows) == crossings.pairs_in(product(*loop_crossings.DIMENSIONS))
+
+
+@pytest.mark.parametrize(
+    ("then", "now", "aspects"),
+    [
+        (["load(k)[0]", "total"], ["total"], ["cache"]),
+        (["total"], [], ["cache"]),
+        (["total"], ["load(k)[0]"], ["cache"]),
+        (["sizes"], ["sizes[0]"], []),
+        (["(load(k) for k in ks)"], ["load(k)[0]"], []),
+    ],
+)
+def test_a_vanished_step_is_a_lost_hit_unless_its_items_are_hits(then, now, aspects):
+    [program] = parse("own", "#### one_cell\npass")
+    steps = [{"name": name, "status": "cached", "is_helper": False} for name in now]
+
+    findings = findings_in(program, [Outcome(Facts(hits=now), Seen(steps=steps), {})], "earlier", [Facts(hits=then)])
+
+    assert [finding.aspect for finding in findings] == aspects
+
+
+def test_a_worse_result_needs_a_baseline_that_was_wrong():
+    reason = Reason("it is better so", ("earlier",), ("result",), ("own/*",), unseen="a call may draw")
+
+    assert not reason.is_justified("result", [Facts()])
+    assert reason.is_justified("result", [Facts(), Facts(differs=["variable total"])])
+
+
+def test_a_new_break_cannot_be_accepted_as_released():
+    with pytest.raises(ValueError, match="newest release"):
+        Reason("it is slower", tuple(read_releases()), ("cache",), ("own/*",), released="it is hard to repair")
+
+
 def with_change(program, code):
     """Return the program with code that only the kernels of mpreg_lab run, which stands for a fault of the package."""
     first, *others = program.cells
@@ -108,6 +152,35 @@ def test_a_change_for_the_worse_fails_unless_it_has_a_reason(change, aspect, tex
     assert text in finding.text
     assert Reason("it is better so", ("earlier",), (aspect,), ("own/*",)).excuses(finding)
     assert not Reason("it is better so", ("1.0.0",), (aspect,), ("own/*",)).excuses(finding)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("unseen", "is_accepted"), [("", False), ("the calls may race", True)])
+def test_a_reason_for_a_loss_must_say_how_a_right_release_could_be_wrong(unseen, is_accepted, checker, loop_and_facts):
+    program, facts = loop_and_facts
+    wider = [structs.replace(cell, width=2 * cell.width) for cell in facts]
+    reason = Reason("as in 1.0.0", ("earlier",), ("parallel",), ("own/*",), unseen=unseen)
+
+    findings = checker.check(program, [record_of(program, wider)], [reason]).findings
+
+    assert {finding.aspect for finding in findings} == (set() if is_accepted else {"parallel"})
+
+
+@pytest.mark.weekly
+@pytest.mark.parametrize(("fault", "exit_code"), [("total = 2", 1), ("print('a note')", 0)])
+def test_a_wrong_value_fails_although_its_repetition_passes(fault, exit_code, tmp_path, monkeypatch, capsys):
+    steady, unsteady = parse("own", "import os\n#### steady\ntotal = 1\n#### unsteady\ntotal = 1\n")
+    marker = str(tmp_path / "has_run")
+    unsteady = with_change(unsteady, f"if not os.path.exists({marker!r}):\n    os.mkdir({marker!r})\n    {fault}")
+    record = record_of(steady, [Facts()])
+    record.add(unsteady, [Facts()])
+    monkeypatch.setattr(command, "Record", lambda _: record)
+    monkeypatch.setattr(command, "_MOST_REPEATS", 1)
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    options = Namespace(release=["earlier"], commit=None, jobs=1, verbose=False, weekly=False)
+
+    assert command.check([steady, unsteady], options) == exit_code
+    assert "UNSTEADY own/unsteady" in capsys.readouterr().out
 
 
 @pytest.mark.slow

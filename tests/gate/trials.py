@@ -23,9 +23,10 @@ _UNSTEADY = {
     r"(127\.0\.0\.1:)\d+": r"\1<port>",
     r" at 0x[0-9a-fA-F]+": "",
     r"\b[12]\d{9}\.\d+": "<time>",
-    # Cells print these two if something is slow.
+    # Cells print these three if something is slow.
     r"(?m)^line \d+ .*%%mpreg_parallel runs them in parallel\n": "",
     r"(?m)^The arguments took .*\n(line \d+: .* ran here, .*\n(    .*\n)*)*": "",
+    r"(?m)^line \d+: .* ran here, in the notebook.*\n(    .*\n)*": "",
     r"has run \d+ of its items": "has run some of its items",
 }
 """What differs between two runs of a cell, and its replacement."""
