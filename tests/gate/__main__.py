@@ -22,6 +22,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
+from jupyter_core.utils import ensure_event_loop
+
 from tests.environments import ROOT
 from tests.gate.checking import Checker, Verdict, all_programs
 from tests.gate.comparison import faults_in
@@ -135,7 +137,8 @@ def _for_each(programs: list[Program], act: Callable[[Checker, Program], None], 
     waiting = list(reversed(programs))
 
     def work() -> None:
-        with closing(Checker(package)) as checker:
+        # The clients of kernels use an event loop for each thread, and do not close it.
+        with closing(ensure_event_loop()), closing(Checker(package)) as checker:
             while True:
                 try:
                     program = waiting.pop()
