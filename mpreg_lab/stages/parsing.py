@@ -19,7 +19,7 @@ from mpreg_lab.cells.workflows.rewriting import Options
 from mpreg_lab.cells.workflows.syntax import WITH_ITEMS
 from mpreg_lab.earlier_cells import observed_seeds
 from mpreg_lab.support.remarks import Advice, Note
-from mpreg_lab.workflow.review import WARNS, Review, with_review
+from mpreg_lab.workflow.review import NO_LINKS, WARNS, Review, with_review
 from mpreg_lab.workflow.steps.names import normal_name
 
 from .review import find_notices, watched_lines
@@ -60,7 +60,13 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
     doubts = [message for message in messages if not isinstance(message, Advice | Note)]
     # Not `variables`: that copy would keep the values that the program deletes.
     review = Review(partial(find_notices, script.outcome, namespace, lines=lines), doubts + script.outcome.doubts)
-    watched = {name: (*line.watched, WARNS) for name, line in lines.items() if line.watched}
+    # No variables are assigned from such a run, so only later lines can tell whether results share objects.
+    seen_later = uses.seen_later()
+    watched = {
+        name: line.watched + ((WARNS,) if uses.groups.get(name) in seen_later else (WARNS, NO_LINKS))
+        for name, line in lines.items()
+        if line.watched
+    }
     return replace(script, workflow=replace(script.workflow, watch=with_review(review, watched)))
 
 

@@ -66,7 +66,8 @@ def without_advice(compare: Callable[..., bool]) -> Callable[..., bool]:
         saved, new = _without_same_warnings(saved, new)  # The kernel cannot always tell that it is under nbval.
         if not any(map(_is_view_of_joblib, new)):
             saved = _without_views_of_joblib(saved)
-        return compare(kept(new), kept(saved), *args, **kwargs)
+        new, saved = kept(new), kept(saved)
+        return compare(_with_saved_progress(new, saved), saved, *args, **kwargs)
 
     return compare_others
 
@@ -86,6 +87,24 @@ def _without_views_of_joblib(outputs: Sequence[Output]) -> list[Output]:
         elif widgets := [at for at, each in enumerate(kept) if each.get("data", {}).get("text/plain") == ""]:
             del kept[widgets[-1]]
     return kept
+
+
+def _with_saved_progress(new: Sequence[Output], saved: Sequence[Output]) -> list[Output]:
+    """Return the new outputs with a final progress line as earlier releases have saved it.
+
+    These left out its carriage return and its padding, so it followed the lines that it overwrites.
+    """
+    texts = {output.get("name"): output["text"] for output in saved if "text" in output}
+    outputs = []
+    for output in new:
+        ended, newline, last = output.get("text", "").rpartition("\n")
+        earlier = texts.get(output.get("name"), "").rpartition("\n")[2]
+        shown = last.rstrip("\r ")
+        same: Any = copy.copy(output)
+        if shown and (earlier == shown or (last.endswith("\r") and earlier.endswith(shown))):
+            same["text"] = ended + newline + earlier
+        outputs.append(same)
+    return outputs
 
 
 def _without_same_warnings(first: Sequence[Output], second: Sequence[Output]) -> tuple[list[Output], list[Output]]:

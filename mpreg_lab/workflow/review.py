@@ -13,6 +13,8 @@ from .steps.notices import Notice
 
 WARNS = "warns"
 """Among what a node watches: it also warns of changed variables itself, as for a step that is not watched."""
+NO_LINKS = "no links"
+"""Among what a node watches: nothing needs the links of the step, whose search visits all parts of its arguments."""
 
 
 @dataclass

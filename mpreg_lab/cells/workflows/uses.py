@@ -118,7 +118,7 @@ class Uses:
 
     def watched(self) -> dict[str, tuple[str, ...]]:
         """Return what a node must watch during each step or fan-out. Comparing large arguments takes time."""
-        needed = {use.group for use in self.statements if self.assigns or use.shares_values} | self._seen_later()
+        needed = {use.group for use in self.statements if self.assigns or use.shares_values} | self.seen_later()
         sharing = self._racing() | {use.group for use in self.statements if use.has_writing_items}
         of_files = {group: self.file_watch(group) for group in sharing}
         return {
@@ -142,7 +142,7 @@ class Uses:
             writers |= writes << group
         return {group for group in self.with_files if racing >> group & 1}
 
-    def _seen_later(self) -> set[int]:
+    def seen_later(self) -> set[int]:
         """Return the groups after which another statement uses one of their inputs, or what may share parts with it."""
         last_use = {holder: use for use in self.statements for holder in use.reads}
         positions = {id(use): position for position, use in enumerate(self.statements)}

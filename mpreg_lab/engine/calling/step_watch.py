@@ -34,7 +34,7 @@ from mpreg_lab.values.copies.class_rules import adapter, package_of
 from mpreg_lab.values.copies.copying import has_other_holders, owns_parts
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.values.inspection.bytecode import mentions
-from mpreg_lab.workflow.review import WARNS
+from mpreg_lab.workflow.review import NO_LINKS, WARNS
 from mpreg_lab.workflow.steps.blocks import (
     ALIASES,
     GENERATORS,
@@ -91,7 +91,7 @@ class StepWatch:
         code = self._called if self._owner is None else only_code(user_function(self._called)).references
         check = ChangeCheck({name_of(self._called): code}, process=False)
         self._names |= check.names
-        if ARGUMENTS in self._watched:
+        if ARGUMENTS in self._watched and NO_LINKS not in self._watched:
             self._variables = variables_in(check.parts)
         self._noted = check, ProcessMarks(generators=())
         self._settings = CallSettings()
@@ -192,7 +192,7 @@ class StepWatch:
         names = {change.name for change in changes}
         changed = [_described(slot, value, items[slot]) for slot, value in arguments.items() if f"<{slot}>" in names]
         links: list[Link] = []
-        if type(result) not in kinds_without_parts():
+        if type(result) not in kinds_without_parts() and NO_LINKS not in self._watched:
             with suppress(Exception):  # It runs code of the values' classes.
                 # Most results are new, and then are no views, and have no objects of variables.
                 is_new = not is_held and owns_parts(result)

@@ -196,7 +196,8 @@ def helper(values):
         assert len(reused(failed.rerun(from_failed=True))) == 3
 
         notebook.cell(counting)
-        run = cluster.run(parse_workflow(FAN_OUT, {}).workflow)
+        with pytest.warns(RuntimeWarning, match="its items do not wait for each other"):
+            run = cluster.run(parse_workflow(FAN_OUT, {}).workflow)
 
         assert len(reused(run.rerun(from_step="total"))) == 3
 

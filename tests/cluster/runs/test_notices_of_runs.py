@@ -15,6 +15,7 @@ from pathlib import Path
 def load(): return [3, 1, 2]
 def hide(items): return len(operator.iadd(items, [0]))
 def count(items): return len(items)
+def wrap(items): return operator.itemgetter(slice(1))([items])
 def save(name): return Path(name).write_text("text")
 """
 LOSES = "rows = load()\nn = hide(rows)\nm = count(rows)"
@@ -33,7 +34,7 @@ def variables(tmp_path, monkeypatch):
 @pytest.fixture
 def cluster(variables, tmp_path):
     with LocalCluster(2, store=tmp_path / "store") as cluster:
-        for name in ("load", "hide", "count", "save"):
+        for name in ("load", "hide", "count", "wrap", "save"):
             cluster.register(variables[name])
         yield cluster
 
@@ -43,6 +44,7 @@ def cluster(variables, tmp_path):
     [
         (LOSES, "lost change", "has changed a copy"),
         (LOSES + "\nsizes = [count([x]) for x in rows]", "lost change", "has changed a copy"),
+        ("rows = load()\nbox = wrap(rows)\nn = hide(rows)\nm = count(box)", "lost change", "has changed a copy"),
         (SAVES.format(["same.txt"] * 2), "shared file", "same.txt"),
     ],
 )
