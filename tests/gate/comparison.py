@@ -182,6 +182,8 @@ def _vanished_hits(outcome: Outcome, then: Facts) -> list[str]:
     # `sizes[0]` replaces `sizes`, and `f(k)[0]` replaces `(f(k) for k in ks)`.
     lines = {_ITEM.fullmatch(name)["line"] for name in new_items}
     starts = tuple(f"{line} for " for line in lines)
+    if new_items and all(outcome.seen.hits.values()):  # The items of a loop that appends have the name of its list.
+        starts += ("for ",)
     return [name for name in missing if name not in lines and not name.lstrip("([{").startswith(starts)]
 
 

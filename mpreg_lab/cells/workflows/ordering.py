@@ -20,7 +20,15 @@ from mpreg_lab.libraries import conventions
 from mpreg_lab.types import StepName
 
 from .flow import Flow, Statement
-from .shared_places import Footprint, has_ordered_calls, may_outdate, sees_all_items, wait_between, wait_between_posts
+from .shared_places import (
+    Footprint,
+    has_ordered_calls,
+    may_outdate,
+    sees_all_items,
+    wait_between,
+    wait_between_posts,
+    written_paths,
+)
 from .syntax import Wait
 
 
@@ -79,10 +87,10 @@ def _follow_places(flow: Flow) -> None:
     users: dict[Statement, Footprint] = {}
     writers: dict[Statement, Footprint] = {}
     earlier = _Earlier()
-    written = {path.address for each in flow.here for path in each.effects.paths if path.writes}
+    written = {path for each in flow.here for path in written_paths(each.effects)}
     for each in flow.steps:
         user = Footprint(each, written) if each.effects.accesses or each.effects.acts & FILE_ACTS else None
-        written.update(path.address for path in each.effects.paths if path.writes)
+        written |= written_paths(each.effects)
         writes = Act.WRITES_FILE in each.effects.acts or (user is not None and user.writes_place)
         if user is None or each.stated == ():
             _choose_waits(each, None, {}, earlier)

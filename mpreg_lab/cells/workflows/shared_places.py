@@ -147,10 +147,16 @@ def sees_all_items(earlier: Footprint, later: Footprint) -> bool:
     if (queries and earlier.writes_place) or any(each.is_wide for each in later.accesses):
         return True
     scans = any(each.place is Place.FILES for each in later.accesses)
-    if (queries and not scans) or (scans and any("*" in path for path in later.paths if " " not in path)):
+    may_have_views = any(catalog.queries_files(each.system) for each in queries)
+    if (may_have_views and not scans) or (scans and any("*" in path for path in later.paths if " " not in path)):
         return True  # A view or an argument of the query has the pattern.
-    written = [each.address for each in earlier.effects.paths if each.writes]
+    written = written_paths(earlier.effects)
     return any(_includes_others(read, written) for read in later.effects.paths if not read.writes)
+
+
+def written_paths(effects: Effects) -> set[str]:
+    """Return the paths that a statement is known to write. The argument of `file.write` is none."""
+    return {each.address for each in effects.paths if each.writes and not conventions.uses_open_file(each.verb)}
 
 
 def _includes_others(read: Access, written: Collection[str]) -> bool:

@@ -14,7 +14,7 @@ import csv, duckdb, gc, glob, os, re, socket, sqlite3, subprocess, tempfile, url
 import matplotlib.pyplot as plt, numpy as np, pandas as pd
 from pathlib import Path
 def f(k): return k
-def save(k): return Path(f"parts/{k}.csv").write_text("1")
+def save(k): return open(f"parts/{k}.csv", "w").write(f"{k},{k}")
 def count(path):
     db = sqlite3.connect(path)
     db.execute("insert into t values (1)")
@@ -53,6 +53,7 @@ def test_an_item_waits_for_a_whole_fan_out_only_if_it_may_read_the_files_of_othe
         "subprocess.getoutput('cat parts/*.csv')": True,
         """duckdb.sql(f"select count(*) from 'parts/{k}.csv'").df()""": False,
         "pd.read_csv(f'parts/{k}.csv'), pd.read_csv('rates.csv')": False,
+        "open(f'parts/{k}.csv').read(), count('a.db')": False,
         "glob.glob(f'{k}/*.csv')": False,
         "subprocess.getoutput(f'cat parts/{k}.csv')": False,
     }

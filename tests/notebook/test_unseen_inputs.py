@@ -1,0 +1,100 @@
+"""A cached line whose files are not all tracked runs again after a write above it. Other lines keep their hits."""
+
+import pytest
+
+from tests.notebook import test_magics
+from tests.notebook.test_cell_findings import said
+from tests.notebook.test_magics import run
+
+shell = test_magics.shell
+
+NOTEBOOK = """
+import contextlib, duckdb, sqlite3, subprocess, sys
+from pathlib import Path
+Path("last.py").write_text("print(open('n.csv').read().split()[-1])")
+Path("most.py").write_text("import sqlite3; print(*sqlite3.connect('n.db').execute('pragma user_version').fetchone())")
+Path("show.py").write_text("import sys; print(open(sys.argv[1]).read())")
+Path("length.py").write_text("import sys; print(len(sys.argv[1]))")
+Path("tool.py").write_text('''import pathlib, sys
+state = pathlib.Path("state")
+print(len(state.read_text()) if sys.argv[1] == "show" else state.write_text(sys.argv[1]))''')
+Path("put.py").write_text("import sys; open('n.csv', 'w').write(sys.argv[1])")
+def last(*_): return int(subprocess.check_output([sys.executable, "-S", "last.py"]))
+def most(*_): return int(subprocess.check_output([sys.executable, "-S", "most.py"]))
+def show(path): return int(subprocess.check_output([sys.executable, "-S", "show.py", path]))
+def length(word): return int(subprocess.check_output([sys.executable, "-S", "length.py", word]))
+def tool(word): return int(subprocess.check_output([sys.executable, "-S", "tool.py", word]))
+def put(n): return subprocess.call([sys.executable, "-S", "put.py", str(n)])
+def sql(text):
+    with contextlib.closing(sqlite3.connect("n.db")) as db:
+        return db.execute(text).fetchall()
+def export(n): return Path("n.csv").write_text(str(sql(f"select {n}")[0][0]))
+def append(n):
+    with open("n.csv", "a") as file:
+        file.write(f" {n}")
+def save(k, *_):
+    Path(f"{k}.in").write_text(str(k))
+    return f"{k}.in"
+def save_all(n): return [save(k) for k in range(n)]
+def computed(stem):
+    with duckdb.connect() as db:
+        return db.execute("from read_csv(? || '.csv')", [stem]).fetchone()[0]
+def remember(n): duckdb.sql(f"set variable remembered = {n}")
+def recall(): return duckdb.sql("select getvariable('remembered')").fetchall()[0][0]
+def size(path): return len(Path(path).read_text())
+"""
+
+
+@pytest.fixture
+def notebook(shell, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    run(shell, f"%mpreg start 2\n%mpreg config view none\n{NOTEBOOK}")
+    yield shell
+    shell.reset(new_session=False)
+
+
+def outcome(notebook, text, n, step="found"):
+    said(notebook, text.replace("N", str(n)).replace("WORD", "x" * n), "--cache -o run")
+    done = notebook.user_ns["run"]
+    return done[step], done.record.steps[step].status
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "rows = export(N)\nfound = last()",
+        "rows = export(N)\nfound = last(rows)",
+        "rows = export(N)\nother = str(rows)\nfound = last(rows)",
+        "rows = export(N)\nother = str(rows)\nfound = last(other)",
+        "append(N)\nfound = last()",
+        "code = put(N)\nfound = last(code)",
+        "put(N)\nfound = computed('n')",
+        "put(N)\nassert size('last.py')\nfound = computed('n')",
+        "rows = export(N)\nfiles = [save(k) for k in range(9)]\nfound = last(rows, files)",
+        "remember(N)\nfound = recall()",
+        "first = tool('WORD')\nfound = tool('show')",
+    ],
+)
+def test_a_line_sees_a_write_to_what_is_not_tracked(notebook, text):
+    assert [outcome(notebook, text, n) for n in (1, 2, 2)] == [(1, "done"), (2, "done"), (2, "cached")]
+
+
+@pytest.mark.parametrize(
+    ("text", "step", "value"),
+    [
+        ("first = length('WORD')\nfound = length('south')", "found", 5),
+        ("path = save(7, N)\nfound = show(path)", "found", 7),
+        ("paths = save_all(N)\nfound = [show(path) for path in paths]", "found[0]", 0),
+        ("paths = [save(k) for k in range(N)]\nfound = [show(path) for path in paths]", "found[0]", 0),
+        ("path = save(7)\nput(N)\nfound = size(path)", "found", 1),
+    ],
+)
+def test_a_line_keeps_its_hit_if_the_write_leaves_its_inputs_alone(notebook, text, step, value):
+    assert [outcome(notebook, text, n, step) for n in (1, 2)] == [(value, "done"), (value, "cached")]
+
+
+@pytest.mark.parametrize("argument", ["", "rows"])
+def test_a_script_sees_a_write_to_its_database(notebook, argument):
+    text = f"rows = sql('pragma user_version = N')\nfound = most({argument})"
+
+    assert [outcome(notebook, text, n) for n in (1, 2)] == [(1, "done"), (2, "done")]
