@@ -29,6 +29,8 @@ _ITEM_OF_STAGE = re.compile(r".+ for (?:item \d+|(?![^=]* in )[^=]+=.*)")
 """Such as `clean(df) for f=geneva.csv`. In 1.1.0, it was `each df (2)[6] (geneva.csv)`."""
 _COMPREHENSION = re.compile(r"[\[({].* for .*")
 _CALL = re.compile(r"(?!(?:for|while|with|if|try)\b).*\(.*")
+_MAGIC = re.compile(r"^([ \t]*)(?:\w+ *= *)?(?:%%?[a-z]|!(?!=)).*", re.MULTILINE)
+"""A line that only IPython can parse, such as `%matplotlib inline` or `names = !ls`."""
 _LOOPS = (ast.For, ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 _STATE_OF_OWNER = {"failed": "skipped", "outdated": "dependent"}
 """The state of a statement whose stage has a state. As one step, it has the state of the stage."""
@@ -145,13 +147,9 @@ def _stages(view: SavedView, other: SavedView, lines: Collection[str], sources: 
 
 def _expressions_of_loops(source: str) -> set[str]:
     """Return the expressions in the loops of a cell as the names of stages have them: `1e-3` is `0.001`."""
-    # The plugin also loads without IPython, which nbval requires.
-    from IPython.core.inputtransformer2 import TransformerManager
-
-    body = re.sub(r"(?m)^%%.*", "", source)
     try:
         with warnings.catch_warnings(action="ignore"):  # The kernel has reported invalid escapes.
-            tree = parse_module(TransformerManager().transform_cell(body))  # type: ignore[no-untyped-call]
+            tree = parse_module(_MAGIC.sub(r"\1pass", source))
     except SyntaxError:  # A cell in another language.
         return set()
     parts = {part for loop in ast.walk(tree) if isinstance(loop, _LOOPS) for part in ast.walk(loop)}
