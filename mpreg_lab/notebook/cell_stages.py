@@ -13,8 +13,9 @@ from mpreg_lab import terminal
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.errors import MpregError
-from mpreg_lab.stages.failures import computed_in_notebook, is_computed, rest_until_failure
+from mpreg_lab.stages.failures import computed_in_notebook, is_computed, rest_until_failure, with_joined_lines
 from mpreg_lab.stages.parsing import parse_workflow
+from mpreg_lab.stages.running import NeedsOriginalError, NeedsSeedError
 from mpreg_lab.stages.split_cell import Rests
 from mpreg_lab.stages.splitter import Nodes
 from mpreg_lab.stages.trials import on_trial, sets_generators
@@ -25,6 +26,7 @@ from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import map_steps, validate
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
 from mpreg_lab.workflow.stage_output import items_with_linked_excerpts, steps_in_turn, with_stages
+from mpreg_lab.workflow.steps.blocks import changed_generators, generator_states
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.wrappers import name_of
 
@@ -149,22 +151,54 @@ class LoopFailures:
             self.earlier = shown
         return shown.record.table.printed.get(shown.record.steps[name]._key, "")
 
+    def may_repeat(self, step: StepName) -> bool:
+        """Return whether `continued` may run the code of a failed step again, which then has its output."""
+        return step in self._rests.joined or step in self._rests.moved or line_of(step) in self._rests.moved
+
     def continued(self, run: Run) -> Run | None:
-        """If moved calls have only failed on nodes, make them here, and return the run that goes on with the cell."""
-        if run.status is not RunStatus.FAILED or not self._rests.moved:
+        """Return the run that goes on with the cell, if steps have only failed because their lines were split."""
+        rests = self._rests
+        if run.status is not RunStatus.FAILED or not (rests.moved or rests.joined):
             return None
+        failures = {step.name: run.errors[step.name] for step in run.record.failed if step.fallback is None}
+        apart = [name for name, error in failures.items() if isinstance(error, NeedsOriginalError)]
+        lines = {rests.joined[name].name for name in apart}
+        joined = {argument: rest for argument, rest in rests.joined.items() if rest.name in lines}
+        failed = failures.keys() - apart
+        with_result = self._computed_here(run, failed) if failed else None
+        if with_result is None and (failed or not joined):
+            return None
+
+        def changed(workflow: Workflow) -> Workflow:
+            return with_joined_lines(workflow if with_result is None else map_steps(workflow, with_result), joined)
+
+        return start_rerun(run, True, None, False, None, changed)[0]
+
+    def _computed_here(self, run: Run, failed: set[StepName]) -> Callable[[Step], Step] | None:
+        """Call `computed_in_notebook`, and tell the user."""
+        rests = self._rests
         # A value that the notebook has computed can fail too, if it cannot be sent.
-        moved = [name for name in self._rests.moved if not is_computed(run, name)]
-        if (with_result := computed_in_notebook(run, moved, self._rests.lines)) is None:
+        moved = [name for name in rests.moved if not is_computed(run, name)]
+        if (with_result := computed_in_notebook(run, failed, moved, rests.states)) is None:
             return None
-        first = next(step for step in run.record.failed if step.fallback is None)
-        assert first.failure is not None
-        cause = line(f"{first.failure.type_name}: {first.failure.message}", 300)
-        terminal.say(
-            f"line {_number_of(first.name, run)}: the notebook has made the calls inside the arguments, "
-            f"one after another, because they have failed on a node: {cause}"
-        )
-        return start_rerun(run, True, None, False, None, with_result)[0]
+        drawing = {name for name in failed if isinstance(run.errors[name], NeedsSeedError)}
+        # On threads, a call also sees the draws of other steps.
+        numbers = {_number_of(name, run) for name in drawing} if changed_generators(rests.states) else set()
+        for number in sorted(numbers & rests.overtaken):
+            terminal.warn(
+                f"line {number}: the calls inside the arguments have drawn out of turn, so the numbers do not follow "
+                "the seed as in plain Python. Give this line a cell of its own"
+            )
+        overtaken = rests.overtaken.union(range(max(numbers, default=0)))
+        self._rests = rests._replace(states=generator_states(rests.states), overtaken=overtaken)
+        for first in [step for step in run.record.failed if step.name in failed and step.name not in drawing][:1]:
+            assert first.failure is not None
+            cause = line(f"{first.failure.type_name}: {first.failure.message}", 300)
+            terminal.say(
+                f"line {_number_of(first.name, run)}: the notebook has made the calls inside the arguments, "
+                f"one after another, because they have failed on a node: {cause}"
+            )
+        return with_result
 
 
 def _has_first_item(record: RunRecord, rest: StepName) -> bool:

@@ -427,7 +427,7 @@ class WorkflowCell:
                 backoff_s=settings.current.backoff,
                 scope=scope,
                 is_dry=is_dry,
-                prepare=partial(self._splitter.prepare, keep=keep, waits=waits),
+                prepare=partial(self._splitter.prepare, keep=keep, waits=waits, is_dry=is_dry),
             )
         except NotationError as error:
             if isinstance(error.__cause__, NameError) and (missing := error.__cause__.name):

@@ -174,6 +174,8 @@ class StepOutput:
                 return
             if self._is_unfinished_loop(key):  # The items before the failed one may still run.
                 return
+            if table.status[key] is StepStatus.FAILED and self._loops.may_repeat(table.names[key]):
+                return
             self._write(key, printed)
             self._places.pop()
 

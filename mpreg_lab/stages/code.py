@@ -134,7 +134,7 @@ def rest_code(loop: Loop, number: int) -> ast.AST:
     for index, stage in enumerate(division.stages):
         if stage in nested or isinstance(stage, Reduction):
             continue
-        taken: ast.expr = ast.Call(replay("take"), [ast.Constant(index + stage.is_reduced)], [])
+        taken: ast.expr = ast.Call(replay("take"), [ast.Constant(index + division.reduces(stage))], [])
         first, *others = stage.statements
         if stage.expression is None:
             assignment = ast.Assign([target_of(stage.outputs)], taken)

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterable, Iterator
+from collections import deque
+from collections.abc import Iterable, Iterator, MappingView
 from enum import Enum
 from itertools import combinations
-from types import FunctionType, ModuleType
-from typing import Any
+from types import FunctionType, ModuleType, SimpleNamespace
+from typing import Any, cast
 
 from mpreg_lab.cells.reading.objects import is_array, overlap
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS
-from mpreg_lab.values.comparing.object_parts import parts_of
-from mpreg_lab.values.comparing.sharing import attached_to
+from mpreg_lab.values.comparing.object_parts import has_cells, parts_of
+from mpreg_lab.values.comparing.sharing import attached_to, cells_of
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.values.packing.blame import why_not
@@ -44,6 +45,33 @@ def why_no_copy(result: Any, inputs: Iterable[object]) -> str:
     if compared and not compared.isdisjoint(map(id, _parts_in(inputs))):
         return "a result contains an existing object, which its copy would not equal"
     return ""
+
+
+def shares_objects(result: Any, inputs: Iterable[object]) -> bool:
+    """Whether a result has an object or the memory of some inputs, so that its copy would lose that connection."""
+    existing = {id(part): part for part in _objects_in(inputs)}
+    bases = {id(part.base) for part in existing.values() if is_array(part) and part.base is not None}
+    for part in _objects_in([result]) if existing else ():
+        owner = part.base if is_array(part) and part.base is not None else part
+        if id(part) in existing or id(owner) in existing or id(owner) in bases:
+            return True
+    return False
+
+
+def _objects_in(values: Iterable[object]) -> Iterator[Any]:
+    """Yield the parts of values that can change or equal only themselves, also in the cells and labels of tables."""
+    parts = list(_parts_in(values))
+    inner: list[object] = []
+    for part in parts:
+        if has_cells(part):
+            inner += part.ravel().tolist()
+        elif type(part) is SimpleNamespace:
+            inner += vars(part).values()
+        elif isinstance(part, MappingView | deque):
+            inner += list(cast(Any, part))
+        elif (cells := cells_of(part)) is not None:
+            inner += cells + [label for axis in part.axes if axis.dtype == object for label in axis]
+    return (part for part in (*parts, *_parts_in(inner)) if type(part).__hash__ is None or _has_only_identity(part))
 
 
 def _can_be_made_again(value: object) -> bool:

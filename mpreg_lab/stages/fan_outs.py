@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import contextlib
+import dataclasses
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from types import FunctionType, ModuleType
@@ -37,12 +38,23 @@ from mpreg_lab.workflow.model import (
 )
 from mpreg_lab.workflow.parameters import parameters_of_stage
 from mpreg_lab.workflow.plan import function_name
-from mpreg_lab.workflow.steps.blocks import ALIASES, DRAW, LINKED_STAGES, STAGES, VALUE, WHOLE, body_of, is_detached
+from mpreg_lab.workflow.steps.blocks import (
+    ALIASES,
+    DRAW,
+    LINKED_STAGES,
+    PASSED_ON,
+    STAGES,
+    VALUE,
+    WHOLE,
+    body_of,
+    is_detached,
+)
 from mpreg_lab.workflow.steps.findings import EVERYTHING, FILES, PROCESS
 from mpreg_lab.workflow.steps.keywords import COSTS
 from mpreg_lab.workflow.steps.step_options import SKIP
 from mpreg_lab.workflow.steps.whole_calls import whole_call
 
+from .arguments import run_argument
 from .code import brief_lines, function_of, listing_code, rest_code, stage_code
 from .items import Costs, list_items
 from .lifting import assignment_of, block_of
@@ -66,9 +78,11 @@ class StagePlan:
         names: The name of the fan-out of each stage.
         options: For each stage, the options of all its steps, or those of each step.
         is_moved: See `lifting`.
-        has_fallback: Whether it is moved, and its cell waits, so that the notebook can still make its calls.
+        waits: Whether its cell waits for the run, and so can continue it: see `failures`.
         argument: The name and the code of the step for the argument that has a comprehension. None: it has no step.
+        is_assembled: Whether that argument has more than the results of stages and plain values: see `arguments`.
         draws: For each stage, see `draws`.
+        generators: The global generators whose seeds its calls would follow: see `seeds`.
     """
 
     verdict: Verdict
@@ -81,9 +95,16 @@ class StagePlan:
     names: dict[Stage, StepName] = field(default_factory=dict)
     options: dict[Stage, list[dict[str, Any]]] = field(default_factory=dict)
     is_moved: bool = False
-    has_fallback: bool = False
+    waits: bool = False
     argument: tuple[StepName, ast.expr] | None = None
+    is_assembled: bool = False
     draws: dict[Stage, int] = field(default_factory=dict)
+    generators: tuple[str, ...] = ()
+
+    @property
+    def has_fallback(self) -> bool:
+        """Whether the notebook can still make its calls."""
+        return self.is_moved and self.waits
 
     @property
     def is_repeatable(self) -> bool:
@@ -94,6 +115,13 @@ class StagePlan:
     def rest(self, shape: Shape) -> StepName:
         """Return the step that runs the loop."""
         return self.line.name if shape == "line" or self.argument is None else self.argument[0]
+
+    def without_excerpts(self) -> StagePlan:
+        """Return a plan whose rest receives the whole results of its stages."""
+        division = self.loop.division
+        stages = [stage for stage in division.stages if type(stage) is not Reduction]
+        loop = dataclasses.replace(self.loop, division=dataclasses.replace(division, stages=stages))
+        return dataclasses.replace(self, loop=loop, names={stage: self.names[stage] for stage in stages})
 
     def rows(self) -> list[dict[str, Any]]:
         """Return the loop variables of each item."""
@@ -206,11 +234,11 @@ class StagedScript:
             else:
                 self._added.setdefault(self._owner(plan).name, []).extend(steps)
                 self._groups.append(Group(name, [step.name for step in steps], parameters))
-            if stage.is_needed and not stage.is_reduced:
+            if stage.is_needed and not division.reduces(stage):
                 results[index] = Ref(name) if plan.items is None else [Ref(step.name) for step in steps]
             elif stage.is_final:
                 final = Ref(name, (-1,), otherwise="") if plan.items is None else Ref(steps[-1].name)
-                last[index + stage.is_reduced] = final
+                last[index + division.reduces(stage)] = final
             self._note(plan, name, self._line_of(plan, stage), steps)
         read = {name for stage in division.stages for name in _loop_variables(stage)}
         if plan.items is not None:
@@ -248,6 +276,8 @@ class StagedScript:
         function, shared = self._call(plan, run_stage, _title_of(stage), code, plan.shared_by(stage))
         if draw := plan.draws.get(stage):
             shared[DRAW] = draw
+        if plan.generators:  # A result that was computed without this watch may have drawn.
+            shared[DRAW] = draw or 0, *plan.generators
         read = sorted(_loop_variables(stage))
         options = [each | {"on_error": LEFT_OUT} if _skips(each) else each for each in plan.options[stage]]
         terms = {is_last: self._terms(plan, stage, keywords, is_last=is_last) for is_last in (False, True)}
@@ -275,10 +305,8 @@ class StagedScript:
         is_counted = stage.is_needed and not stage.is_kept
         shared, reduces = tuple(sorted(plan.shared_by(stage))), type(stage) is Reduction
         terms = Terms(plan.names[stages[0]], tuple(unchecked), not stage.needs, is_counted, _can_decline(plan))
-        is_argument = plan.has_fallback and self._rests[plan] != plan.line.name
-        return Hints(
-            terms._replace(is_moved=plan.has_fallback, shared=shared, reduces=reduces, is_argument=is_argument)
-        )
+        terms = terms._replace(is_moved=plan.has_fallback, shared=shared, reduces=reduces, generators=plan.generators)
+        return Hints(terms)
 
     def _step(
         self,
@@ -348,7 +376,7 @@ class StagedScript:
             watched=watched,
             is_stage=not plan.line.is_group,
             is_temporary=plan.line.is_group or not stage.is_needed,
-            is_reduced=stage.is_reduced,
+            is_reduced=plan.loop.division.reduces(stage),
         )
 
     def _file_watch(self, plan: StagePlan) -> tuple[str, ...]:
@@ -439,7 +467,14 @@ class StagedScript:
         block, outputs = step.args[0].args
         body = copied_tree(code, {plan.loop.written: rest_code(plan.loop, at) for at, plan in enumerate(plans)})
         definitions = {name: value for name, value in block.__globals__.copy().items() if not name.startswith("__")}
-        function = function_of(run_rest, function_name(step), body, outputs, block.__code__, definitions)
+        is_argument = name != plans[0].line.name
+        if is_argument and plans[0].waits:
+            step = replace(step, kwargs=step.kwargs | {PASSED_ON: True})
+        is_assembled = is_argument and any(plan.is_assembled for plan in plans)
+        if is_assembled and plans[0].generators:
+            step = replace(step, kwargs=step.kwargs | {DRAW: plans[0].generators})
+        runner = run_argument if is_assembled else run_rest
+        function = function_of(runner, function_name(step), body, outputs, block.__code__, definitions)
         self._complete(function.args[0], plans[0], block, step.kwargs.values())
         keyword = LINKED_STAGES if any(map(self._is_linked, plans)) else STAGES
         self._steps[name] = replace(step, args=(function,), kwargs=step.kwargs | {keyword: replays})

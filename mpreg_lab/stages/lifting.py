@@ -11,23 +11,29 @@ import ast
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import count
+from pathlib import PurePath
 from types import ModuleType
 from typing import Any
 
 from mpreg_lab.cells.reading.effects import position_of
-from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.cells.reading.scopes import assigned_names, free_names
 from mpreg_lab.cells.reading.trees import at, copied_tree
+from mpreg_lab.cells.workflows.loops.verdicts import Loop
 from mpreg_lab.cells.workflows.statements import free_name
 from mpreg_lab.cells.workflows.syntax import Line, Source
 from mpreg_lab.values.comparing.object_parts import parts_of
+from mpreg_lab.values.comparing.sharing import kinds_without_parts
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref
 from mpreg_lab.workflow.steps.blocks import VALUE, run_block
 from mpreg_lab.workflow.steps.containers import TemporaryList
 
-from .code import function_of
+from .code import function_of, without_stages
 
 _CALL = "<call>"
+_JOINERS = ("math", "numpy", "pandas", "polars", "statistics")
+_PLOTS = ("plot", "hist", "boxplot", "plotting")
+"""The attributes by which these modules and their tables reach the current figure."""
 _MOST_PARTS = 1000
 """The search for a generator ends here. A node still notices each change that it has missed."""
 
@@ -90,6 +96,38 @@ def moved_argument(line: Line, value: ast.expr, comprehension: ast.expr, length:
         if line.uses.keys().isdisjoint(name.id for name in free_names(node)):
             return node
     return None
+
+
+def is_only_joined(
+    argument: ast.expr, loops: Sequence[Loop], variables: Mapping[str, Any], items: Mapping[str, Iterable[Any]]
+) -> bool:
+    """Whether an argument only puts the results of stages and plain values together, as `pd.concat([...])` does.
+
+    Args:
+        items: The values of those loop variables that are known.
+    """
+    rest = without_stages(argument, loops)
+    levels = [node for node in ast.walk(rest) if isinstance(node, ast.comprehension)]
+    of_loops = {name for level in levels for name in assigned_names(level.target)}
+    for level in levels:
+        level.iter, level.ifs = ast.Constant(None), []
+    for node in ast.walk(rest):
+        if isinstance(node, ast.Attribute) and node.attr in _PLOTS:
+            return False
+        if not isinstance(node, ast.Name) or not isinstance(node.ctx, ast.Load):
+            continue
+        values = items.get(node.id) if node.id in of_loops else [variables.get(node.id)]
+        if values is None or not all(map(_is_plain, values)):
+            return False
+    return True
+
+
+def _is_plain(value: Any) -> bool:
+    if type(value) is tuple:
+        return all(map(_is_plain, value))
+    if type(value) is ModuleType:
+        return value.__name__ in _JOINERS
+    return type(value) in kinds_without_parts() or isinstance(value, PurePath)
 
 
 def with_references(line: Line, references: Mapping[ast.expr, object]) -> dict[str, object]:

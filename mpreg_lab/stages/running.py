@@ -8,7 +8,10 @@ all further items itself.
 from __future__ import annotations
 
 import builtins
-from collections.abc import Mapping, Sequence
+import sys
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from contextvars import copy_context
 from dataclasses import dataclass, field
 from functools import lru_cache
 from types import CodeType, FunctionType, ModuleType
@@ -16,6 +19,7 @@ from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.change_check import ChangeCheck
+from mpreg_lab.engine.calling.seed_watch import SeedWatch
 from mpreg_lab.engine.output import current_output
 from mpreg_lab.errors import MpregError
 from mpreg_lab.step_context import current_step, is_in_step
@@ -23,7 +27,7 @@ from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, fingerprint
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.inspection.libraries import is_library
-from mpreg_lab.workflow.steps.blocks import LINKED_STAGES, STAGES, WHOLE, Missing, run_block, runs_block
+from mpreg_lab.workflow.steps.blocks import LINKED_STAGES, PASSED_ON, STAGES, WHOLE, Missing, run_block, runs_block
 from mpreg_lab.workflow.steps.notices import REPEATED_CALLS, Notice, NoticeKind
 from mpreg_lab.workflow.steps.output_codec import Turns, encode
 from mpreg_lab.workflow.steps.wrappers import wrapper
@@ -50,9 +54,10 @@ class Terms(NamedTuple):
         is_counted: See MOST_WAITING_BYTES.
         can_decline: False: it has options, which the rest would not follow, or there is no rest.
         is_moved: Whether the notebook would make its calls, with the original objects, if the statement were whole.
-        is_argument: Whether it is moved, and its rest passes the results on to a call in another step.
+        is_argument: Whether it must fail instead of declining. Only workflows that 1.2.0 has stored have that.
         shared: The variables that are the same for all items.
         reduces: Whether it only makes an excerpt of its argument, which changes nothing.
+        generators: The global generators from which it must not draw: see `seeds`.
     """
 
     loop: str
@@ -64,6 +69,7 @@ class Terms(NamedTuple):
     shared: tuple[str, ...] = ()
     reduces: bool = False
     is_argument: bool = False
+    generators: tuple[str, ...] = ()
 
 
 @dataclass
@@ -98,6 +104,10 @@ class NeedsOriginalError(NeedsNotebookError):
     """The call that takes the results of a stage would notice that it has copies."""
 
 
+class NeedsSeedError(NeedsNotebookError):
+    """A moved call has used a global generator that has a seed in the notebook."""
+
+
 class Stop(BaseException):
     """Ends the rest at the first call of a stage that has no result."""
 
@@ -108,6 +118,7 @@ class _Progress:
 
     room_bytes: int
     declined: Declined | None = None
+    draw: str = ""
     inputs: dict[CodeType, SharedInputs] = field(default_factory=dict)
 
 
@@ -123,6 +134,41 @@ def run_stage(body: FunctionType, output: str, /, **inputs: Any) -> Any:
     for value in inputs.values():
         if type(value) is Declined or _is_left_out(value):
             return value
+    if not terms.generators or not is_in_step():
+        return _run_item(body, output, terms, inputs)
+    progress = _progress_of(current_step().run, terms.loop)
+    if progress.draw:  # The notebook will make all calls.
+        raise NeedsSeedError(progress.draw)
+    try:
+        with refusing_draws(terms.generators):
+            return _run_item(body, output, terms, inputs)
+    except NeedsSeedError as error:
+        progress.draw = str(error)
+        raise
+
+
+@contextmanager
+def refusing_draws(generators: Collection[str]) -> Iterator[None]:
+    """Raise NeedsSeedError if the code in this context uses one of some global generators, even if it then fails."""
+    if not generators:
+        yield
+        return
+    watch = SeedWatch()
+    copy_context().run(watch.start)  # The step's own watch keeps its context. To this one, a seed is then a draw.
+    try:
+        yield
+    finally:
+        watch.stop()
+        is_interrupted = not isinstance(sys.exception(), Exception | None)
+        if (drawn := watch.drawn.intersection(generators)) and not is_interrupted:
+            raise NeedsSeedError(
+                f"a call inside an argument has drawn from the generator of {min(drawn)}, whose seed only the "
+                "notebook has. Run its cell again"
+            )
+
+
+@wrapper
+def _run_item(body: FunctionType, output: str, terms: Terms, inputs: dict[str, Any]) -> Any:
     if terms.reduces or not terms.can_decline or not is_in_step():
         return _run_in_any_case(body, output, terms, inputs)
     result = _run_or_decline(body, output, terms, inputs)
@@ -169,13 +215,14 @@ def _run_or_decline(body: FunctionType, output: str, terms: Terms, inputs: dict[
 
 
 def _begin_check(body: FunctionType, terms: Terms, inputs: dict[str, Any]) -> ChangeCheck:
-    values = {name: value for name, value in (body.__globals__ | inputs).items() if _can_change(value)}
+    values = {name: value for name, value in (body.__globals__ | inputs).items() if can_change(value)}
     values = {name: value for name, value in values.items() if name not in terms.unchecked}
     known = _progress_of(current_step().run, terms.loop).inputs.setdefault(body.__code__, SharedInputs())
     return known.check(values, [name for name in terms.shared if name in values])
 
 
-def _can_change(value: object) -> bool:
+def can_change(value: object) -> bool:
+    """Whether a check for changes must watch the value of a variable."""
     if type(value) is ModuleType:
         return not is_library(value.__name__)
     return type(value) not in CONSTANTS and value is not vars(builtins)
@@ -196,6 +243,8 @@ def run_rest(body: FunctionType, outputs: str | tuple[str, ...], /, **inputs: An
     """Run statements whose loops have stages."""
     inputs.pop(WHOLE, None)
     loops = inputs.pop(STAGES, None) or inputs.pop(LINKED_STAGES)
+    if inputs.pop(PASSED_ON, False):
+        _refuse_declined(loops)
     replays = {replay_name(number): Replay(number, **loop) for number, loop in enumerate(loops)}
     began_s = runtime.monotonic()
     try:
@@ -205,6 +254,14 @@ def run_rest(body: FunctionType, outputs: str | tuple[str, ...], /, **inputs: An
     finally:
         for replay in replays.values():
             replay.end(is_slow=runtime.monotonic() - began_s > _SLOW_S)
+
+
+def _refuse_declined(loops: Sequence[Mapping[str, Any]]) -> None:
+    """Raise NeedsOriginalError if a rest would compute an item itself, only to pass on a copy of it."""
+    for results in [results for loop in loops for results in loop["results"].values()]:
+        for result in results:
+            if type(result) is Declined:
+                raise NeedsOriginalError(result.reason)
 
 
 def _without_excerpts(result: Any, outputs: str | tuple[str, ...]) -> Any:

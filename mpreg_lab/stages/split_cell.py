@@ -5,19 +5,22 @@ from __future__ import annotations
 import ast
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import MappingProxyType
-from typing import NamedTuple
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
 
 from mpreg_lab.cells.workflows.notation import Script
 from mpreg_lab.cells.workflows.syntax import Source
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS
 from mpreg_lab.workflow.cell_lines import CellLine
-from mpreg_lab.workflow.model import SENT_FUNCTION, Step
+from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.steps.blocks import generator_states
+from mpreg_lab.workflow.steps.findings import OUTPUT
 
 from .code import stage_code, without_stages
 from .draws import Place, Places
 from .fan_outs import Shape, StagedScript, StagePlan, keywords_of, shared_names
-from .lifting import assignment_of, block_of
 
 Built = tuple[Script, dict[str, CellLine]]
 
@@ -29,28 +32,36 @@ class Rests(NamedTuple):
         moved: The rests and lifted arguments whose calls the notebook would make.
         repeatable: The rests that can run for their first item ahead of time, each with the variables that only its
             stages read. See `trials`.
-        lines: For each moved rest of an argument, a step that evaluates all of its line.
+        joined: For the rest of each argument, the rest of its whole line: see `arguments`.
+        states: Those of the seeded generators before the run: see `seeds`.
+        overtaken: The lines whose moved calls would not follow these states in plain Python.
     """
 
     moved: tuple[str, ...] = ()
     repeatable: Mapping[str, frozenset[str]] = MappingProxyType({})
-    lines: Mapping[str, Step] = MappingProxyType({})
+    joined: Mapping[str, Step] = MappingProxyType({})
+    states: Mapping[str, Any] = MappingProxyType({})
+    overtaken: frozenset[int] = frozenset()
 
 
 class SplitCell:
     """A script without stages, and the plans for its loops."""
 
-    def __init__(self, script: Script, lines: dict[str, CellLine], source: Source, plans: Sequence[StagePlan]) -> None:
+    def __init__(
+        self,
+        script: Script,
+        lines: dict[str, CellLine],
+        source: Source,
+        plans: Sequence[StagePlan],
+        overtaken: frozenset[int],
+    ) -> None:
+        self._overtaken = overtaken
         self._script, self._lines, self._source = script, lines, source
         self._groups = dict(script.outcome.uses.groups)
         self._plans: dict[StepName, list[StagePlan]] = {}
         for plan in plans:
             self._plans.setdefault(plan.line.name, []).append(plan)
-        # One step also copes with values that cannot be copied. A step for an argument needs the notebook for that.
-        self._shapes: dict[StepName, Shape] = {
-            name: _shapes_of(of_line)[0] if all(plan.has_fallback for plan in of_line) else "line"
-            for name, of_line in self._plans.items()
-        }
+        self._shapes = {name: _shape_without_cache(of_line) for name, of_line in self._plans.items()}
         self._is_cached = False
 
     @property
@@ -74,23 +85,27 @@ class SplitCell:
         """Describe the stages of the script that `build` returns."""
         moved: list[str] = []
         repeatable: dict[str, frozenset[str]] = {}
-        lines: dict[str, Step] = {}
         for name, shape in self._shapes.items():
             plans = self._plans[name] if shape != "whole" else []
             for plan in plans:
                 if plan.is_moved:
                     moved += plan.names.values() if plan.line.is_group else [plan.rest(shape)]
-                if plan.is_moved and plan.rest(shape) != name:
-                    lines[plan.rest(shape)] = self._as_one_step(plan)
             if plans and _is_repeatable(plans):
                 repeatable |= dict.fromkeys([plan.rest(shape) for plan in plans], _only_of_stages(plans))
-        return Rests(tuple(dict.fromkeys(moved)), repeatable, lines)
+        generators = {name for plans in self._plans.values() for plan in plans for name in plan.generators}
+        states = generator_states(generators)
+        return Rests(tuple(dict.fromkeys(moved)), repeatable, self._joined(), states, self._overtaken)
 
-    def _as_one_step(self, plan: StagePlan) -> Step:
-        statement = plan.verdict.statement
-        body = assignment_of(statement.node, vars(statement.node)["value"])
-        function, inputs = block_of(self._source, plan.line.text, body, statement.inputs, plan.variables)
-        return Step(plan.line.name, SENT_FUNCTION, (function,), inputs)
+    def _joined(self) -> dict[str, Step]:
+        plans = [plan for name, shape in self._shapes.items() if shape == "arguments" for plan in self._plans[name]]
+        lines = {plan.rest("arguments"): plan.line.name for plan in plans if plan.waits}
+        if not lines:
+            return {}
+        uses = self._script.outcome.uses
+        groups = uses.groups
+        script, _ = self.build(dict.fromkeys(lines.values(), "line"))
+        uses.groups = groups
+        return {argument: script.workflow.step(line) for argument, line in lines.items()}
 
     def use_cache(self, places: Places, cell: str, cached: Callable[[Built], set[StepName]], *, is_dry: bool) -> None:
         """Number the draws, and give up the stages of each statement whose result the cache only has without them.
@@ -103,19 +118,42 @@ class SplitCell:
         self._shapes = {name: _shapes_of(plans)[0] for name, plans in self._plans.items()}
         self._number_draws(places, cell, is_dry=is_dry)
         others = {name: _shapes_of(plans)[1:] for name, plans in self._plans.items()}
-        if not any(others.values()):
+        if not any(others.values()) and not any(map(_has_excerpts, self._plans.values())):
             return
         found = cached(self.build())
         # In the order of the cell, because the key of a line has the results of those above it.
         for name, shapes in others.items():
+            found = self._drop_excerpts_for_hit(name, found, cached)
             for shape in shapes:
                 usual = self._wanted(name, self._shapes[name]) | ({name} if shape == "line" else set())
                 if usual <= found:
                     continue
-                with_shape = cached(self.build({name: shape}))
+                with_shape = cached(self._for_lookup(name, shape))
                 if self._wanted(name, shape) <= with_shape:
                     self._shapes[name], found = shape, with_shape
                     break
+
+    def _drop_excerpts_for_hit(
+        self, name: StepName, found: set[StepName], cached: Callable[[Built], set[StepName]]
+    ) -> set[StepName]:
+        """Do without excerpts if the cache has a rest only without them, as from 1.1.0. Return the hits."""
+        plans = self._plans[name]
+        first_stage = next(iter(plans[0].names.values()))
+        if name in found or f"{first_stage}[0]" not in found or not _has_excerpts(plans):
+            return found
+        self._plans[name] = [plan.without_excerpts() for plan in plans]
+        without = cached(self.build())
+        if name in without:
+            return without
+        self._plans[name] = plans
+        return found
+
+    def _for_lookup(self, name: StepName, shape: Shape) -> Built:
+        """Return a script with another shape for a line. A job's result, which has no output, does not count for it."""
+        script, lines = self.build({name: shape})
+        for step in self._wanted(name, shape):
+            lines[step] = replace(lines[step], watched=(*lines[step].watched, OUTPUT))
+        return script, lines
 
     def _wanted(self, name: StepName, shape: Shape) -> set[StepName]:
         """Return the steps that make the calls of a line, or take the results of its stages."""
@@ -147,13 +185,28 @@ def _only_of_stages(plans: Sequence[StagePlan]) -> frozenset[str]:
     return frozenset(names)
 
 
+def _has_excerpts(plans: Sequence[StagePlan]) -> bool:
+    return any(plan.loop.division.call_count < len(plan.names) for plan in plans)
+
+
+def _shape_without_cache(plans: Sequence[StagePlan]) -> Shape:
+    """Prefer one step, which also copes with values that cannot be copied, unless an argument's own step is safe."""
+    if not all(plan.has_fallback for plan in plans):
+        return "line"
+    # Only a step of its own tells the draws of an argument from those of the call around it.
+    if any(plan.is_assembled and not plan.generators for plan in plans):
+        return "line"
+    return _shapes_of(plans)[0]
+
+
 def _shapes_of(plans: Sequence[StagePlan]) -> list[Shape]:
     """Return the shapes that a line can have with the cache, the usual one first."""
     first = plans[0]
     shapes: list[Shape] = ["line"]  # Release 1.1.0 has cached all lines in this shape.
     if all(plan.argument is not None for plan in plans):
         shapes.insert(0, "arguments")
-    if not first.line.is_group and not any(plan.is_moved or plan.loop.division.is_asked_for for plan in plans):
+    needs_stages = any(plan.is_moved or plan.is_assembled or plan.loop.division.is_asked_for for plan in plans)
+    if not first.line.is_group and not needs_stages:
         shapes.insert(1, "whole")
     return shapes
 

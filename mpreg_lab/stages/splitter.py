@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from mpreg_lab.cells.loop_reasons import Cause, Reason, StaysWhole
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.scopes import free_names, root_of
+from mpreg_lab.cells.reading.survey import Surveyor
 from mpreg_lab.cells.reading.trees import at, copied_tree
 from mpreg_lab.cells.workflows.loops.division import Stage
 from mpreg_lab.cells.workflows.loops.verdicts import Loop, Verdict, verdicts_of
@@ -45,11 +46,13 @@ from .lifting import (
     enclosing,
     has_state,
     is_moved,
+    is_only_joined,
     moved_argument,
     with_lifted_arguments,
     with_references,
     without_call,
 )
+from .seeds import has_draws_beside, may_be_overtaken, seeded_in_notebook
 from .split_cell import SplitCell
 from .table_attributes import lost_attribute
 
@@ -90,6 +93,7 @@ class Splitter:
         self._needs_options = needs_options
         self._source, self._cell = draft.translation()
         self._nodes = nodes
+        self._can_continue = False
         self._verdicts: dict[str, list[Verdict]] = {}
         self._plans: list[StagePlan] = []
         self._names: set[str] = set(draft.names)
@@ -114,13 +118,21 @@ class Splitter:
         return any(each.id == name for operand in operands for each in free_names(operand))
 
     def prepare(
-        self, line: Line, variables: Callable[[], dict[str, Any]], *, keep: Keep, waits: bool = False
+        self,
+        line: Line,
+        variables: Callable[[], dict[str, Any]],
+        *,
+        keep: Keep,
+        waits: bool = False,
+        is_dry: bool = False,
     ) -> Mapping[str, object]:
         """See `notation.Prepare`.
 
         Args:
             waits: Whether the cell waits for the end of its run.
+            is_dry: Whether the workflow only shows what a cell that waits would do.
         """
+        self._can_continue = waits or is_dry
         plans = []
         for verdict in self._verdicts.get(line.name, ()):
             if verdict.way != "stages":
@@ -140,7 +152,7 @@ class Splitter:
                 except WorkflowError as error:
                     raise self._source.error(loop.written, str(error)) from error
         for plan in plans:
-            plan.has_fallback = plan.is_moved and waits
+            plan.waits = waits
         self._plans += plans
         if not plans or plans[0].verdict.form == "block":
             return {}
@@ -159,8 +171,29 @@ class Splitter:
         arguments = {each.line.name: each.arguments for each in script.evaluated}
         for plan in plans:
             if plan.verdict.form == "line" and not plan.is_moved:
-                plan.argument = self._step_of_argument(plan, arguments[plan.line.name])
-        return SplitCell(script, lines, self._source, plans)
+                argument = self._step_of_argument(plan, arguments[plan.line.name])
+                plan.is_assembled = argument is not None and not _is_only_joined(argument[1], [plan])
+                if argument is not None and (not plan.is_assembled or self._can_be_checked(plan, argument[1])):
+                    plan.argument = argument
+        return SplitCell(script, lines, self._source, plans, self._overtaken(plans, script))
+
+    def _overtaken(self, plans: list[StagePlan], script: Script) -> frozenset[int]:
+        """Return the lines whose moved calls would draw out of turn if the notebook made them after all."""
+        flow, drawn_here = self._cell.read_flow, script.outcome.uses.drawn_here
+        found = set()
+        for plan in plans:
+            statement = plan.verdict.statement
+            last_draw = max((drawn_here.get(name, 0) for name in plan.generators), default=0)
+            if flow and plan.generators and (last_draw >= statement.node.lineno or has_draws_beside(statement, flow)):
+                found.add(statement.node.lineno)
+        return frozenset(found)
+
+    def _can_be_checked(self, plan: StagePlan, argument: ast.expr) -> bool:
+        """Whether the line of an assembled argument can still become one rest, which evaluates it once more."""
+        if not self._can_continue or len(plan.verdict.loops) > 1:
+            return False
+        facts = Surveyor(plan.variables).peek(at(argument, ast.Expr(ast.Tuple([argument], ast.Load()))))
+        return not facts.side_effects and Act.PLOTS not in facts.effects.acts
 
     def _without_moved(self, line: Line, plans: list[StagePlan]) -> dict[str, object]:
         """Keep the notebook from evaluating the comprehensions that get stages."""
@@ -173,6 +206,10 @@ class Splitter:
         # A function of the user stays a step of its own, whose cache key has only the value of its argument.
         if not verdict.calls_own or len(arguments) < len(plans):
             return without_call(line)
+        for plan, argument in zip(plans, arguments, strict=True):
+            plan.is_assembled = not _is_only_joined(argument, plans)
+            if plan.is_assembled and not self._can_be_checked(plan, argument):
+                return without_call(line)
         names: dict[ast.expr, StepName] = {}
         references: dict[ast.expr, object] = {}
         for plan, argument in zip(plans, arguments, strict=True):
@@ -204,6 +241,7 @@ class Splitter:
             plan.is_moved = line.is_group or is_moved(line, value, vars(loop)["written"])
         if plan.is_moved:
             _check_state(plan)
+            self._check_seeds(plan)
         results = line.uses.keys()
         # The step does not wait for a line that writes a file if it uses a result of that line anyway.
         if verdict.follows_effects and (division.reads_files or division.is_asked_for):
@@ -224,6 +262,32 @@ class Splitter:
             plan.names[stage] = self._free_name(stage)
             plan.options[stage] = self._options(plan, stage)
         return plan
+
+    def _check_seeds(self, plan: StagePlan) -> None:
+        """Note the generators of a moved loop. Raise StaysWhole if a draw could not be noticed and made up for."""
+        flow, verdict = self._cell.read_flow, plan.verdict
+        assert flow is not None
+        plan.generators = seeded_in_notebook(flow)
+        if not plan.generators:
+            return
+        split = {name for name, found in self._verdicts.items() if any(each.loops for each in found)}
+        unsplit = [line for line in self._cell.lines.values() if line.name not in split]
+        is_overtaken = may_be_overtaken(verdict.statement, flow, unsplit, plan.variables)
+        if not self._can_continue or is_overtaken or not self._has_watched_argument(plan):
+            raise StaysWhole(Reason(Cause.MAY_DRAW))
+
+    def _has_watched_argument(self, plan: StagePlan) -> bool:
+        """Whether the code around a moved comprehension, which moves with it, is watched too or cannot draw."""
+        if plan.line.is_group:
+            return True
+        value, written = vars(plan.verdict.statement.node)["value"], vars(plan.loop)["written"]
+        argument = moved_argument(plan.line, value, written, None)
+        outermost = argument or next(iter(enclosing(value, written)), written)
+        loops = plan.verdict.loops
+        items = {name: () for loop in loops for name in loop.division.variables}
+        if is_only_joined(outermost, loops, plan.variables, items):
+            return True
+        return argument is not None and plan.verdict.calls_own and self._can_be_checked(plan, argument)
 
     def _check_move(self, verdict: Verdict, loop: Loop, variables: Mapping[str, Any]) -> None:
         """Raise StaysWhole if a comprehension that the notebook would evaluate cannot move to the nodes."""
@@ -294,13 +358,21 @@ class Splitter:
 
 def _check_state(plan: StagePlan) -> None:
     """Raise StaysWhole if calls that the notebook would make may depend on those before them, or on originals."""
-    if plan.verdict.is_seeded:  # A library can draw although no code shows it.
-        raise StaysWhole(Reason(Cause.MAY_DRAW))
     for name in sorted(shared_names(plan.loop.division.stages) & plan.variables.keys()):
         if has_state(plan.variables[name]):
             raise StaysWhole(Reason(Cause.HAS_STATE, name))
     if attribute := lost_attribute(plan.loop.written, plan.variables):
         raise StaysWhole(Reason(Cause.LOST_ATTRIBUTE, attribute))
+
+
+def _is_only_joined(argument: ast.expr, plans: list[StagePlan]) -> bool:
+    items: dict[str, list[Any]] = {}
+    for plan in plans:
+        for row in plan.rows():
+            for name, value in row.items():
+                items.setdefault(name, []).append(value)
+    are_known = all(plan.items is not None for plan in plans)
+    return is_only_joined(argument, [plan.loop for plan in plans], plans[0].variables, items if are_known else {})
 
 
 def _length(plan: StagePlan) -> int | None:

@@ -13,8 +13,7 @@ from msgspec.structs import replace
 from mpreg_lab.errors import MpregError
 from mpreg_lab.support.deprecation import warn_caller
 from mpreg_lab.types import FunctionName, StepName
-from mpreg_lab.workflow.model import Step
-from mpreg_lab.workflow.plan import EARLIER_RESULT, Plan, W, kept_steps, map_steps, with_latest_functions
+from mpreg_lab.workflow.plan import EARLIER_RESULT, Plan, W, kept_steps, with_latest_functions
 from mpreg_lab.workflow.record import RunRecord
 from mpreg_lab.workflow.stage_output import with_stages
 
@@ -52,7 +51,7 @@ class Rerun:
         reuse: Decides which of the results that the options would keep are still current.
         fresh: The steps that run even if they are cached.
         timeout: That of the new run.
-        change: Returns the step that takes the place of one, with the same name and inputs. None: they all stay.
+        change: Returns a workflow with other steps of the same names. None: they all stay.
     """
 
     def __init__(
@@ -71,7 +70,7 @@ class Rerun:
         self._reuses = from_failed or from_outdated or from_step is not None
         self.timeout = old.timeout if timeout is None else timeout
         self.fresh: tuple[StepName, ...] = ()
-        self.change: Callable[[Step], Step] | None = None
+        self.change: Callable[[Any], Any] | None = None
         plan = old.plan
         record = old.record
         if from_step is not None:
@@ -96,7 +95,7 @@ class Rerun:
 
     def workflow_from(self, workflow: W) -> W:
         """Return the workflow of the new run, given that of the old one."""
-        return with_latest_functions(workflow if self.change is None else map_steps(workflow, self.change))
+        return with_latest_functions(workflow if self.change is None else self.change(workflow))
 
     def start(self, submit: Callable[[Rerun], Future[R]]) -> R:
         """Ask the cache which results are current, and return the new run.

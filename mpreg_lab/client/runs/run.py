@@ -1099,7 +1099,7 @@ def start_rerun(
     from_step: str | None,
     from_outdated: bool,
     timeout: float | None,
-    change: Callable[[Step], Step] | None = None,
+    change: Callable[[Workflow], Workflow] | None = None,
 ) -> tuple[Run, Reuse]:
     """Same as `old.rerun(wait=False)`, but leave the message about outdated results to the caller.
 

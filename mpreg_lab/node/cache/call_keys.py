@@ -37,7 +37,7 @@ from mpreg_lab.values.packing import arriving_classes
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref, follow, substitute
 from mpreg_lab.workflow.plan import SENT_FUNCTION
-from mpreg_lab.workflow.steps.blocks import AFTER, ALIASES, STANDS_FOR, UNLESS_SEEDED, WHOLE
+from mpreg_lab.workflow.steps.blocks import AFTER, ALIASES, PASSED_ON, STANDS_FOR, UNLESS_SEEDED, WHOLE
 from mpreg_lab.workflow.steps.text import whole
 
 from .key_parts import SETTINGS, key_argument, key_parts, name_of, parameter_names
@@ -411,7 +411,7 @@ def read_arguments(
     shown = parameter_names(function, len(args)) if first else [_SENT, *parameter_names(args[0], len(args) - 1)]
     sees_order = type(function) is not FunctionType or function.__code__.co_flags & inspect.CO_VARKEYWORDS
     for name in kwargs if sees_order else sorted(kwargs):
-        if name in (AFTER, UNLESS_SEEDED, WHOLE):
+        if name in (AFTER, PASSED_ON, UNLESS_SEEDED, WHOLE):
             continue
         named[f"argument {name!r}"] = kwargs[name]
         shown.append(f"argument `{name}`")

@@ -51,7 +51,7 @@ from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
 from mpreg_lab.workflow.steps.blocks import WHOLE
-from mpreg_lab.workflow.steps.findings import Findings
+from mpreg_lab.workflow.steps.findings import OUTPUT, Findings
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.output_codec import DISPLAY_KEY, encode, find, with_display_key, without_notices
@@ -398,7 +398,7 @@ class CachedCall:
             self._outputs = {unescaped(each.path) for each in about.files if each.is_output}
             self._reasons = (Reason(ReasonKind.INPUT, f"it waits for `{awaited}`, which has run again"),)
             return None
-        if self._lacks_files_of_items(about):
+        if self._lacks_files_of_items(about) or (OUTPUT in self._call.watched and not _has_output(about)):
             return None
         found = self._cache.payload_for((head, tuple(buffers)))
         is_checked = found.size_bytes < _CHECKED_BYTES and type(found) is not Deferred
@@ -563,6 +563,12 @@ class CachedCall:
         if self._caching.is_stage and about is not None and (self._is_hit or self._is_observed):
             observed = Observed(about.files, about.untracked)
         return Lookup(note, key.arguments, key.described(line_of(self._call.step), again=not self._is_hit), observed)
+
+
+def _has_output(about: _About) -> bool:
+    if not isinstance(about, _AboutWithOutput):
+        return False
+    return not about.output.startswith(encode(_NO_OUTPUT))
 
 
 def _display_key() -> str:

@@ -6,11 +6,11 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from .blocks import AFTER, ALIASES, DRAW, GENERATORS, LINKED_STAGES, STAGES, UNLESS_SEEDED, WHOLE
+from .blocks import AFTER, ALIASES, DRAW, GENERATORS, LINKED_STAGES, PASSED_ON, STAGES, UNLESS_SEEDED, WHOLE
 
 COSTS = "<costs>"
 """A keyword argument of the step that lists the items of a loop."""
-INTERNAL_KEYWORDS = frozenset((AFTER, COSTS, DRAW, GENERATORS, LINKED_STAGES, STAGES, UNLESS_SEEDED, WHOLE))
+INTERNAL_KEYWORDS = frozenset((AFTER, COSTS, DRAW, GENERATORS, LINKED_STAGES, PASSED_ON, STAGES, UNLESS_SEEDED, WHOLE))
 _OF_STAGE = re.compile(r"<(.+?)(?: \(\d+\))?>")
 """The keyword with the result of an earlier stage, such as `<df (2)>`."""
 

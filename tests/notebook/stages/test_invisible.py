@@ -4,6 +4,7 @@ import pytest
 
 from mpreg_lab.notebook import cell_stages
 from mpreg_lab.stages import splitter
+from mpreg_lab.stages.failures import is_computed
 from tests.notebook.stages.cells import SETUP, compare, fan_outs, last_run, reasons, run_cell
 from tests.notebook.stages.cells import notebook as notebook
 
@@ -127,6 +128,33 @@ def test_a_line_that_was_cached_as_one_rest_stays_a_hit(notebook, monkeypatch):
         run_cell(notebook, cell, "--cache")
 
     assert computed(run_cell(notebook, cell, "--cache")) == []
+
+
+def test_a_rest_that_was_cached_without_excerpts_stays_a_hit(notebook, monkeypatch):
+    cell = "out = 0\nfor n in months:\n table = load(n)\n out += table.size"
+    notebook.begin(SETUP + FILES)
+    with monkeypatch.context() as patch:
+        patch.setattr("mpreg_lab.cells.workflows.loops.division.Divider._reductions_of", lambda *_: [])
+        patch.setattr("mpreg_lab.stages.fan_outs.StagedScript._describe_whole", lambda *_: None)
+        run_cell(notebook, cell, "--cache")
+
+    run = run_cell(notebook, cell, "--cache")
+    edited = run_cell(notebook, cell + " * out", "--cache")
+
+    assert (computed(run), run["out"], fan_outs(run)) == ([], 18, {"each table": 3})
+    assert len(edited.record.groups) == 2
+
+
+def test_a_result_without_output_does_not_take_the_place_of_stages(notebook):
+    notebook.begin(SETUP + FILES + "from mpreg_lab import parse_workflow")
+    notebook.shell.user_ns["text"] = READING["loop"]
+    notebook.run("from mpreg_lab.workflow.cache_options import with_cache")
+    assert notebook.run("cluster.run(with_cache(parse_workflow(text, globals()).workflow))").error is None
+
+    seen = notebook.run(f"%%mpreg_workflow --cache\n{READING['loop']}")
+
+    assert "month 3\nreads 3" in seen.printed
+    assert last_run(notebook)["read(n)", 2] == 2
 
 
 DRAW = "def draw(n):\n    return float(np.random.default_rng().random())\n"
@@ -270,7 +298,7 @@ MOVED = [
 def test_calls_that_depend_on_those_before_them_stay_in_the_notebook(notebook, form, function, setup):
     run = compare(notebook, form.format(function), STATE + setup)
 
-    assert f"{function}(n)" not in fan_outs(run)
+    assert f"{function}(n)" not in fan_outs(run) or is_computed(run, f"{function}(n)")
 
 
 @pytest.mark.parametrize("form", MOVED)

@@ -59,7 +59,6 @@ class Stage(Piece):
         is_kept: Whether plain Python keeps the results of all items.
         shares: Whether its result may contain objects that exist outside of the iteration.
         readers: The number of stages that need it.
-        is_reduced: Whether the rest receives the results of the next stage instead, which is a `Reduction`.
     """
 
     outputs: tuple[str, ...] = ()
@@ -75,7 +74,6 @@ class Stage(Piece):
     is_kept: bool = False
     shares: bool = False
     readers: int = 0
-    is_reduced: bool = False
 
     @property
     def needs(self) -> list[Stage]:
@@ -131,6 +129,10 @@ class Division:
     def is_asked_for(self) -> bool:
         """Whether its author has given options to a stage."""
         return any(stage.options for stage in self.stages)
+
+    def reduces(self, stage: Stage) -> bool:
+        """Return whether the rest receives the results of the next stage instead, which is a `Reduction`."""
+        return any(type(each) is Reduction and stage in each.follows for each in self.stages)
 
 
 class Divider:
@@ -555,7 +557,6 @@ class Divider:
         wanted = tuple([None if name in whole else self._reads[stage, name].wanted for name in stage.outputs])
         if set(wanted) in ({None}, {()}):
             return []
-        stage.is_reduced = True
         source = ast.unparse(stage.expression) if stage.expression else ", ".join(stage.outputs)
         title = at(stage.statements[0], ast.Name(EXCERPT + source, ast.Load()))
         reduction = Reduction([assignment(VALUE, title)], outputs=stage.outputs, expression=title, wanted=wanted)

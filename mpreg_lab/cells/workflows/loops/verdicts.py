@@ -55,7 +55,6 @@ class Verdict:
         reason: Why a loop of it stays whole. None: none does.
         warning: How its stages may differ from the loop, which has them because of its options. Empty: they do not.
         follows_effects: Whether a statement above it may write files or has other side effects.
-        is_seeded: Whether a global random generator has a seed, or gets one in the cell.
         calls_own: Whether its value is a call of a function of the user.
     """
 
@@ -66,7 +65,6 @@ class Verdict:
     reason: Reason | None = None
     warning: str = ""
     follows_effects: bool = False
-    is_seeded: bool = False
     calls_own: bool = False
 
     @property
@@ -218,7 +216,6 @@ class _Finder:
         """Read the next statement."""
         if verdict is not None and verdict.step and verdict.reason is None:
             verdict.follows_effects = any(facts.side_effects for facts in self._facts.values())
-            verdict.is_seeded = self._is_seeded
             value = vars(statement.node).get("value")
             verdict.calls_own = verdict.form == "line" and isinstance(value, ast.Call) and self._is_own(value)
             self._divide(verdict)
