@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import os
 import struct
-import sys
 from collections.abc import Callable, Collection, Hashable, Iterator
 from contextlib import contextmanager
 from typing import Any, Protocol
@@ -37,7 +36,7 @@ class _OfPython:
     """The generator of `random`. Comparing one draw with that of a copy is far quicker than reading its state."""
 
     def __init__(self, module: Any) -> None:
-        self._global = _object_of("random")
+        self._global = module.getstate.__self__  # Watches and mocks replace the functions that seed and draw.
         self._copy = module.Random()
 
     def is_fresh(self) -> bool:
@@ -54,7 +53,7 @@ class _OfNumpy:
 
     def __init__(self, module: Any) -> None:
         self._module = module
-        self._global = _object_of("numpy.random")
+        self._global = module.get_state.__self__
         self._copy = module.RandomState()
 
     def is_fresh(self) -> bool:
@@ -179,11 +178,3 @@ def _note_call(name: str, arguments: tuple[Any, ...], is_seed: bool) -> None:
 def _torch_seed() -> int | None:
     module = imported("torch")
     return None if module is None else int(module.initial_seed())
-
-
-def _object_of(name: str) -> Any:
-    """Return a global generator itself, whose methods no watch and no mock has replaced."""
-    place = GLOBAL_GENERATORS[name].place
-    assert place is not None
-    module, variable = place
-    return getattr(sys.modules[module], variable)
