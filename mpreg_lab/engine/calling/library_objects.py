@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import io
 import logging
+import sys
 from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import lru_cache, partial
 from types import BuiltinMethodType, FunctionType, MethodType, ModuleType
@@ -62,7 +63,7 @@ def bound_values(called: Any) -> Iterator[tuple[str, Any]]:
 
 def watch_objects(objects: dict[str, Any], run: RunId) -> Callable[[], list[str]]:
     """Note the state of objects. Return a function that returns the names of those that have changed."""
-    fingerprints = LastingFingerprints()
+    fingerprints = _WithoutCookies()
     large = _large_in(run)
 
     def state_of(name: str) -> object:
@@ -78,6 +79,14 @@ def watch_objects(objects: dict[str, Any], run: RunId) -> Callable[[], list[str]
 
     noted = {name: state_of(name) for name in objects if name not in large}
     return lambda: [name for name, state in noted.items() if state_of(name) != state]
+
+
+class _WithoutCookies(LastingFingerprints):
+    """Leaves out the cookies that a session collects while it sends data, which does arrive."""
+
+    def state_of(self, value: Any, state: Any) -> Any:
+        jar = getattr(sys.modules.get("http.cookiejar"), "CookieJar", ())
+        return {} if issubclass(type(value), jar) else super().state_of(value, state)
 
 
 @lru_cache(64)

@@ -36,7 +36,7 @@ CHANGES = {
 USES = {
     "fitted": ("Ridge().fit(X, y)", "fitted.predict(X)"),
     "scratch": ("Ridge()", "scratch.set_params(alpha=n + 1); scratch.fit(X, y); return scratch.score(X, y)"),
-    "session": ("requests.Session()", "session.prepare_request(requests.Request('GET', 'http://127.0.0.1/'))"),
+    "session": ("requests.Session()", "session.cookies.set('visit', str(n))"),
     "log": ("logging.getLogger('study')", "log.debug('item %s', n)"),
     "stemmer": ("snowballstemmer.stemmer('english')", "out = []; out.append(stemmer.stemWord(f'{n}running'))"),
     "roads": ("nx.path_graph(50)", "nx.write_edgelist(roads, io.BytesIO()); return roads.degree[n]"),
