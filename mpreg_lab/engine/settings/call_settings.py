@@ -21,7 +21,9 @@ class CallSettings:
     def __init__(self) -> None:
         variables = copy_context()
         has_decimal = any(type(value) is decimal.Context for value in variables.values())
-        self._decimal = _decimal_fields(decimal.getcontext().copy()) if has_decimal else None
+        # The copy must stay alive: its `traps` point into its memory, without a reference to it.
+        self._context = decimal.getcontext().copy() if has_decimal else None
+        self._decimal = _decimal_fields(self._context) if has_decimal else None
         self._read_threads()
 
     def may_have_changed(self, before: Context) -> bool:
