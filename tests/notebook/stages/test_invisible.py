@@ -375,11 +375,11 @@ def counted(n):
         ("zipfile.ZipFile(f'{n}.zip').extract('data.csv')\n out += total(pd.read_csv('data.csv'))", "writes files"),
         ("out += counted(n)", "writes files"),
         ("out += score(n)\n Path(f'{n}.zip').replace('last.zip')", "writes files"),
-        ("gc.enable()\n out += score(n)", "setting"),
+        ("csv.register_dialect('tabs', 'excel-tab')\n out += score(n)", "setting"),
     ],
 )
 def test_a_loop_whose_order_matters_stays_whole(notebook, body, reason):
-    run = compare(notebook, f"out = 0\nfor n in months:\n {body}", "import gc" + ARCHIVES)
+    run = compare(notebook, f"out = 0\nfor n in months:\n {body}", "import csv" + ARCHIVES)
 
     assert fan_outs(run) == {}
     assert reason in reasons(run)
