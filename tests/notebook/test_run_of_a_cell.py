@@ -1,5 +1,7 @@
 """The variable of `-o` has the results and the notices of its own cell."""
 
+from IPython.utils.capture import capture_output
+
 from mpreg_lab import LocalCluster
 from tests.notebook import test_cell_findings
 from tests.notebook.test_cell_findings import on_processes, said
@@ -33,6 +35,18 @@ def test_a_cell_shows_each_notice_once_and_the_store_has_them(notebook, tmp_path
     notebook.user_ns["saving"].stop()
     with LocalCluster(1, store=tmp_path) as later:
         assert later.runs[-1].notices == notices
+
+
+@on_processes
+def test_the_run_of_a_parallel_loop_has_its_warning(notebook):
+    run(notebook, "items = [masked, masked.copy()]\ndef head(item): return item[:1]")
+
+    with capture_output() as captured:
+        notebook.run_cell("%%mpreg_parallel --always\nrows = [head(item) for item in items]").raise_error()
+
+    kept = notebook.user_ns["cluster"].runs[-1]
+    [notice] = kept.from_json(kept.to_json()).notices
+    assert captured.stderr.count(notice.text) == 1
 
 
 @on_processes

@@ -15,7 +15,7 @@ from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.copies.step_warnings import warn_of_step
 from mpreg_lab.values.inspection.acted_on import acted_on
-from mpreg_lab.values.inspection.bytecode import written_by
+from mpreg_lab.values.inspection.bytecode import mentions, written_by
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.workflow.steps.notices import NoticeKind
 from mpreg_lab.workflow.steps.wrappers import layers_of, user_function
@@ -26,6 +26,10 @@ from .known_functions import Known
 from .library_objects import bound_values, objects_among, watch_objects
 
 _MOST_RUNS = 16
+_MOST_EFFORT = 8 * LARGE
+"""That of an array of 8 MB, or of a dict of 20,000 lists, which takes 20 ms to read."""
+_ALL_VARIABLES = "<all>"
+"""In `Known.large`: together, the variables of the function take longer than that."""
 
 
 def watch_variables(
@@ -70,6 +74,23 @@ def watch_variables(
     check = ChangeCheck({}, process=False).watch(variables, Budget(known.large, written))
     changed_objects = watch_objects(objects, run) if objects else list
     return lambda: _warn(function, known, run, [change.name for change in check.changes()] + changed_objects())
+
+
+def check_within_budget(called: Any, known: Known, code: dict[str, Any]) -> ChangeCheck:
+    """Note all that some code reaches. Once that has taken long, note the variables as for a loop: see `Budget`."""
+    if _ALL_VARIABLES not in known.large:
+        check = ChangeCheck(code, process=False)
+        if sum(part.fingerprint.effort for part in check.parts.found) > _MOST_EFFORT:
+            for part in check.parts.found:
+                Budget(known.large, ()).note(part, part.fingerprint)
+            known.large.add(_ALL_VARIABLES)
+        return check
+    reached, codes = _variables_of(called, partial(_without_data, known, False), only_sent=False)
+    variables = [part for part in reached if _is_watched(part.value) or _is_own_object(part.value)]
+    written = {name for each in codes for name in written_by(each)}
+    check = ChangeCheck({}, process=False).watch(variables, Budget(known.large, written))
+    check.names = frozenset(name for each in codes for name in mentions(each).names)
+    return check
 
 
 def _variables_of(

@@ -49,7 +49,9 @@ from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, OWNER, PROCESS, 
 from mpreg_lab.workflow.steps.wrappers import name_of, owner_of, user_function, wrapper
 
 from .change_check import Change, ChangeCheck
+from .changed_variables import check_within_budget
 from .guards import Copies, Guards
+from .known_functions import known_of
 from .seed_watch import SeedWatch
 
 _OWN_KEYWORDS = (ALIASES, GENERATORS, STAGES, UNLESS_SEEDED, WHOLE)
@@ -89,7 +91,10 @@ class StepWatch:
             guards.check_at_end(self.end)
         # The object of a method is compared like an argument.
         code = self._called if self._owner is None else only_code(user_function(self._called)).references
-        check = ChangeCheck({name_of(self._called): code}, process=False)
+        if WARNS in self._watched:  # Reading a dict of 100,000 lists around each step of a job takes 0.2 s.
+            check = check_within_budget(self._called, known_of(self._called), {name_of(self._called): code})
+        else:
+            check = ChangeCheck({name_of(self._called): code}, process=False)
         self._names |= check.names
         if ARGUMENTS in self._watched and NO_LINKS not in self._watched:
             self._variables = variables_in(check.parts)

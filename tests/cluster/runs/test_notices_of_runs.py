@@ -89,6 +89,18 @@ def test_a_warning_of_the_parser_is_a_notice_and_is_not_repeated(cluster, variab
     assert [notice.text for notice in cluster.run(script.workflow).notices] == [str(warned[0].message)]
 
 
+@pytest.mark.parametrize("size", [1, 100_000])
+def test_a_changed_variable_is_noticed_in_each_run_beside_a_table_of_any_size(cluster, variables, size):
+    variables |= {"table": {key: [key] for key in range(size)}, "seen": []}
+    exec(f"def note(x): return hide(seen) + table[{size - 1}][0]", variables)
+    cluster.register(variables["note"])
+    workflow = parse_workflow("sizes = [note(x) for x in range(2)]", variables).workflow
+
+    for _ in range(2):
+        with pytest.warns(RuntimeWarning, match="has changed 'seen'"):
+            assert [notice.values for notice in cluster.run(workflow).notices] == [("seen",)]
+
+
 def test_a_parsed_workflow_equals_its_pickle(variables):
     workflow = parse_workflow(LOSES, variables).workflow
 
