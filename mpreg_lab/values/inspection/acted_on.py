@@ -52,10 +52,15 @@ def _names_in(code: CodeType) -> set[str]:
     reset: set[str] = set()
     chains: dict[_Place, _Chain] = {}
     aliases: list[tuple[str, list[str]]] = []
+    unplaced: tuple[str, ...] = ()
     instructions = [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
     for each, following in pairwise(instructions):
         start, end = _span_of(each)
         chain = chains.setdefault(start, _Chain([], []))
+        if not chain.names and (each.opname in ATTRIBUTE or _WRITES.fullmatch(each.opname)):
+            chain.names.extend(unplaced)
+        if each.opname.startswith(_LOADS):
+            unplaced = _names_of(each)[1:] or unplaced  # The second of two variables has no place of its own.
         if each.opname.startswith(_LOADS) or each.opname in ATTRIBUTE:
             chain.names.extend(_names_of(each))
         elif _WRITES.fullmatch(each.opname):
