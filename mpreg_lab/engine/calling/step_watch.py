@@ -17,6 +17,7 @@ from mpreg_lab.engine.settings.call_settings import CallSettings
 from mpreg_lab.engine.settings.process_marks import Kind, ProcessMarks
 from mpreg_lab.engine.tracking.file_uses import FileUses
 from mpreg_lab.engine.tracking.network_errors import keep_out_of_cache
+from mpreg_lab.types import ATOMS
 from mpreg_lab.values.comparing.array_views import Memory, may_share_memory
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
 from mpreg_lab.values.comparing.parts import Parts
@@ -147,11 +148,11 @@ class StepWatch:
 
     def note_arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Callable[..., None] | None:
         """Return what to call with the result. None: no argument can change, and it can share no object."""
-        unchanging = kinds_without_parts()
-        if not kwargs and self._owner is None and not self._variables and unchanging.issuperset(map(type, args)):
+        if not kwargs and self._owner is None and not self._variables and ATOMS.issuperset(map(type, args)):
             return None  # The usual item of a brief loop.
         given: dict[Slot, Any] = dict([*enumerate(args), *kwargs.items(), *kwargs.get(ALIASES, {}).items()])
         given[OWNER] = self._owner
+        unchanging = kinds_without_parts()
         arguments = {
             slot: value
             for slot, value in given.items()
