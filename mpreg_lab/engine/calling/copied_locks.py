@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextvars import ContextVar
 from functools import partial
 from itertools import islice
 from types import FunctionType, MappingProxyType, MemberDescriptorType, MethodType, ModuleType, SimpleNamespace
@@ -41,6 +42,9 @@ _IN_ARGUMENT = "in an argument"
 _BUILT_IN = frozenset((*CONSTANTS, FunctionType, list, tuple, dict))
 _MOST_VALUES = 300
 _MOST_ITEMS = 8
+
+is_serial = ContextVar("mpreg_is_serial", default=False)
+"""Whether the current step has a limit of one call at a time, which does the work of any lock or semaphore."""
 
 
 def watch_locks(given: Any, known: Known, run: RunId | None) -> Callable[[], None] | None:
@@ -144,6 +148,8 @@ def _noun(value: object) -> str:
 def _warn(given: Any, locks: list[str]) -> None:
     name = name_of(given)
     for lock in dict.fromkeys(locks):
+        if is_serial.get() and not lock.startswith("limiter"):  # A limiter may count calls per second.
+            continue
         text = (
             f"{name}() has a copy of the {lock}, which does not count the calls that have other copies. To limit "
             "all calls, give the loop limit=N, or the line of a workflow `| limit(N)`. For calls per second, use rate"

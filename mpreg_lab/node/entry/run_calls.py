@@ -387,7 +387,11 @@ class RunCalls:
             self._watched(step) if self._is_watched else (),
             not self._is_open and key not in self._results.released,
             self._is_weighed(key),
+            is_serial=self._is_serial(step),
         )
+
+    def _is_serial(self, step: Step) -> bool:
+        return (step.limit == 1 and not step.limit_per_node) or self._scheduler.attempts.jobs_of(step) == 1
 
     def _is_weighed(self, key: int) -> bool:
         return self._has_temporary and self._cell is not None and self._cell.is_temporary(self._name(key))

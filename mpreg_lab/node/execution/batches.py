@@ -173,6 +173,7 @@ class BatchCalls(Sequence[Call]):
             item=item,
             loop=self._first.loop,
             watched=self._first.watched,
+            is_serial=self._first.is_serial,
         )
 
     def load(self, job: Job, caller: Caller) -> None:

@@ -16,7 +16,7 @@ from weakref import WeakKeyDictionary
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.calling.copied_locks import warn_of_locks_in
+from mpreg_lab.engine.calling.copied_locks import is_serial, warn_of_locks_in
 from mpreg_lab.engine.calling.fresh_generators import begin_work, end_work
 from mpreg_lab.engine.calling.guards import Copies
 from mpreg_lab.engine.calling.import_times import take_import_s
@@ -302,6 +302,8 @@ class Caller:
             variables.run(variable.set, value)
         variables.run(enter_step, job.run, call.step, call.attempt, self.node, printed)
         variables.run(capture_with, printed)
+        if call.is_serial:
+            variables.run(is_serial.set, True)
         reclaim_streams()
         return variables
 

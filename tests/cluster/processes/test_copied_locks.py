@@ -94,6 +94,17 @@ def test_a_lock_inside_an_object_gets_the_warning_if_the_code_can_take_it(cluste
     assert [each.message for each in warned if each.category is CopyWarning] == []
 
 
+def test_calls_that_run_one_at_a_time_get_no_warning(cluster):
+    ways = [({"limit": 1}, False), ({"n_jobs": 1}, False), ({"limit": 2}, True)]
+    for options, warns in [*ways, ({"limit": 1, "limit_per_node": True}, True)]:
+        names = {"__name__": "__main__"}
+        exec(CLIENTS, names)
+        with warnings.catch_warnings(record=True, action="always") as warned:
+            assert list(cluster.options(**options).map(names["direct"], range(20))) == list(range(20))
+
+        assert any(each.category is CopyWarning for each in warned) == warns, options
+
+
 def test_a_semaphore_that_cannot_be_sent_gets_advice_that_works(cluster):
     async def wait_at(gate):
         await asyncio.gather(*[hold(gate) for _ in range(2)])
