@@ -1,8 +1,10 @@
 """A file that a library writes keeps the order of a cell or gets a warning, also if the catalog lacks the call."""
 
+import msgspec
 import pytest
 
 from mpreg_lab.libraries import catalog
+from mpreg_lab.node.execution.cached_call import _About
 from tests.notebook import test_magics
 from tests.notebook.test_cell_findings import said
 from tests.notebook.test_magics import run
@@ -141,6 +143,31 @@ def test_the_cache_notices_the_file_that_a_library_reads_in_a_loop(notebook):
         said(notebook, STAGES.format("int(pd.read_csv(f'{n}.csv').iloc[0, 0])"), "--assign --cache")
 
         assert notebook.user_ns["out"] == dict.fromkeys((1, 2, 3), value)
+
+
+def test_a_loop_that_a_release_has_cached_without_its_files_runs_once_more(notebook, monkeypatch):
+    def as_released(about):
+        fields = msgspec.to_builtins(about) | {"files": []}
+        del fields["has_library_files"]
+        return msgspec.json.encode(fields)
+
+    def status_of(call):
+        said(notebook, STAGES.format(call), "--assign --cache -o run")
+        return notebook.user_ns["run"].record.steps["each found[0]"].status
+
+    reads, computes = "pd.read_csv(f'{n}.nc')", "late(pd.Series([n]))"
+    with monkeypatch.context() as patch:
+        patch.setattr(_About, "encoded", as_released)
+        assert [status_of(reads), status_of(computes)] == ["done", "done"]
+
+    assert [status_of(reads), status_of(reads), status_of(computes)] == ["done", "cached", "cached"]
+
+
+def test_the_cache_of_a_library_gives_no_warning(notebook):
+    run(notebook, "import joblib, statistics\ncached_mean = joblib.Memory('kept', verbose=0).cache(statistics.mean)")
+
+    assert not warned(notebook, FAN_OUT.format("late(cached_mean([1, 2]) + n)"))
+    assert "out[2]" in notebook.user_ns["run"].record.steps
 
 
 @pytest.mark.parametrize("notebook", ["--processes"], indirect=True)

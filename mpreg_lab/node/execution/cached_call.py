@@ -23,6 +23,7 @@ from mpreg_lab.engine.figures import painter
 from mpreg_lab.engine.output import Printed
 from mpreg_lab.engine.tracking import FileWatch, file_changes
 from mpreg_lab.engine.tracking.named import Named
+from mpreg_lab.engine.tracking.unseen import uses_files_through_library
 from mpreg_lab.errors import MpregError, NotCachedError
 from mpreg_lab.node.cache.cache import Answer, Cache
 from mpreg_lab.node.cache.cached_results import loading_for, pack_result, unpack_result
@@ -49,6 +50,7 @@ from mpreg_lab.values.inspection.lazy_attributes import keeping_lazy_attributes,
 from mpreg_lab.values.inspection.libraries import version_of
 from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
+from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
 from mpreg_lab.workflow.steps.blocks import WHOLE
 from mpreg_lab.workflow.steps.findings import OUTPUT, Findings
@@ -57,6 +59,7 @@ from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.output_codec import DISPLAY_KEY, encode, find, with_display_key, without_notices
 from mpreg_lab.workflow.steps.text import whole
 from mpreg_lab.workflow.steps.whole_calls import arguments_of
+from mpreg_lab.workflow.steps.wrappers import WRAPPER_CODE, layers_of
 
 from .earlier_iterations import EarlierKey, keys_of_iteration
 from .jobs import Job
@@ -85,6 +88,7 @@ class _About(msgspec.Struct, frozen=True, tag="result 1"):
     Attributes:
         result: The digest of the result.
         libraries: The versions of the libraries whose objects it contains.
+        has_library_files: Whether `files` is known to have those that libraries have opened.
     """
 
     computed_at: float
@@ -93,6 +97,7 @@ class _About(msgspec.Struct, frozen=True, tag="result 1"):
     libraries: dict[str, str]
     files: tuple[FileState, ...]
     untracked: tuple[str, ...]
+    has_library_files: bool = False
 
     def encoded(self) -> bytes:
         try:
@@ -110,7 +115,7 @@ class _About(msgspec.Struct, frozen=True, tag="result 1"):
         return found
 
 
-class _AboutWithOutput(_About, frozen=True, tag="result 2"):
+class _AboutWithOutput(_About, frozen=True, kw_only=True, tag="result 2"):
     """The same for a line of a cell. Loops keep the first format, because their hits are quiet.
 
     Attributes:
@@ -338,6 +343,18 @@ class CachedCall:
         named = {os.path.realpath(each) for each in self._batch.arguments() if _is_file_of_user(each)}
         return bool(named) and not named <= {os.path.realpath(unescaped(each.path)) for each in about.files}
 
+    def _lacks_files_of_libraries(self, about: _About) -> bool:
+        """Whether 1.2.0 or earlier has cached a call below one of our wrappers, where it missed such files."""
+        if about.has_library_files or self._key is None or not uses_files_through_library(self._key.parts):
+            return False
+        function: Any = self._function
+        if self._call.function == SENT_FUNCTION:
+            function = self._call.arguments.value()[0][0]
+        if type(function) is Ref and function.step in self._values:
+            function = self._values[function.step].value()
+        inner = [layer.func if isinstance(layer, functools.partial) else layer for layer in layers_of(function)]
+        return any(type(each) is FunctionType and each.__code__ in WRAPPER_CODE for each in inner)
+
     def _read_with_cookies(self) -> ReadArguments:
         run = RunId(f"{self._job.run}/0.5.0")
         of_loop = None if self._of_loop is None else shared_arguments_of(run, self._caching.batch)
@@ -399,6 +416,9 @@ class CachedCall:
             self._reasons = (Reason(ReasonKind.INPUT, f"it waits for `{awaited}`, which has run again"),)
             return None
         if self._lacks_files_of_items(about) or (OUTPUT in self._call.watched and not _has_output(about)):
+            return None
+        if self._lacks_files_of_libraries(about):
+            self._reasons = (Reason(ReasonKind.FILE, "an earlier release has not noted its files"),)
             return None
         found = self._cache.payload_for((head, tuple(buffers)))
         is_checked = found.size_bytes < _CHECKED_BYTES and type(found) is not Deferred
@@ -465,7 +485,9 @@ class CachedCall:
         changed = self._key.end() or self._changed_argument()
         seen, made = self._watch.result(self._key.filled, self._key.reused), result.fingerprint()
         libraries = {name: version_of(name) for name in made.libraries}
-        self._about = _About(runtime.time(), ran_s, made.digest.hex(), libraries, seen.files, seen.untracked)
+        self._about = _About(
+            runtime.time(), ran_s, made.digest.hex(), libraries, seen.files, seen.untracked, has_library_files=True
+        )
         self.problem = changed or seen.problem or ""
         if self.problem:
             return
