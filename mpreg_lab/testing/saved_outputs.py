@@ -99,9 +99,9 @@ def _with_saved_progress(new: Sequence[Output], saved: Sequence[Output]) -> list
     for output in new:
         ended, newline, last = output.get("text", "").rpartition("\n")
         earlier = texts.get(output.get("name"), "").rpartition("\n")[2]
-        shown = last.rstrip("\r ")
+        shown = last.rstrip("\r ").rpartition("\r")[2]
         same: Any = copy.copy(output)
-        if shown and (earlier == shown or (last.endswith("\r") and earlier.endswith(shown))):
+        if shown and (earlier == shown or ("\r" in last and earlier.endswith(shown))):
             same["text"] = ended + newline + earlier
         outputs.append(same)
     return outputs
