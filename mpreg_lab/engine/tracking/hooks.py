@@ -164,7 +164,8 @@ def report(handler: Handler, frame: FrameType | None, *args: Any) -> None:
 
 def _report_reading(handler: Handler, frame: FrameType | None, file: Any, *args: Any) -> None:
     """Like `report`, for an operation that only looks at one path. A loop can repeat that thousands of times."""
-    if not (ledgers := _receivers()):
+    # The opening of a descriptor was reported. As an unknown operation, it would let all paths count again.
+    if type(file) is int or not (ledgers := _receivers()):
         return
     path = file if type(file) is str else str(file) if issubclass(type(file), PurePath) else ""
     if path in ledgers[0].readings and path in ledgers[-1].readings and len(ledgers) <= 2:
@@ -196,10 +197,18 @@ def _unreported_directory() -> str:
         _is_reporting.reset(token)
 
 
+def is_watched() -> bool:
+    """Whether the cache or a parallel cell depends on the files that the current context uses."""
+    return bool(_receivers())
+
+
 def _receivers() -> tuple[Ledger, ...]:
     if _is_reporting.get():
         return ()
-    ledgers, second = current_ledgers(), _also.get()
+    second = _also.get()
+    if second is not None and _open == [second]:  # A shortcut for the iterations of a parallel cell.
+        return (second,)
+    ledgers = current_ledgers()
     return ledgers if second is None or second in ledgers else (*ledgers, second)
 
 

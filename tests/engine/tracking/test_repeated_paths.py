@@ -1,5 +1,6 @@
 """A loop can look at one path thousands of times. That costs little, and hides nothing that happens in between."""
 
+import os
 from pathlib import Path
 
 import pytest
@@ -33,6 +34,21 @@ def test_an_iteration_walks_the_stack_only_for_its_first_look_at_a_path(words, m
         with ledger.watching():
             walks.clear()
             look(words, times)
+            counts.append(len(walks))
+        assert list(ledger.take().read) == [str(words)]
+
+    assert counts[1] <= counts[0]
+
+
+def test_descriptors_and_files_of_the_system_do_not_make_an_iteration_walk_the_stack_again(words, monkeypatch):
+    ledger, walks, counts = OutsideLedger(), calls_of(monkeypatch, hooks, "_origin"), []
+
+    for times in (2, 200):
+        with ledger.watching():
+            walks.clear()
+            for _ in range(times):
+                with os.fdopen(os.open(words, os.O_RDONLY)):
+                    Path(os.devnull).exists()
             counts.append(len(walks))
         assert list(ledger.take().read) == [str(words)]
 
