@@ -64,6 +64,7 @@ from .reconnection import FIRST_PAUSE_S, Dialer, pauses
 from .runs.rows import RowRun
 from .runs.run import Run, note_functions
 from .session import OVERDUE_S, Session, call_soon
+from .shares import Processors
 
 MAX_RUNS = 50_000
 """Runs of a client that may be in progress at once. Each needs some kilobytes in the client and on its entry node."""
@@ -104,6 +105,8 @@ class AsyncClient:
         self._session = Session(self._address)
         self._share_values = False
         self._functions: LocalFunctions | None = None
+        self._processors: Processors | None = None
+        """None: the nodes are no processes that this program has started."""
         self._sent_libraries: set[str] = set()
 
     @classmethod
@@ -135,6 +138,8 @@ class AsyncClient:
         client._functions = functions
         if functions is not None:
             functions.clients.add(client)
+            if functions.by_code and not functions.is_remote:
+                client._processors = Processors()
         client._session = Session(dialer or client._address, workers)
         client._session.take(connection)
         return client
@@ -499,7 +504,9 @@ class AsyncClient:
                 are_pickled=functions is not None and functions.by_code and not functions.is_remote,
             )
             workflow, steps = plan.workflow, plan.workflow.steps
-            local = LocalRun(plan, run.record, values) if peer.connection.carries_objects else None
+            is_call = not listed and len(steps) == 1 and workflow.cell is None  # Any number of them may follow.
+            shares = {} if self._processors is None or is_call else self._processors.for_plan(plan)
+            local = LocalRun(plan, run.record, values, shares) if peer.connection.carries_objects else None
             if local is None:
                 stripped = tuple(msgspec.structs.replace(step, args=(), kwargs={}) for step in steps)
                 workflow = msgspec.structs.replace(workflow, steps=stripped)
@@ -559,7 +566,7 @@ class AsyncClient:
             raise ConnectionLostError("the connection to the cluster has ended")
         is_loop = run.table.has_ranges and not peer.text  # JSON has no ranges.
         values: dict[int, Payload | RemoteResult] = RangeValues(payload_of) if is_loop else {}
-        local = LocalRun(NO_STEPS, run.record, values) if peer.connection.carries_objects else None
+        local = LocalRun(NO_STEPS, run.record, values, run._shares) if peer.connection.carries_objects else None
         run.copies_results, run.lazy, run.can_define = not self._share_values, True, self._functions is not None
         if self.runs.stored is not None and run.is_listed:
             run.produced = values

@@ -25,6 +25,7 @@ from mpreg_lab.node.execution import journal
 from mpreg_lab.node.execution.module_copies import Differences, modules
 from mpreg_lab.node.execution.process_state import ProcessState
 from mpreg_lab.node.execution.stack_probe import ProbedNode
+from mpreg_lab.node.execution.step_threads import StepThreads
 from mpreg_lab.protocol.messages import FunctionInfo, Member
 from mpreg_lab.system import children, loops
 from mpreg_lab.system.crash_memory import attach
@@ -39,6 +40,7 @@ from mpreg_lab.values.packing.module_state import Place
 
 from .inprocess import InProcessHandle, InProcessLauncher
 from .launcher import ListenConfig, Location
+from .node_joblib import JoblibWorkers
 from .spec import NodeSpec
 
 
@@ -62,7 +64,7 @@ def main() -> None:
 def import_ahead() -> None:
     """Import what all nodes need sooner or later."""
     websocket.load()
-    _import(("cloudpickle", "encodings.idna", "multiprocessing.reduction"))
+    _import(("cloudpickle", "encodings.idna", "multiprocessing.reduction", "threadpoolctl"))
 
 
 async def _live(orders: int, write: Callable[[bytes], None]) -> None:
@@ -97,6 +99,9 @@ async def _live(orders: int, write: Callable[[bytes], None]) -> None:
     _set_quiet(handle, setup.network_faults)
     handle.node.loading_s = loading_s
     handle.node.calls.executor.caller.process_state = state
+    threads = StepThreads(state, setup.spec.threads, setup.given_limits, is_home=setup.is_home)
+    handle.node.calls.executor.caller.threads = threads
+    workers = JoblibWorkers(threads)
     if setup.journal:
         with suppress(OSError):  # The launcher sees that no journal is kept.
             handle.node.calls.executor.journal = journal.Journal(attach(setup.journal, journal.SIZE_BYTES))
@@ -105,7 +110,7 @@ async def _live(orders: int, write: Callable[[bytes], None]) -> None:
     answering: asyncio.Future[None] | None = None
     while not isinstance(order := await given.get(), Leave):
         # Handle orders concurrently, because one order may wait for a link that another one heals.
-        done = loop.create_task(_done(order, handle, launcher.network, state, settings))
+        done = loop.create_task(_done(order, handle, launcher.network, state, settings, threads, workers))
         answering = loop.create_task(_answer(write, done, answering))
     await handle.stop()
 
@@ -122,7 +127,13 @@ def _import(names: Iterable[str]) -> None:
 
 
 async def _done(
-    order: Order, handle: InProcessHandle, network: Network, state: ProcessState, settings: Follower
+    order: Order,
+    handle: InProcessHandle,
+    network: Network,
+    state: ProcessState,
+    settings: Follower,
+    threads: StepThreads,
+    workers: JoblibWorkers,
 ) -> Answer:
     try:
         match order:
@@ -131,9 +142,11 @@ async def _done(
                 await handle.introduce(order.members(), order.left)
             case Location():
                 state.relocate(order.directory, order.import_path, order.environment, order.umask)
+                threads.follow(order.environment)
                 settings.apply(order.settings)
                 pools.set_authkey(bytes.fromhex(order.authkey))
             case ReloadModules():
+                workers.outdate()
                 await asyncio.to_thread(modules.reload)
             case CompareModules():
                 differences, took_s = await asyncio.to_thread(_compare, order)
@@ -197,6 +210,10 @@ class SetUp(msgspec.Struct, frozen=True, tag="set-up"):
     """The name of the memory for its journal. Empty: it keeps none."""
     probe: str = ""
     """The same for its StackProbe."""
+    given_limits: dict[str, str] = {}
+    """The environment variables for threads that the user has set, unlike those of `node_start`."""
+    is_home: bool = False
+    """Whether it is the first node, which lone steps prefer."""
 
 
 class ImportLibraries(msgspec.Struct, frozen=True, tag="import"):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import ssl
 import subprocess
 from collections import defaultdict, deque
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, TypeVar
 import msgspec
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.settings.thread_pools import VARIABLES
 from mpreg_lab.errors import ClusterError, ClusterSpecError, ConnectError, FunctionError
 from mpreg_lab.node.connections import Dial
 from mpreg_lab.node.execution import journal, stack_probe
@@ -36,6 +38,7 @@ from mpreg_lab.system.children import Child, describe_end, interrupt, start_pyth
 from mpreg_lab.system.crash_memory import CrashMemory
 from mpreg_lab.system.environment import key_of
 from mpreg_lab.system.forks import Template
+from mpreg_lab.system.leftovers import remove_leftovers
 from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection
@@ -112,7 +115,7 @@ class ProcessHandle(Handle):
     """A node in its own process.
 
     Ctrl-C does not reach the process, and it ends when this process ends: see `system.children`. By default, numerical
-    libraries start one thread per processor. Here, each slot gets its share of the processors.
+    libraries start one thread per processor. Here, each slot has its share of them, and a step can get more.
 
     Args:
         dial: Opens a connection to the node.
@@ -170,6 +173,7 @@ class ProcessHandle(Handle):
         """Start the node. Raises ClusterError with the last output of the process if that ends, or takes too long."""
         await self.open()
         self.spec = order.spec
+        order = msgspec.structs.replace(order, given_limits=self._given_limits())
         try:
             with contextlib.suppress(OSError):  # A crash then costs all steps that the node has.
                 self._journal = CrashMemory(journal.SIZE_BYTES)
@@ -183,6 +187,12 @@ class ProcessHandle(Handle):
             for memory in filter(None, (self._journal, self._probed)):
                 memory.hide()
         await self._move(Location.here())  # A process does not inherit the settings.
+
+    def _given_limits(self) -> dict[str, str]:
+        inherited = self._location.environment.items()
+        given = {os.fsdecode(name): os.fsdecode(value or b"") for name, value in inherited}
+        given.update(self.spec.environment)
+        return {name: given[name] for name in VARIABLES if name in given}
 
     async def prepare(self, libraries: tuple[str, ...]) -> None:
         """Let the open process import libraries before it is launched. Raises ClusterError if it ends."""
@@ -367,6 +377,7 @@ class ProcessHandle(Handle):
 
     def _wait(self) -> None:
         self._popen.wait_and_clean_up()
+        remove_leftovers(self._popen.pid)
         with contextlib.suppress(RuntimeError):  # The loop is closed, so no caller is waiting.
             self._loop.call_soon_threadsafe(self._set_ended)
 
@@ -531,6 +542,7 @@ class ProcessLauncher(Launcher):
         self._starting_spare = asyncio.Lock()
         self._ahead: asyncio.Future[None] | None = None
         """Completes when the node that uses the spare process is ready. Others start later: they would delay it."""
+        self._home: NodeName | None = None
         self._closed = False
 
     async def open(self) -> None:
@@ -575,6 +587,7 @@ class ProcessLauncher(Launcher):
                 return
 
     async def start(self, spec: NodeSpec) -> ProcessHandle:
+        self._home = self._home or spec.name
         spare = self._spare
         fits = spare is not None and spare.alive and spare.spec.environment == spec.environment
         if spare is not None and fits and self.replacing[spec.name].locked():
@@ -587,8 +600,9 @@ class ProcessLauncher(Launcher):
             cleanup.push_async_callback(handle.kill)
             await handle.open()  # Meanwhile, the nodes that start with it get their processes.
             limit_s = start_limit_s(len(self._processes))
+            order = self._set_up(spec, network_faults=self.network.network_faults, is_home=spec.name == self._home)
             try:
-                await handle.launch(self._set_up(spec, network_faults=self.network.network_faults), limit_s)
+                await handle.launch(order, limit_s)
             except ClusterError:
                 if handle is not spare or self._closed:
                     raise

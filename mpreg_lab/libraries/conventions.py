@@ -106,6 +106,14 @@ is_cheap_method = _names(
     [lr]?split(lines)? [lr]?strip lower upper title replace (starts|ends)with is(digit|alpha|space) zfill [lr]just
     write(rows?|lines)? flush item set_(description|postfix)(_str)? strftime"""
 )
+passes_over_data = _names(
+    """type sum mean median std var any all arg(min|max) idx(min|max) quantile tail sample describe value_counts nunique
+    (is|not)(na|null) isin duplicated corr n(largest|smallest) sort_(values|index) drop(na)? fillna rename astype
+    (re)?set_index select_dtypes to_(numpy|frame) (as)?array (zeros|ones)(_like)? reshape ravel flatten transform
+    train_test_split make_pipeline default_rng [xy](label|lim|ticks) grid tight_layout barh? scatter heatmap
+    (accuracy|precision|recall|f1|r2|roc_auc)_score .*mean_.*_error confusion_matrix classification_report"""
+)
+"""Calls that read their data about once, and so are brief beside a fit."""
 sends = _names("post patch delete request send.* upload.* download.* fetch.* create.* publish.* invoke.*")
 """Methods with which clients call a service."""
 

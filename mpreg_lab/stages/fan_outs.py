@@ -377,6 +377,7 @@ class StagedScript:
             is_stage=not plan.line.is_group,
             is_temporary=plan.line.is_group or not stage.is_needed,
             is_reduced=plan.loop.division.reduces(stage),
+            is_brief=is_brief,
         )
 
     def _file_watch(self, plan: StagePlan) -> tuple[str, ...]:

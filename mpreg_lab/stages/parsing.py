@@ -67,7 +67,9 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
         for name, line in lines.items()
         if line.watched
     }
-    return replace(script, workflow=replace(script.workflow, watch=with_review(review, watched)))
+    watch = with_review(review, watched)
+    watch.brief = frozenset(name for name, line in lines.items() if line.is_brief)
+    return replace(script, workflow=replace(script.workflow, watch=watch))
 
 
 def names_needed_by(text: str, namespace: Mapping[str, object]) -> set[str]:

@@ -9,6 +9,10 @@ from typing import Any
 DIRECTORY_SETTERS = tuple([name for name in ("chdir", "fchdir") if hasattr(os, name)])
 """The functions of `os` that change the working directory."""
 
+overridden: dict[tuple[bytes, bytes], bytes | None] = {}
+"""The names and values with which a node passes on the share of a step, each with the usual value. Cache keys and
+checks for changes must not see them."""
+
 _encoded: tuple[dict[str, str], dict[bytes, bytes]] = {}, {}
 """The variables of Windows when they were last read, and their bytes."""
 
@@ -25,6 +29,25 @@ def variables() -> dict[bytes, bytes]:
             found = _encoded = texts, {os.fsencode(name): os.fsencode(value) for name, value in texts.items()}
         return found[1]
     return data
+
+
+def usual_variables() -> dict[bytes, bytes]:
+    """Return a copy of the variables, in which those of `overridden` have their usual values."""
+    found = variables().copy()
+    for (name, value), usual in overridden.copy().items():
+        if found.get(name) != value:
+            continue
+        if usual is None:
+            del found[name]
+        else:
+            found[name] = usual
+    return found
+
+
+def usual_value(name: str) -> str | None:
+    """Return one of `usual_variables`."""
+    value = usual_variables().get(key_of(name))
+    return None if value is None else os.fsdecode(value)
 
 
 def key_of(name: str | bytes) -> bytes:

@@ -10,6 +10,7 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cache
 from pathlib import Path, PurePosixPath
 
 from .library import psutil
@@ -36,6 +37,16 @@ def usable_processors(root: Path = Path("/")) -> int:
     """
     count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     return min([count, *(math.ceil(quota) for group in _control_groups(root, "cpu") if (quota := _quota(group)) > 0)])
+
+
+@cache
+def physical_cores(root: Path = Path("/")) -> int | None:
+    """Return the number of the machine's cores without their hyper-threads. None: it is not known."""
+    if sys.platform != "linux":
+        cores: int | None = None if psutil() is None else psutil().cpu_count(logical=False)
+        return cores
+    siblings = (root / "sys/devices/system/cpu").glob("cpu[0-9]*/topology/thread_siblings_list")
+    return len({_read_text(file) for file in siblings} - {""}) or None
 
 
 def _quota(group: Path) -> float:

@@ -43,6 +43,7 @@ class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
         has_serial_work: Whether it is a rest that makes calls which may be slow.
         why_whole: Why its loop has no stages. Empty: it has no loop with work.
         lists_for: For a helper that lists the items of stages, their rest.
+        is_brief: Whether its code usually takes so little time that the steps beside it keep their processors.
     """
 
     place: str
@@ -64,6 +65,7 @@ class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
     has_serial_work: bool = False
     why_whole: str = ""
     lists_for: str = ""
+    is_brief: bool = False
 
 
 class CellLines(msgspec.Struct, frozen=True, omit_defaults=True):

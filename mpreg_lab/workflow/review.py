@@ -39,10 +39,12 @@ class Watch(msgspec.Struct, dict=True):
 
     Attributes:
         lines: `CellLine.watched` for each step and fan-out. Empty if the workflow has a cell, whose lines say that.
+        brief: The steps and fan-outs with `CellLine.is_brief`, if the workflow has no cell.
         review: It is no field, so messages leave it out.
     """
 
     lines: dict[str, tuple[str, ...]] = {}
+    brief: frozenset[str] = frozenset()
     review = cast("Review | None", None)
 
     def of(self, step: str) -> tuple[str, ...]:

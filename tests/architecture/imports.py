@@ -120,6 +120,7 @@ LIBRARIES = {
     "pytest_asyncio": ("testing",),
     "shelve": (),
     "sklearn": ("examples.ml_inference",),
+    "threadpoolctl": ("engine.settings.thread_pools",),
     "tornado": ("notebook.waiting",),
     "typing_extensions": (),  # only for type checkers, which bring it along
     "traitlets": ("notebook",),

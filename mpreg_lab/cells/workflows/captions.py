@@ -13,12 +13,14 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.support.parsing import parse_expression
 from mpreg_lab.types import StepName
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.model import Ref, Step
 from mpreg_lab.workflow.steps.blocks import UNPACKS, body_of, variable
 
+from .brief_code import is_brief
 from .flow import Flow
 from .joining import Groups
 from .rewriting import statements_of
@@ -96,6 +98,8 @@ def captions(
                 found[line.name] = _of_line(source, statement, evaluated, is_alone=len(own) == 1)
             is_code = line.is_expression or body_of(evaluated.function) is not None
             found[line.name] = replace(found[line.name], is_code=is_code, arguments={} if is_code else _arguments(line))
+            if line.name not in own or is_brief(joined.get(statement, [statement]), namespace):
+                found[line.name] = replace(found[line.name], is_brief=True)
             of_inputs = _of_inputs(evaluated, place, namespace)
             found |= of_inputs
             for name in (line.name, *of_inputs) if line.waits else ():
@@ -188,10 +192,19 @@ def _of_inputs(evaluated: Evaluated, place: str, namespace: Mapping[str, object]
     for name, code in evaluated.arguments.items():
         is_helper = not _calls_own_function(code, namespace)
         found[name] = CellLine(place, code[:_LONGEST], is_helper=is_helper, owner=evaluated.line.name, is_code=True)
+        found[name] = replace(found[name], is_brief=_is_brief_text(code, namespace))
     if evaluated.items is not None:
         code = evaluated.line.loops
         found[evaluated.items] = CellLine(place, code[:_LONGEST], is_helper=not _calls_own_function(code, namespace))
+        found[evaluated.items] = replace(found[evaluated.items], is_brief=_is_brief_text(f"[0 {code}]", namespace))
     return found
+
+
+def _is_brief_text(code: str, namespace: Mapping[str, object]) -> bool:
+    try:
+        return is_brief([parse_expression(f"({code})")], namespace)
+    except SyntaxError:  # A caption need not be code.
+        return False
 
 
 def _calls_own_function(code: str, namespace: Mapping[str, object]) -> bool:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from mpreg_lab import runtime
 from mpreg_lab.client.runs.rerun import Rerun
 from mpreg_lab.client.runs.run import Run
+from mpreg_lab.client.shares import GrowingShares
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.errors import RunCancelledError
 from mpreg_lab.types import StepName
@@ -65,6 +66,10 @@ class GrowingRun(OpenRun):
         self._earlier = {**inputs, **(earlier or {})}
         self._uncached = frozenset(fresh)
         self._growth = Growth(self._whole)
+        self._later_shares = None
+        if client.aio._processors is not None:
+            self._later_shares = GrowingShares(client.aio._processors, self._whole)
+            self._shares |= self._later_shares.of_single_steps()
         self._lengths: dict[StepName, CallFuture] = {}
         """The calls that describe lists. The lists themselves are not sent to this process."""
         self._changes = runtime.Event()
@@ -128,6 +133,8 @@ class GrowingRun(OpenRun):
         """Add all steps whose inputs are in the run, until only fan-outs of unknown length remain."""
         while True:
             self._growth.expand(self._describe)
+            if self._later_shares is not None:
+                self._shares |= self._later_shares.of_fan_outs(self._growth.groups)
             steps = self._growth.take()
             if steps:
                 self._add(steps)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from mpreg_lab.client.calls.progress import Progress
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.types import StepName
+from mpreg_lab.workflow.shares import Share
 
 from .loop_runs import LoopRuns
 
@@ -34,6 +35,13 @@ class FanOut:
         self._has_name_in_open_run = False
         self._first_run = None if self.open_run is None else self.open_run.id
         self.first_in_run = 0
+        self._shares: dict[str, Share] = {}
+
+    def expect(self, items: int | None, n_jobs: int | None) -> None:
+        """Let the items divide the processors if their number is known. Call it before the first one is added."""
+        processors = self.runs.client.aio._processors
+        if processors is not None and items is not None:
+            self._shares = processors.for_items(self.group, items, n_jobs)
 
     def next_run(self) -> RowRun:
         """Return the run for further items."""
@@ -52,6 +60,7 @@ class FanOut:
         """Add a new run of the loop to the history and to the progress line."""
         run.queue.unique(self.group)  # The step for a future among the items could otherwise take the name.
         self.first_in_run = self.count
+        run._shares |= self._shares
         run.continues, self._first_run = self._first_run, self._first_run or run.id
         self.runs.client.aio.runs.add(run)
         self.progress.add(run)

@@ -116,6 +116,7 @@ class ItemReader:
 
     def _add_all(self, calls: FlatArguments | TableBlocks) -> None:
         before_s = runtime.process_time()
+        self._adder.fan_out.expect(len(calls), self._adder.call.settings.n_jobs)
         self._adder.add(calls)
         self.packed_s = runtime.process_time() - before_s
         self.close()

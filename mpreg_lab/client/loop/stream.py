@@ -124,6 +124,10 @@ class Stream(MapLoop):
         self._watch_cookies()
         return MapResults(self)
 
+    def expect(self, items: int | None, n_jobs: int | None) -> None:
+        """Say how many items there are at most. See `FanOut.expect`."""
+        self._adder.fan_out.expect(items, n_jobs)
+
     def add(self, items: list[Any], node: str | None = None) -> list[StreamedCall]:
         """Add a call for each item, on a certain node or on any."""
         self._client.check_accepts_calls()

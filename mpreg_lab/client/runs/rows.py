@@ -32,6 +32,7 @@ from mpreg_lab.workflow.record import Fallback, RunRecord, RunStatus, StepStatus
 from mpreg_lab.workflow.scheduling.failures import failure_of
 from mpreg_lab.workflow.scheduling.results import discarded_result
 from mpreg_lab.workflow.scheduling.rows import NO_STEPS
+from mpreg_lab.workflow.shares import Share
 
 from .failed_items import debug_note, item_note, set_note
 from .run import Owner, Run, note_functions
@@ -66,6 +67,8 @@ class RowRun(Run):
     def __init__(self, owner: RowOwner, name: str, *, timeout: float | None = None) -> None:
         self._outside: MutableMapping[tuple[RunId, StepName], SubmittedStep] = {}
         """The rows that represent steps of other runs."""
+        self._shares: dict[str, Share] = {}
+        """See `LocalRun.shares`."""
         self._refusals: dict[int, Exception] = {}
         """Why workflows in this run have not run, by their first keys."""
         self._seen: set[int] = set()

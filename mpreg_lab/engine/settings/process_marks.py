@@ -13,7 +13,7 @@ from typing import Any, Literal, NamedTuple
 
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.support.patches import after_import
-from mpreg_lab.system.environment import variables
+from mpreg_lab.system.environment import usual_variables
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import imported
 
@@ -54,7 +54,7 @@ _PROBES = (
     *(_Probe(name, "generator", name, generator.mark) for name, generator in GLOBAL_GENERATORS.items()),
     _Probe("rcParams", "setting", "matplotlib", lambda _: adapter("matplotlib").style()),
     _Probe("pandas options", "setting", "pandas", lambda _: adapter("pandas_options").all_options()),
-    _Probe("os.environ", "setting", "os", lambda _: dict(variables()), ("environ", "putenv", "load_dotenv")),
+    _Probe("os.environ", "setting", "os", lambda _: usual_variables(), ("environ", "putenv", "load_dotenv")),
     _Probe("the working directory", "setting", "os", lambda _: os.getcwd()),  # noqa: PTH109  # A Path is slower.
     _Probe("sys.path", "setting", "sys", lambda _: list(sys.path), ("path",)),
     _Probe("the level of logging", "setting", "logging", lambda _: logging.root.level, ("basicConfig", "setLevel")),

@@ -122,7 +122,7 @@ class EntryRun:
         self._notices: tuple[str, ...] = ()
         """The subjects of the warnings so far."""
         self._reuse = reuse = _reuse(plan.keys, plan.workflow.steps, 0, plan.wanted, submit, sources)
-        _, record, values = submit.local if isinstance(submit.local, LocalRun) else (None, None, None)
+        _, record, values, shares = submit.local if isinstance(submit.local, LocalRun) else (None, None, None, None)
         is_local = record is not None
         if submit.is_loop and submit.open:
             record = record or RunRecord(StepTable.growing(has_ranges=True))
@@ -142,6 +142,8 @@ class EntryRun:
             journal_of=partial(_journal_of, weakref.ref(self)),
             stack_of=TimeoutStacks(submit.u),
         )
+        if shares is not None and placer.is_idle:  # Beside another run, steps keep the shares of their nodes.
+            self._scheduler.use_shares(shares, placer.home)
         if submit.workflow.cell is not None and submit.workflow.cell.jobs:
             self._scheduler.attempts.limit_jobs(submit.workflow.cell.jobs)
         self._rows, self._results = self._scheduler.rows, self._scheduler.results

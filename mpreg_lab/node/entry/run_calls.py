@@ -295,6 +295,7 @@ class RunCalls:
             # An item has the options of the first call, and the reasons of a cached step name its inputs.
             is_alike = caching == first.caching and _seed_of(step) == first.seed and not (needs and caching)
             is_alike = is_alike and self._loop_of(key) == first.loop and not first.is_part
+            is_alike = is_alike and self._scheduler.shares.get(step.name) == first.share
             is_alike = is_alike and (not self._is_watched or self._watched(step) == first.watched)
             is_alike = is_alike and (not self._has_temporary or self._is_weighed(key) == first.is_weighed)
             if is_alike and list(results.shared_with(key)) == shared and not (needs and self._fallbacks):
@@ -387,6 +388,7 @@ class RunCalls:
             self._watched(step) if self._is_watched else (),
             not self._is_open and key not in self._results.released,
             self._is_weighed(key),
+            share=self._scheduler.shares.get(step.name),
             is_serial=self._is_serial(step),
         )
 

@@ -172,6 +172,7 @@ class BatchCalls(Sequence[Call]):
             seed=self.seed,
             item=item,
             loop=self._first.loop,
+            share=self._first.share,
             watched=self._first.watched,
             is_serial=self._first.is_serial,
         )

@@ -79,6 +79,7 @@ from .hand_over import TOO_HEAVY_BYTES, Captured, capture, weight_of
 from .jobs import Job
 from .module_copies import modules
 from .process_state import ProcessState
+from .step_threads import StepThreads
 from .values import Inputs
 
 INLINE_BYTES = 64 * 1024
@@ -121,6 +122,7 @@ class Caller:
         checks_results: Whether a result that cannot be pickled fails its step although it stays in this process.
         variables: Context variables that all steps have, with their values.
         process_state: None: the process belongs to the user, and keeps the changes that steps make to it.
+        threads: None: libraries keep the threads that they have in this process.
     """
 
     def __init__(
@@ -137,6 +139,7 @@ class Caller:
         self.checks_results = True
         self.variables: Sequence[tuple[ContextVar[Any], Any]] = ()
         self.process_state: ProcessState | None = None
+        self.threads: StepThreads | None = None
         self.explain: Callable[[BaseException], None] = lambda _: None
         """Can add a note to the exception of a call."""
         self.seed_error: Callable[[Call], Exception] | None = None
@@ -295,6 +298,8 @@ class Caller:
         if self.process_state is not None:
             modules.use_settings(context.options, has_changed=has_changed)
             self.process_state.begin(step, context.pandas)
+        if self.threads is not None and not call.is_part:
+            self.threads.begin(step, call.share)
         if not program.is_here:
             begin_work(job, continues=job.position > 0 and _continues(job, call, function))
         variables = context.enter()
@@ -313,6 +318,8 @@ class Caller:
         end_work(job)
         if self.process_state is not None:
             self.process_state.end(step)
+        if self.threads is not None:
+            self.threads.end(step)
         if follower.running:
             follower.end(step)
 
@@ -427,7 +434,7 @@ class Caller:
         if os.getpid() != self._process:
             end_child(None)
         ran_s = runtime.monotonic() - began_s
-        usage = None if ran_s < MEASURED_S else self._usage(job, began_s, ran_s)
+        usage = None if ran_s < MEASURED_S else self._usage(job, call, began_s, ran_s)
         if usage is not None and (import_s := take_import_s(began_s)) >= _NOTABLE_IMPORT_S:
             # Whichever step comes first on a node pays for these, so they count as waiting.
             began_s += import_s
@@ -543,16 +550,19 @@ class Caller:
             Payload(exception),
             description,
             printed.take(),
-            None if ran_s < MEASURED_S else self._usage(job, began_s, ran_s),
+            None if ran_s < MEASURED_S else self._usage(job, call, began_s, ran_s),
             None if cached is None else cached.lookup(),
             kinds_outside_function(error) if is_ours else kinds_of(type(error)),
             asked_s,
             site_of(error) if asked_s else "",
         )
 
-    def _usage(self, job: Job, began_s: float, ran_s: float) -> Usage:
+    def _usage(self, job: Job, call: Call, began_s: float, ran_s: float) -> Usage:
         """Return the processor time and the memory of a step that has just ended, if its function is not async."""
-        return Usage() if job.meter is None else job.meter.usage(ran_s, alone=self.was_alone(began_s))
+        usage = Usage() if job.meter is None else job.meter.usage(ran_s, alone=self.was_alone(began_s))
+        if self.threads is not None:
+            usage.processors = self.threads.processors_of(call.share)
+        return usage
 
 
 def _watch_changes(job: Job, call: Call, function: Function, args: Sequence[Any]) -> Callable[[Any], None] | None:

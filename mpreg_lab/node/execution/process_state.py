@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import wraps
 from typing import Any
 
@@ -23,7 +23,7 @@ from mpreg_lab.engine.settings.process_settings import is_importing
 from mpreg_lab.errors import NoStepError
 from mpreg_lab.step_context import current_step
 from mpreg_lab.support.patches import Patch, after_import
-from mpreg_lab.system.environment import DIRECTORY_SETTERS, key_of, set_variable, variables
+from mpreg_lab.system.environment import DIRECTORY_SETTERS, key_of, overridden, set_variable, variables
 from mpreg_lab.system.regional import use_zone_of_environment
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.copies.step_warnings import warn_of_step
@@ -53,6 +53,7 @@ class ProcessState:
         self._added: list[tuple[str, bool]] = []
         """What imports have added to the import path, and whether it is at the start."""
         self._environment = dict(variables())
+        self._overrides: dict[bytes, bytes] = {}
         self._pandas: Options = {}
         self._has_pandas = False
         self._observes_options = False
@@ -110,6 +111,31 @@ class ProcessState:
         for part, by in changes:
             self._warn(part, by, step)
 
+    def usual_variable(self, name: str) -> str | None:
+        """Return the value of an environment variable that neither a step nor `override` has changed."""
+        value = self._environment.get(key_of(name))
+        return None if value is None else os.fsdecode(value)
+
+    def override(self, values: Mapping[str, str]) -> None:
+        """Give some environment variables other values than the notebook has, until the next call."""
+        overrides = {key_of(name): os.fsencode(value) for name, value in values.items()}
+        # After a fork, the lock may be held by a thread that does not exist.
+        with self._lock if os.getpid() == self._process else nullcontext():
+            names = {*self._overrides, *overrides} - self._changed.keys()
+            self._overrides = overrides
+            overridden.update({pair: self._environment.get(pair[0]) for pair in overrides.items()})
+            self._restoring = True
+            try:
+                for name in names:
+                    set_variable(name, self._expected(name))
+            finally:
+                self._restoring = False
+            for pair in overridden.keys() - overrides.items():
+                del overridden[pair]
+
+    def _expected(self, name: bytes) -> bytes | None:
+        return self._overrides.get(name, self._environment.get(name))
+
     def has_changes(self) -> bool:
         """Whether running steps have changed the process."""
         if self._changed or modules.has_changes():
@@ -142,9 +168,10 @@ class ProcessState:
             if _IMPORT_PATH not in changed and (sys.path is not self._path or self._path != self._import_path):
                 self._path[:] = self._import_path
                 sys.path = self._path
-            if (found := variables()) != self._environment:
-                for name in {*found, *self._environment} - changed.keys():
-                    if (value := self._environment.get(name)) != found.get(name):
+            expected = self._environment | self._overrides if self._overrides else self._environment
+            if (found := variables()) != expected:
+                for name in {*found, *expected} - changed.keys():
+                    if (value := expected.get(name)) != found.get(name):
                         set_variable(name, value)
         finally:
             self._restoring = False
@@ -235,7 +262,7 @@ class ProcessState:
             if _current_attempt() is None:
                 return None  # The notebook has imported the module too, and may have changed the variable since.
             self._keep_variable(name, value)
-        return self._unless_restored(name, is_restored=value == self._environment.get(name))
+        return self._unless_restored(name, is_restored=value == self._expected(name))
 
     def _keep_variable(self, name: bytes, value: bytes | None) -> None:
         if value is None:

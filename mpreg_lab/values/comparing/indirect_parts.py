@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from types import FunctionType
 from typing import Any
 
+from mpreg_lab.system.environment import usual_value
 from mpreg_lab.values.inspection import bytecode
 from mpreg_lab.values.inspection.annotations import annotations_of, hints_of, limits_of, may_read_annotations
 from mpreg_lab.values.inspection.bytecode import mentions
@@ -44,7 +45,7 @@ def add_indirect(parts: Parts, arguments: Iterable[Any]) -> None:
         if not names.isdisjoint(_ENVIRONMENT):
             texts += [text for function in functions for text in mentions(function.__code__).texts]
             for name in sorted({word for text in texts for word in (text, *words_in(text))} & {*os.environ}):
-                parts.add_part(f"os.environ[{name!r}]", os.environ, name, os.environ.get(name))
+                parts.add_part(f"os.environ[{name!r}]", os.environ, name, usual_value(name))
         if not names.isdisjoint(_ANNOTATIONS) or parts.libraries - _WITHOUT_TYPES:
             for kind in [each for each in parts.references if isinstance(each, type)]:
                 _add_types(parts, kind, names)

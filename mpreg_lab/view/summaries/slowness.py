@@ -173,12 +173,14 @@ def _one_step(table: StepTable, span_s: float) -> Slowness | None:
     row = max(range(len(table)), key=lambda row: _ran_s(table, row))
     if (ran_s := _ran_s(table, row)) < max(2 * SHORTEST_S, 0.75 * span_s):
         return None
+    if row in table.usage and (table.usage[row].processors or 1) > 1:
+        return None  # It had the processors that other steps left.
     function = table.functions[row]
     if may_have(table.printed.get(row, ""), Figure) or _PLOTS.search(function):
         return None  # A figure cannot be drawn in parts. If it was closed, only the name of the function tells.
-    # No example of code: how the work divides is not known here.
+    # No remedy: the step may be a single fit, which has no parts.
     text = (
         f"The step {line(table.names[row], 60)!r} took {duration(ran_s)} of {duration(span_s)}, so more nodes would "
-        "not help. If its work has independent parts, make a fan-out with one step for each part."
+        "not help."
     )
     return Slowness("step", function, text)

@@ -8,6 +8,9 @@ from typing import Protocol
 from mpreg_lab.types import NodeName
 from mpreg_lab.workflow.model import Step
 
+Home = Callable[[Step, Mapping[NodeName, int]], NodeName | None]
+"""Returns the node that a lone step prefers, if any. See `Placer.choose` for the arguments."""
+
 
 class Placer(Protocol):
     """Chooses nodes for steps. It is notified when steps begin and end, so that it can balance the load."""

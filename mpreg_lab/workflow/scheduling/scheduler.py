@@ -52,6 +52,7 @@ from mpreg_lab.workflow.record import (
     StepStatus,
     StepTable,
 )
+from mpreg_lab.workflow.shares import Share
 from mpreg_lab.workflow.steps.output_codec import LogRecords, encode, find
 from mpreg_lab.workflow.steps.step_options import RAISE
 
@@ -84,7 +85,7 @@ from .events import (
 )
 from .failures import FailureHistory, failure_of, lost_in_progress, never_reached, retry_advice
 from .fallbacks import OUR_FAULT, LeftOutError
-from .placer import BatchPlacer, Placer
+from .placer import BatchPlacer, Home, Placer
 from .ready import KEY_MASK, Demand, Queue, ReadySteps
 from .results import Results
 from .retries import is_retried, pauses_loop
@@ -132,6 +133,7 @@ class RunScheduler:
         values: For each step that succeeded, by key, the `value` of its Returned event, until it is discarded.
         placed: The number of times that a step was taken from those that wait for a slot.
         errors: For each step that failed, by key, the `error` of its Raised event.
+        shares: See `use_shares`.
         late: The number of outcomes that were discarded, as duplicates or because their attempt had been given up.
     """
 
@@ -165,6 +167,8 @@ class RunScheduler:
         self.placed = 0
         self.errors: dict[int, Any] = {}
         self.late = 0
+        self.shares: Mapping[str, Share] = {}
+        self._home: Home = lambda *_: None
         self.permits = permits or RunPermits(Throttles())
         self._reuse = reuse
         self._placer = placer
@@ -220,6 +224,11 @@ class RunScheduler:
         if not self._deadlines.is_used:
             return None
         return self._deadlines.next_s()
+
+    def use_shares(self, shares: Mapping[str, Share], home: Home) -> None:
+        """Take the shares of the processors by the names of the steps, and place the lone steps on their home."""
+        self.shares = shares
+        self._home = home
 
     def can_repeat(self, key: int) -> bool:
         """Return whether a step that has ended is sent again if its result is lost and needed."""
@@ -835,6 +844,11 @@ class RunScheduler:
             self.results.near(key, near)
         if not near and (self.attempts.jobs is not None or step.limit is not None):
             near = dict.fromkeys(self.attempts.nodes_for_jobs(step), 0)
+        home = None
+        if self.shares and self._is_lone(step) and key not in self._failures.nodes:
+            home = self._home(step, near)
+        if home is not None:
+            near = {home: near.get(home, 0)}
         throttle = None if step.limit is None and step.rate is None else throttle_of(step)
         try:
             if throttle is not None:
@@ -843,6 +857,8 @@ class RunScheduler:
                 # Apart from each other, so that the next crash shows which of them is the cause.
                 taken = {self.attempts.node[other] for other in self._failures.suspects if self.attempts.is_sent[other]}
                 node = self._placer.pin(step, near, self._failures.nodes.get(key, ()), taken.__contains__)
+            elif home is not None and self.attempts.has_any_on(home):
+                node = home  # The steps beside a lone one are brief. If not, the node hands it back.
             else:
                 node = self._placer.choose(step, near, self._failures.nodes.get(key, ()))
         except MpregError as error:
@@ -1046,6 +1062,14 @@ class RunScheduler:
                 queues.pop(demand, None)
                 demands.discard(demand)
 
+    def _is_lone(self, step: Step) -> bool:
+        share = self.shares.get(step.name)
+        return share is not None and share.is_lone
+
+    def _leaves_for_home(self, last: Step, step: Step, node: NodeName) -> bool:
+        """Whether a lone step should not follow another step, because only the load has chosen the node of that one."""
+        return self._is_lone(step) and not self._is_lone(last) and self._home(step, {}) not in (node, None)
+
     def _chain_after(self, last: int, node: NodeName) -> tuple[Execute, ...]:
         """Begin the attempts of the steps that can follow this one in a chain, and return them."""
         followers: list[Execute] = []
@@ -1066,6 +1090,8 @@ class RunScheduler:
             if step.after:  # Whether its cached result is current depends on how those steps end.
                 break
             if not self._placer.can_run(step, node):
+                break
+            if self.shares and self._leaves_for_home(self._steps[last], step, node):
                 break
             if self.results.lost and self.results.lost.intersection(self.rows.needs[follower]) - {last}:
                 break

@@ -57,6 +57,7 @@ def test_a_cause_has_its_figures_and_its_remedy(steps, said):
         pytest.param(with_pauses(100), id="small values"),
         pytest.param([("a", 0, 5 + i, 6 + i, Usage(1, in_bytes=99 * MB)) for i in range(3)], id="an import"),
         pytest.param([("a", 0, 0, 9, None)], id="a single step"),
+        pytest.param([("a", 0, 0, 1, None), ("a", 1, 1, 10, Usage(9, processors=2))], id="a fit with all processors"),
     ],
 )
 def test_no_cause_is_given_without_evidence(steps):

@@ -92,6 +92,8 @@ class Dispatcher:
         how = {"packed": prepared.sent_work, "progress": progress, "context": context, "while_waiting": self.send}
         with SharedWalks().in_use():
             self._stream = executor._mapping(Stream, prepared.function, [], buffersize=1, name=self._name, **how)
+        # All iterations count, because timing decides how many of them the notebook has run.
+        self._stream.expect(logbook.log.total, prepared.options.jobs)
         self._results = self._stream.start()
         self._returned = 0
         self._result_bytes: int | None = None

@@ -1,0 +1,62 @@
+"""Tells the code that only looks at values or rearranges them, and so takes no processors from the steps beside it.
+
+This is a guess by names, which decides only time. If such code is slow after all, it competes with its neighbour.
+"""
+
+from __future__ import annotations
+
+import ast
+import builtins
+from collections.abc import Iterable, Mapping
+from types import ModuleType
+
+from mpreg_lab.libraries import catalog, conventions
+from mpreg_lab.values.inspection.libraries import is_library
+
+_REPEATS = (ast.While, ast.MatMult, ast.Await)
+
+
+def is_brief(code: Iterable[ast.AST], namespace: Mapping[str, object]) -> bool:
+    """Whether code calls only functions of libraries that usually take little time."""
+    for part in code:
+        for node in ast.walk(part):
+            if isinstance(node, _REPEATS):
+                return False
+            if isinstance(node, ast.Name) and _is_own_code(namespace.get(node.id)):
+                return False  # It can also be passed, as in `df.apply(fit)`.
+            if isinstance(node, ast.Call) and not _is_brief_call(node.func, namespace):
+                return False
+    return True
+
+
+def _is_own_code(value: object) -> bool:
+    """Whether a value is a function, a class, an object or a module of the user."""
+    if isinstance(value, ModuleType):
+        return not is_library(value.__name__)
+    if not is_library(type(value).__module__):
+        return True
+    module = getattr(value, "__module__", None) if callable(value) else None
+    return isinstance(module, str) and not is_library(module)
+
+
+def _is_brief_call(function: ast.expr, namespace: Mapping[str, object]) -> bool:
+    if isinstance(function, ast.Attribute):
+        name = function.attr
+    elif isinstance(function, ast.Name) and (function.id in namespace or hasattr(builtins, function.id)):
+        name = function.id
+    else:
+        return False  # The cell defines it, or the cluster has it.
+    if name[0].isupper():  # A class of a library, such as a model, keeps its parameters.
+        return True
+    known = (
+        conventions.is_repeatable,
+        conventions.is_cheap_method,
+        conventions.prints,
+        conventions.plots,
+        conventions.edits_figure,
+        conventions.opens_figure,
+        conventions.closes_figure,
+        conventions.passes_over_data,
+        catalog.reads_clock,
+    )
+    return any(fact(name) for fact in known)

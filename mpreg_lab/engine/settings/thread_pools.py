@@ -1,0 +1,104 @@
+"""Reads and sets how many threads the numerical libraries of this process use.
+
+A library reads an environment variable when it is loaded, so the name of that variable stands for it here.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Any
+
+from mpreg_lab.system.machine import physical_cores
+from mpreg_lab.values.inspection.libraries import imported
+
+OPENMP = "OMP_NUM_THREADS"
+NUMBA = "NUMBA_NUM_THREADS"
+JOBLIB = "LOKY_MAX_CPU_COUNT"
+POLARS = "POLARS_MAX_THREADS"
+_BLAS = {"openblas": "OPENBLAS_NUM_THREADS", "mkl": "MKL_NUM_THREADS", "blis": "BLIS_NUM_THREADS"}
+_BY_API = {"openmp": OPENMP, "flexiblas": OPENMP, **_BLAS}
+"""The variables by threadpoolctl's names of the libraries."""
+VARIABLES = (OPENMP, *_BLAS.values(), NUMBA, JOBLIB, POLARS)
+
+
+def limits_in(environment: Mapping[str, str]) -> dict[str, int]:
+    """Return the limits that the user has set with environment variables."""
+    limits = {name: count_in(environment[name]) or 1 for name in VARIABLES if name in environment}
+    if OPENMP in limits:  # BLAS follows it, unless it has its own.
+        return dict.fromkeys(_BLAS.values(), limits[OPENMP]) | limits
+    return limits
+
+
+def count_in(text: str) -> int | None:
+    """Return the number in a variable. None for any other text, such as OpenMP's `4,2`."""
+    return int(text) or None if text.isascii() and text.isdecimal() else None
+
+
+def limits_here() -> tuple[tuple[str, int], ...]:
+    """Return how many threads libraries have in this program, as far as it may be fewer than the processors."""
+    found = list(limits_in(os.environ).items())
+    # By default, scikit-learn and PyTorch leave out hyper-threads, on which OpenMP waits for its slowest thread.
+    if (cores := physical_cores()) is not None:
+        found.append((OPENMP, cores))
+    if imported("threadpoolctl") is not None:  # Otherwise, it has set no limit.
+        found += [(name, pool.get_num_threads()) for name, pool in _pools(len(sys.modules))]
+    if (torch := imported("torch")) is not None:
+        found.append((OPENMP, torch.get_num_threads()))
+    if (numba := imported("numba")) is not None and _has_started(numba):
+        found.append((NUMBA, numba.get_num_threads()))
+    limits: dict[str, int] = {}
+    for name, count in found:
+        if count is not None and count > 0:
+            limits[name] = min(count, limits.get(name, count))
+    return tuple(limits.items())
+
+
+def use_threads(of_thread: Mapping[str, int], of_process: Mapping[str, int]) -> None:
+    """Set the threads of the libraries that are loaded. OpenMP and numba have a number for each calling thread."""
+    for name, pool in _pools(len(sys.modules)):
+        count = of_thread.get(name) if name == OPENMP else of_process.get(name)
+        if count is not None and count != pool.get_num_threads():
+            _release(pool)
+            pool.set_num_threads(count)
+            _release(pool)
+    if (torch := imported("torch")) is not None and OPENMP in of_thread:
+        torch.get_num_threads()  # The first use on a thread would otherwise set the number of another thread.
+        torch.set_num_threads(of_thread[OPENMP])
+    if (numba := imported("numba")) is not None and NUMBA in of_thread:
+        use_threads_of_numba(numba, of_thread[NUMBA])
+
+
+def use_threads_of_numba(numba: Any, count: int) -> None:
+    """Let this thread use a part of the pool of numba."""
+    size = numba.config.NUMBA_NUM_THREADS
+    # The call starts the pool, after which the user can no longer choose its threading layer.
+    if count < size or _has_started(numba):
+        numba.set_num_threads(min(count, size))
+
+
+def _has_started(numba: Any) -> bool:
+    try:
+        numba.threading_layer()
+    except ValueError:
+        return False
+    return True
+
+
+def _release(pool: Any) -> None:
+    """Threadpoolctl 3.8 ignores all threads but the first one that has set a limit for OpenBLAS."""
+    if hasattr(pool, "clear_controlling_thread"):
+        pool.clear_controlling_thread(force=True)
+
+
+@lru_cache(1)
+def _pools(_modules: int) -> list[tuple[str, Any]]:
+    """Return the loaded libraries with their variables. That takes milliseconds, so it is only done after imports."""
+    try:
+        import threadpoolctl
+    except ModuleNotFoundError:  # The environment was set up for an earlier version of this package.
+        return []
+    pools = threadpoolctl.ThreadpoolController().lib_controllers
+    return [(_BY_API[pool.internal_api], pool) for pool in pools if pool.internal_api in _BY_API]
