@@ -20,5 +20,6 @@ cannot be sent, has one remedy: the stage declines the item, and the rest comput
 items and weighs the cost, `splitter` refuses what the values or costs forbid, and `fan_outs` adds the steps. On nodes,
 `running` runs them. To everything but the graph and the clock, a split statement must be the step that it would be
 whole: see `split_cell` and `draws` for the cache, `failures` for errors, and `lifting` for the notebook's state.
+`arguments` and `seeds` watch what lifting moves, and `trials` finds a mistake in a rest early.
 `shared_inputs` keeps their checks cheap, and `excerpts` keeps results from travelling that the rest reads only in part.
 """

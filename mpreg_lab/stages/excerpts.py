@@ -11,20 +11,18 @@ outlast the loop.
 from __future__ import annotations
 
 import inspect
-from collections import namedtuple
 from collections.abc import Sequence
-from types import MemberDescriptorType, SimpleNamespace
+from types import SimpleNamespace
 from typing import Any
 
 from mpreg_lab.cells.reading.attribute_reads import Wanted
+from mpreg_lab.values.comparing.data_copies import FIELDS
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.values.packing.blame import is_plain
 from mpreg_lab.workflow.steps.blocks import Missing
 
 from .copies import why_no_copy
 
-FIELDS = (MemberDescriptorType, type(vars(namedtuple("Pair", "first"))["first"]))  # For its type.
-"""The descriptors of slots and of named tuples, which run no code."""
 _MARK = "<excerpt>"
 """Tells an excerpt from other namespaces. It has no class of its own, because searches for links would skip that."""
 

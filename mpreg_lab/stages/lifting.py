@@ -21,6 +21,7 @@ from mpreg_lab.cells.reading.trees import at, copied_tree
 from mpreg_lab.cells.workflows.loops.verdicts import Loop
 from mpreg_lab.cells.workflows.statements import free_name
 from mpreg_lab.cells.workflows.syntax import Line, Source
+from mpreg_lab.libraries import catalog
 from mpreg_lab.values.comparing.object_parts import parts_of
 from mpreg_lab.values.comparing.sharing import kinds_without_parts
 from mpreg_lab.values.copies.reducers import is_generator_class
@@ -31,9 +32,8 @@ from mpreg_lab.workflow.steps.containers import TemporaryList
 from .code import function_of, without_stages
 
 _CALL = "<call>"
-_JOINERS = ("math", "numpy", "pandas", "polars", "statistics")
 _PLOTS = ("plot", "hist", "boxplot", "plotting")
-"""The attributes by which these modules and their tables reach the current figure."""
+"""The attributes by which tables reach the current figure."""
 _MOST_PARTS = 1000
 """The search for a generator ends here. A node still notices each change that it has missed."""
 
@@ -126,7 +126,7 @@ def _is_plain(value: Any) -> bool:
     if type(value) is tuple:
         return all(map(_is_plain, value))
     if type(value) is ModuleType:
-        return value.__name__ in _JOINERS
+        return catalog.has_plain_containers(value.__name__)
     return type(value) in kinds_without_parts() or isinstance(value, PurePath)
 
 

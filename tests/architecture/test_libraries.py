@@ -70,6 +70,7 @@ MAY_NAME = {
     "support.global_generators",  # below the adapters; it names the global generators
     "cells.reading.objects",  # It recognizes arrays and tables, for reading cells.
     "stages.table_attributes",  # It searches only if pandas is imported.
+    "values.comparing.data_copies",  # It has the libraries whose objects keep their state in themselves.
     "values.comparing.pickles",  # It has the libraries whose pickles have their whole state.
     # They recognize the public classes and the global generators that decide how a loop is divided and checked.
     *(

@@ -25,11 +25,11 @@ def rules_for(kind: type) -> Rules | None:
     return Rules(reduce=_reduce)
 
 
-def restore_design(data: Any, state: tuple[dict[str, Any], str, dict[str, Any], dict[str, str]]) -> None:
+def restore_design(data: Any, state: tuple[dict[str, Any], str, dict[str, Any], dict[str, str], type]) -> None:
     """Restore the data of a model, and evaluate the right side of its formula, which predictions need."""
-    attributes, place, names, modules = state
+    attributes, place, names, modules, _ = state
     vars(data).update(attributes)
-    patsy = importlib.import_module("patsy")
+    patsy = sys.modules["patsy"]
     environment = patsy.EvalEnvironment([names | {name: importlib.import_module(modules[name]) for name in modules}])
     terms = patsy.ModelDesc.from_formula(data.formula).rhs_termlist
     [design] = patsy.design_matrix_builders([terms], lambda: iter([data.frame]), environment)
@@ -46,18 +46,20 @@ def _reduce(data: Any) -> Any:
     is_table = isinstance(frame, dict) or package_of(type(frame)) == "pandas"
     if engine != "patsy" or not is_table or not isinstance(attributes.get("formula"), str):
         return NotImplemented
+    design = attributes.pop(place)
     # A column hides a variable of the same name.
-    used = {name: value for name, value in _names_of(attributes.pop(place)).items() if name not in frame}
+    used = {name: value for name, value in _names_of(design).items() if name not in frame}
     modules = {name: value.__name__ for name, value in used.items() if isinstance(value, ModuleType)}
     names = {name: value for name, value in used.items() if name not in modules}
-    return object.__new__, (type(data),), (attributes, place, names, modules), None, None, restore_design
+    state = attributes, place, names, modules, type(design)  # Loading that class imports patsy.
+    return object.__new__, (type(data),), state, None, None, restore_design
 
 
 def _names_of(design: Any) -> dict[str, Any]:
     """Return the variables that the factors of a design have found, except those that patsy gives to each formula."""
-    builtins = vars(importlib.import_module("patsy.builtins"))
-    names_in = importlib.import_module("patsy.eval").ast_names
-    found = {}
+    builtins = vars(sys.modules["patsy.builtins"])
+    names_in = sys.modules["patsy.eval"].ast_names
+    found: dict[str, Any] = {}
     for factor, info in design.factor_infos.items():
         namespace = info.state["eval_env"].namespace
         found |= {name: namespace[name] for name in names_in(factor.code) if name in namespace}
