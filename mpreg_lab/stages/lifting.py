@@ -126,7 +126,7 @@ def _is_plain(value: Any) -> bool:
     if type(value) is tuple:
         return all(map(_is_plain, value))
     if type(value) is ModuleType:
-        return catalog.has_plain_containers(value.__name__)
+        return bool(catalog.has_plain_containers(value.__name__))
     return type(value) in kinds_without_parts() or isinstance(value, PurePath)
 
 

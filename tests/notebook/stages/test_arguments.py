@@ -62,7 +62,7 @@ def test_a_call_gets_the_original_of_an_assembled_argument(notebook, form):
 
         assert (seen.error, seen.printed.partition("Out:")[0]) == (None, plain.printed), flags
         assert (run["out"], len(fan_outs(run))) == (expected, 1), flags
-    assert computed(run) == []
+    assert run.record.steps["out"].status == "cached"
 
     notebook.run("cluster.clear_cache()")
     assert run_cell(notebook, ASSEMBLED[form], "--cache --detach").wait()["out"] == expected
