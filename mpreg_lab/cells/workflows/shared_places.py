@@ -167,7 +167,8 @@ def _includes_others(read: Access, written: Collection[str]) -> bool:
     if GAP in address:  # It can be the item's own folder, unless the items differ in the names of their files.
         named = [path for path in written if GAP in path.rpartition("/")[2]]
         return "*" in address and any(fnmatchcase(path, address) for path in named)
-    is_file = bool(_PATH.fullmatch(address)) and "*" not in address
+    is_opened = read.verb == "open" or conventions.uses_own_path(read.verb)  # A file needs no extension.
+    is_file = bool(is_opened or _PATH.fullmatch(address)) and "*" not in address
     if not written:
         return not is_file
     patterns = [address] if is_file else [address, "*" if address == "." else f"{address}/*"]

@@ -62,6 +62,13 @@ def test_an_item_waits_for_a_whole_fan_out_only_if_it_may_read_the_files_of_othe
     assert {body: bool(parse(text, defined(f"return {body}"))._lines["b"].after) for body in expected} == expected
 
 
+def test_a_file_without_an_extension_is_not_taken_for_the_folder_of_all_items(defined):
+    expected = {"open('notes').read()": False, "Path('notes').read_text()": False, "pd.read_parquet('notes')": True}
+    text = "a = [np.save(str(k), k) for k in range(3)]\nb = [work(k) for k in a]"
+
+    assert {body: bool(parse(text, defined(f"return {body}"))._lines["b"].after) for body in expected} == expected
+
+
 def test_only_a_program_that_is_known_to_change_nothing_leaves_later_programs_cached(defined):
     expected = {"make": True, "git pull": True, "date > now": True, "git rev-parse HEAD": False, "gcc --version": False}
     namespace = defined("return subprocess.getoutput('python solve.py')")
