@@ -170,6 +170,7 @@ tests_file = _names("exists is_?file")
 uses_open_file = _names("read(lines?)? write(lines|rows?|header)?")
 builds_path = _names("str Path fspath join(path)? format with_suffix removesuffix resolve abspath")
 makes_temporary_folder = _names("mkdtemp TemporaryDirectory")
+has_distinct_items = _names("[at]?range (lin|log)space set keys unique [ri]?glob iterdir listdir")
 matches_files = _names("[ri]?glob")
 opens_database = _names(
     "connect open create_(async_)?engine create_pool from_url .*session(maker)? .*(Session|Client|Connection|Pool)"

@@ -98,3 +98,12 @@ def test_a_script_sees_a_write_to_its_database(notebook, argument):
     text = f"rows = sql('pragma user_version = N')\nfound = most({argument})"
 
     assert [outcome(notebook, text, n) for n in (1, 2)] == [(1, "done"), (2, "done")]
+
+
+@pytest.mark.parametrize(("files", "last_status"), [("", "done"), ("files='n.csv'", "cached")])
+def test_a_script_sees_the_file_of_an_uncached_line_whose_result_it_takes(notebook, files, last_status):
+    for n in (1, 2, 2):
+        said(notebook, f"rows = export({n})\nfound = last(rows) | cache({files})", "-o run")
+
+        assert notebook.user_ns["run"]["found"] == n
+    assert notebook.user_ns["run"].record.steps["found"].status == last_status

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from pathlib import PurePath
+from typing import Any, NamedTuple
 
 from mpreg_lab.libraries import conventions
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
@@ -39,19 +40,34 @@ def is_of_one_item(
 
 def _identifies(names: set[str], loop: ast.For | ast.comprehension, namespace: Mapping[str, object]) -> bool:
     """Whether some variables tell the items of a loop apart."""
-    items: object = None
     match loop.target, loop.iter:
-        case ast.Tuple([ast.Name(key), _]), ast.Call(ast.Name("enumerate") | ast.Attribute(attr="items")):
+        case ast.Tuple([ast.Name(key), _]), ast.Call(ast.Name("enumerate") | ast.Attribute(attr="items" | "groupby")):
             return key in names
-        case _, ast.Name(name):
+    return names.issuperset(assigned_names(loop.target)) and _are_distinct(loop.iter, namespace)
+
+
+def _are_distinct(node: ast.expr, namespace: Mapping[str, object]) -> bool:
+    """Whether the items of a loop seem to differ. A column of a table can have one shop many times."""
+    items: Any = None
+    match node:
+        case ast.Call(ast.Name("sorted" | "list" | "reversed" | "tqdm"), [inner]):
+            return _are_distinct(inner, namespace)
+        case ast.Call(args=inner_loops) if _name_of(node) in ("product", "zip"):
+            return all(_are_distinct(each, namespace) for each in inner_loops)
+        case ast.Call():
+            return bool(conventions.has_distinct_items(_name_of(node)))
+        case ast.Name(name) if name not in namespace:
+            return True  # The cell makes them. If two share a file after all, the run warns.
+        case ast.Name(name):
             items = namespace.get(name)
-        case _, ast.List(written) | ast.Tuple(written):
+        case ast.List(written) | ast.Tuple(written):
             items = [ast.unparse(each) for each in written]
+    if hasattr(type(items), "tolist") and getattr(items, "ndim", 0) == 1 and len(items) <= MAX_STEPS:
+        items = items.tolist()
     if type(items) is list or type(items) is tuple:
-        plain = [each for each in items[:MAX_STEPS] if type(each) in (str, int)]
-        if len(set(plain)) < len(plain):
-            return False
-    return names.issuperset(assigned_names(loop.target))
+        plain = [each for each in items[:MAX_STEPS] if issubclass(type(each), str | int | float | PurePath)]
+        return len(set(map(str, plain))) == len(plain)
+    return type(items) in (range, set, frozenset, dict)
 
 
 class _Tracer:

@@ -1,4 +1,4 @@
-"""Reads a Python script that a cell runs, to tell whether one run of it can affect another.
+"""Reads a script that a cell runs, to tell which files it names, and whether one run of it can affect another.
 
 The commands `python sim.py north` and `python manage.py migrate` look alike. Only the script shows the difference.
 """
@@ -18,7 +18,21 @@ from .library_calls import Act, LibraryCall
 from .objects import Value
 from .places import paths_of
 from .survey import FILES, Surveyor
-from .texts import GAP, may_be_equal
+from .texts import GAP, files_in, may_be_equal
+
+_MOST_BYTES = 20_000
+"""A command can also name a large file of data."""
+
+
+def files_named_in(path: str) -> list[str]:
+    """Return the paths at the beginning of a script or an input file in any language. Empty if it cannot be read."""
+    try:
+        if not Path(path).is_file():  # Opening a pipe would block.
+            return []
+        with Path(path).open("rb") as file:
+            return files_in([file.read(_MOST_BYTES).decode(errors="replace")])
+    except (OSError, ValueError):
+        return []
 
 
 def has_independent_runs(path: str) -> bool:

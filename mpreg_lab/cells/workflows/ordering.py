@@ -27,6 +27,7 @@ from .shared_places import (
     sees_all_items,
     wait_between,
     wait_between_posts,
+    writes_included_file,
     written_paths,
 )
 from .syntax import Wait
@@ -156,6 +157,8 @@ def _choose_waits(
                 found = wait_between_posts(others[other], user)
             if found is not None and other not in sources(by_item=not sees_all_items(others[other], user)):
                 wait = found
+            elif found is not None and not other.written.is_fan_out and writes_included_file(others[other], user):
+                wait = found  # The result of the writer keeps the order, but need not change with its file.
         if wait is not None and not (outdating if wait.outdates else ended) & bit:
             statement.waits[other] = wait
             ended |= earlier.ended[other]

@@ -18,7 +18,7 @@ from mpreg_lab.cells.reading.effects import Effects
 from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
 from mpreg_lab.cells.reading.objects import Place
 from mpreg_lab.cells.reading.places import COMMITS, LOCKS, Access
-from mpreg_lab.cells.reading.scripts import has_independent_runs
+from mpreg_lab.cells.reading.scripts import files_named_in, has_independent_runs
 from mpreg_lab.cells.reading.texts import GAP, files_in, may_be_equal, words_in
 from mpreg_lab.libraries import catalog, conventions
 
@@ -90,11 +90,11 @@ class Footprint:
         """What like calls have in common. None: it is like no other statement."""
         effects = self.effects
         is_call = bool(effects.called) and isinstance(self.statement.node, ast.Assign | ast.Expr)
+        functions = {ast.unparse(call.func).rpartition(".")[2] for call in effects.accesses_by_call}
         if is_call and self._script and not self.written_files and has_independent_runs(self._script):
-            return self._script
+            return functions, self._script  # Another function can go on to read what all runs have written.
         if not is_call or not _only_data_differs(effects.accesses, is_bare=self.is_bare):
             return None
-        functions = {ast.unparse(call.func).rpartition(".")[2] for call in effects.accesses_by_call}
         return functions, self.is_bare, {each._replace(address="") for each in effects.accesses}
 
     @cached_property
@@ -112,6 +112,16 @@ class Footprint:
         return changes + self.written_files
 
     @cached_property
+    def included(self) -> set[str]:
+        """The names of files that its programs may use unseen, because a script or an input file has them."""
+        if not any(each.place is Place.PROGRAMS for each in self.accesses):
+            return set()
+        named = files_in(self.effects.texts)
+        declared = files_in(ast.unparse(option) for _, option in self.statement.written.options)
+        found = {_file_name(path) for file in set(named) for path in files_named_in(file)}
+        return found - {_file_name(path) for path in named + declared}
+
+    @cached_property
     def arguments(self) -> list[str]:
         """The files that the line itself names, in order."""
         constants = (node.value for node in ast.walk(self.statement.node) if isinstance(node, ast.Constant))
@@ -124,6 +134,8 @@ def wait_between(earlier: Footprint, later: Footprint) -> Wait | None:
     if earlier.accesses or later.accesses:
         if _are_like(earlier, later):
             return None
+        if writes_included_file(earlier, later):
+            return Wait(_reason(line, Access(Place.FILES, writes=True)), outdates=True)
         pairs = [*product(earlier.accesses, later.accesses + later.files), *product(earlier.files, later.accesses)]
         pairs += product(earlier.written_files, [each for each in later.accesses if each.place is Place.PROGRAMS])
         met = [pair for pair in pairs if (pair[0].writes or pair[1].writes) and _may_meet(*pair, earlier, later)]
@@ -138,7 +150,19 @@ def wait_between(earlier: Footprint, later: Footprint) -> Wait | None:
 
 def may_outdate(earlier: Footprint, later: Footprint) -> bool:
     """Whether a wait between two statements can outdate a cached result. It is quicker than `wait_between`."""
-    return any(_is_unseen(write, use) for write in earlier.hidden_writes for use in later.accesses)
+    is_unseen = any(_is_unseen(write, use) for write in earlier.hidden_writes for use in later.accesses)
+    return is_unseen or writes_included_file(earlier, later)
+
+
+def writes_included_file(earlier: Footprint, later: Footprint) -> bool:
+    """Whether a statement writes a file that a later program may include, as `gcc main.c` does with `sizes.h`."""
+    if not earlier.effects.writes_file or not later.included:
+        return False
+    return not later.included.isdisjoint(map(_file_name, written_paths(earlier.effects)))
+
+
+def _file_name(path: str) -> str:
+    return path.rpartition("/")[2]
 
 
 def sees_all_items(earlier: Footprint, later: Footprint) -> bool:

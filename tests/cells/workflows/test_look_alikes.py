@@ -69,6 +69,22 @@ def test_a_file_without_an_extension_is_not_taken_for_the_folder_of_all_items(de
     assert {body: bool(parse(text, defined(f"return {body}"))._lines["b"].after) for body in expected} == expected
 
 
+def test_a_program_waits_for_the_writer_of_a_file_that_its_input_names(defined):
+    namespace = defined("return subprocess.getoutput('cpp main.c')")
+    Path("main.c").write_text('#include "sizes.h"')
+    expected = {"sizes.h": [True], "main.c": [False], "report.txt": []}
+    drafts = {each: parse(f"a = np.savetxt({each!r}, [1])\nb = work(1)", namespace) for each in expected}
+
+    assert {each: [wait.outdates for wait in draft._lines["b"].waits] for each, draft in drafts.items()} == expected
+
+
+def test_independent_runs_of_a_script_keep_their_order_in_different_functions(defined):
+    namespace = defined("return subprocess.getoutput(f'python sim.py {k}'), open('north.txt').read()")
+    Path("sim.py").write_text("import sys\nopen(f'{sys.argv[1]}.txt', 'w')")
+
+    assert parse("a = subprocess.getoutput('python sim.py north')\nb = work('south')", namespace)._lines["b"].after
+
+
 def test_only_a_program_that_is_known_to_change_nothing_leaves_later_programs_cached(defined):
     expected = {"make": True, "git pull": True, "date > now": True, "git rev-parse HEAD": False, "gcc --version": False}
     namespace = defined("return subprocess.getoutput('python solve.py')")
@@ -87,12 +103,23 @@ def test_items_run_in_parallel_only_if_their_paths_differ(defined):
         (APPENDS, "k //= 2\nreturn count(f'{k}/a.db')"): "whole",
         (APPENDS, "return count(f'{k}/a.db'), count(f'{k - 1}/a.db')"): "whole",
         (APPENDS.replace("range(3)", "[1, 2, 1]"), "return count(f'{k}/a.db')"): "whole",
+        (APPENDS.replace("range(3)", "pd.Series([1, 1])"), "return count(f'{k}/a.db')"): "whole",
+        (APPENDS.replace("range(3)", "sorted([1, 1])"), "return count(f'{k}/a.db')"): "whole",
+        (APPENDS.replace("range(3)", "sorted(np.unique([1, 1]))"), "return count(f'{k}/a.db')"): "fan-out",
         (APPENDS.replace("k in range(3)", "k, n in [(1, 1), (1, 2)]"), "return count(f'{k}/a.db')"): "whole",
         (SUMS, "return len(zipfile.ZipFile('a.zip').extract('a', f'out{k}'))"): "stages",
         (SUMS, "return len(zipfile.ZipFile(f'{k}.zip').extract('a', os.getcwd()))"): "whole",
     }
 
     assert {(text, body): verdict_of(text, defined(body)).way for text, body in expected} == expected
+
+
+def test_the_items_of_a_column_have_their_own_paths_only_if_none_is_repeated(defined):
+    namespace = defined("return count(f'{k}/a.db')")
+    for shops, way in {"ns": "fan-out", "nsn": "whole"}.items():
+        namespace["shops"] = namespace["pd"].Series(list(shops))
+
+        assert verdict_of(APPENDS.replace("range(3)", "shops"), namespace).way == way
 
 
 def test_items_that_only_create_a_missing_file_run_in_parallel_once_it_exists(defined):
