@@ -5,6 +5,8 @@
     sheet = book.active               # book, because of the next line
     sheet["A1"] = total               # sheet
     print(tokenizer.encode(text))     # neither tokenizer nor text
+    matcher.set_seq1(word)            # not matcher, because the setting serves the next line
+    score = matcher.ratio()
 
 It is only a hint about what is worth comparing.
 """
@@ -24,10 +26,12 @@ _CHANGES = re.compile(
     r"(add|append|create|extend|insert|new|paste|put|remove|save|set|update|write)(_\w+)?"
     r"|savefig|writerows?|to_excel|partial_fit|plot|scatter|bar|hist|imshow|SubElement|Draw"
 )
-_PREPARES = ("fit", "set_params", "eval", "seek")
+_PREPARES = ("set_params", "eval", "seek")
 """Loops call these on a shared object for the sake of their own item, which works as well with a copy."""
-_RESETS = ("clear", "cla", "clf", "reset")
-"""An object that each call resets is only a scratch pad, and is left out."""
+_ADOPTS = re.compile(r"set_\w+_(formatter|locator)")
+"""The argument of such a method only notes which object it now serves."""
+_RESETS = ("clear", "cla", "clf", "reset", "fit", "fit_predict", "fit_transform")
+"""An object that each call resets or fits anew is only a scratch pad, and is left out."""
 _LOADS = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FAST", "LOAD_DEREF", "STORE_FAST_LOAD_FAST")
 _WRITES = re.compile(r"(STORE|DELETE)_(ATTR|SUBSCR|SLICE)")
 _CALLS = ("CALL", "CALL_KW", "CALL_FUNCTION_EX")
@@ -50,6 +54,7 @@ def acted_on(code: CodeType) -> frozenset[str]:
 def _names_in(code: CodeType) -> set[str]:
     found: set[str] = set()
     reset: set[str] = set()
+    configured: dict[tuple[str, ...], str] = {}  # The objects whose setters are called, until they are asked.
     chains: dict[_Place, _Chain] = {}
     aliases: list[tuple[str, list[str]]] = []
     unplaced: tuple[str, ...] = ()
@@ -73,10 +78,17 @@ def _names_in(code: CodeType) -> set[str]:
             if called in _RESETS:
                 reset.update(chain.names[-2:])
             elif called not in _PREPARES and (following.opname == "POP_TOP" or _CHANGES.fullmatch(called)):
-                found.update(chain.names)
-                found.update(name for argument in arguments if not argument.calls for name in argument.names)
+                if called.startswith("set_"):
+                    configured[tuple(chain.names[:-1])] = called
+                else:
+                    found.update(chain.names)
+                if not _ADOPTS.fullmatch(called):
+                    found.update(name for argument in arguments if not argument.calls for name in argument.names)
+            elif not called.startswith("get_"):
+                configured.pop(tuple(chain.names[:-1] or chain.names), None)
         if following.opname.startswith(("STORE_FAST", "STORE_DEREF")) and not chain.calls:
             aliases.append((_names_of(following)[0], chain.names))
+    found.update(name for owner, setter in configured.items() for name in (*owner, setter))
     for alias, names in reversed(aliases):
         if alias in found:
             found.update(names)

@@ -8,11 +8,12 @@ import pytest
 from mpreg_lab import LocalCluster
 
 NOTEBOOK = """
-import functools, io, logging, types
+import difflib, functools, io, logging, types
 import xml.etree.ElementTree as ET
 import networkx as nx, requests, snowballstemmer
 from matplotlib.backends.backend_pdf import PdfPages
 from matplotlib.figure import Figure
+from matplotlib.ticker import MaxNLocator
 from PIL import Image, ImageDraw
 from sklearn.linear_model import Ridge, SGDRegressor
 
@@ -28,6 +29,8 @@ CHANGES = {
     "large": ("nx.path_graph(5000)", "large.add_edge(-1, n)"),
     "canvas": ("Image.new('L', (50, 1))", "pen = ImageDraw.Draw(canvas); pen.point((n, 0), 9)"),
     "axes": ("Figure().subplots()", "line, = axes.plot([n, 1])"),
+    "labelled": ("nx.path_graph(50)", "nx.set_node_attributes(labelled, {n: 1}, 'seen'); return nx.density(labelled)"),
+    "pair": ("difflib.SequenceMatcher()", "pair.set_seq1(str(n))"),
     "root": ("ET.Element('all')", "child = ET.SubElement(root, 'one')"),
     "totals": ("types.SimpleNamespace(by_item={})", "table = totals.by_item; table[n] = 1"),
     "learner": ("SGDRegressor()", "learner.partial_fit(X, y)"),
@@ -36,11 +39,14 @@ CHANGES = {
 USES = {
     "fitted": ("Ridge().fit(X, y)", "fitted.predict(X)"),
     "scratch": ("Ridge()", "scratch.set_params(alpha=n + 1); scratch.fit(X, y); return scratch.score(X, y)"),
+    "refitted": ("Ridge()", "refitted.fit(X, y); rows = []; rows.append(refitted.coef_[0])"),
     "session": ("requests.Session()", "session.cookies.set('visit', str(n))"),
     "log": ("logging.getLogger('study')", "log.debug('item %s', n)"),
     "stemmer": ("snowballstemmer.stemmer('english')", "out = []; out.append(stemmer.stemWord(f'{n}running'))"),
     "roads": ("nx.path_graph(50)", "nx.write_edgelist(roads, io.BytesIO()); return roads.degree[n]"),
     "pad": ("nx.Graph()", "pad.clear(); pad.add_edge(n, 0); return len(pad)"),
+    "matcher": ("difflib.SequenceMatcher(b='12')", "matcher.set_seq1(str(n)); return matcher.ratio()"),
+    "ticks": ("MaxNLocator(3)", "if n < 2: Figure().subplots().xaxis.set_major_locator(ticks)"),
     "photo": ("Image.new('L', (5, 5))", "photo.save(io.BytesIO(), 'png')"),
     "chart": ("Figure().subplots().figure", "if n < 2: chart.savefig(io.BytesIO())"),
 }
