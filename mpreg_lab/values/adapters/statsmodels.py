@@ -15,6 +15,8 @@ from mpreg_lab.values.copies.class_rules import Rules, package_of
 
 _DESIGNS = ("model_spec", "design_info")
 """The attribute with the evaluated formula. Versions before 0.15 have the second name."""
+_Learned = dict[tuple[str, str], dict[str, Any]]
+"""The attributes of transforms, such as the mean of `center(x)`, by the code of the factor and their name in it."""
 
 
 def rules_for(kind: type) -> Rules | None:
@@ -25,14 +27,18 @@ def rules_for(kind: type) -> Rules | None:
     return Rules(reduce=_reduce)
 
 
-def restore_design(data: Any, state: tuple[dict[str, Any], str, dict[str, Any], dict[str, str], type]) -> None:
+def restore_design(
+    data: Any, state: tuple[dict[str, Any], str, dict[str, Any], dict[str, str], _Learned, type]
+) -> None:
     """Restore the data of a model, and evaluate the right side of its formula, which predictions need."""
-    attributes, place, names, modules, _ = state
+    attributes, place, names, modules, learned, _ = state
     vars(data).update(attributes)
     patsy = sys.modules["patsy"]
     environment = patsy.EvalEnvironment([names | {name: importlib.import_module(modules[name]) for name in modules}])
     terms = patsy.ModelDesc.from_formula(data.formula).rhs_termlist
     [design] = patsy.design_matrix_builders([terms], lambda: iter([data.frame]), environment)
+    for key, of_transform in _learned_by(design).items():  # The table may have changed since the fit.
+        of_transform.update(learned.get(key, {}))
     setattr(data, place, design)
 
 
@@ -51,8 +57,16 @@ def _reduce(data: Any) -> Any:
     used = {name: value for name, value in _names_of(design).items() if name not in frame}
     modules = {name: value.__name__ for name, value in used.items() if isinstance(value, ModuleType)}
     names = {name: value for name, value in used.items() if name not in modules}
-    state = attributes, place, names, modules, type(design)  # Loading that class imports patsy.
+    state = attributes, place, names, modules, _learned_by(design), type(design)  # Loading that class imports patsy.
     return object.__new__, (type(data),), state, None, None, restore_design
+
+
+def _learned_by(design: Any) -> _Learned:
+    return {
+        (factor.code, name): getattr(transform, "__dict__", {})
+        for factor, info in design.factor_infos.items()
+        for name, transform in info.state["transforms"].items()
+    }
 
 
 def _names_of(design: Any) -> dict[str, Any]:

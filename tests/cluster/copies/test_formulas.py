@@ -53,6 +53,14 @@ def test_a_model_reaches_a_node_without_a_variable_that_a_column_hides(notebook)
     assert seen.error is None
 
 
+def test_a_model_keeps_the_mean_of_its_fit_although_its_table_has_changed(notebook):
+    notebook.begin(SETUP + "model = smf.ols('x ~ center(y)', data).fit()\ndata['y'] = data['y'] + 10")
+
+    seen = notebook.run("assert cluster.submit(model.predict, new).result().equals(model.predict(new))")
+
+    assert seen.error is None
+
+
 def test_a_model_of_formulaic_arrives_too(notebook):
     fitting = """
 def with_formulaic():
