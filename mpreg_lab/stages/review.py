@@ -15,7 +15,7 @@ from mpreg_lab.client.runs.run import Run
 from mpreg_lab.earlier_cells import observed_seeds
 from mpreg_lab.view.summaries.alerts import notices_of
 from mpreg_lab.workflow.cell_lines import CellLine
-from mpreg_lab.workflow.record import StepStatus
+from mpreg_lab.workflow.record import RunRecord, StepStatus
 from mpreg_lab.workflow.steps.findings import Findings
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, as_notices
 from mpreg_lab.workflow.steps.output_codec import find, may_have
@@ -45,10 +45,13 @@ def find_notices(
         # Outside of cells, a node warns of most changed variables itself.
         warned = {each.values[-1] for each in notices_of(run.record) if each.kind == NoticeKind.CHANGED_VARIABLE}
         notices += [each for each in lost.notices() if run.record.cell is not None or each.values[0] not in warned]
-    if any(each.files or each.stamped for of_step in findings.values() for each in of_step):
-        captions = (lines or {}) if run.record.cell is None else run.record.cell.lines
-        notices += as_notices(NoticeKind.SHARED_FILE, overtaking_warnings(outcome.uses, findings, run.record, captions))
-    return notices
+    texts: list[str] = []
+    for record in (*run._continues, run.record):  # Only the times of one run can be compared.
+        own = _findings_of(record, record.table.printed.copy()) if run._continues else findings
+        if any(each.files or each.stamped for of_step in own.values() for each in of_step):
+            captions = (lines or {}) if record.cell is None else record.cell.lines
+            texts += overtaking_warnings(outcome.uses, own, record, captions)
+    return [*notices, *as_notices(NoticeKind.SHARED_FILE, dict.fromkeys(texts))]
 
 
 def observed_in(run: Run, outcome: Outcome, variables: Mapping[str, object]) -> Observed | None:
@@ -62,9 +65,12 @@ def final_steps(outcome: Outcome) -> dict[str, str]:
 
 
 def _findings_in(run: Run) -> dict[str, list[Findings]]:
-    table = run.record.table
-    rows = sorted(row for row, printed in table.printed.copy().items() if may_have(printed, Findings))
-    return {str(table.names[row]): find(table.printed[row], Findings) for row in rows}
+    return _findings_of(run.record, run._whole_output() if run._continues else run.record.table.printed.copy())
+
+
+def _findings_of(record: RunRecord, output: Mapping[int, str]) -> dict[str, list[Findings]]:
+    rows = sorted(row for row, printed in output.items() if may_have(printed, Findings))
+    return {str(record.table.names[row]): find(output[row], Findings) for row in rows}
 
 
 def _observed(
@@ -81,8 +87,10 @@ def _observed(
     for name in findings if run.sent_functions else ():
         if name in steps and steps[name].function in run.sent_functions:
             findings[name] = [each.without_function() for each in findings[name]]
-    table = run.record.table
-    cached = {str(table.names[row]) for row in table.printed.copy() if table.status[row] is StepStatus.CACHED}
+    cached: set[str] = set()
+    for record in (*run._continues, run.record):
+        table = record.table
+        cached |= {str(table.names[row]) for row in table.printed.copy() if table.status[row] is StepStatus.CACHED}
     return Observed(outcome.uses, steps, findings, {**variables, **outcome.values}, cached)
 
 

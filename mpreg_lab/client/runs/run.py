@@ -138,6 +138,8 @@ class Run(SavedRun):
 
     _watch: Watch | None = None
     _review: RunReview | None = None
+    _continues: tuple[RunRecord, ...] = ()
+    """The records of the runs whose place it has taken while their cell waited. They have had no review."""
 
     def __init__(
         self,
@@ -701,6 +703,8 @@ class Run(SavedRun):
         self.cell = old.cell
         self.constants = old.constants
         self._without_stages = old._without_stages
+        if rerun.change is not None:
+            self._continues = (*old._continues, old.record)
         # What was observed about a result holds for as long as that may be reused.
         kept = [each for each in old._still.notices if rerun.earlier or each.kind == NoticeKind.CODE]
         self.record.add_notices(kept)

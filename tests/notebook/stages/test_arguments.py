@@ -170,3 +170,15 @@ def test_an_error_keeps_its_type_after_a_seed(notebook):
     notebook.begin(SETUP + SEED + "def inverse(n):\n    return 1 / (n - 2)")
 
     assert type(notebook.run("%%mpreg_workflow\n" + MOVED[0].format("inverse")).error) is ZeroDivisionError
+
+
+@pytest.mark.parametrize(("call", "warnings"), [("register(1, rows)", 1), ("score(len(rows))", 0)])
+def test_a_lost_change_gets_its_warning_although_the_notebook_makes_other_calls(notebook, call, warnings):
+    registering = "def register(n, rows):\n    getattr(rows, 'app' + 'end')(n)\n    return n\nrows = []\n"
+    notebook.begin(SETUP + DRAWING + registering + SEED)
+
+    cell = f"a = {call}\nout = np.array([noise(n) for n in months])"
+    run = run_cell(notebook, cell, "--assign")
+
+    assert run.record.steps["a"].status == "reused"
+    assert sum("rows" in notice.text for notice in run.record.notices) == warnings
