@@ -184,6 +184,9 @@ def _match_rows(view: SavedView, other: SavedView) -> None:
             row.function, row.attempts = partner.function, partner.attempts
         if partner.state in states_of_stages and _STATE_OF_OWNER.get(partner.state) == row.state:
             row.state, row.attempts = partner.state, partner.attempts
+        # If a stage needs the notebook, the cell goes on in a second run, which reuses the lines that have ended.
+        if view.stages and row.state == "reused" and partner.state in ("done", "cached"):
+            row.state, row.attempts = partner.state, partner.attempts
 
 
 def _numbered(rows: list[Row]) -> Iterator[tuple[tuple[str, int], Row]]:
