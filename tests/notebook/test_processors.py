@@ -1,18 +1,14 @@
 """A step on a node process uses the processors that others leave, and the next step has its own share again."""
 
-import os
 import subprocess
 import sys
-from pathlib import Path
 
-import psutil
 import pytest
 from IPython.core.interactiveshell import InteractiveShell
 from IPython.utils.capture import capture_output
 
-from mpreg_lab import LocalCluster, Step, Workflow
+from mpreg_lab import LocalCluster
 from mpreg_lab.engine.settings.thread_pools import VARIABLES
-from mpreg_lab.errors import MpregError
 from mpreg_lab.system.machine import physical_cores, usable_processors
 from mpreg_lab.view.summaries.tables import usage_texts
 from tests.cluster.ledger import until
@@ -175,31 +171,6 @@ def test_a_fork_of_a_lone_step_has_one_thread(notebook):
     assert notebook.workflow("found = in_fork()") == ONE
 
 
-def test_the_workers_of_joblib_call_the_notebooks_functions_divide_the_share_and_print(notebook):
-    notebook("def work():\n    print('working')\n    return os.getppid(), limit()")
-    notebook("def fail():\n    print('failing')\n    raise KeyError('lost')")
-    home = notebook.workflow("found = process()")
-
-    assert notebook.workflow("found = in_workers(work)") == [(home, 1)] * 2
-    assert notebook.printed.startswith("working\nworking\n")
-    with pytest.raises(KeyError, match="lost"):
-        notebook.workflow("found = in_workers(fail)")
-    assert "failing" in notebook.shell.user_ns["run"].record.steps["found"].printed
-
-
-def test_the_workers_of_joblib_follow_the_folder_and_the_modules_of_the_notebook(notebook, tmp_path, monkeypatch):
-    monkeypatch.syspath_prepend(tmp_path)
-    (tmp_path / "worker_rates.py").write_text("def rate(): return 1")
-    notebook("import importlib, worker_rates")
-    assert notebook.workflow("found = in_workers(worker_rates.rate)") == [1, 1]
-
-    (tmp_path / "worker_rates.py").write_text("def rate(): return 22")
-    notebook("importlib.reload(worker_rates)")
-    assert notebook.workflow("found = in_workers(worker_rates.rate)") == [22, 22]
-    monkeypatch.chdir(tmp_path)
-    assert notebook.workflow("found = in_workers(os.getcwd)") == [str(tmp_path)] * 2
-
-
 def test_the_cache_sees_a_file_that_a_task_of_joblib_reads(notebook, tmp_path):
     notebook(f"def read():\n    return pathlib.Path({str(tmp_path / 'rate')[::-1]!r}[::-1]).read_text()")
 
@@ -213,47 +184,6 @@ def test_a_seed_holds_in_the_tasks_of_joblib(notebook, text):
     notebook("def draw():\n    return random.random()")
 
     assert notebook.workflow(text) == notebook.workflow(text)
-
-
-def stay_in_workers(folder):
-    import time
-
-    import joblib
-    import numpy as np
-
-    def stay(_):
-        Path(folder, str(os.getpid())).touch()
-        time.sleep(60)
-
-    joblib.Parallel(-1)(joblib.delayed(stay)(np.ones(500_000)) for _ in range(2))
-
-
-@pytest.mark.parametrize("end", ["cancel", "crash", pytest.param("timeout", marks=pytest.mark.weekly)])
-def test_the_workers_of_joblib_end_with_their_step(tmp_path, end):
-    with LocalCluster(1, processes=True) as cluster:
-        cluster.register(stay_in_workers)
-        step = Step("a", "stay_in_workers", (str(tmp_path),), timeout=20 if end == "timeout" else None)
-        run = cluster.submit(Workflow([step]))
-        until(lambda: len(list(tmp_path.iterdir())) == 2)
-        workers = [psutil.Process(int(path.name)) for path in tmp_path.iterdir()]
-        node = workers[0].parent()
-
-        if end == "cancel":
-            run.cancel()
-        elif end == "crash":
-            node.kill()
-        with pytest.raises(MpregError):
-            run.wait()
-
-        until(lambda: not any(map(is_alive, workers)))
-    assert not list(Path("/dev/shm").glob(f"*[-_]{node.pid}[-_]*"))
-
-
-def is_alive(process):
-    try:
-        return process.status() != psutil.STATUS_ZOMBIE
-    except psutil.NoSuchProcess:
-        return False
 
 
 def pools(_):
@@ -279,7 +209,7 @@ def of_library(name):
 
 
 @pytest.mark.weekly
-@pytest.mark.parametrize(("library", "most"), [("torch", CORES), ("numba", ALL)])
+@pytest.mark.parametrize(("library", "most"), [("torch", CORES)])
 @pytest.mark.parametrize("first", [1, 4 * ALL])
 def test_a_library_with_its_own_limit_follows_the_share(library, most, first):
     with LocalCluster(ALL, processes=True) as cluster:

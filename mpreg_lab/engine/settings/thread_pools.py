@@ -15,13 +15,13 @@ from mpreg_lab.system.machine import physical_cores
 from mpreg_lab.values.inspection.libraries import imported
 
 OPENMP = "OMP_NUM_THREADS"
-NUMBA = "NUMBA_NUM_THREADS"
-JOBLIB = "LOKY_MAX_CPU_COUNT"
 POLARS = "POLARS_MAX_THREADS"
 _BLAS = {"openblas": "OPENBLAS_NUM_THREADS", "mkl": "MKL_NUM_THREADS", "blis": "BLIS_NUM_THREADS"}
 _BY_API = {"openmp": OPENMP, "flexiblas": OPENMP, **_BLAS}
 """The variables by threadpoolctl's names of the libraries."""
-VARIABLES = (OPENMP, *_BLAS.values(), NUMBA, JOBLIB, POLARS)
+VARIABLES = (OPENMP, *_BLAS.values(), POLARS)
+"""joblib and numba keep the share of the node. The workers of `n_jobs=-1` would read files unseen and lose their output,
+and to limit numba starts its pool, after which a fork crashes."""
 
 
 def limits_in(environment: Mapping[str, str]) -> dict[str, int]:
@@ -47,8 +47,6 @@ def limits_here() -> tuple[tuple[str, int], ...]:
         found += [(name, pool.get_num_threads()) for name, pool in _pools(len(sys.modules))]
     if (torch := imported("torch")) is not None:
         found.append((OPENMP, torch.get_num_threads()))
-    if (numba := imported("numba")) is not None and _has_started(numba):
-        found.append((NUMBA, numba.get_num_threads()))
     limits: dict[str, int] = {}
     for name, count in found:
         if count is not None and count > 0:
@@ -57,7 +55,7 @@ def limits_here() -> tuple[tuple[str, int], ...]:
 
 
 def use_threads(of_thread: Mapping[str, int], of_process: Mapping[str, int]) -> None:
-    """Set the threads of the libraries that are loaded. OpenMP and numba have a number for each calling thread."""
+    """Set the threads of the libraries that are loaded. OpenMP has a number for each calling thread."""
     for name, pool in _pools(len(sys.modules)):
         count = of_thread.get(name) if name == OPENMP else of_process.get(name)
         if count is not None and count != pool.get_num_threads():
@@ -67,24 +65,6 @@ def use_threads(of_thread: Mapping[str, int], of_process: Mapping[str, int]) -> 
     if (torch := imported("torch")) is not None and OPENMP in of_thread:
         torch.get_num_threads()  # The first use on a thread would otherwise set the number of another thread.
         torch.set_num_threads(of_thread[OPENMP])
-    if (numba := imported("numba")) is not None and NUMBA in of_thread:
-        use_threads_of_numba(numba, of_thread[NUMBA])
-
-
-def use_threads_of_numba(numba: Any, count: int) -> None:
-    """Let this thread use a part of the pool of numba."""
-    size = numba.config.NUMBA_NUM_THREADS
-    # The call starts the pool, after which the user can no longer choose its threading layer.
-    if count < size or _has_started(numba):
-        numba.set_num_threads(min(count, size))
-
-
-def _has_started(numba: Any) -> bool:
-    try:
-        numba.threading_layer()
-    except ValueError:
-        return False
-    return True
 
 
 def _release(pool: Any) -> None:

@@ -197,11 +197,6 @@ def _unreported_directory() -> str:
         _is_reporting.reset(token)
 
 
-def is_watched() -> bool:
-    """Whether the cache or a parallel cell depends on the files that the current context uses."""
-    return bool(_receivers())
-
-
 def _receivers() -> tuple[Ledger, ...]:
     if _is_reporting.get():
         return ()

@@ -4,7 +4,7 @@ Libraries that are loaded are told. Those that the step imports, and the program
 variables. Both stay as they are until a step has another share, so that a step usually pays for one comparison.
 
 The variables and BLAS belong to the whole process. With several slots, they follow the largest share that is running.
-polars and numba fix the sizes of their pools when they are imported. On the home of lone steps, that is the full size.
+polars fixes the size of its pool when it is first used. On the home of lone steps, that is the full size.
 """
 
 from __future__ import annotations
@@ -12,20 +12,18 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Mapping
-from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.set_ups.per_node_values import Attempt
 from mpreg_lab.engine.settings import thread_pools
-from mpreg_lab.engine.settings.thread_pools import NUMBA, POLARS, VARIABLES, count_in, limits_in
-from mpreg_lab.support.patches import after_import
+from mpreg_lab.engine.settings.thread_pools import POLARS, VARIABLES, count_in, limits_in
 from mpreg_lab.system import after_fork
 from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.workflow.shares import Share
 
 from .process_state import ProcessState
 
-_FIXED_ON_IMPORT = {"numba": NUMBA, "polars": POLARS}
+_FIXED_ON_IMPORT = {"polars": POLARS}
 
 
 class _OfThread(runtime.local):
@@ -62,19 +60,16 @@ class StepThreads:
         self._fixed: dict[str, int | None] = {}
         self._thread = _OfThread()
         # A spare process has imported libraries before it became this node. polars makes its pool on the first use.
-        if "numba" in sys.modules:
-            self._fixed[NUMBA] = None
         if "polars" in sys.modules:
             self.find_spec("polars")
         sys.meta_path = [self, *sys.meta_path]
-        after_import("numba", self._limit_numba)
         after_fork(self._limit_fork)
 
     def processors_of(self, share: Share | None) -> int:
         """Return how many processors a step has."""
         return self._least if share is None else max(self._least, share.processors)
 
-    def usual(self, name: str) -> int | None:
+    def _usual(self, name: str) -> int | None:
         """Return the number that a variable has for a step without a share. None: it is no number."""
         value = self._state.usual_variable(name)
         return self._least if value is None else count_in(value)
@@ -112,7 +107,7 @@ class StepThreads:
                 self._set_variables()
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
-        """Fix the variable of a library that is about to be imported. numba raises if its variable changes later."""
+        """Fix the variable of a library that is about to be imported."""
         variable = _FIXED_ON_IMPORT.get(name)
         if variable is not None and variable not in self._fixed:
             with self._lock:
@@ -142,15 +137,10 @@ class StepThreads:
         of_node = limits_in(self._given)
         counts = {}
         for name in VARIABLES:
-            if (usual := self.usual(name)) is not None:
+            if (usual := self._usual(name)) is not None:
                 allowed = min(processors, of_program.get(name, processors), of_node.get(name, processors))
                 counts[name] = max(usual, allowed)
         return counts
-
-    def _limit_numba(self, numba: Any) -> None:
-        self._version += 1  # Only a thread itself can set its number, so the others follow with their next steps.
-        if (count := self._counts(self._thread.share).get(NUMBA)) is not None:
-            thread_pools.use_threads_of_numba(numba, count)
 
     def _limit_fork(self) -> None:
         """The workers of a pool divide the share. Also, GNU OpenMP would wait for threads that a fork does not have."""
@@ -161,5 +151,4 @@ class StepThreads:
             self._largest = self._thread.share = None
             self._set_variables()
             counts = self._counts(None)
-            counts.pop(NUMBA, None)  # Its pool is not safe to use in a fork.
             thread_pools.use_threads(counts, counts)
