@@ -17,6 +17,9 @@ from typing import Any, Protocol
 
 from mpreg_lab.engine.settings.seeds import Seed, is_any_step_seeded, seed_generator
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
+from mpreg_lab.values.comparing.library_names import library_names
+from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.inspection.libraries import imported
 
 from . import seed_watch
@@ -88,7 +91,27 @@ class _OfTorch:
         _OfTorch.lasting_seed = self._module.default_generator.seed()
 
 
-_KINDS: dict[str, Callable[[Any], _Generator]] = {"random": _OfPython, "numpy.random": _OfNumpy, "torch": _OfTorch}
+class _OfPolars:
+    """The generator of polars, whose state cannot be read. To set it takes a microsecond."""
+
+    has_seed_of_set_up = False
+
+    def __init__(self, module: Any) -> None:
+        self._module = module
+
+    def is_fresh(self) -> bool:
+        return _OfPolars.has_seed_of_set_up
+
+    def renew(self) -> None:
+        self._module.set_random_seed(int.from_bytes(os.urandom(8)))
+
+
+_KINDS: dict[str, Callable[[Any], _Generator]] = {
+    "random": _OfPython,
+    "numpy.random": _OfNumpy,
+    "torch": _OfTorch,
+    "polars": _OfPolars,
+}
 _WITH_COPY = ("random", "numpy.random")
 _generators: dict[str, _Generator] = {}
 _running: set[Hashable] = set()
@@ -144,6 +167,9 @@ def keeping_seeds(set_up: Any = None) -> Iterator[None]:
             seed_watch.patches[name].hold(_of_set_ups, waits=False)
         if _torch_seed() != torch_seed:
             _OfTorch.lasting_seed = _torch_seed()
+        if set_up is not None and imported("polars") is not None:
+            names = library_names(Parts(only_code).follow(set_up))
+            _OfPolars.has_seed_of_set_up |= any(use.name.endswith(".set_random_seed") for use in names)
     finally:
         seed_watch.listeners.discard(note)
         for name in _WITH_COPY:
@@ -162,7 +188,8 @@ def _renew(names: Collection[str]) -> None:
                 continue
             del _of_set_ups[name]
             seed_watch.patches[name].release(_of_set_ups)
-        if not has_seed_of_import(name) and not generator.is_fresh():
+        is_of_import = name in GLOBAL_GENERATORS and has_seed_of_import(name)
+        if not is_of_import and not generator.is_fresh():
             generator.renew()
 
 

@@ -20,8 +20,8 @@ _BLAS = {"openblas": "OPENBLAS_NUM_THREADS", "mkl": "MKL_NUM_THREADS", "blis": "
 _BY_API = {"openmp": OPENMP, "flexiblas": OPENMP, **_BLAS}
 """The variables by threadpoolctl's names of the libraries."""
 VARIABLES = (OPENMP, *_BLAS.values(), POLARS)
-"""joblib and numba keep the share of the node. The workers of `n_jobs=-1` would read files unseen and lose their output,
-and to limit numba starts its pool, after which a fork crashes."""
+"""joblib and numba keep the share of the node. The workers of `n_jobs=-1` would read files unseen and lose their
+output, and to limit numba starts its pool, after which a fork crashes."""
 
 
 def limits_in(environment: Mapping[str, str]) -> dict[str, int]:
