@@ -31,7 +31,7 @@ for n in chosen:
 
 
 def test_a_brief_expression_that_fails_is_shown_in_the_cell_that_it_reads(notebook):  # noqa: F811
-    notebook.run(SETUP + "def rate(n):\n    return load(n)[['shop']] if n == 2 else load(n)")
+    notebook.begin(SETUP + "def rate(n):\n    return load(n)[['shop']] if n == 2 else load(n)")
 
     seen = notebook.run(
         "%%mpreg_workflow\nout = []\nfor n in months:\n    r = rate(n)\n    out.append(r['sold'].sum())"
