@@ -26,10 +26,8 @@ from .known_functions import Known
 from .library_objects import bound_values, objects_among, watch_objects
 
 _MOST_RUNS = 16
-_MOST_EFFORT = 8 * LARGE
-"""That of an array of 8 MB, or of a dict of 20,000 lists, which takes 20 ms to read."""
 _ALL_VARIABLES = "<all>"
-"""In `Known.large`: together, the variables of the function take longer than that."""
+"""In `Known.large`: together, the variables of the function take long to read."""
 
 
 def watch_variables(
@@ -80,7 +78,7 @@ def check_within_budget(called: Any, known: Known, code: dict[str, Any]) -> Chan
     """Note all that some code reaches. Once that has taken long, note the variables as for a loop: see `Budget`."""
     if _ALL_VARIABLES not in known.large:
         check = ChangeCheck(code, process=False)
-        if sum(part.fingerprint.effort for part in check.parts.found) > _MOST_EFFORT:
+        if sum(part.fingerprint.effort for part in check.parts.found) > LARGE:
             for part in check.parts.found:
                 Budget(known.large, ()).note(part, part.fingerprint)
             known.large.add(_ALL_VARIABLES)

@@ -248,12 +248,15 @@ def test_what_functions_count_themselves_is_no_change_but_what_the_notebook_assi
     text = "xs = [first(i) | cache() for i in range(20)]\ny = second(xs) | cache()\nz = last(y)"
     workflow = parse_workflow(text, names).workflow
 
-    results = [threads.run(workflow)["z"] for _ in range(3)]
+    with pytest.warns(RuntimeWarning, match="has changed '(total|calls)'"):  # They race for the counters.
+        results = [threads.run(workflow)["z"] for _ in range(3)]
     counted = dict(names["calls"])
     cell("calls['factor'] = 2")
+    with pytest.warns(RuntimeWarning, match="has changed '(total|calls)'"):
+        results.append(threads.run(workflow)["z"])
 
     assert counted == {"first": 20, "second": 1, "last": 3, "factor": 1}
-    assert [*results, threads.run(workflow)["z"]] == [190, 190, 190, 380]
+    assert results == [190, 190, 190, 380]
 
 
 def test_a_variable_that_an_earlier_step_changes_counts(threads, cell):
@@ -297,7 +300,9 @@ def test_the_steps_of_a_run_do_not_each_read_a_large_variable(threads, cell, mon
     computing = len(reads)
     run = threads.run(workflow)
 
-    assert (computing, len(reads) - computing) == (2, 1)
+    # The cache reads it twice. The first step of each slot also looks for lost changes in it.
+    assert computing <= 2 + 3 * sum(node.slots for node in threads.nodes.values())
+    assert len(reads) - computing == 1
     assert (set(statuses(run)), run["a"]) == ({"cached"}, list(range(1, 101)))
 
 
