@@ -290,6 +290,20 @@ def with_earlier_results(workflow: W) -> tuple[W, dict[StepName, tuple[Any, Step
     return replace(changed, steps=steps), {name: source for source, name in found.items()}
 
 
+def with_further_needs(plan: Plan, changed: Workflow) -> Plan:
+    """Return a plan whose steps also need what their namesakes in a changed workflow refer to.
+
+    A node only receives the results that a step needs according to the plan.
+    """
+    plain: PlainArguments = {}
+    needs = []
+    for step, known in zip(changed.steps, plan.needs, strict=True):
+        referred = [plan.keys[ref.step] for ref in references(step, plain) if ref.run is None and ref.step in plan.keys]
+        needs.append(tuple(dict.fromkeys([*known, *referred])))
+    wider = plan_of(plan.workflow, plan.keys, needs)
+    return replace(plan, needs=wider.needs, dependents=wider.dependents, order=wider.order)
+
+
 def make_plan(workflow: Workflow, needs: Sequence[Sequence[int]]) -> Plan:
     """Validate a workflow that was received without arguments.
 

@@ -62,6 +62,7 @@ from mpreg_lab.workflow.plan import (
     did_you_mean,
     named_groups,
     unknown_function,
+    with_further_needs,
 )
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepRecord, StepStatus
 from mpreg_lab.workflow.review import Watch
@@ -695,7 +696,8 @@ class Run(SavedRun):
 
     def _rerun(self, rerun: Rerun) -> Future[Run]:
         workflow = rerun.workflow_from(self._workflow_to_repeat())
-        plan = replace(self.plan, workflow=workflow, earlier=rerun.earlier, fresh=rerun.fresh)
+        plan = self.plan if rerun.change is None else with_further_needs(self.plan, workflow)
+        plan = replace(plan, workflow=workflow, earlier=rerun.earlier, fresh=rerun.fresh)
         return self._owner.rerun(plan, rerun.timeout)
 
     def _take_over(self, rerun: Rerun, old: Run) -> None:
