@@ -35,6 +35,8 @@ def test_a_loop_has_a_cell_for_each_item_of_each_stage(lab):
     lab.screenshot("loop_whole", lab.cell(3))
 
     view.get_by_role("tab", name="Results").click()
+    expect(view.locator(".mpreg-value .mpreg-head > b")).to_have_text("total(part)")  # It has the chart.
+    view.get_by_role("option", name=re.compile(r"^by_shop")).click()
     expect(view.locator(".mpreg-value .mpreg-head > b")).to_have_text("by_shop")
     view.get_by_role("option", name=re.compile(r"^total\(part\)")).click()
     expect(view.locator(".mpreg-items tbody tr")).to_contain_text(["5", "2", "9"])
