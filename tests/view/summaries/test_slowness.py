@@ -37,13 +37,17 @@ def with_pauses(size_bytes, first_s=0):
         (side_by_side(Usage(2)), ["2 steps ran at once", "GIL", "LocalCluster(-1, processes=True)"]),
         (with_pauses(100 * MB), ["500 MB", "3.2", "parallel_map("]),
         ([(node, 0, s, s + 0.01, Usage(0.01, in_bytes=99 * MB)) for node in "ab" for s in (0.2, 1.1)], ["396 MB"]),
-        ([("a", 0, 0, 9, None), ("b", 0, 0, 1, None), ("b", 9, 9, 10, None)], ["step 's0' took 9", "fan-out"]),
+        (
+            [("a", 0, 0, 9, None), ("b", 0, 0, 1, None), ("b", 9, 9, 10, None)],
+            ["step 's0' took 9", "more nodes would not help"],
+        ),
     ],
 )
 def test_a_cause_has_its_figures_and_its_remedy(steps, said):
     text = why_not_faster(record_of(*steps), 2).text
 
     assert [part for part in said if part not in text] == []
+    assert "fan-out" not in text  # The slow step may be a single fit.
 
 
 @pytest.mark.parametrize(
