@@ -36,7 +36,7 @@ def find_notices(
     """Return the changes that a run has lost, and the files that it has used out of order.
 
     Args:
-        lines: Those of a text that is no cell, whose record lacks them.
+        lines: The lines of a text that is no cell, whose record lacks them.
     """
     findings = _findings_in(run)
     notices: list[Notice] = []

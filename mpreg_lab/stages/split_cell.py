@@ -33,7 +33,7 @@ class Rests(NamedTuple):
         repeatable: The rests that can run for their first item ahead of time, each with the variables that only its
             stages read. See `trials`.
         joined: For the rest of each argument, the rest of its whole line: see `arguments`.
-        states: Those of the seeded generators before the run: see `seeds`.
+        states: The states of the seeded generators before the run: see `seeds`.
         overtaken: The lines whose moved calls would not follow these states in plain Python.
     """
 

@@ -30,7 +30,7 @@ def is_of_one_item(
     """Whether an expression differs between the items of a statement.
 
     Args:
-        calls: Those that lead from the statement to the expression, the outermost first.
+        calls: The calls that lead from the statement to the expression, the outermost first.
     """
     loops = [node for node in ast.walk(statement) if isinstance(node, ast.For | ast.comprehension)]
     tracer = _Tracer(statement, {name for loop in loops for name in assigned_names(loop.target)})
