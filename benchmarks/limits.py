@@ -10,7 +10,7 @@ import platform
 import urllib.request
 
 from mpreg_lab import LocalCluster
-from tests.limited_service import LimitedService
+from tests.support.limited_service import LimitedService
 
 CALLS, AT_ONCE, PER_SECOND, WORK_S = 2000, 5, 100, 0.02
 

@@ -4,7 +4,7 @@
     python scripts/portable.py tests oracle     these parts
     python scripts/portable.py quick            the demo and a few of the tests
 
-`tests/platforms.py` lists the tests.
+`tests/support/platforms.py` lists the tests.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from pathlib import Path
 __all__ = ["main"]
 
 ROOT = Path(__file__).resolve().parents[1]
-_PYTEST = ("pytest", "-q", "--runweekly", "-p", "tests.no_skips", "-p", "no:cacheprovider")
-_NBVAL = ("-p", "tests.kernel_ports", "--nbval", "--nbval-sanitize-with", "notebooks/nbval_sanitize.cfg")
+_PYTEST = ("pytest", "-q", "--runweekly", "-p", "tests.support.no_skips", "-p", "no:cacheprovider")
+_NBVAL = ("-p", "tests.support.kernel_ports", "--nbval", "--nbval-sanitize-with", "notebooks/nbval_sanitize.cfg")
 _TUTORIALS = ("notebooks/01_first_workflow.ipynb", "notebooks/07_processes_and_big_data.ipynb")
 
 
 def main(names: Sequence[str]) -> int:
     """Run these parts, or all of them. Return 1 if one fails, and 2 if a name is unknown."""
-    listed = runpy.run_path(str(ROOT / "tests" / "platforms.py"))
+    listed = runpy.run_path(str(ROOT / "tests" / "support" / "platforms.py"))
     parts = {
         "demo": ("mpreg_lab", "demo"),
         "tests": (*_PYTEST, *(f"tests/{name}" for name in listed["FILES"])),

@@ -1,7 +1,7 @@
 """Run CPython for Windows on Linux, with Wine.
 
     python scripts/windows.py check [PART ...]                       scripts/portable.py
-    python scripts/windows.py python -m pytest tests/test_cli.py     any command line of Python
+    python scripts/windows.py python -m pytest tests/cli/test_cli.py     any command line of Python
     python scripts/windows.py stop                                   end all of its processes
 
 The first use installs Python from conda-forge and the Windows wheels of the libraries into build/windows. The package

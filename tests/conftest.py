@@ -11,17 +11,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.platforms import is_excluded
+from tests.support.platforms import is_excluded
 
 try:
     from filelock import FileLock
     from hypothesis import HealthCheck, settings
 
-    import tests.kernel_ports  # noqa: F401  # sets the ports of the kernels that tests start
+    import tests.support.kernel_ports  # noqa: F401  # sets the ports of the kernels that tests start
 except ModuleNotFoundError:
     sys.exit(f'The tests need more libraries: {sys.executable} -m pip install -c constraints.txt -e ".[dev]"')
 
-pytest_plugins = ["tests.tiers", "tests.idle_modules"]
+pytest_plugins = ["tests.support.tiers", "tests.support.idle_modules"]
 
 # The number of random inputs that a test tries: by default, and in `.ci/run all`. An input has no time limit,
 # because the machine may be busy with other tests.
@@ -142,7 +142,7 @@ def _no_seed_left() -> Iterator[None]:
 @pytest.fixture(autouse=True)
 def _scheduler_invariants() -> Iterator[None]:
     """Fail a test during which a scheduler of this process violates an invariant."""
-    from tests import checked_scheduler  # It imports the package, which must happen after `pytest_configure`.
+    from tests.support import checked_scheduler  # It imports the package, which must happen after `pytest_configure`.
 
     checked_scheduler.install()
     yield

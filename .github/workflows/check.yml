@@ -49,7 +49,7 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: make test
         env:
-          PYTEST_ADDOPTS: -p tests.no_skips
+          PYTEST_ADDOPTS: -p tests.support.no_skips
 
   windows:
     runs-on: windows-latest

@@ -8,7 +8,7 @@ import pytest
 from benchmarks.everyday.__main__ import measure
 from benchmarks.everyday.jobs import JOBS, KEEPING
 from benchmarks.everyday.page import check, tables, write
-from tests.environments import ROOT
+from tests.support.environments import ROOT
 
 
 @pytest.mark.weekly

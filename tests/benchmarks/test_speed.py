@@ -12,7 +12,7 @@ from benchmarks.speed.contenders import Memory
 from benchmarks.speed.loads import LOADS, NODES
 from benchmarks.speed.page import Results, write
 from benchmarks.speed.worker import measure, start
-from tests.environments import ROOT
+from tests.support.environments import ROOT
 
 
 def test_every_load_gives_the_right_result():

@@ -77,7 +77,7 @@ def _started_server(tmp_path_factory: pytest.TempPathFactory, changed: dict, *op
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(json.dumps(settings))
     (home / "config").mkdir()
-    (home / "config" / "jupyter_server_config.py").write_text("import tests.kernel_ports\n")
+    (home / "config" / "jupyter_server_config.py").write_text("import tests.support.kernel_ports\n")
     with subprocess.Popen(
         [
             *(sys.executable, "-m", "jupyterlab", "--no-browser", "--allow-root"),

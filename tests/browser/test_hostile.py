@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import Dialog, Request, expect
 
 from tests.browser.lab import Lab, notebook_of
-from tests.hostile import HOSTILE
+from tests.support.hostile import HOSTILE
 
 SETUP = """
 import json, sys

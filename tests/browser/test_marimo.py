@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, expect
 
-from tests.environments import environment
-from tests.ports import free_port
+from tests.support.environments import environment
+from tests.support.ports import free_port
 
 pytestmark = pytest.mark.weekly
 

@@ -14,7 +14,7 @@ from mpreg_lab.client.loop.settings import LoopSettings
 from mpreg_lab.errors import InvalidStepError
 from mpreg_lab.workflow.model import OPTION_DEFAULTS
 from mpreg_lab.workflow.steps.step_options import LOOP_OPTIONS, STEP_OPTIONS, VALUES
-from tests.each import each
+from tests.support.each import each
 
 # The first keyword of each is the one that follows `|` in a cell. The fields are those that must result.
 OPTIONS = [

@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from tests.environments import ROOT
+from tests.support.environments import ROOT
 
 
 @pytest.mark.weekly

@@ -37,7 +37,7 @@ def papermill(folder: Path, *cells: str) -> tuple[int, list[nbformat.NotebookNod
     notebook = new_notebook(cells=[parameters, *map(new_code_cell, cells)], metadata=KERNEL)
     nbformat.write(notebook, folder / "shops.ipynb")
     command = words(PAPERMILL)
-    command[1:3] = "-c", "import tests.kernel_ports, papermill.cli; papermill.cli.papermill()"
+    command[1:3] = "-c", "import tests.support.kernel_ports, papermill.cli; papermill.cli.papermill()"
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
     ran = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
     assert (folder / "shops-out.ipynb").exists(), ran.stderr

@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 from tests.docs.pages import ROOT, blocks
-from tests.paid_service import PaidService
+from tests.support.paid_service import PaidService
 
 
 def test_the_recipe_pays_once_for_each_text_also_after_a_restart(tmp_path):

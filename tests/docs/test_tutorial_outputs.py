@@ -7,7 +7,7 @@ import sys
 import nbformat
 import pytest
 
-from tests.environments import ROOT
+from tests.support.environments import ROOT
 
 FOLDER = ROOT / "notebooks"
 LATER = sorted(path.name for path in FOLDER.glob("*.ipynb") if not path.name.startswith("01_"))
@@ -16,7 +16,7 @@ EACH_COMMIT = ("02_loops_and_futures.ipynb", "04_only_what_is_outdated.ipynb", "
 
 
 def assert_passes_nbval(name, environment):
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "tests.kernel_ports"]
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "tests.support.kernel_ports"]
     command += ["--nbval", "--nbval-sanitize-with", FOLDER / "nbval_sanitize.cfg", FOLDER / name]
     cells = [cell for cell in nbformat.read(FOLDER / name, 4).cells if cell.cell_type == "code"]
 

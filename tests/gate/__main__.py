@@ -24,11 +24,11 @@ from pathlib import Path
 
 from jupyter_core.utils import ensure_event_loop
 
-from tests.environments import ROOT
 from tests.gate.checking import Checker, Verdict, all_programs
 from tests.gate.comparison import faults_in
 from tests.gate.programs import Program
 from tests.gate.records import Record, read_reasons, read_releases
+from tests.support.environments import ROOT
 
 _MOST_REPEATS = 10
 """With more failed programs than this, a busy machine is not the cause, and new kernels would take too long."""

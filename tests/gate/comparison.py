@@ -10,10 +10,10 @@ import msgspec
 import nbformat
 from nbval.plugin import IPyNbCell, get_sanitize_patterns
 
-from tests.environments import ROOT
 from tests.gate.kernels import Output
 from tests.gate.programs import Cell, Program
 from tests.gate.trials import FAILED_VIEW, Seen, words_of
+from tests.support.environments import ROOT
 
 ASPECTS = ("result", "parallel", "cache", "nbval", "messages")
 _ITEM = re.compile(r"(?P<line>.*?)(?: \(\d+\))?\[\d+\]")

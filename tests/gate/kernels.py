@@ -15,8 +15,8 @@ from typing import Any
 from jupyter_client import KernelManager
 from jupyter_client.kernelspec import KernelSpec
 
-import tests.kernel_ports  # noqa: F401  # sets the ports of kernels
-from tests.environments import ROOT
+import tests.support.kernel_ports  # noqa: F401  # sets the ports of kernels
+from tests.support.environments import ROOT
 
 Output = dict[str, Any]
 

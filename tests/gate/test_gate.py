@@ -9,7 +9,6 @@ from itertools import product
 import pytest
 from msgspec import structs
 
-from tests.environments import ROOT
 from tests.gate import __main__ as command
 from tests.gate import crossings, loop_crossings
 from tests.gate.checking import Checker, all_programs
@@ -17,6 +16,7 @@ from tests.gate.comparison import Facts, Outcome, findings_in
 from tests.gate.programs import parse
 from tests.gate.records import Reason, Record, read_reasons, read_releases
 from tests.gate.trials import Seen
+from tests.support.environments import ROOT
 
 PROGRAMS = all_programs()
 FIRST = [program for program in PROGRAMS if program.name.startswith("first/")]

@@ -16,7 +16,7 @@ from mpreg_lab.errors import ClusterSpecError, SavedRunError
 from mpreg_lab.support import files
 from mpreg_lab.transport.tls import Tls
 from mpreg_lab.types import Secret
-from tests.each import each
+from tests.support.each import each
 
 SAVED = {
     "UTF-8": str.encode,

@@ -8,7 +8,7 @@ from mpreg_lab import Group, LocalCluster, Step, Workflow, parse_workflow
 from mpreg_lab.cells.workflows import notation, syntax
 from mpreg_lab.errors import MpregError, NotationError, WorkflowError
 from mpreg_lab.workflow.steps import limits
-from tests.each import each
+from tests.support.each import each
 
 STEP = Step("a", "echo")
 

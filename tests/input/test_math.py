@@ -6,7 +6,7 @@ from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.notebook.clusters import Notebook
 from mpreg_lab.notebook.commands import COMMANDS
 from mpreg_lab.notebook.run_display import WorkflowPreview
-from tests.each import each
+from tests.support.each import each
 
 
 class Texts(HTMLParser):

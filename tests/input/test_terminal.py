@@ -9,7 +9,7 @@ from mpreg_lab.cli import main
 from mpreg_lab.view.drawing.charts import FAULT_MARK
 from mpreg_lab.view.formats.style import MARK, duration
 from mpreg_lab.view.summaries.outlook import FRESHNESS_MARK
-from tests.each import each
+from tests.support.each import each
 
 TEXT = "é 日本 \U0001f427 \x1b[2J \x9b \u202e \udce9"
 

@@ -7,7 +7,7 @@ import pytest
 from mpreg_lab import Client, LocalCluster
 from mpreg_lab.cli import main
 from mpreg_lab.errors import ConnectError
-from tests.each import each
+from tests.support.each import each
 
 TOKEN = "Aa0-_" * 8 + "xyz"
 OWN = "a-token-of-my-own"

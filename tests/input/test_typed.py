@@ -10,8 +10,8 @@ from IPython.utils.capture import capture_output
 from mpreg_lab import LocalCluster, Ref, Run, Step, Workflow, parse_workflow, running_clusters
 from mpreg_lab.errors import MagicError, NotationError, UnknownStepError
 from mpreg_lab.notebook.commands import COMMANDS
-from tests.each import each
 from tests.node.mpreg.mpreg_server import MpregCluster
+from tests.support.each import each
 
 MICRO, MU = "\N{MICRO SIGN}s", "\N{GREEK SMALL LETTER MU}s"
 

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from tests.environments import ROOT
+from tests.support.environments import ROOT
 
 
 @pytest.fixture(scope="session")

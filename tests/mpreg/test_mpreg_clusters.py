@@ -17,7 +17,7 @@ from mpreg_lab.testing.mpreg import (
     RPCCommand,
 )
 from tests.mpreg.kinds import Connect, Serve
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 
 def named(name: str) -> Callable[..., dict[str, Any]]:

@@ -5,7 +5,7 @@ import warnings
 import pytest
 
 from tests.notebook.parallel.comparing import open_notebook
-from tests.paid_service import PaidService
+from tests.support.paid_service import PaidService
 
 SETUP = """
 import requests

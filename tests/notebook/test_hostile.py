@@ -27,8 +27,8 @@ from mpreg_lab.protocol.messages import FunctionInfo, Member
 from mpreg_lab.view.formats.values import rendered
 from mpreg_lab.view.reports.html import HIDE_WIDGET_ERRORS
 from mpreg_lab.workflow.steps.text import whole
-from tests.each import each
-from tests.hostile import HOSTILE
+from tests.support.each import each
+from tests.support.hostile import HOSTILE
 
 ELEMENTS = {
     *("div", "span", "b", "strong", "small", "code", "pre", "details", "summary", "img"),

@@ -1,4 +1,4 @@
-"""The magics in an IPython shell. Invalid input is tested in tests/test_bad_input.py."""
+"""The magics in an IPython shell. Invalid input is tested in tests/input/test_bad_input.py."""
 
 import gc
 import re

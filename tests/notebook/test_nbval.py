@@ -30,7 +30,16 @@ def test_a_slow_loop_adds_outputs_under_nbval_only_on_request(tmp_path: Path):
     nbformat.write(notebook, tmp_path / "slow.ipynb")
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
     del environment["MPREG_PROGRESS"]
-    command = [sys.executable, "-m", "pytest", "-v", "-p", "tests.kernel_ports", "--nbval", "--nbval-current-env"]
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-v",
+        "-p",
+        "tests.support.kernel_ports",
+        "--nbval",
+        "--nbval-current-env",
+    ]
 
     ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
 
@@ -55,7 +64,7 @@ def test_slow_tasks_of_joblib_pass_whether_or_not_their_view_was_saved(tmp_path:
     notebook.cells[2].metadata["tags"] = [SHOWS_PROGRESS]
     saved = execute(notebook, tmp_path)
     nbformat.write(saved, tmp_path / "tasks.ipynb")
-    command = [sys.executable, "-m", "pytest", "-p", "tests.kernel_ports", "--nbval", "--nbval-current-env"]
+    command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
 
     ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
@@ -85,7 +94,7 @@ def test_a_notebook_passes_whether_this_release_or_an_earlier_one_has_saved_it(t
     (tmp_path / "new.ipynb").write_text(text, encoding="utf-8")
     for saved in Path(__file__).parent.glob("saved_by_*.ipynb"):
         shutil.copy(saved, tmp_path)
-    command = [sys.executable, "-m", "pytest", "-p", "tests.kernel_ports", "--nbval", "--nbval-current-env"]
+    command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
     command += ["--nbval-sanitize-with", str(ROOT / "notebooks" / "nbval_sanitize.cfg")]
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
 
@@ -122,7 +131,7 @@ def test_stages_are_not_compared_but_lines_and_results_are(tmp_path: Path):
     result["text/html"] = result["text/html"].replace(">9</pre>", ">8</pre>")
     nbformat.write(edited, tmp_path / "edited.ipynb")
     expected = {("edited", number) for number in (*REAL_DIFFERENCES, 2, 10, 14)}  # Cell 2 shows the run of cell 1.
-    command = [sys.executable, "-m", "pytest", "-p", "tests.kernel_ports", "--nbval", "--nbval-current-env"]
+    command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
     command += ["--nbval-sanitize-with", str(ROOT / "notebooks" / "nbval_sanitize.cfg")]
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
 

@@ -10,7 +10,18 @@ import nbconvert
 import nbformat
 import pytest
 
-from tests.saved_notebook import AGAIN, CELLS, CLUSTER, COMPARED, DETACHED, FAILED, FORTY, RUN, TIMELINE, notebook
+from tests.support.saved_notebook import (
+    AGAIN,
+    CELLS,
+    CLUSTER,
+    COMPARED,
+    DETACHED,
+    FAILED,
+    FORTY,
+    RUN,
+    TIMELINE,
+    notebook,
+)
 
 pytestmark = [pytest.mark.slow]
 

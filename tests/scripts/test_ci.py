@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from tests.environments import ROOT
-from tests.tiers import INTEGRATION
+from tests.support.environments import ROOT
+from tests.support.tiers import INTEGRATION
 
 TESTS = """
 import pytest
@@ -27,7 +27,7 @@ def run_pytest(folder, *arguments):
         (folder / "tests" / name).mkdir(parents=True)
         (folder / "tests" / name / f"test_{name}.py").write_text(TESTS)
     environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
-    command = [sys.executable, "-m", "pytest", "-p", "tests.tiers", "-rp", *arguments]
+    command = [sys.executable, "-m", "pytest", "-p", "tests.support.tiers", "-rp", *arguments]
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
 
 

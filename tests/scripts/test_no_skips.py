@@ -1,4 +1,4 @@
-"""With the plugin tests.no_skips, skipped tests are failures."""
+"""With the plugin tests.support.no_skips, skipped tests are failures."""
 
 import subprocess
 import sys
@@ -29,7 +29,15 @@ def test_passes(): ...
 def test_every_kind_of_skip_is_a_failure_and_nothing_else_is(tmp_path: Path):
     (tmp_path / "test_skips.py").write_text(SKIPS)
     (tmp_path / "test_module.py").write_text("import pytest\npytest.importorskip('no_such_library')")
-    options = ["-p", "tests.no_skips", "-p", "no:cacheprovider", "-c", "/dev/null", "--continue-on-collection-errors"]
+    options = [
+        "-p",
+        "tests.support.no_skips",
+        "-p",
+        "no:cacheprovider",
+        "-c",
+        "/dev/null",
+        "--continue-on-collection-errors",
+    ]
 
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *options, tmp_path],

@@ -1,7 +1,7 @@
 """The lists of tests for other operating systems."""
 
-from tests.platforms import EXCLUDED, FILES, QUICK
 from tests.scripts.test_readme import ROOT
+from tests.support.platforms import EXCLUDED, FILES, QUICK
 
 
 def exists(name: str) -> bool:

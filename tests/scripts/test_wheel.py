@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.environments import UV
+from tests.support.environments import UV
 from tests.testing.projects import SAMPLES, run_pytest
 
 ROOT = Path(__file__).parents[2]

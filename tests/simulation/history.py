@@ -19,7 +19,7 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.messages import Beat, Hello
 from mpreg_lab.testing.faults import Action, Cut, Drop, Heal, Kill, Reorder, Restart
-from tests import checked_scheduler
+from tests.support import checked_scheduler
 from tests.thresholds.override import overridden
 
 from .computing import compute, compute_async, split

@@ -17,8 +17,8 @@ from mpreg_lab import LocalCluster, Run, Step, Store, Workflow
 from mpreg_lab.errors import DebugError, SavedRunError, StoreError
 from mpreg_lab.store.database import FORMAT
 from mpreg_lab.values.payload import Payload
-from tests.platforms import KILLED
 from tests.stored.copies import FIXTURES, PYTHON, copy_of_store
+from tests.support.platforms import KILLED
 
 KILLED_BEFORE_COMMIT = """
 import os, sqlite3, sys

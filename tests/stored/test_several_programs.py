@@ -25,8 +25,8 @@ from mpreg_lab.types import RunId
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import RunStatus, StepState, StepStatus
-from tests.platforms import KILLED
 from tests.stored.programs import expected, saved_results
+from tests.support.platforms import KILLED
 
 LARGE = bytes(range(256)) * 300
 NEW = RunId("0123456789abcdef" * 2)

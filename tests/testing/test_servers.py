@@ -28,7 +28,7 @@ from mpreg_lab.errors import (
     UnknownNodeError,
 )
 from mpreg_lab.testing import Server, ServerClient, ServerSettings
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 pytestmark = pytest.mark.usefixtures("no_leaks")
 

@@ -36,8 +36,8 @@ from mpreg_lab.view.cluster_status import (
     NodeState,
     NodeStatus,
 )
-from tests.each import each
-from tests.hostile import HOSTILE
+from tests.support.each import each
+from tests.support.hostile import HOSTILE
 
 
 def node(name: str, life: Life = Life.ALIVE, **fields: object) -> NodeStatus:

@@ -6,7 +6,7 @@ from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.view.summaries.tables import event_rows, events_frame
 from mpreg_lab.workflow.events import Cancelled, Ended, Gone, Opened, Reused, Sent, Started, record_of
 from mpreg_lab.workflow.record import RunRecord, RunStatus
-from tests.events import write
+from tests.support.events import write
 
 from . import runs
 

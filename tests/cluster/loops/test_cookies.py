@@ -11,7 +11,7 @@ from mpreg_lab import LocalCluster, parallel_map
 from mpreg_lab.values.comparing import http_clients
 from mpreg_lab.values.comparing.cookies import jars_in_keys
 from mpreg_lab.values.comparing.fingerprint import fingerprint
-from tests.paid_service import PaidService
+from tests.support.paid_service import PaidService
 
 KEY = {"Authorization": "Bearer made-up"}
 TEXTS = ["a", "b", "c"]

@@ -20,7 +20,7 @@ from mpreg_lab.view.reports.text import run_text
 from mpreg_lab.workflow.record import RunStatus, StepStatus
 from tests.cluster.ledger import until
 from tests.cluster.timeouts import postpone_timeouts
-from tests.limited_service import LimitedService
+from tests.support.limited_service import LimitedService
 
 BAD = (2, 5)
 

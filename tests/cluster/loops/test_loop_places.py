@@ -9,7 +9,7 @@ import warnings
 import pytest
 
 from mpreg_lab import DaskCluster, LocalCluster, current_step, find_cluster, parallel_map, running_clusters
-from tests.environments import ROOT
+from tests.support.environments import ROOT
 
 LOG = """
 def log(text):

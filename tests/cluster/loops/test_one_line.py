@@ -11,7 +11,7 @@ import pytest
 import mpreg_lab
 from mpreg_lab import LocalCluster, apply, current_step, errors, parallel_map
 from mpreg_lab.system.machine import usable_processors
-from tests.environments import ROOT
+from tests.support.environments import ROOT
 
 SCRIPT = """
 import gc, os

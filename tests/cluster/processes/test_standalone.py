@@ -25,8 +25,8 @@ from mpreg_lab.support.remarks import noting_doubts
 from mpreg_lab.system.permissions import others_can_use
 from mpreg_lab.transport import websocket
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource, Secret
-from tests.platforms import open_to_all
-from tests.ports import free_port
+from tests.support.platforms import open_to_all
+from tests.support.ports import free_port
 
 ROOT = Path(__file__).parents[3]
 FUNCTIONS = """

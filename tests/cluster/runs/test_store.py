@@ -34,7 +34,7 @@ from mpreg_lab.types import StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.notation import parse_workflow
 from tests.cluster.launching import WAYS, launched
-from tests.platforms import open_to_all
+from tests.support.platforms import open_to_all
 
 ROWS = 100_000
 WORKFLOW = Workflow(

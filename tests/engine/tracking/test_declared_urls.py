@@ -17,7 +17,7 @@ import pytest
 from mpreg_lab.engine.tracking.remote import FAILED
 from mpreg_lab.engine.tracking.states import file_changes
 from tests.engine.observing import observe
-from tests.environments import ROOT, UV
+from tests.support.environments import ROOT, UV
 
 ASKS = """
 import sys

@@ -155,7 +155,7 @@ def test_a_notebook_with_the_magic_passes_nbval(tmp_path):
     nbformat.write(new_notebook(cells=[new_code_cell(setup, execution_count=1), loop]), tmp_path / "loop.ipynb")
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
     del environment["MPREG_PROGRESS"]
-    command = [sys.executable, "-m", "pytest", "-p", "tests.kernel_ports", "--nbval", "--nbval-current-env"]
+    command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
 
     ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
 

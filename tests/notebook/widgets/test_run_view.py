@@ -23,7 +23,7 @@ from mpreg_lab.workflow.events import record_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import RunRecord, StepStatus
-from tests.events import write
+from tests.support.events import write
 from tests.view import runs
 
 FILES = Path(__file__).parents[3] / "mpreg_lab" / "notebook" / "widgets"

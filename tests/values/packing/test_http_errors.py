@@ -7,7 +7,7 @@ from urllib.error import HTTPError
 import pytest
 
 from mpreg_lab.values.payload import Payload
-from tests.limited_service import LimitedService
+from tests.support.limited_service import LimitedService
 
 
 @pytest.fixture

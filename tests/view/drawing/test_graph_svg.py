@@ -16,7 +16,7 @@ from mpreg_lab.view.formats.values import data_uri
 from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import RunRecord, StepPlan, StepStatus
-from tests.events import write
+from tests.support.events import write
 
 SVG = "{http://www.w3.org/2000/svg}"
 

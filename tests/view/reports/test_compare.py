@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from mpreg_lab.view.reports.compare import MOST, Comparison
 from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.record import RunRecord
-from tests.each import each
-from tests.events import write
-from tests.hostile import HOSTILE
+from tests.support.each import each
+from tests.support.events import write
+from tests.support.hostile import HOSTILE
 from tests.view import runs
 
 from .test_exports import hostile_run

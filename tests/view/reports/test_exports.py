@@ -18,8 +18,8 @@ from mpreg_lab.view.reports.html import run_html
 from mpreg_lab.workflow.events import Failed, Finished, Opened, happen, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import Failure, RunRecord, StepPlan, Usage
-from tests.each import each
-from tests.hostile import HOSTILE
+from tests.support.each import each
+from tests.support.hostile import HOSTILE
 from tests.view import runs
 
 untyped: Any = preview

@@ -19,9 +19,9 @@ from mpreg_lab.view.reports.text import graph_rows, run_text
 from mpreg_lab.workflow.events import Ended, Failed, Finished, Opened, happen, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepPlan
-from tests.each import each
-from tests.events import write
-from tests.hostile import HOSTILE
+from tests.support.each import each
+from tests.support.events import write
+from tests.support.hostile import HOSTILE
 from tests.view import runs
 
 TIMING = re.compile(r'<img class="mpreg-timing" alt="[^"]*" src="[^"]*">|<span class="mpreg-timing">[^<]*</span>')

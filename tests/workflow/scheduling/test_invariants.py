@@ -17,7 +17,7 @@ from mpreg_lab.workflow.scheduling.events import Execute
 from mpreg_lab.workflow.scheduling.failures import failure_of
 from mpreg_lab.workflow.scheduling.rows import NO_STEPS
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
-from tests.checked_scheduler import take_violations
+from tests.support.checked_scheduler import take_violations
 
 BROKEN = ValueError("broken")
 

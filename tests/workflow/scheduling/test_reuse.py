@@ -12,7 +12,7 @@ from mpreg_lab.workflow.plan import Plan, Reuse, reusable, validate
 from mpreg_lab.workflow.record import RunStatus, StepStatus
 from mpreg_lab.workflow.scheduling.events import Execute, Returned
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
-from tests.events import write
+from tests.support.events import write
 
 untyped: Any = reuse
 Earlier, kept_steps = untyped.Earlier, untyped.kept_steps

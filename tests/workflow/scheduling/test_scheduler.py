@@ -17,7 +17,7 @@ from mpreg_lab.workflow.scheduling import events, scheduler
 from mpreg_lab.workflow.scheduling.events import Abort, Execute
 from mpreg_lab.workflow.scheduling.failures import failure_of
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
-from tests.dags import Needs, below, dags
+from tests.support.dags import Needs, below, dags
 
 untyped: Any = events
 Began, Cancel, Freed, HandedBack, Lost, Raised, Returned, Tick, Waiting = (

@@ -12,7 +12,7 @@ from typing import Any
 
 from jupyter_client.connect import LocalPortCache
 
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 __all__ = ["Ports"]
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.each import each
+from tests.support.each import each
 
 
 def test_it_is_called_with_every_input_and_names_all_that_fail():

@@ -27,7 +27,7 @@ FILES = (
     "system",
     "transport/test_websocket.py",
     "input/test_terminal.py",
-    "test_cli.py",
+    "cli/test_cli.py",
 )
 
 QUICK = (
@@ -47,7 +47,9 @@ _TEMPLATE = ("system/test_forks.py::test_the_first_parallel_map_starts_the_templ
 
 EXCLUDED: Mapping[str, Mapping[str, tuple[str, ...]]] = {
     "Windows": {
-        "It has no pseudo-terminals": ("test_cli.py::test_a_terminal_shows_the_progress_of_each_node_until_the_end",),
+        "It has no pseudo-terminals": (
+            "cli/test_cli.py::test_a_terminal_shows_the_progress_of_each_node_until_the_end",
+        ),
         "It has no forks": (
             "cluster/processes/test_processes.py::test_a_forked_child_ends_with_its_function",
             "cluster/processes/test_processes.py::test_nodes_exit_with_their_parent_even_if_a_fork_of_it_survives",

@@ -11,7 +11,7 @@ from typing import Any
 
 from mpreg_lab.workflow.scheduling import scheduler as module
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
-from tests.invariants import run_violations, violations
+from tests.support.invariants import run_violations, violations
 
 _SMALL = 40
 """Runs with at most this number of rows are checked after each event."""

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.engine.inline import InlineEngine
 from mpreg_lab.workflow.model import Attr, Ref, Step, Workflow
-from tests.dags import dags
+from tests.support.dags import dags
 
 # A slow machine must not fail the test.
 unhurried = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])

@@ -9,7 +9,7 @@ import pytest
 
 from mpreg_lab.cli import main
 from mpreg_lab.cli.functions import load_offered
-from tests.test_cli import command
+from tests.cli.test_cli import command
 
 pytestmark = pytest.mark.slow
 

@@ -8,7 +8,7 @@ import pytest
 
 from mpreg_lab.cli import main
 from mpreg_lab.tutorials import FIRST
-from tests.environments import ROOT
+from tests.support.environments import ROOT
 
 PRINTED_URL = f"--LabApp.default_url=/lab/tree/notebooks/{FIRST}"
 

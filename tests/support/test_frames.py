@@ -26,7 +26,7 @@ print(gc.isenabled())
 
 
 def test_garbage_with_data_of_threads_does_not_freeze_the_process():
-    output = subprocess.check_output([sys.executable, "-c", PROGRAM], cwd=Path(__file__).parents[1], timeout=120)
+    output = subprocess.check_output([sys.executable, "-c", PROGRAM], cwd=Path(__file__).parents[2], timeout=120)
 
     assert output.split() == [b"True", b"False"]
 
@@ -50,7 +50,7 @@ print(gc.isenabled())
 
 
 def test_collections_resume_if_one_pause_ends_while_another_begins():
-    output = subprocess.check_output([sys.executable, "-c", OVERLAP], cwd=Path(__file__).parents[1], timeout=120)
+    output = subprocess.check_output([sys.executable, "-c", OVERLAP], cwd=Path(__file__).parents[2], timeout=120)
 
     assert output.split() == [b"True"]
 
@@ -89,6 +89,6 @@ print(count)
 
 
 def test_a_stack_can_be_read_although_a_collection_would_let_its_thread_end():
-    output = subprocess.check_output([sys.executable, "-c", ENDING_THREAD], cwd=Path(__file__).parents[1], timeout=120)
+    output = subprocess.check_output([sys.executable, "-c", ENDING_THREAD], cwd=Path(__file__).parents[2], timeout=120)
 
     assert int(output) == 501

@@ -27,7 +27,7 @@ def command(*words: str, folder: Path | None = None, **environment: str) -> subp
         text=True,
         timeout=60,
         cwd=folder,
-        env=os.environ | {"COLUMNS": "80", "PYTHONPATH": str(Path(__file__).parents[1])} | environment,
+        env=os.environ | {"COLUMNS": "80", "PYTHONPATH": str(Path(__file__).parents[2])} | environment,
     )
 
 
@@ -55,7 +55,7 @@ def test_a_terminal_shows_the_progress_of_each_node_until_the_end(tmp_path: Path
         [sys.executable, "-m", "mpreg_lab", "run", "slow.mpreg", "--functions", "slow.py"],
         stdout=theirs,
         cwd=tmp_path,
-        env=os.environ | {"PYTHONPATH": str(Path(__file__).parents[1]), "NO_COLOR": ""},
+        env=os.environ | {"PYTHONPATH": str(Path(__file__).parents[2]), "NO_COLOR": ""},
     ):
         os.close(theirs)
         printed = ""
@@ -75,7 +75,7 @@ def test_a_reader_can_close_the_pipe_before_the_output_ends():
     words = [sys.executable, "-m", "mpreg_lab", "run", "-"]
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
     with subprocess.Popen(
-        words, cwd=Path(__file__).parents[1], env=os.environ | {"PYTHONUNBUFFERED": ""}, **pipes
+        words, cwd=Path(__file__).parents[2], env=os.environ | {"PYTHONUNBUFFERED": ""}, **pipes
     ) as run:
         run.stdout.close()
         run.stdin.write(b"a = echo(1)")

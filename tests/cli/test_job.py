@@ -65,7 +65,7 @@ def job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys) -> Iterator[Job
 def started(workflow: str, *words: str, log=subprocess.PIPE) -> subprocess.Popen[str]:
     Path("flow").write_text(workflow)
     command = [sys.executable, "-m", "mpreg_lab", "run", "flow", "--functions", "job_steps.py", *words]
-    environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[1]), "PYTHONUNBUFFERED": ""}
+    environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2]), "PYTHONUNBUFFERED": ""}
     return subprocess.Popen(command, stdout=log, stderr=subprocess.PIPE, text=True, env=environment)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 __all__ = ["ROOT", "UV", "environment"]
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 UV = (sys.executable, "-m", "uv")
 
 

@@ -13,8 +13,8 @@ import pytest
 from nbformat.v4 import new_code_cell, new_notebook
 
 from scripts import binder, kernels
-from tests.environments import ROOT, UV, environment
-from tests.limited_service import LimitedService
+from tests.support.environments import ROOT, UV, environment
+from tests.support.limited_service import LimitedService
 
 pytestmark = [pytest.mark.weekly, pytest.mark.timeout(900)]  # They install libraries.
 
@@ -25,7 +25,7 @@ COLAB = (
 TESTED = (
     "tests/cells/workflows/test_notation.py",
     "tests/values/test_payload.py",
-    "tests/test_missing_libraries.py",
+    "tests/architecture/test_missing_libraries.py",
     "tests/cluster/sending/test_annotations.py",
     "tests/values/comparing/test_library_names.py",
 )

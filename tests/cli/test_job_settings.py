@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.environments import ROOT
+from tests.support.environments import ROOT
 
 pytestmark = pytest.mark.slow
 
