@@ -25,7 +25,8 @@ from mpreg_lab.errors import (
     WrongThreadError,
 )
 from mpreg_lab.workflow.model import Ref, Step, Workflow
-from tests.cluster.ledger import Hanging, until
+from tests.cluster.ledger import Hanging
+from tests.support.waiting import until
 
 PATIENCE_S = 30.0
 

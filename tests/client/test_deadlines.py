@@ -8,8 +8,9 @@ import pytest
 
 from mpreg_lab import Client, LocalCluster, Ref, Step, Workflow
 from mpreg_lab.errors import RunTimeoutError
-from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
+from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs
 from tests.cluster.timeouts import wait_for_entry_nodes
+from tests.support.waiting import until
 
 ECHO = Workflow([Step("s", "echo", (1,)), Step("t", "echo", (Ref("s"),))])
 

@@ -19,8 +19,8 @@ from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.types import StepName
-from tests.cluster.ledger import until
 from tests.cluster.relay import Relay
+from tests.support.waiting import until
 
 
 class OtherServer:

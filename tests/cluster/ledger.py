@@ -9,6 +9,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from tests.support.waiting import until
+
 __all__ = ["PATIENCE_S", "Hanging", "Ledger", "first_hangs", "until"]
 
 PATIENCE_S = 30.0
@@ -39,14 +41,6 @@ class Ledger:
     @property
     def pids(self) -> list[int]:
         return [int(line) for line in self._path.read_text().split()] if self._path.exists() else []
-
-
-def until(true: Callable[[], bool]) -> None:
-    """Wait until a condition is true that depends on other threads or processes."""
-    begun_s = time.monotonic()
-    while not true():
-        assert time.monotonic() - begun_s < PATIENCE_S
-        time.sleep(0.01)
 
 
 def first_hangs(ledger: Ledger) -> Callable[[], int]:

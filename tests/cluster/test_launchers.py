@@ -12,6 +12,7 @@ from mpreg_lab import LocalCluster, Ref, Step, Workflow
 from mpreg_lab.errors import ClusterError, NodeLostError, UnknownNodeError
 from mpreg_lab.types import NodeName
 from tests.cluster.launching import WAYS_TO_START_OFTEN, launched
+from tests.support.waiting import until
 
 NODES = {"first": ["entry"], "left": ["w"], "right": ["w"]}
 
@@ -37,16 +38,6 @@ def wait_in(path: Path) -> Callable[[str], str]:
         return me
 
     return wait
-
-
-def until(condition: Callable[[], bool]) -> None:
-    """Wait until a condition is true that depends on another thread or process."""
-    waiting = threading.Event()
-    for _ in range(3000):
-        if condition():
-            return
-        waiting.wait(0.01)
-    raise AssertionError("it did not come true")
 
 
 def test_a_workflow_runs_over_all_nodes(cluster):

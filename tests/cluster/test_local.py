@@ -32,8 +32,9 @@ from mpreg_lab.node.entry.client_runs import ClientRuns
 from mpreg_lab.support.frames import current_frames
 from mpreg_lab.workflow.model import Group, Ref, Step, Workflow
 from mpreg_lab.workflow.record import StepStatus
-from tests.cluster.ledger import Hanging, until
+from tests.cluster.ledger import Hanging
 from tests.cluster.timeouts import postpone_timeouts
+from tests.support.waiting import until
 
 PATIENCE_S = 30.0
 """How long a test waits for what must happen: only a mistake makes it wait so long."""

@@ -43,12 +43,9 @@ CELLS = [
 
 
 @pytest.fixture(params=["", "--processes"])
-def log(request, shell, tmp_path, monkeypatch):
+def log(request, shell, tmp_path, assume):
     # On a busy machine, the items would not count as brief, and would form no batches.
-    for name in ("BATCH_S", "_LONGEST_STEP_S", "_SHORTEST_S"):
-        monkeypatch.setattr(f"mpreg_lab.workflow.scheduling.batch_sizes.{name}", 3600)
-    for name in ("_LONG_BATCH_S", "_SLOW_IN_BATCH_S"):
-        monkeypatch.setattr(f"mpreg_lab.node.execution.executor.{name}", 3600)
+    assume("items are batched", "batches stay whole")
     log = tmp_path / "reads"
     run(shell, f"%mpreg start 1 {request.param}\nLOG = {str(log)!r}\n{NOTEBOOK}")
     return log

@@ -9,8 +9,8 @@ from mpreg_lab import Client
 from mpreg_lab.client.calls import advice
 from mpreg_lab.errors import MagicError
 from mpreg_lab.view.reports.state import headline
-from tests.cluster.ledger import until
 from tests.notebook.test_magics import run, shell  # noqa: F401
+from tests.support.waiting import until
 
 SETUP = """
 import os, threading, time

@@ -11,6 +11,8 @@ import psutil
 import pytest
 from jupyter_client.manager import run_kernel
 
+from tests.support.waiting import until
+
 pytestmark = pytest.mark.slow
 
 WAIT_S = 120
@@ -86,13 +88,6 @@ def cell(shared: Cell) -> Cell:
     shared("%mpreg stop --all\n%mpreg config --reset")
     shared("template = ready()")
     return shared
-
-
-def until(condition: Callable[[], object]) -> None:
-    end_s = time.monotonic() + WAIT_S
-    while not condition():
-        assert time.monotonic() < end_s
-        time.sleep(0.05)
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from mpreg_lab import LocalCluster
 from mpreg_lab.engine.settings.thread_pools import VARIABLES
 from mpreg_lab.system.machine import physical_cores, usable_processors
 from mpreg_lab.view.summaries.tables import usage_texts
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 ALL = usable_processors()
 CORES = min(ALL, physical_cores() or ALL)

@@ -1,10 +1,7 @@
 """What the functions of the promises use on the nodes. It imports no library, because each new node imports it."""
 
 import os
-import time
 from collections import Counter
-
-PATIENCE_S = 60
 
 
 def value(item):
@@ -12,16 +9,6 @@ def value(item):
     if hasattr(item, "iloc"):
         return item.iloc[0]
     return item
-
-
-def wait_for(condition, patience_s=PATIENCE_S):
-    """Return whether the condition has become true in time."""
-    end_s = time.monotonic() + patience_s
-    while not condition():
-        if time.monotonic() > end_s:
-            return False
-        time.sleep(0.01)
-    return True
 
 
 class Starts:

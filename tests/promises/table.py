@@ -13,9 +13,10 @@ import pytest
 
 from tests.promises.entrances import ENTRANCES, MAGICS
 from tests.promises.failing import FAILING
-from tests.promises.on_nodes import PATIENCE_S, Starts
+from tests.promises.on_nodes import Starts
 from tests.promises.shells import never_in_order, new_shell, run_cell
 from tests.promises.ways import WAYS, forced
+from tests.support.waiting import PATIENCE_S
 
 FORMS = {
     "function": "def form(function): return function",

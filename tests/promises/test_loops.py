@@ -25,10 +25,11 @@ import mpreg_lab
 from mpreg_lab import NodeLostError, StepTimeoutError, current_step
 from tests.promises.entrances import ENTRANCES, MAGICS
 from tests.promises.failing import FAILING
-from tests.promises.on_nodes import value, wait_for
+from tests.promises.on_nodes import value
 from tests.promises.table import CLUSTERS, FEW_OPTIONS, FORMS, IN_PROCESSES, NO_OPTIONS, PROMISES, covers, promise
 from tests.promises.ways import WAYS
 from tests.support.limited_service import LimitedService
+from tests.support.waiting import wait_for
 
 ITEMS = range(70_100, 70_164)
 """Enough for items to travel together. No position, line number or process id in a message looks like one of them."""

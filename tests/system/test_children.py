@@ -15,7 +15,7 @@ from mpreg_lab.protocol.messages import Member, ProcessId
 from mpreg_lab.system import children, environment, machine, processes
 from mpreg_lab.transport.faulty import Network
 from mpreg_lab.types import NodeName
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 
 class Output(asyncio.Protocol):

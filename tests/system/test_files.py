@@ -17,8 +17,8 @@ from mpreg_lab.system import files, permissions
 from mpreg_lab.system.locks import LockFile
 from mpreg_lab.types import Secret
 from mpreg_lab.values.mappings import place_of, writable
-from tests.cluster.ledger import until
 from tests.support.platforms import open_to_all
+from tests.support.waiting import until
 
 
 def test_a_cached_result_that_is_in_use_can_be_replaced_and_removed(tmp_path: Path):

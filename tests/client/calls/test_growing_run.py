@@ -19,7 +19,7 @@ from mpreg_lab.errors import RunCancelledError, RunTimeoutError, UnknownFunction
 from mpreg_lab.workflow.notation import parse_workflow
 from mpreg_lab.workflow.record import RunStatus, StepStatus
 from tests.cluster.launching import ON_DASK, ON_WEBSOCKETS, launched
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 
 def split(n: int) -> list[list[int]]:

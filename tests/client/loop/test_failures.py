@@ -8,7 +8,7 @@ import pytest
 
 from mpreg_lab import LocalCluster
 from mpreg_lab.workflow.record import RunStatus, StepStatus
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 
 @pytest.fixture(scope="module")

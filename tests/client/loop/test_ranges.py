@@ -15,7 +15,7 @@ import pytest
 from mpreg_lab import Client, LocalCluster, current_step
 from mpreg_lab.errors import StepNotFinishedError, StepTimeoutError
 from mpreg_lab.values import blocks
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 MANY = 120_000
 """More than the scheduler of the tests checks row by row."""

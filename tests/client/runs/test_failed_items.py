@@ -17,7 +17,7 @@ from mpreg_lab import LocalCluster, parse_workflow
 from mpreg_lab.client.loop.mapping import MapLoop
 from mpreg_lab.errors import DebugError
 from mpreg_lab.notebook import NotebookFrontend
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 HELD = threading.Event()
 

@@ -29,7 +29,7 @@ from mpreg_lab.transport.peer import Peer
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import EACH, FanOut, GrowingWorkflow
 from tests.cluster.launching import ON_DASK, WAYS, launched
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 tenant: ContextVar[object] = ContextVar("tenant", default="none")
 

@@ -19,7 +19,7 @@ from mpreg_lab import Client, DaskCluster, LocalCluster, Ref, Step, Workflow
 from mpreg_lab.transport.websocket import WebSocketConnection
 from mpreg_lab.values.copies.copying import SubmittedMemo, copied
 from tests.cluster.launching import WAYS, launched
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 
 def bump(values: Any) -> int:

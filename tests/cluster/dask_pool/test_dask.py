@@ -24,7 +24,7 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.step_context import current_step
 from mpreg_lab.workflow.model import Ref, Step, Workflow
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.dask
 

@@ -34,7 +34,8 @@ from mpreg_lab.cluster.dask_pool.pool import DaskPool
 from mpreg_lab.errors import NodeLostError, RoutingError
 from mpreg_lab.view.summaries.reasons import untracked_line
 from mpreg_lab.workflow.notation import parse_workflow
-from tests.cluster.ledger import PATIENCE_S, Ledger, until
+from tests.cluster.ledger import PATIENCE_S, Ledger
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.dask
 

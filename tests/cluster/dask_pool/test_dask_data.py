@@ -29,7 +29,8 @@ from mpreg_lab.engine import memory
 from mpreg_lab.errors import ClusterError, NodeLostError, ReferenceValueError
 from mpreg_lab.view.reports.results_tab import ResultsQuery
 from tests.cluster.dask_clusters import LARGE, crash, dask_cluster, stored, tasks
-from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
+from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.dask
 

@@ -28,7 +28,8 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.view.cluster import cluster_text
 from tests.cluster.dask_clusters import LARGE, crash, dask_cluster, stored, tasks
-from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
+from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.dask
 

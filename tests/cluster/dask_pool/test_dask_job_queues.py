@@ -12,7 +12,8 @@ import pytest
 
 from mpreg_lab import DaskCluster
 from tests.cluster.dask_clusters import dask_cluster, tasks
-from tests.cluster.ledger import Ledger, first_hangs, until
+from tests.cluster.ledger import Ledger, first_hangs
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.dask, pytest.mark.slow]
 

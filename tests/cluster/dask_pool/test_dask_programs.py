@@ -30,7 +30,8 @@ import mpreg_lab
 from mpreg_lab import DaskCluster, Ref, Step, Workflow, current_step
 from mpreg_lab.cluster.dask_pool.pool import DaskPool
 from mpreg_lab.errors import ClusterError, ConnectError, NodeLostError, RoutingError, UnserialisableResultError
-from tests.cluster.ledger import Ledger, until
+from tests.cluster.ledger import Ledger
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.dask,

@@ -19,8 +19,9 @@ from benchmarks.remote_workers import RemoteWorkers
 from mpreg_lab import DaskCluster
 from mpreg_lab.cluster.dask_pool import uploads
 from mpreg_lab.errors import ClusterSpecError, ConnectError, StepTimeoutError
-from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
+from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs
 from tests.docs.pages import ROOT, blocks
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.dask, pytest.mark.slow, pytest.mark.filterwarnings("ignore:worker .* has no nanny")]
 

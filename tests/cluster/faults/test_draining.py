@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -16,6 +15,7 @@ from mpreg_lab import DaskCluster, LocalCluster, Ref, Step, Workflow, current_st
 from mpreg_lab.errors import ClusterError, ClusterSpecError, NodeLostError, RoutingError
 from mpreg_lab.node.entry.sender import Sender
 from tests.cluster.launching import WAYS_TO_START_OFTEN
+from tests.support.waiting import until
 
 PATIENCE_S = 60.0
 WAYS = [*WAYS_TO_START_OFTEN, "dask"]
@@ -27,18 +27,11 @@ def launched(nodes, way, **options):
     return LocalCluster(nodes, processes=way == "processes", transport="ws" if way == "ws" else "memory", **options)
 
 
-def wait_until(condition):
-    until_s = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < until_s
-        threading.Event().wait(0.005)
-
-
 def gated(folder):
     here = current_step()
     with Path(folder, f"started on {here.node}").open("a") as file:
         file.write("x")
-    wait_until(Path(folder, "open").exists)
+    until(Path(folder, "open").exists)
     return here.node
 
 
@@ -55,10 +48,10 @@ def test_running_steps_finish_and_waiting_ones_go_elsewhere(way, name, tmp_path)
     with launched({"a": [], "b": []}, way, slots=1) as cluster, ThreadPoolExecutor(1) as pool:
         cluster.register(gated)
         run = cluster.submit(Workflow([Step(f"s{i}", "gated", (str(tmp_path),)) for i in range(6)]))
-        wait_until(lambda: len([*tmp_path.iterdir()]) == 2)
+        until(lambda: len([*tmp_path.iterdir()]) == 2)
 
         stopping = pool.submit(cluster.stop_node, name)
-        wait_until(lambda: is_draining(cluster, name))
+        until(lambda: is_draining(cluster, name))
         assert not stopping.done()
         (tmp_path / "open").touch()
         stopping.result(PATIENCE_S)
@@ -114,7 +107,7 @@ def test_a_run_that_starts_while_its_input_is_handed_over_gets_it(tmp_path, monk
         # With a single gate, the steps would be a chain, whose node fetches all inputs at once.
         gates = [Step(name, "gated", (str(tmp_path),)) for name in ("x", "y")]
         run = cluster.submit(Workflow([*gates, Step("count", "count", (large.ref(), [Ref("x"), Ref("y")]))]))
-        wait_until((tmp_path / "started on a").exists)
+        until((tmp_path / "started on a").exists)
         started.set()
         stopping.result(PATIENCE_S)
         (tmp_path / "open").touch()
@@ -127,9 +120,9 @@ def test_steps_that_no_other_node_can_run_are_finished_first(tmp_path):
         cluster.register(gated)
         steps = [Step(f"s{i}", "gated", (str(tmp_path),), resources={"gpu"}) for i in range(3)]
         run = cluster.submit(Workflow(steps))
-        wait_until((tmp_path / "started on b").exists)
+        until((tmp_path / "started on b").exists)
         stopping = pool.submit(cluster.stop_node, "b")
-        wait_until(lambda: is_draining(cluster, "b"))
+        until(lambda: is_draining(cluster, "b"))
         (tmp_path / "open").touch()
         stopping.result(PATIENCE_S)
 
@@ -140,7 +133,7 @@ def test_steps_that_outlast_the_timeout_are_lost(tmp_path):
     with LocalCluster({"a": [], "b": []}) as cluster:
         cluster.register(gated)
         run = cluster.submit(Workflow([Step("s", "gated", (str(tmp_path),), node="b")]))
-        wait_until((tmp_path / "started on b").exists)
+        until((tmp_path / "started on b").exists)
         with pytest.raises(ClusterSpecError, match="timeout"):
             cluster.stop_node("b", timeout=-1)
 
@@ -160,9 +153,9 @@ def test_a_run_uses_added_nodes_and_outlives_their_removal(way, tmp_path):
         cluster.scale(3)
 
         assert [*cluster.nodes] == ["node-1", "node-2", "node-3"]
-        wait_until(lambda: len([*tmp_path.iterdir()]) == 3)
+        until(lambda: len([*tmp_path.iterdir()]) == 3)
         scaling = pool.submit(cluster.scale, 1)
-        wait_until(lambda: is_draining(cluster, "node-2") and is_draining(cluster, "node-3"))
+        until(lambda: is_draining(cluster, "node-2") and is_draining(cluster, "node-3"))
         (tmp_path / "open").touch()
         scaling.result(PATIENCE_S)
         assert sorted(run.wait().results.values()) == ["node-1"] * 4 + ["node-2", "node-3"]
@@ -208,7 +201,7 @@ def test_a_cluster_object_of_dask_is_scaled_and_an_address_says_why_not():
     with distributed.LocalCluster(n_workers=0, threads_per_worker=1, **options) as theirs:
         with DaskCluster(theirs) as cluster:
             cluster.scale(2)
-            wait_until(lambda: len(cluster.nodes) == 2)
+            until(lambda: len(cluster.nodes) == 2)
             assert cluster.call("echo", 1) == 1
         with DaskCluster(theirs.scheduler_address) as cluster, pytest.raises(ClusterError, match="cluster object"):
             cluster.scale(1)

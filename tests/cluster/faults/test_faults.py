@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import psutil
@@ -32,6 +32,7 @@ from mpreg_lab.errors import ClusterSpecError, ConnectionLostError, NodeLostErro
 from mpreg_lab.testing.faults import random_script
 from mpreg_lab.types import StepName
 from tests.cluster.launching import WAYS_TO_START_OFTEN, launched
+from tests.support.waiting import until
 
 PATIENCE_S = 30.0
 STEP = StepName("s")
@@ -71,14 +72,6 @@ class Starts:
 @pytest.fixture
 def starts(tmp_path: Path) -> Starts:
     return Starts(tmp_path / "starts")
-
-
-def until(true: Callable[[], bool]) -> None:
-    """Wait until a condition is true that depends on other threads."""
-    begun_s = time.monotonic()
-    while not true():
-        assert time.monotonic() - begun_s < PATIENCE_S
-        time.sleep(0.01)
 
 
 def fan(function: str, count: int) -> Workflow:

@@ -25,8 +25,9 @@ from mpreg_lab.testing.faults import Action, Cut, Heal
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection, MemoryConnection
 from tests.cluster.launching import WAYS_TO_START_OFTEN, launched
-from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
+from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs
 from tests.cluster.timeouts import postpone_timeouts
+from tests.support.waiting import until
 
 
 @pytest.fixture

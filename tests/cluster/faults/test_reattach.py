@@ -18,8 +18,9 @@ from mpreg_lab.errors import ConnectionLostError, RunCancelledError
 from mpreg_lab.node.entry import client_runs
 from mpreg_lab.types import StepName
 from tests.cluster.launching import WAYS, launched
-from tests.cluster.ledger import PATIENCE_S, Hanging, Ledger, first_hangs, until
+from tests.cluster.ledger import PATIENCE_S, Hanging, Ledger, first_hangs
 from tests.cluster.relay import Relay
+from tests.support.waiting import until
 
 S = StepName("s")
 NODES: dict[str, list[str]] = {"entry": [], "one": ["w"]}

@@ -28,7 +28,7 @@ from mpreg_lab.errors import (
     StepNotFinishedError,
     UnserialisableArgumentError,
 )
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 
 class Model:

@@ -30,7 +30,7 @@ from mpreg_lab.errors import (
     UnserialisableArgumentError,
 )
 from tests.cluster.launching import ON_DASK, WAYS, launched
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 
 class Table:

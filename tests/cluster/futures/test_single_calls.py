@@ -16,7 +16,8 @@ from mpreg_lab.errors import ConnectionLostError, MpregError, NodeLostError, Run
 from mpreg_lab.node.entry.entry_run import EntryRun
 from mpreg_lab.node.entry.single_calls import SingleCalls
 from tests.cluster.launching import WAYS_TO_START_OFTEN, launched
-from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs, until
+from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs
+from tests.support.waiting import until
 
 NODES: dict[str, list[str]] = {"entry": [], "one": ["w"]}
 

@@ -21,7 +21,7 @@ from mpreg_lab.node.loops.sent_function import SentFunction
 from mpreg_lab.protocol.messages import Calls
 from mpreg_lab.values.payload import Payload
 from tests.cluster.launching import WAYS, launched
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 MANY = 600
 

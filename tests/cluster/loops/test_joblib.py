@@ -29,7 +29,7 @@ from mpreg_lab.support.frames import current_frames
 from mpreg_lab.types import StepName
 from mpreg_lab.values import shared_memory
 from tests.cluster.launching import ON_DASK, launched
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 ORDERS = """
 import sys

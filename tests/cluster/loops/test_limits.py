@@ -18,9 +18,9 @@ from mpreg_lab.view.reports.html import run_html
 from mpreg_lab.view.reports.state import state
 from mpreg_lab.view.reports.text import run_text
 from mpreg_lab.workflow.record import RunStatus, StepStatus
-from tests.cluster.ledger import until
 from tests.cluster.timeouts import postpone_timeouts
 from tests.support.limited_service import LimitedService
+from tests.support.waiting import until
 
 BAD = (2, 5)
 

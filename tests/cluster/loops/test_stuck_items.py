@@ -14,6 +14,7 @@ from mpreg_lab.client.runs import stuck
 from mpreg_lab.client.runs.previews import early_results
 from mpreg_lab.errors import DebugError, RunTimeoutError, StepTimeoutError
 from mpreg_lab.view.summaries.progress import progress_bar
+from tests.support.waiting import until
 from tests.view import runs
 
 
@@ -38,14 +39,6 @@ async def fetch():
 
 def prüfe(text):
     return bool(re.fullmatch(r"(x+)+", text))
-
-
-def until(condition):
-    end_s = time.monotonic() + 60
-    while not (found := condition()):
-        assert time.monotonic() < end_s
-        time.sleep(0.02)
-    return found
 
 
 def notes(error):

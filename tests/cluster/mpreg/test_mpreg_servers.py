@@ -26,9 +26,9 @@ from mpreg_lab.types import StepName
 from mpreg_lab.view.cluster import cluster_scene
 from mpreg_lab.view.cluster_status import Life, NodeState
 from mpreg_lab.workflow.model import Ref, Step, Workflow
-from tests.cluster.ledger import until
 from tests.node.mpreg.mpreg_node import MpregNode
 from tests.node.mpreg.mpreg_server import MpregCluster
+from tests.support.waiting import until
 
 
 class OddError(Exception):

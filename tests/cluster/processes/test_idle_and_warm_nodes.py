@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from mpreg_lab import LocalCluster
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 

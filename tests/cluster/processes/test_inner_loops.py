@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from mpreg_lab import LocalCluster, parallel_map
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 
 @pytest.fixture(scope="module")

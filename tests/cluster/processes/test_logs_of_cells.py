@@ -9,7 +9,7 @@ import pytest
 
 from tests.cluster.processes.test_log_records import logger, stream_of  # noqa: F401
 from tests.notebook.parallel.comparing import open_notebook
-from tests.promises.on_nodes import wait_for
+from tests.support.waiting import wait_for
 
 # ruff: noqa: F811
 

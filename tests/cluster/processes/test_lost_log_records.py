@@ -15,7 +15,7 @@ import pytest
 
 from mpreg_lab import DaskCluster, LocalCluster, NodeLostError, StepTimeoutError
 from tests.cluster.processes.test_log_records import logger  # noqa: F401
-from tests.promises.on_nodes import wait_for
+from tests.support.waiting import wait_for
 
 OF_MODULE = "tests.promises.on_nodes"
 BESIDE_THE_LIMIT = {"below": 1, "above": 3, "far above": 70}

@@ -16,7 +16,7 @@ from mpreg_lab.cluster.inprocess import ProcessActivity, own_process
 from mpreg_lab.protocol.messages import Member, ProcessId
 from mpreg_lab.transport.faulty import LinkFaults, LinkMode, Network
 from mpreg_lab.types import NodeName
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 
 @pytest.fixture(params=["while True: pass", "input()"], ids=["busy", "idle"])

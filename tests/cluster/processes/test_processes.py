@@ -49,6 +49,7 @@ from mpreg_lab.values import shared_memory
 from mpreg_lab.view.cluster_status import NodeState
 from mpreg_lab.view.drawing.charts import timeline
 from tests.cluster import stuck
+from tests.support.waiting import until
 
 
 class Row(list[bytes]):
@@ -752,8 +753,8 @@ def test_a_node_restarts_without_a_function_whose_module_can_no_longer_be_import
         assert cluster.call("good_one") == 1
 
 
-def test_the_next_node_that_is_replaced_has_already_imported_the_libraries(monkeypatch, tmp_path):
-    monkeypatch.setattr(processes, "_SLOW_S", 0)
+def test_the_next_node_that_is_replaced_has_already_imported_the_libraries(monkeypatch, assume, tmp_path):
+    assume("imports are slow")
     monkeypatch.setattr(processes, "_SPARE_AFTER_S", 0.2)
     with LocalCluster(1, processes=True) as cluster:
         launcher = cluster._launcher
@@ -800,9 +801,9 @@ def let_it_look_for_a_processor(launcher: ProcessLauncher, monkeypatch: pytest.M
 
 @pytest.mark.parametrize(("processors", "is_free"), [(1, False), (2, False), (3, True)])
 def test_the_spare_process_starts_only_if_steps_and_program_leave_a_processor(
-    processors, is_free, tmp_path, monkeypatch
+    processors, is_free, tmp_path, monkeypatch, assume
 ):
-    monkeypatch.setattr(processes, "_SLOW_S", float("inf"))
+    assume("imports are brief")
     monkeypatch.setattr(processes, "_SPARE_AFTER_S", 0.0)
     monkeypatch.setattr(processes, "usable_processors", lambda: processors)
     with LocalCluster(1, processes=True) as cluster:
@@ -846,8 +847,8 @@ def test_the_spare_process_does_not_start_in_a_gap_between_the_steps_of_an_idle_
     assert list(busy_processors) == [0, 0, 7]
 
 
-def test_the_spare_process_waits_for_a_node_that_is_still_importing(tmp_path, monkeypatch):
-    monkeypatch.setattr(processes, "_SLOW_S", float("inf"))
+def test_the_spare_process_waits_for_a_node_that_is_still_importing(tmp_path, monkeypatch, assume):
+    assume("imports are brief")
     monkeypatch.setattr(processes, "_SPARE_AFTER_S", 0.0)
     monkeypatch.setattr(processes, "usable_processors", lambda: 2)
     (tmp_path / "slow_on_a_node.py").write_text(
@@ -876,8 +877,8 @@ def test_the_spare_process_waits_for_a_node_that_is_still_importing(tmp_path, mo
         until(lambda: launcher._spare)
 
 
-def test_the_spare_process_interrupts_its_imports_for_steps(tmp_path, monkeypatch):
-    monkeypatch.setattr(processes, "_SLOW_S", float("inf"))
+def test_the_spare_process_interrupts_its_imports_for_steps(tmp_path, monkeypatch, assume):
+    assume("imports are brief")
     monkeypatch.setattr(processes, "_SPARE_AFTER_S", 0.0)
     monkeypatch.setattr(processes, "usable_processors", lambda: 2)
     prepare, portions = ProcessHandle.prepare, []
@@ -933,8 +934,8 @@ def test_equal_requests_at_the_same_moment_prepare_one_process(monkeypatch):
         assert started == [launcher._spare]
 
 
-def test_a_node_with_a_prepared_process_is_ready_before_others_are_started(tmp_path, monkeypatch):
-    monkeypatch.setattr(processes, "_SLOW_S", 0.0)
+def test_a_node_with_a_prepared_process_is_ready_before_others_are_started(tmp_path, monkeypatch, assume):
+    assume("imports are slow")
     monkeypatch.setattr(processes, "_SPARE_AFTER_S", 0.2)
     with LocalCluster(2, processes=True) as cluster:
         cluster.register(lambda name: stuck.spin(tmp_path / name), name="stuck")
@@ -972,8 +973,8 @@ def test_a_function_can_be_registered_at_the_moment_in_which_a_process_is_replac
             run.cancel()
 
 
-def test_a_process_that_is_still_being_prepared_replaces_no_node(tmp_path, monkeypatch):
-    monkeypatch.setattr(processes, "_SLOW_S", 0.0)
+def test_a_process_that_is_still_being_prepared_replaces_no_node(tmp_path, monkeypatch, assume):
+    assume("imports are slow")
     monkeypatch.setattr(processes, "_SPARE_AFTER_S", 0.0)
     open_pipes = ProcessHandle.open
 
@@ -1242,16 +1243,6 @@ def hang():
 
 def open_files(process: psutil.Process) -> int:
     return process.num_handles() if WINDOWS else process.num_fds()
-
-
-def until(condition) -> None:
-    """Wait until a condition is true that depends on another process."""
-    waiting = threading.Event()
-    for _ in range(int(GONE_S / 0.01)):
-        if condition():
-            return
-        waiting.wait(0.01)
-    raise AssertionError("it did not come true")
 
 
 def python(program: str) -> str:

@@ -16,7 +16,7 @@ import pytest
 from mpreg_lab import Group, LocalCluster, Run, Step, Workflow, current_step
 from mpreg_lab.workflow.record import Progress
 from tests.cluster.launching import ON_DASK, WAYS, launched
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 
 def is_there(path: str) -> bool:

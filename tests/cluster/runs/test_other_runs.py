@@ -12,7 +12,7 @@ from websockets.sync.client import connect
 from mpreg_lab import Client, LocalCluster, Step, Workflow
 from mpreg_lab.client.history import OtherRun
 from mpreg_lab.workflow.record import RunStatus
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 
 def ask(url: str, *steps: dict[str, Any]) -> dict[str, Any]:

@@ -21,7 +21,8 @@ from mpreg_lab.errors import (
     WorkflowError,
 )
 from tests.cluster.launching import ON_DASK, WAYS, launched
-from tests.cluster.ledger import PATIENCE_S, until
+from tests.cluster.ledger import PATIENCE_S
+from tests.support.waiting import until
 
 NODES: dict[str, list[str]] = {"entry": [], "one": ["w"], "two": ["v"]}
 LARGE = 100_000

@@ -10,7 +10,7 @@ import pytest
 from mpreg_lab import Client, LocalCluster, Step, Workflow, current_step
 from mpreg_lab.engine.inline import InlineEngine
 from mpreg_lab.node.entry import permits
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 
 class TooManyRequestsError(Exception):

@@ -35,6 +35,7 @@ from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.notation import parse_workflow
 from tests.cluster.launching import WAYS, launched
 from tests.support.platforms import open_to_all
+from tests.support.waiting import until
 
 ROWS = 100_000
 WORKFLOW = Workflow(
@@ -88,11 +89,6 @@ class Functions:
         return self.ledger.read_text().split()
 
 
-def wait_until(condition: Callable[[], object]) -> None:
-    while not condition():
-        time.sleep(0.02)
-
-
 def run_calls(cluster: LocalCluster) -> None:
     with cluster.open_run("training"):
         data = [cluster.submit("load", rows) for rows in (ROWS, ROWS)]
@@ -130,8 +126,8 @@ def killed(store: Store, here: Functions, *arguments: str) -> None:
     """Call `main` in another program, and kill it when two results are saved and a model is being trained."""
     program = f"from tests.cluster.runs.test_store import *; main({str(store.folder.parent)!r}, {', '.join(arguments)})"
     with subprocess.Popen([sys.executable, "-c", program]) as process:
-        wait_until(lambda: here.ledger.exists() and "train" in here.calls)
-        wait_until(lambda: sum(run.size_bytes for run in store.runs) > 2 * 8 * ROWS)
+        until(lambda: here.ledger.exists() and "train" in here.calls)
+        until(lambda: sum(run.size_bytes for run in store.runs) > 2 * 8 * ROWS)
         assert [run.status for run in store.runs] == ["running"]
         nodes = psutil.Process(process.pid).children(recursive=True)
         process.kill()
@@ -338,7 +334,7 @@ def test_an_earlier_run_of_the_same_cluster_is_loaded_with_its_results(tmp_path:
     with cluster_with(tmp_path / "store", here) as cluster:
         for rows in (1, 2, 3):
             cluster.run(Workflow([Step("data", "load", (rows,))]))
-        wait_until(lambda: isinstance(cluster.runs[0], Run))
+        until(lambda: isinstance(cluster.runs[0], Run))
         assert [len(run["data"]) for run in cluster.runs if isinstance(run, Run)] == [1, 2, 3]
         assert len(cluster.runs) == 3
 
@@ -347,7 +343,7 @@ def test_a_run_continues_after_its_cluster_was_stopped(tmp_path: Path, here: Fun
     with cluster_with(tmp_path / "store", here) as cluster:
         begun = cluster.submit(WORKFLOW)
         # The third step starts slightly before the ends of the first two are reported.
-        wait_until(lambda: begun.record.count(StepStatus.DONE) == 2 and "train" in here.calls)
+        until(lambda: begun.record.count(StepStatus.DONE) == 2 and "train" in here.calls)
         cluster.stop()
     here.trained.touch()
 
@@ -503,7 +499,7 @@ def test_a_run_in_progress_is_not_removed(tmp_path: Path, here: Functions):
     store = Store(tmp_path / "store")
     with cluster_with(store, here) as cluster:
         run = cluster.submit(WORKFLOW)
-        wait_until(lambda: store.runs)
+        until(lambda: store.runs)
         with pytest.raises(StoreError, match="in progress"):
             store.remove(run)
         store.clear()
@@ -627,7 +623,7 @@ def test_a_locked_store_is_used_again_when_it_is_free(
     with cluster_with(store, here) as cluster, closing(store.connect(1)) as other:
         other.execute("BEGIN IMMEDIATE")
         run = cluster.submit(WORKFLOW)
-        wait_until(lambda: warnings_in(caplog))
+        until(lambda: warnings_in(caplog))
         other.execute("ROLLBACK")
         here.trained.touch()
         run.wait()

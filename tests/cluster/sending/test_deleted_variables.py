@@ -10,7 +10,7 @@ import pytest
 
 from mpreg_lab import Client, LocalCluster
 from mpreg_lab.cluster.sending import deleted_variables
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 CELL = """
 big = np.ones(2_000_000)

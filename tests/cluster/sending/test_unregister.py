@@ -8,7 +8,7 @@ import pytest
 
 from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.errors import UnknownFunctionError
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 SLOW_IMPORT = """
 import pathlib, time

@@ -14,7 +14,7 @@ import pytest
 
 from mpreg_lab import LocalCluster
 from mpreg_lab.engine.calling.interrupt import _running, interrupt, interruptible
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 
 def count(end: int | None = None) -> int:

@@ -7,7 +7,7 @@ import pytest
 
 from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.output import Printed
-from tests.cluster.ledger import until
+from tests.support.waiting import until
 
 
 class Work:

@@ -17,7 +17,8 @@ from mpreg_lab.errors import RunCancelledError
 from mpreg_lab.node.execution.dispatcher import Dispatcher
 from mpreg_lab.node.state_lock import StateLock
 from mpreg_lab.types import FunctionName, StepName
-from tests.cluster.ledger import Hanging, until
+from tests.cluster.ledger import Hanging
+from tests.support.waiting import until
 
 
 class Gate:

@@ -615,9 +615,8 @@ async def test_a_long_call_needs_fewer_reports_unless_another_waits_behind_it(mo
     assert found is is_calm
 
 
-async def test_calls_that_wait_behind_a_batch_of_brief_calls_stay(monkeypatch):
-    monkeypatch.setattr("mpreg_lab.node.execution.executor._SLOW_IN_BATCH_S", 3600)
-    monkeypatch.setattr("mpreg_lab.node.execution.executor._LONG_BATCH_S", 3600)
+async def test_calls_that_wait_behind_a_batch_of_brief_calls_stay(assume):
+    assume("batches stay whole")
     bench, begun, gate = Bench(slots=1), threading.Event(), threading.Event()
     first, behind = bench.call(lambda: begun.set() or gate.wait(30)), bench.call(here)
     names = first.step, StepName("s7")

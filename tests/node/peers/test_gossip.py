@@ -14,6 +14,7 @@ from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection, MemoryConnection, OnEnd, OnFrame, Receiver
 from mpreg_lab.transport.websocket import Listener
 from mpreg_lab.types import ClusterId, FunctionName, NodeName
+from tests.support.waiting import until_async
 from tests.transport.conformance import take
 
 LAB = ClusterId("lab")
@@ -63,7 +64,7 @@ class Lab:
         self.deaf.add(name)
 
     async def all_know(self, *names: str) -> None:
-        await until(
+        await until_async(
             lambda: all({m.name for m in node.members} == set(names) for n, node in self.nodes.items() if n in names)
         )
 
@@ -93,12 +94,6 @@ class Flaky(Connection):
 
     def abort(self) -> None:
         self.inner.abort()
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Wait until a condition is true. If that never happens, the time limit of the test ends the wait."""
-    while not condition():  # noqa: ASYNC110 - nodes have no events for these conditions
-        await asyncio.sleep(0.01)
 
 
 @pytest.fixture
@@ -133,7 +128,7 @@ async def test_a_node_that_hangs_is_lost_and_routable_again_when_it_is_back(lab:
     await three(lab)
 
     lab.hang("b")
-    await until(lambda: len(lab.nodes["a"].members) == 2)
+    await until_async(lambda: len(lab.nodes["a"].members) == 2)
     lab.deaf.clear()
 
     await lab.all_know("a", "b", "c")
@@ -164,7 +159,7 @@ async def test_a_restarted_node_replaces_the_earlier_one_though_its_death_was_no
 
     again = await lab.start("b", join="a")
 
-    await until(lambda: {m.url for m in lab.nodes["c"].members if m.name == "b"} == {again.member.url})
+    await until_async(lambda: {m.url for m in lab.nodes["c"].members if m.name == "b"} == {again.member.url})
 
 
 async def test_functions_that_are_registered_reach_all_nodes(lab: Lab):
@@ -179,9 +174,9 @@ async def test_functions_that_are_registered_reach_all_nodes(lab: Lab):
     def has_answer(node: Node) -> bool:
         return any("answer" in {info.name for info in m.functions} for m in node.members if m.name == "b")
 
-    await until(lambda: all(map(has_answer, lab.nodes.values())))
+    await until_async(lambda: all(map(has_answer, lab.nodes.values())))
     lab.nodes["b"].unregister(FunctionName("answer"))
-    await until(lambda: not any(map(has_answer, lab.nodes.values())))
+    await until_async(lambda: not any(map(has_answer, lab.nodes.values())))
 
 
 async def test_a_node_can_start_before_the_node_that_it_joins(lab: Lab):
@@ -216,7 +211,7 @@ async def test_closed_heartbeat_connections_are_reopened_and_no_node_is_lost(lab
 
     for peer in list(node.peers._gossip._nodes):
         peer.abort()
-    await until(lambda: bool(node.peers._gossip._peers))
+    await until_async(lambda: bool(node.peers._gossip._peers))
     await lab.all_know("a", "b", "c")
 
     assert losses == []
@@ -234,11 +229,11 @@ async def test_a_restarted_node_is_not_lost_because_its_earlier_process_refused_
 
     node = Node(NodeName("a"), cluster_id=LAB, dial=dial, slots=1)
     node.peers.learn([former])
-    await until(lambda: dialled == [former])
+    await until_async(lambda: dialled == [former])
 
     node.peers.learn([again])
     refusal.set()
-    await until(lambda: dialled == [former, again])
+    await until_async(lambda: dialled == [former, again])
 
     assert again in node.peers.members
     node.kill()

@@ -4,10 +4,8 @@ import os
 
 import pytest
 
-from mpreg_lab.parallel_loops.runtime import loop
 from mpreg_lab.parallel_loops.runtime.planning import meter
 from mpreg_lab.parallel_loops.runtime.preparing import nodes, preparation
-from mpreg_lab.parallel_loops.runtime.running import dispatch
 from tests.notebook.parallel.comparing import open_notebook
 
 
@@ -18,7 +16,7 @@ def notebook(tmp_path_factory):
 
 
 @pytest.fixture
-def clock(monkeypatch):
+def clock(monkeypatch, assume):
     """Lets each call of `slow` in the notebook take `clock.step_s` of processor time, on two processors."""
 
     class Clock:
@@ -32,6 +30,6 @@ def clock(monkeypatch):
     monkeypatch.setattr(meter, "runtime", Clock())
     monkeypatch.setattr(preparation, "runtime", meter.runtime)
     monkeypatch.setattr(nodes, "usable_processors", lambda: 2)
-    monkeypatch.setattr(dispatch, "_JUDGED_AFTER_S", 3600)  # The nodes would find that `slow` takes no time.
-    monkeypatch.setattr(loop, "SLOW_S", 3600)
+    assume("loops stay on nodes")  # The nodes would find that `slow` takes no time.
+    assume("loops are brief")
     return meter.runtime

@@ -6,8 +6,6 @@ import time
 
 import pytest
 
-from mpreg_lab.parallel_loops.runtime import loop
-
 MODULE = '''
 import os
 def slow(x):
@@ -105,8 +103,8 @@ def test_a_trace_function_sees_an_iteration_that_the_notebook_repeats(notebook):
     assert notebook.shell.user_ns["out"] == [0, 1, 2]
 
 
-def test_no_advice_loses_the_records_of_a_scorer(notebook, monkeypatch):
-    monkeypatch.setattr(loop, "SLOW_S", 0.0)
+def test_no_advice_loses_the_records_of_a_scorer(notebook, assume):
+    assume("loops are slow")
     setup = """
         from sklearn import dummy, model_selection
         records = {}

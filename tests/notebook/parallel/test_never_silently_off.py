@@ -10,9 +10,9 @@ RESULTS = [4 / 7, 8 / 7, 1 / 7]
 
 
 @pytest.fixture(autouse=True)
-def every_loop_is_slow(monkeypatch):
+def every_loop_is_slow(assume):
     """A brief loop does not say that it runs in order."""
-    monkeypatch.setattr("mpreg_lab.parallel_loops.runtime.loop.SLOW_S", 0.0)
+    assume("loops are slow")
 
 
 @pytest.mark.parametrize("interactivity", ["all", "last"])

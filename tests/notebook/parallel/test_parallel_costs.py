@@ -54,8 +54,8 @@ def test_a_result_in_a_large_list_is_the_object_of_the_notebook(notebook):
 
 
 @pytest.mark.parametrize(("step_s", "stays"), [(0.2, True), (20, False)])
-def test_a_loop_over_costly_variables_needs_more_work_and_names_them(notebook, clock, monkeypatch, step_s, stays):
-    monkeypatch.setattr(loop, "SLOW_S", 0)
+def test_a_loop_over_costly_variables_needs_more_work_and_names_them(notebook, clock, assume, step_s, stays):
+    assume("loops are slow")
     notebook.begin()
     clock.step_s = step_s
 
@@ -278,9 +278,9 @@ def test_a_costly_first_item_of_a_generator_is_not_read_ahead(notebook, clock, r
     assert begin_run.called is is_read_ahead
 
 
-def test_a_costly_attribute_is_named_like_a_variable(notebook, clock, monkeypatch):
+def test_a_costly_attribute_is_named_like_a_variable(notebook, clock, assume):
     clock.step_s = 0.03
-    monkeypatch.setattr(loop, "SLOW_S", 0)
+    assume("loops are slow")
     notebook.begin("""
 class Shop:
     def totals(self):

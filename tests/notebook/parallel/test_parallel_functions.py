@@ -6,7 +6,6 @@ import traceback
 
 import pytest
 
-from mpreg_lab.parallel_loops.runtime import loop
 from mpreg_lab.parallel_loops.runtime.entry_points import callees
 from mpreg_lab.parallel_loops.runtime.planning.planner import Planner
 
@@ -477,8 +476,8 @@ def test_a_loop_ends_that_is_prepared_but_stays_in_the_notebook(notebook, monkey
     assert notebook.compare(SETUP, "total_of(1)", "").here == 1
 
 
-def test_a_message_names_the_function(notebook, monkeypatch):
-    monkeypatch.setattr(loop, "SLOW_S", 0)
+def test_a_message_names_the_function(notebook, assume):
+    assume("loops are slow")
 
     seen = notebook.compare("", "def f(y):\n  for x in range(3):\n    y = slow(y)\nf(1)")
 

@@ -10,7 +10,6 @@ from IPython.core.completer import provisionalcompleter
 import mpreg_lab
 from mpreg_lab.errors import MagicError, StepTimeoutError
 from mpreg_lab.parallel_loops import policy
-from mpreg_lab.parallel_loops.runtime import loop
 
 LOOP = "for i in items:\n  y = loud(i)\n  out.append(y)"
 LOUD = "items, out = [1, 2, 3], []\ndef loud(i):\n  print('at', i)\n  return slow(i)"
@@ -125,8 +124,8 @@ def test_few_calls_of_a_function_travel_at_once(notebook):
     assert notebook.compare(LOUD, LOOP, "").here == 0
 
 
-def test_the_first_iterations_show_a_hidden_change_without_a_repeat(notebook, clock, monkeypatch):
-    monkeypatch.setattr(loop, "SLOW_S", 0)
+def test_the_first_iterations_show_a_hidden_change_without_a_repeat(notebook, clock, assume):
+    assume("loops are slow")
     clock.step_s = 0.01
     setup = "seen, out = [], []\ndef f(i):\n  getattr(seen, 'append')(i)\n  return slow(i)"
 
@@ -137,12 +136,12 @@ def test_the_first_iterations_show_a_hidden_change_without_a_repeat(notebook, cl
     assert "twice" not in seen.said
 
 
-def test_a_slow_loop_in_order_says_why_once_and_a_brief_one_says_nothing(notebook, monkeypatch):
+def test_a_slow_loop_in_order_says_why_once_and_a_brief_one_says_nothing(notebook, assume):
     cell = "for n in range(2):\n  for i in range(3):\n    y = i + 1\n    total = slow(total + y) + f(total)"
     setup = "total = 1\ndef f(x):\n  return slow(x)"
 
     brief = notebook.compare(setup, cell, "")
-    monkeypatch.setattr(loop, "SLOW_S", 0)
+    assume("loops are slow")
     slow = notebook.compare(setup, cell, "")
 
     assert brief.said == ""

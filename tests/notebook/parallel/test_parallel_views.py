@@ -11,7 +11,6 @@ from concurrent.futures import CancelledError
 import pytest
 
 from mpreg_lab import Run
-from mpreg_lab.parallel_loops.runtime import loop
 from mpreg_lab.parallel_loops.runtime.reporting import logbook
 from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.view.summaries.item_tables import ItemQuery, item_page
@@ -169,13 +168,13 @@ def test_a_cancelled_run_ends_its_loop(notebook, monkeypatch):
     assert repr(runs_of(notebook)).endswith("1 done, 1 cancelled")
 
 
-def test_only_a_slow_cell_ends_with_its_line(notebook, monkeypatch):
+def test_only_a_slow_cell_ends_with_its_line(notebook, monkeypatch, assume):
     monkeypatch.setenv("MPREG_PROGRESS", "on")
     cell = "a = [double(n) for n in range(4)]\nb = [double(n) for n in range(3)]"
 
-    monkeypatch.setattr(loop, "SLOW_S", 3600)
+    assume("loops are brief")
     assert notebook.compare(SETUP, cell).said == ""
-    monkeypatch.setattr(loop, "SLOW_S", 0)
+    assume("loops are slow")
     said = notebook.compare(SETUP, cell).said
 
     assert re.match(r"7 iterations of 2 loops on \d process(es)? in [\d.]+ s", said)
