@@ -95,13 +95,15 @@ class _NeedsOriginalError(Exception):
 class _ForSnapshot:
     """Makes a pickler give up at an object that releases something when it is deleted."""
 
-    _checked: frozenset[type] = frozenset()
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._checked: set[type] = set()
 
     def reducer_override(self, obj: Any) -> Any:
         if type(obj) not in self._checked or getweakrefcount(obj):
             if reducer_of(type(obj)) is reduce_resource or has_finalizer(obj):
                 raise _NeedsOriginalError
-            self._checked |= {type(obj)}
+            self._checked.add(type(obj))
         return super().reducer_override(obj)  # type: ignore[misc]  # the next base class is a pickler
 
 
@@ -109,10 +111,13 @@ class _WithTracebacks:
     """Makes a pickler keep the tracebacks and causes of the exceptions in a value."""
 
     dispatch_table: Mapping[type, Any]
-    _ordinary: frozenset[type] = frozenset()
-    """The classes of the objects that needed no reducer. Large values have many objects of a few classes."""
     _array: type | None = None
     _reduce_array: Callable[[Any], Any]
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._ordinary: set[type] = set()
+        """The classes of the objects that needed no reducer. Large values have many objects of a few classes."""
 
     def reducer_override(self, obj: Any) -> Any:
         kind = type(obj)
@@ -125,7 +130,7 @@ class _WithTracebacks:
         reduced = super().reducer_override(obj)  # type: ignore[misc]  # the next base class is a pickler
         is_ordinary = reduced is NotImplemented and not callable(obj) and module_of(kind) != "typing"
         if is_ordinary and reducer_of(kind) is None and kind not in self.dispatch_table:
-            self._ordinary |= {kind}
+            self._ordinary.add(kind)
         elif kind.__name__ == "ndarray" and (reducer := reducer_of(kind)) is not None:
             self._array, self._reduce_array = kind, reducer
         return reduced
