@@ -39,6 +39,7 @@ from mpreg_lab.workflow.steps.text import whole
 
 from .figures import StepFigures
 from .step_log import StepLog, outlet
+from .stopwatch import Stopwatch
 
 LIMIT = 64 * 1024
 """The maximum number of characters that are kept of the output of a step. The rest is cut off."""
@@ -71,11 +72,13 @@ class Printed:
         "place",
         "recorder",
         "step",
+        "stopwatch",
     )
 
     def __init__(self) -> None:
         self.step = object()
         self.place: Any = None
+        self.stopwatch = Stopwatch()
         self.recorder: Any = None
         """While the step runs iterations of a cell: what takes their figures and displayed values instead."""
         self.is_logged = False
@@ -605,6 +608,12 @@ def _redirect(before: TextIO | _StepStream, now: TextIO | _StepStream) -> None:
 def current_output() -> Printed | None:
     """Return what captures the output of the current context. None outside of steps."""
     return _PRINTED.get()
+
+
+def current_stopwatch() -> Stopwatch:
+    """Return the stopwatch of the current step. Outside of steps, return one that is never read."""
+    printed = _PRINTED.get()
+    return Stopwatch() if printed is None else printed.stopwatch
 
 
 def are_standard(streams: tuple[Any, Any]) -> bool:

@@ -17,9 +17,10 @@ from typing import Any, NoReturn
 
 import msgspec
 
-from mpreg_lab.engine.output import failure
+from mpreg_lab.engine.output import current_stopwatch, failure
 from mpreg_lab.engine.settings.caller_context import awaited_in
 from mpreg_lab.engine.settings.seeds import Seed, call_seeded, enter_async
+from mpreg_lab.engine.stopwatch import Stopwatch
 from mpreg_lab.errors import RemoteError
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.copies.copying import IMMUTABLE, Memo, copied, copied_arguments, copied_result, has_other_holders
@@ -109,10 +110,13 @@ def invoke(
     if how.seed is not None:
         function = partial(call_seeded, function, how.seed, True)
     guards = Guards(called, how.run, how.step, how.copies, how.seed is not None)
+    stopwatch = variables.run(current_stopwatch)
+    stopwatch.takes_turns = how.seed is not None
     try:
         variables.run(guards.begin)
         if watch is not None:
             variables.run(watch.begin, guards)
+        stopwatch.start()
         if interrupt_key is None:
             value = variables.run(function, *args, **kwargs)
         else:
@@ -121,6 +125,7 @@ def invoke(
         _raised_by_function.set(id(error))
         raise
     finally:
+        stopwatch.stop()
         guards.end()
         check_arguments(called, how.run, how.step)
         _check(guards, variables)
@@ -138,17 +143,20 @@ async def invoke_async(
     arguments: Arguments,
     how: Invocation,
     wait: Callable[[Awaitable[Any]], Awaitable[Any]] | None = None,
+    stopwatch: Stopwatch | None = None,
 ) -> Any:
     """Like `invoke`, but await the result of the function if it is awaitable.
 
     Args:
         wait: Wraps the awaitable, for example to cancel it.
+        stopwatch: None: that of the current step.
     """
     args, kwargs = arguments
     if kwargs and AFTER in kwargs:
         kwargs = without_waits(kwargs)
     variables = how.variables
     guards = Guards(function, how.run, how.step, how.copies, takes_turns=False, is_async=True)
+    stopwatch = stopwatch or current_stopwatch()
     if (seed := how.seed) is not None:
         if variables is not None:
             variables.run(enter_async, seed)
@@ -168,17 +176,20 @@ async def invoke_async(
             variables.run(watch.begin, guards)
             compare = watch.note_arguments(args, kwargs)
         adapted = chunks.adapted(function, kwargs, _packed, is_async=True) if kwargs else function
+        stopwatch.start()
         value = adapted(*args, **kwargs)
         if inspect.isawaitable(value):
             if variables is not None:
                 value = awaited_in(variables, value)
             value = await (value if wait is None else wait(value))
+        stopwatch.stop()
         if compare is not None and variables is not None:
             variables.run(compare, value)
     except BaseException as error:
         _raised_by_function.set(id(error))
         raise
     finally:
+        stopwatch.stop()
         guards.end()
         check_arguments(function, how.run, how.step)
         _check(guards, variables)

@@ -11,7 +11,7 @@ from functools import cached_property, partial
 from types import FunctionType
 from typing import Any
 
-from mpreg_lab.engine.output import current_output
+from mpreg_lab.engine.output import current_output, current_stopwatch
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.call_settings import CallSettings
 from mpreg_lab.engine.settings.process_marks import Kind, ProcessMarks
@@ -135,7 +135,12 @@ class StepWatch:
             set_generators(states)
             seeds.start()  # That was no draw.
         variables = copy_context()
-        result = function(*args, **kwargs)
+        stopwatch = current_stopwatch()
+        stopwatch.start()
+        try:
+            result = function(*args, **kwargs)
+        finally:
+            stopwatch.stop()
         if self._noted is not None and self._settings.may_have_changed(variables):
             self._of_calls.update(self._noted[1].changes_of_context())
         if type(result) is dict and GENERATORS in result:
@@ -242,9 +247,12 @@ def _call_watched(function: Callable[..., Any], watch: StepWatch, /, *args: Any,
 @wrapper
 def _call_with_files(function: Callable[..., Any], files: FileUses, /, *args: Any, **kwargs: Any) -> Any:
     files.begin()
+    stopwatch = current_stopwatch()
+    stopwatch.start()
     try:
         return function(*args, **kwargs)
     finally:  # A step that has come too early often fails.
+        stopwatch.stop()
         if (findings := files.end()) is not None and (output := current_output()) is not None:
             output.add_notice(findings)
 
