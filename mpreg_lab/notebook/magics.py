@@ -247,10 +247,9 @@ class WorkflowCell:
         if built.rest is not None:
             options: dict[str, Any] = {"cluster": cluster, "out": out, "timeout": timeout, "keep": keep, "cache": cache}
             return self._resume(built, run, name, plain=plain, jobs=jobs, threads=threads, **options)
-        if not notebook.silent:
-            may_use_threads = not (threads or jobs) and can_use_threads(workflow, target)
-            kinds = ("step",) if threads else ()  # The other remedies are clusters, which --threads would not use.
-            advise(run.record, may_use_threads=may_use_threads, kinds=kinds, in_magic=True)
+        if not notebook.silent and not threads:  # The remedies are clusters, which --threads would not use.
+            may_use_threads = not jobs and can_use_threads(workflow, target)
+            advise(run.record, may_use_threads=may_use_threads, in_magic=True)
         return watched
 
     def _keep_without_steps(self, name: str, out: str | None) -> None:

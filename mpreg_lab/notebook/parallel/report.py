@@ -75,8 +75,8 @@ class Report:
         if gain.took_s < took_s / 2:
             others = {stack: time_s for stack, time_s in samples.items() if not _is_parallel(stack)}
             self._explain(cell, others, took_s)
-        elif may_advise():
-            _advise(f"line {cell.slowest_line}: {gain.why_none()}")
+        elif (cause := gain.why_none()) and may_advise():
+            _advise(f"line {cell.slowest_line}: {cause}")
 
     def _explain(self, cell: Cell, samples: dict[Stack, float], took_s: float) -> None:
         busy = (runtime.process_time() - self._processor_s) / took_s

@@ -178,7 +178,7 @@ class Gain:
         return ", with no clear gain", False
 
     def why_none(self) -> str:
-        """Return the main cost of loops that have gained nothing, and what would help."""
+        """Return the main cost of loops that have gained nothing, and what would help. Empty: it is unknown."""
         of_all = f"of {seconds(self.took_s)}"
         if self.start_s >= self.took_s / 3:
             return f"Starting the nodes took {seconds(self.start_s)} {of_all}. They are ready for the next cell."
@@ -202,11 +202,7 @@ class Gain:
                 "--threads, and give %mpreg start the flag --processes."
             )
         if self.processor_s < _BUSY * self.on_nodes_s:
-            return (
-                f"The iterations computed for {self.processor_s / self.on_nodes_s:.0%} of their time. If they waited "
-                "for a file or a service, the cell has gained. If other programs used the processors, it may not have. "
-                "Compare with %%time and without the magic."
-            )
+            return ""  # They have waited, for a service or for other programs.
         return (
             "The iterations seem to have slowed each other down. That happens if other programs use the processors, "
             "or a library already uses all of them. Compare with %%time and without the magic."

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from mpreg_lab.view.formats.style import duration, line
+from mpreg_lab.view.formats.style import duration
 from mpreg_lab.workflow.record import MEASURED_S, RunRecord, RunStatus, StepTable
-from mpreg_lab.workflow.steps.output_codec import Figure, may_have
 
 from .slot_times import covered_s
 
@@ -20,7 +18,6 @@ _PARALLEL = 1.5
 _WAITING_SHARE = 0.1
 """An item that computes for less than this share of its time counts as waiting."""
 _LEAST_BYTES = 10_000_000
-_PLOTS = re.compile(r"plot|chart|figure|savefig|scatter|heatmap|\b(plt|sns|hist)\b", re.IGNORECASE)
 _MOST_ROWS = 20_000
 """Larger runs only get the checks that need no loop over their steps."""
 
@@ -50,7 +47,6 @@ _REMEDIES = {
         "parallel_map(lambda path: summarize(read(path)), paths), or use threads: cluster = LocalCluster(2)",
         "[read_and_summarize(path) for path in paths], or use threads: %mpreg start 2",
     ),
-    "step": ("", ""),
 }
 """The end of the message for each kind, in Python and with magics."""
 
@@ -76,7 +72,7 @@ def why_not_faster(record: RunRecord, processors: int, packed_s: float = 0.0) ->
         return found
     if len(table) > _MOST_ROWS:
         return None
-    return _moved_data(table, ran_s, packed_s) or (None if is_parallel else _one_step(table, span_s))
+    return _moved_data(table, ran_s, packed_s)
 
 
 def mostly_waited(record: RunRecord) -> Slowness | None:
@@ -167,20 +163,3 @@ def _moved_data(table: StepTable, ran_s: float, packed_s: float) -> Slowness | N
         f"and computing {duration(ran_s)}. Let one function load and reduce the data, as in "
     )
     return Slowness("data", table.functions[max(sizes, key=sizes.__getitem__)], text)
-
-
-def _one_step(table: StepTable, span_s: float) -> Slowness | None:
-    row = max(range(len(table)), key=lambda row: _ran_s(table, row))
-    if (ran_s := _ran_s(table, row)) < max(2 * SHORTEST_S, 0.75 * span_s):
-        return None
-    if row in table.usage and (table.usage[row].processors or 1) > 1:
-        return None  # It had the processors that other steps left.
-    function = table.functions[row]
-    if may_have(table.printed.get(row, ""), Figure) or _PLOTS.search(function):
-        return None  # A figure cannot be drawn in parts. If it was closed, only the name of the function tells.
-    # No remedy: the step may be a single fit, which has no parts.
-    text = (
-        f"The step {line(table.names[row], 60)!r} took {duration(ran_s)} of {duration(span_s)}, so more nodes would "
-        "not help."
-    )
-    return Slowness("step", function, text)

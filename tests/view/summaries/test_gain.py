@@ -73,11 +73,11 @@ def test_a_loop_without_gain_names_its_main_cost():
         "in order": gain_of(5.0, [0.1] * 4, in_order_s=4.5),
         "One iteration": gain_of(5.0, [0.1, 4.8, 0.1]),
         "sending": gain_of(5.0, [0.1] * 10),
-        "computed for 74%": gain_of(7.0, [1.0] * 10, busy=0.74),
         "slowed each other": gain_of(7.0, [1.0] * 10, busy=0.76),
         "--processes": gain_of(5.0, [1.0] * 20, busy=0.25, threads=4),
     }.items():
         assert words in gain.why_none()
+    assert gain_of(7.0, [1.0] * 10, busy=0.74).why_none() == ""
 
 
 @pytest.mark.parametrize(("start_s", "text"), [(0.2, "1.20 s"), (0.3, "1.30 s (300 ms to start)")])

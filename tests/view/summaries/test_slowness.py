@@ -5,7 +5,6 @@ import pytest
 from mpreg_lab.client.calls.advice import advise
 from mpreg_lab.view.summaries.slowness import why_not_faster
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepTable, Usage
-from mpreg_lab.workflow.steps.output_codec import Figure, encode
 
 MB = 10**6
 
@@ -37,17 +36,12 @@ def with_pauses(size_bytes, first_s=0):
         (side_by_side(Usage(2)), ["2 steps ran at once", "GIL", "LocalCluster(-1, processes=True)"]),
         (with_pauses(100 * MB), ["500 MB", "3.2", "parallel_map("]),
         ([(node, 0, s, s + 0.01, Usage(0.01, in_bytes=99 * MB)) for node in "ab" for s in (0.2, 1.1)], ["396 MB"]),
-        (
-            [("a", 0, 0, 9, None), ("b", 0, 0, 1, None), ("b", 9, 9, 10, None)],
-            ["step 's0' took 9", "more nodes would not help"],
-        ),
     ],
 )
 def test_a_cause_has_its_figures_and_its_remedy(steps, said):
     text = why_not_faster(record_of(*steps), 2).text
 
     assert [part for part in said if part not in text] == []
-    assert "fan-out" not in text  # The slow step may be a single fit.
 
 
 @pytest.mark.parametrize(
@@ -61,22 +55,12 @@ def test_a_cause_has_its_figures_and_its_remedy(steps, said):
         pytest.param(with_pauses(100), id="small values"),
         pytest.param([("a", 0, 5 + i, 6 + i, Usage(1, in_bytes=99 * MB)) for i in range(3)], id="an import"),
         pytest.param([("a", 0, 0, 9, None)], id="a single step"),
+        pytest.param([("a", 0, 0, 9, None), ("b", 0, 0, 1, None), ("b", 9, 9, 10, None)], id="one slow step"),
         pytest.param([("a", 0, 0, 1, None), ("a", 1, 1, 10, Usage(9, processors=2))], id="a fit with all processors"),
     ],
 )
 def test_no_cause_is_given_without_evidence(steps):
     assert why_not_faster(record_of(*steps), 2) is None
-
-
-def test_a_plot_gets_no_advice_to_split_its_work():
-    steps = ("a", 0, 0, 1, None), ("a", 1, 1, 10, None)
-    drawn = record_of(*steps)
-    assert why_not_faster(drawn, 2).kind == "step"
-
-    drawn.table.printed[1] = encode(Figure("AAAA"))
-
-    assert why_not_faster(drawn, 2) is None
-    assert why_not_faster(record_of(*steps, function="save_plot"), 2) is None
 
 
 def test_threads_are_no_cause_on_one_processor():
