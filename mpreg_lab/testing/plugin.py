@@ -62,14 +62,15 @@ def pytest_collectstart(collector: pytest.Collector) -> None:
 
 
 def pytest_itemcollected(item: Any) -> None:
-    """Let nbval ignore advice and stages."""
+    """Let nbval ignore progress, messages and the division of cells into steps."""
     if hasattr(item.parent, "sanitize_patterns") and hasattr(item, "compare_outputs"):
-        from .saved_outputs import without_advice, without_stages
+        from .saved_outputs import CellComparison
 
         # A cell without the magic may show the run of another one.
         cells = [item.cell] if "%%mpreg" in item.cell.source else item.parent.nb.cells
         sources = [cell.source for cell in cells if cell.cell_type == "code"]
-        item.compare_outputs = without_advice(without_stages(item.compare_outputs, sources))
+        patterns = item.parent.sanitize_patterns
+        item.compare_outputs = CellComparison(item.compare_outputs, item.cell.source, sources, patterns)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

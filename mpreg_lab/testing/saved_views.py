@@ -1,8 +1,7 @@
-"""Reads the view of a run from an output of a notebook, so that nbval can compare it without its stages.
+"""Reads the view of a run from an output of a notebook, so that nbval can compare its parts.
 
-Whether a statement gets stages differs between releases. A saved notebook has only the HTML or text of a view, so its
-stages are recognised by their names. The parts that stages change are left out with them: the counts, the graph, the
-reasons of the cache, tracebacks, and which step has printed what. nbval compares the prints of the cell itself.
+How a cell is divided into steps and stages differs between releases. A saved notebook has only the HTML or text of a
+view, so these are recognised by their names. The graph, times, notes, reasons of the cache and tracebacks are not read.
 """
 
 from __future__ import annotations
@@ -55,7 +54,9 @@ class SavedView:
         mime_type: The form from which it was read.
         errors: Their types and messages.
         results: Their markup, by name.
-        others: Further parts that do not depend on stages.
+        printed: What the steps have printed.
+        others: Further facts about the steps that do not depend on stages.
+        has_counts: Whether the counts in the headline are compared with the steps.
         is_cut: Whether the run has more steps than `rows`.
         stages: The rows that `leave_out_stages` has removed.
     """
@@ -66,14 +67,19 @@ class SavedView:
     errors: set[str] = field(default_factory=set)
     results: dict[str, str] = field(default_factory=dict)
     others: list[str] = field(default_factory=list)
+    printed: list[str] = field(default_factory=list)
+    has_counts: bool = True
     is_cut: bool = False
     stages: list[Row] = field(default_factory=list)
 
-    def text(self) -> str:
+    def text(self, *, has_steps: bool = True) -> str:
         """Return what nbval compares."""
-        rows = sorted(" | ".join(vars(row).values()) for row in self.rows)
-        headline = _COUNTS.sub("", self.headline)
-        return "\n".join([headline, *rows, *sorted(self.errors), *self.results.values(), *self.others])
+        parts = [*sorted(self.errors), *self.results.values(), *self.printed]
+        if has_steps:
+            headline = self.headline if self.has_counts else _COUNTS.sub("", self.headline)
+            rows = sorted(" | ".join(vars(row).values()) for row in self.rows)
+            parts += [headline, *rows, *self.others]
+        return "\n".join(parts)
 
 
 def read_view(data: Mapping[str, Any]) -> SavedView | None:
@@ -81,6 +87,17 @@ def read_view(data: Mapping[str, Any]) -> SavedView | None:
     if "text/html" in data:
         return _from_html(data["text/html"])
     return _from_text(data.get("text/plain", ""))
+
+
+def is_divided_differently(new: SavedView, saved: SavedView) -> bool:
+    """Return whether two views have different steps, and joined lines can be the cause."""
+    new_names = {row.name for row in new.rows}
+    saved_names = {row.name for row in saved.rows}
+    unmatched = new_names ^ saved_names
+    if any(name.endswith(" …") for name in unmatched):
+        return True
+    # A joined step can keep its name although it has lost a line. `for x in xs: …` is usually one statement.
+    return bool(unmatched) and any(name.endswith(" …") and not name.endswith(": …") for name in saved_names)
 
 
 def leave_out_stages(
@@ -221,6 +238,7 @@ def _from_html(html: str) -> SavedView | None:
     view = SavedView("text/html", found["headline"], is_cut=found["below"].startswith("<div><small>and "))
     view.others += [found["above"], *re.findall(r"Partial results: [^<]*", found["notes"])]
     view.others += re.findall(r"<b>Faults</b>.*?</table>", found["below"])
+    view.printed = re.findall(r"<b>Printed</b></div>((?:<div><b>[^<]*</b></div><pre[^<]*</pre>)*)", found["below"])
     for part in found["parts"].split(_PART)[1:]:
         name, _, markup = part.partition("</b>")
         if name.startswith("✕ "):
@@ -255,7 +273,9 @@ def _from_text(text: str) -> SavedView | None:
             view.rows += [row for box in map(_BOX.fullmatch, lines) if box for row in _rows_of(box)]
         elif lines[0].startswith("✕ "):
             view.errors.add(next((line for line in lines if re.match(r"  [\w.]+(: |$)", line)), ""))
-        elif not lines[0].endswith(" printed"):
+        elif lines[0].endswith(" printed"):
+            view.printed.append(section)
+        elif lines[0] != "Faults" and lines[0][:1] not in _STATES:  # Faults have times, and a box may lack a function.
             view.results[lines[0].partition("  ")[0]] = section
     view.rows.sort(key=lambda row: row.state if row.name.endswith("[]") else "")
     return view

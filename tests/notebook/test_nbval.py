@@ -40,6 +40,7 @@ def test_a_slow_loop_adds_outputs_under_nbval_only_on_request(tmp_path: Path):
         "--nbval",
         "--nbval-current-env",
     ]
+    command += ["-p", "no:mpreg_lab"]  # The plugin would hide progress lines.
 
     ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
 

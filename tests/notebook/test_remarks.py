@@ -6,7 +6,7 @@ import nbformat
 import pytest
 
 from mpreg_lab import terminal
-from mpreg_lab.testing.saved_outputs import without_advice
+from mpreg_lab.testing.saved_outputs import CellComparison
 from mpreg_lab.view.summaries.alerts import alerts
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepTable
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
@@ -112,7 +112,7 @@ def test_a_parallel_cell_gives_one_piece_of_advice(outputs_of):
 
 def test_nbval_takes_a_saved_warning_for_the_print_of_its_own_kernel(outputs_of):
     (data, *_) = [each["data"] for each in outputs_of(COPY) if terminal.is_warning(each.get("data", {}))]
-    compare = without_advice(lambda new, saved: new == saved)
+    compare = CellComparison(lambda new, saved: new == saved)
 
     def printed(text):
         return nbformat.v4.new_output("stream", name="stdout", text=text)
@@ -121,5 +121,6 @@ def test_nbval_takes_a_saved_warning_for_the_print_of_its_own_kernel(outputs_of)
 
     assert compare([printed(f"a\n{data['text/plain']}\nb\n")], saved)
     assert compare(saved, [printed(f"a\n{data['text/plain']}\nb\n")])
-    assert not compare([printed("a\nb\n")], saved)
+    assert compare([printed("a\nb\n")], saved)  # A later release may not need the warning.
+    assert not compare([printed("a\nc\n")], saved)
     assert not compare([printed("a\nanother warning\nb\n")], saved)

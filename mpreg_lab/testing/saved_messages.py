@@ -1,0 +1,78 @@
+"""Removes the messages of this package from the outputs that nbval compares.
+
+Whether a message appears depends on the clock, the cache and earlier executions. Its words depend on the release.
+In a saved stream, only its words tell a note from a print. So each pattern has a phrase that is ours.
+"""
+
+from __future__ import annotations
+
+import copy
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, cast
+
+from mpreg_lab.terminal import is_advice, is_warning
+
+Output = Mapping[str, Any]
+
+_PLACE = r"lines? \d[^\n]*?"
+NOTES = (
+    # Advice on speed.
+    r"The arguments took .* before the run, one after another:",
+    r"line \d+: .* ran here, in the notebook.*(?:\n    .*)*",
+    r"line \d+(?: is one step, so its items| has slow calls that are no|: the loop is one step,) ",
+    # How a cell was divided, and where its parts have run.
+    r"`for .*` has run .* one after another, because ",
+    r"line \d+: the notebook has made the calls inside the arguments",
+    r"line \d+: the items .*, so they are one step",
+    rf"{_PLACE}, so the cell runs in the notebook up to line \d",
+    rf"{_PLACE}the loop runs in order, (?:because|without) ",
+    # What depends on the cache, or on the cells that have run before.
+    r"not cached: its result has [\d,.]+ MiB",
+    rf"{_PLACE}: cached with no output, ",
+    r".* (?:is|are) outdated: .*\. Run (?:cell \S+|that cell) again",
+    r"Not assigned: \w+(?:, \w+)*(?:,? and [\w ]+)?\. .*\b(?:[Ll]ines?|run|step)\b",
+    r"The cluster '.*' was stopped(?: and replaced|: no variable holds it any more)\.",
+    r"Checking the cache: .* with all side effects\.",
+    r"The notebook keeps its old .*\. For the new value, ",
+    # Warnings that a result may differ. The result itself is compared.
+    rf"{_PLACE} follow th(?:e|at) seed as in plain Python",
+    rf"{_PLACE} run the lines? in a plain cell, or use %%mpreg_parallel",
+    rf"{_PLACE} The result may differ from that of plain Python",
+    r"(?:line \d.*?: )?warning: the results (?:of the earlier iterations )?may differ from Python's, because ",
+)
+"""The beginnings of printed lines, as regular expressions."""
+
+_NOTE = re.compile(rf"^(?:{'|'.join(NOTES)}).*\n", re.MULTILINE)
+
+
+def without_messages(new: Sequence[Output], saved: Sequence[Output]) -> tuple[list[Output], list[Output]]:
+    """Return the new and the saved outputs of a cell without advice, notes and the warnings that were saved."""
+    # A kernel under nbval prints what JupyterLab has highlighted, but it cannot always tell that it is under nbval.
+    return _without(new, _warnings(saved)), _without(saved, _warnings(new))
+
+
+def _warnings(outputs: Iterable[Output]) -> list[str]:
+    return [output["data"]["text/plain"] for output in outputs if is_warning(output.get("data", {}))]
+
+
+def _without(outputs: Iterable[Output], warnings: Sequence[str]) -> list[Output]:
+    kept = []
+    for output in outputs:
+        if "text" in output:
+            text = output["text"]
+            for warning in warnings:
+                text = text.replace(f"{warning}\n", "", 1)
+            text = _NOTE.sub("", text)
+            if text:
+                kept.append(changed(output, text=text))
+        elif not is_advice(data := output.get("data", {})) and not is_warning(data):
+            kept.append(output)
+    return kept
+
+
+def changed(original: Output, **fields: object) -> Output:
+    """Return a copy of an output with other fields."""
+    output: Any = copy.copy(original)  # nbval reads its keys as attributes.
+    output.update(fields)
+    return cast("Output", output)

@@ -1,0 +1,43 @@
+"""The comparison for nbval ignores our notes and the division of a cell, but not what resembles them."""
+
+import pytest
+from nbformat.v4 import new_output
+
+from mpreg_lab.testing.saved_outputs import CellComparison
+from mpreg_lab.testing.saved_views import Row, SavedView, is_divided_differently
+
+
+@pytest.mark.parametrize(
+    ("line", "is_ignored"),
+    [
+        ("Not assigned: a, b. The run has not finished their lines", True),
+        ("Not assigned: 3 tickets", False),
+        ("lines 5, 7 have used the global generator, so they do not follow the seed as in plain Python. Give", True),
+        ("line 5: 3 words", False),
+        ("line 2 changes a setting, so the cell runs in the notebook up to line 2", True),
+        ("The cluster 'main' was stopped and replaced. If you had registered functions", True),
+        ("The cluster 'main' has 12 points", False),
+    ],
+)
+def test_a_note_is_ignored_on_either_side_but_a_print_is_not(line, is_ignored):
+    compare = CellComparison(lambda new, saved: new == saved)
+    with_line = [new_output("stream", text=f"a\n{line}\nb\n")]
+    without = [new_output("stream", text="a\nb\n")]
+
+    assert compare(with_line, without) == compare(without, with_line) == is_ignored
+
+
+@pytest.mark.parametrize(
+    ("saved", "new", "is_divided"),
+    [
+        (["a = f() …"], ["a", "b"], True),
+        (["a", "b"], ["a = f() …"], True),
+        (["a = f() …"], ["a = f() …", "c"], True),
+        (["a = f() …"], ["a = f() …"], False),
+        (["a", "b"], ["a"], False),
+    ],
+)
+def test_only_joined_lines_explain_other_steps(saved, new, is_divided):
+    views = [SavedView("text/html", "", [Row(name, "done", "") for name in names]) for names in (new, saved)]
+
+    assert is_divided_differently(*views) == is_divided
