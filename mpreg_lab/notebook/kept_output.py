@@ -45,6 +45,7 @@ class KeptOutput:
         self.has_printed = self.is_inside_line = False
         self._can_repeat = can_repeat
         self.show_line: Callable[[], object] | None = None
+        self._show_top: Callable[[], object] = lambda: None
         self._thread = threading.current_thread()
         self._streams = [stream for stream in (sys.stdout, sys.stderr) if hasattr(stream, "__dict__")]
         self._stream_patches: list[Patch] = []
@@ -82,6 +83,14 @@ class KeptOutput:
         recorded, self._recorded = self._recorded, None
         return recorded
 
+    def keep_at_top(self, show: Callable[[], object]) -> None:
+        """Show the first output of the cell now, and again whenever the cell has been cleared."""
+        recorded = self.take_outputs()
+        show()
+        self._recorded = recorded
+        self._show_top = show
+        self.watch()
+
     def show_first(self, show: Callable[[], object]) -> None:
         """Show something above the prints of the cell if they can be repeated, or else below them."""
         outputs = self.take_outputs()
@@ -94,6 +103,7 @@ class KeptOutput:
             return
         clear_output(wait=True)  # type: ignore[no-untyped-call]  # IPython has no hints here
         self._is_cleared = False
+        self._show_top()
         show()
         for repeat in outputs:
             repeat()
@@ -152,6 +162,7 @@ class KeptOutput:
         self._is_cleared = False
         self._is_showing = True
         try:
+            self._show_top()
             for show in list(self._messages.values()):
                 show()
             sys.stderr.flush()  # A kernel sends its two streams separately.

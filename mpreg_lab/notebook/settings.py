@@ -25,6 +25,7 @@ SETTINGS = {
     ),
     "variable": Parameter("run", "the variable for runs of cells without -o", read=identifier),
     "assign": Parameter("on", "whether cells have --assign: on or off", choices=("on", "off"), default="off"),
+    "graph": Parameter("on", "whether parallel cells have --graph: on or off", choices=("on", "off"), default="off"),
     "mask": Parameter("off", "whether views and reports hide secrets: on or off", choices=("on", "off"), default="on"),
     "prepare": Parameter(
         "off", "whether the first nodes are prepared in the background: on or off", choices=("on", "off"), default="on"

@@ -16,7 +16,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.client.frontend import frontend
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from mpreg_lab.parallel_loops.runtime.entry_points.site import Cell
     from mpreg_lab.parallel_loops.runtime.options import CellOptions
 
+    from .graph import CellGraph
     from .report import Report
 
 MAGIC = "%%mpreg_parallel"
@@ -43,9 +44,20 @@ _MOST_SITES = 1024
 """A cell can run another one, so loops are kept beyond the end of a cell."""
 
 
+class Flags(NamedTuple):
+    """The line of the magic. Loops get only `options`, so that the view cannot change what they learn or cache."""
+
+    options: CellOptions
+    graph: bool
+    out: str | None
+
+
 def read_options(
     _target: object,
     *,
+    graph: bool = False,
+    no_graph: bool = False,
+    out: str | None = None,
     jobs: int | None = None,
     threads: bool = False,
     cache: bool = False,
@@ -58,10 +70,13 @@ def read_options(
     always: bool = False,
     cluster: str | None = None,
     dry_run: bool = False,
-) -> CellOptions:
+) -> Flags:
     """Run the cell as Python does, with the work of its slow loops in parallel.
 
     Args:
+        graph: Show the lines of the cell as a graph, with their states and times
+        no_graph: Show no graph, even after `%mpreg config graph on`
+        out: Keep the graph and the times in this variable, even if the cell fails
         jobs: Run at most N iterations at once. -2 uses all processors but one
         threads: Run the work on threads, for iterations that wait for a service
         cache: Compute only the iterations that are new or outdated
@@ -80,9 +95,12 @@ def read_options(
         raise MagicError(f"{MAGIC}: --rate-per is the period of a rate. Add --rate")
     if jobs == 0:
         raise MagicError(f"{MAGIC}: --jobs must not be 0. Write a positive number, or -1 for all processors")
-    return CellOptions(
+    if graph and no_graph:
+        raise MagicError(f"{MAGIC}: --graph and --no-graph contradict each other. Remove one")
+    options = CellOptions(
         jobs, threads, cache, retries, timeout, rate, rate_per, seed, independent, always, cluster, dry_run
     )
+    return Flags(options, graph or (settings.current.graph == "on" and not no_graph), out)
 
 
 _MORE = """The magic handles `for` loops, comprehensions, and apply and map of pandas, in
@@ -107,13 +125,13 @@ PARALLEL = Command(
 )
 
 
-def _options_in(line: str, shell: InteractiveShell) -> CellOptions:
+def _flags_in(line: str, shell: InteractiveShell) -> Flags:
     """Raises MpregError if the line is wrong."""
-    options: CellOptions = PARALLEL.call(None, PARALLEL.words(line))
-    options = options._replace(cluster=options.cluster or settings.current.cluster)
+    flags: Flags = PARALLEL.call(None, PARALLEL.words(line))
+    options = flags.options._replace(cluster=flags.options.cluster or settings.current.cluster)
     if options.cluster is not None:
         options.running_cluster(shell.user_ns)
-    return options
+    return flags._replace(options=options)
 
 
 def run_as_magic(shell: InteractiveShell, line: str, cell: str) -> Any:
@@ -123,7 +141,7 @@ def run_as_magic(shell: InteractiveShell, line: str, cell: str) -> Any:
     if "--help" in PARALLEL.words(line):
         terminal.say(PARALLEL.help())
         return None
-    options = _options_in(line, shell)
+    options = _flags_in(line, shell).options
     first, _, rest = cell.lstrip().partition("\n")
     other, _, other_line = first.rstrip().partition(" ")
     if other.startswith("%%") and other not in _RUN_PYTHON and not options.dry_run:
@@ -164,6 +182,8 @@ class Transformers(ast.NodeTransformer):
         self._report: Report | None = None
         self._timed_line = 0
         """The line of the `%time` whose code IPython transforms next. 0: there is none."""
+        self._text = ""
+        """The body of the cell that was marked last. A syntax tree does not have its text."""
         self._undo = ExitStack()
         self._seeded = ExitStack()
 
@@ -202,7 +222,7 @@ class Transformers(ast.NodeTransformer):
         if name != MAGIC:
             return lines
         try:
-            if "--help" in PARALLEL.words(line) or _options_in(line, self._shell).dry_run:
+            if "--help" in PARALLEL.words(line) or _flags_in(line, self._shell).options.dry_run:
                 return lines
         except MpregError:
             return lines
@@ -217,6 +237,7 @@ class Transformers(ast.NodeTransformer):
             python = self._shell.input_transformer_manager.transform_cell(body[-1])
             assert self._shell.prefilter_manager is not None
             body[-1] = self._shell.prefilter_manager.prefilter_lines(python) + "\n"
+        self._text = "".join(body)
         return [f"{_MARK}({line!r});\n", *body]
 
     def visit(self, cell: Any) -> Any:
@@ -250,11 +271,15 @@ class Transformers(ast.NodeTransformer):
 
         written, cell = cell, copied_tree(cell)
         shown_lines = []
+        graph = None
         if flags is not None:
-            self._running = Cell(_options_in(flags, self._shell), self._shell.user_ns, self._add_site)
+            given = _flags_in(flags, self._shell)
+            self._running = Cell(given.options, self._shell.user_ns, self._add_site)
             if self._report is not None:  # That cell runs this one.
                 self._report.sampler.stop()
             _make_room_for_progress()
+            if given.graph or given.out:
+                graph = self._new_graph(written, self._running, given)
             self._report = Report(written, self._shell.user_ns, began_s)
             if self._running.options.seed is not None:
                 self._seed_until_end_of_cell(self._running.options.seed, cell)
@@ -272,7 +297,21 @@ class Transformers(ast.NodeTransformer):
             return running.register(loop)
 
         _announce_magics(cell)
-        return rewrite(cell, register, running.callees.number)
+        cell = rewrite(cell, register, running.callees.number)
+        if graph is not None:
+            graph.add_marks(cell)
+        return cell
+
+    def _new_graph(self, written: ast.Module, cell: Cell, flags: Flags) -> CellGraph | None:
+        """Return None if that fails. The loops of the cell stay parallel."""
+        try:
+            with importing_much():
+                from .graph import CellGraph
+
+                return CellGraph(self._shell, written, self._text, cell, flags.out, is_shown=flags.graph)
+        except Exception as error:  # noqa: BLE001  # The view is worth less than the cell.
+            _say(f"This cell runs without its graph, because {MAGIC} could not read it: {error!r:.200}")
+            return None
 
     def _add_site(self, site: object) -> int:
         number = next(self._numbers)

@@ -80,6 +80,7 @@ class LoopExecution:
 
     Attributes:
         reason: Why the rest runs in the notebook.
+        told_reason: Why it is slow in the notebook, if it has said that. It may still move to the nodes.
         has_stayed_before: Whether it is an inner loop whose last execution used no nodes.
         lost_s: The time that its parallel runs have taken beyond that of their iterations.
     """
@@ -114,6 +115,7 @@ class LoopExecution:
         self.iteration_s = 0.0
         """The mean time of an iteration in the last stretch."""
         self.reason: Reason | None = None
+        self.told_reason: Reason | None = None
         self.nodes = LoopNodes(options, globals_)
         self.planner = Planner(node, options, origin, sources, self._scope, self.nodes, nest.budget)
         self.parallel_run: ParallelRun | None = None
@@ -214,6 +216,7 @@ class LoopExecution:
         nest = self._nest
         if not nest.is_explained and (has_used_nodes or not (nest.has_used_nodes or nest.runs)):
             nest.is_explained = True
+            self.told_reason = reason
             messages.say_in_order(self._origin.line, reason, self._options.for_each_item)
 
     # --- running ---

@@ -81,6 +81,7 @@ class Cell:
         stayed_s: The time of the other loops that have no reason to run in order, by their lines.
         gain: The sums over the loops that have used nodes. None: there is none.
         progresses, slowest_line: The last progress of each of these by its title, and the line of the slowest.
+        on_loop: Called when a loop begins, and with True when it has ended. None: the cell has no graph.
     """
 
     def __init__(self, options: CellOptions, notebook: dict[str, Any], add_site: Callable[[Any], int]) -> None:
@@ -102,6 +103,7 @@ class Cell:
         self.progresses: dict[str, LoopProgress] = {}
         self.slowest_line = 0
         self._slowest_s = 0.0
+        self.on_loop: Callable[[WrittenLoop, LoopExecution, bool], None] | None = None
 
     def register(self, loop: WrittenLoop) -> int:
         """Give a loop its site, and return the number of that."""
@@ -390,6 +392,8 @@ class Site:
             loop.stay(written.obstacle)
         elif not (written.function or written.library_call) and frame.f_locals is not frame.f_globals:
             loop.stay(Reason(0, "has become a part of a function"))
+        if self._cell.on_loop is not None:
+            self._cell.on_loop(written, loop, False)
         return loop
 
     def _end(self, loop: LoopExecution, error: BaseException | None) -> None:
@@ -399,6 +403,9 @@ class Site:
         except BaseException as failure:  # The line and the store wait for the end of the log.
             loop.logbook.close(failure, loop.nodes.start_s)
             raise
+        finally:
+            if self._cell.on_loop is not None:
+                self._cell.on_loop(self._written, loop, True)
         now_s = runtime.monotonic()
         self._cell.flag_effects.note(self._written, loop)
         self._cell.is_explained |= nest.is_explained

@@ -92,7 +92,7 @@ def say_in_order(line: int, reason: Reason, flags: Sequence[str]) -> None:
         remedy = "A loop in a function follows your own seed. Create a random generator in each iteration"
     flags = [flag for flag in flags if flag != "--seed"]  # The notebook has a stream of its own.
     without = f", without {' and '.join(flags)}" if flags else ""
-    text = f"line {line}: the loop runs in order{without}, because {_cause(line, reason)}"
+    text = f"line {line}: the loop runs in order{without}, because {cause_of(line, reason)}"
     # A seed or a rate that does not hold is more than a matter of speed.
     _say(text, remedy, is_advice=not flags)
 
@@ -105,7 +105,7 @@ def say_repeated(line: int, reason: Reason, item: str, has_begun: bool) -> None:
         rest = "the rest of the loop"
         repeated = "Iterations that had begun may run twice" if has_begun else ""
     _say(
-        f"line {line}: {rest} runs in order, because {_cause(line, reason)}",
+        f"line {line}: {rest} runs in order, because {cause_of(line, reason)}",
         repeated,
         _remedy_at(line, reason),
     )
@@ -114,7 +114,7 @@ def say_repeated(line: int, reason: Reason, item: str, has_begun: bool) -> None:
 def say_may_differ(line: int, reason: Reason, why_not_repeated: str) -> None:
     """Warn that the results of a loop stay, although its iterations are not independent."""
     _warn(
-        f"line {line}: warning: the results may differ from Python's, because {_cause(line, reason, 'the loop')}",
+        f"line {line}: warning: the results may differ from Python's, because {cause_of(line, reason, 'the loop')}",
         f"Nothing was repeated, because {why_not_repeated}",
         "For Python's results, run the cell without the magic",
     )
@@ -132,7 +132,7 @@ def say_earlier_may_differ(line: int, reason: Reason) -> None:
 def say_kept(line: int, reason: Reason, effect: str) -> None:
     """Warn that some later iterations keep their results, although the loop has returned to the notebook."""
     _warn(
-        f"line {line}: warning: the results may differ from Python's, because {_cause(line, reason, 'the loop')}",
+        f"line {line}: warning: the results may differ from Python's, because {cause_of(line, reason, 'the loop')}",
         f"Later iterations that had already {effect} are not repeated",
         "For Python's results, run the cell without the magic",
     )
@@ -166,7 +166,8 @@ def _remedy_at(line: int, reason: Reason) -> str:
     return f"The loop is inside {line.library_call}()"
 
 
-def _cause(line: int, reason: Reason, loop: str = "it") -> str:
+def cause_of(line: int, reason: Reason, loop: str = "it") -> str:
+    """Return a reason with its subject: another line, or else the loop that begins in this one."""
     return f"{loop if reason.line in (0, line) else f'line {reason.line}'} {reason.text}"
 
 

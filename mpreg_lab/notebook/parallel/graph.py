@@ -1,0 +1,224 @@
+"""`%%mpreg_parallel --graph`: shows a cell that IPython runs in the view of a workflow.
+
+The statements stay as they are. A *mark* before each of them tells the `Observer` that it begins. No mark follows the
+last one, whose value IPython shows. An error in here ends the view, and never the cell.
+"""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import contextvars
+import importlib
+import sys
+import threading
+from contextlib import ExitStack
+from itertools import count
+from typing import TYPE_CHECKING
+
+from mpreg_lab import runtime, terminal
+from mpreg_lab.client.frontend import frontend
+from mpreg_lab.client.view_guard import ViewGuard, guard_of
+from mpreg_lab.notebook import current_cell, kept_output, outlets, settings
+from mpreg_lab.notebook.run_display import EVERY_S, CellOutput, in_progress
+from mpreg_lab.support.frames import without_collections
+from mpreg_lab.support.timed_output import is_in_nbval
+from mpreg_lab.view.summaries.statements import ObservedRecord
+
+from .observed_run import CellVariables, ObservedRun
+from .observer import Observer
+from .statements import read_statements
+
+if TYPE_CHECKING:
+    from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
+
+    from mpreg_lab.parallel_loops.runtime.entry_points.site import Cell
+
+_MARKS = "__mpreg_marks__"
+"""The built-in name of `_marks`. It stays until the end of the cell, even if that unloads the extension."""
+_REST = 50
+"""An update is followed by this multiple of its processor time without one, because the cell needs the interpreter."""
+_marks: dict[int, CellGraph] = {}
+_numbers = count()
+
+
+class CellGraph:
+    """Follows one execution of a cell from its first mark on.
+
+    Args:
+        text: The cell without the line of the magic.
+        out: The variable for the run.
+        is_shown: Whether the cell displays the run.
+    """
+
+    def __init__(
+        self, shell: InteractiveShell, written: ast.Module, text: str, cell: Cell, out: str | None, *, is_shown: bool
+    ) -> None:
+        self._shell = shell
+        self._text = text
+        self._cell = cell
+        self._out = out
+        self._is_shown = is_shown and settings.current.view != "none"
+        self._is_plain = settings.current.view == "plain" or not frontend().has_widgets()
+        source = shell.input_transformer_manager.transform_cell(f"pass\n{text}")
+        self._observer = Observer(read_statements(written.body, source, shell.user_ns))
+        self._variables = CellVariables(shell.user_ns)
+        self._guard = ViewGuard()
+        self._live: _LiveView | None = None
+        self._raw_cell: str | None = None
+        self._number = next(_numbers)
+        self._last = len(written.body) - 1
+        self._undo = ExitStack()
+        if self._is_shown and not self._is_plain:
+            # In a mark, the advice on slow lines would blame the first statement for this time.
+            self._guard.draw(importlib.import_module, "mpreg_lab.notebook.widgets.run_view")
+
+    def add_marks(self, cell: ast.Module) -> None:
+        """Put a mark before each statement of the rewritten cell."""
+        # `%%time` compiles all statements together, and nothing may then precede an import from `__future__`.
+        futures = [at for at, each in enumerate(cell.body) if getattr(each, "module", "") == "__future__"]
+        first = max(futures, default=-1) + 1
+        body = cell.body[:first]
+        for position, statement in enumerate(cell.body[first:], first):
+            graph = ast.Subscript(ast.Name(_MARKS, ast.Load()), ast.Constant(self._number), ast.Load())
+            mark = ast.Expr(ast.Call(ast.Attribute(graph, "mark", ast.Load()), [ast.Constant(position)], []))
+            body += [ast.fix_missing_locations(ast.copy_location(mark, statement)), statement]
+        if first <= self._last:
+            _marks[self._number] = self
+            setattr(builtins, _MARKS, _marks)
+        cell.body = body
+
+    def mark(self, position: int) -> None:
+        """Note that a statement begins."""
+        __tracebackhide__ = True
+        if self._observer.position < 0:
+            self._begin()
+        self._observer.begin_statement(position)
+        if position == self._last:
+            self._remove_marks()
+
+    def _remove_marks(self) -> None:
+        _marks.pop(self._number, None)
+        if not _marks:
+            vars(builtins).pop(_MARKS, None)
+
+    def _begin(self) -> None:
+        result = self._shell.displayhook.exec_result
+        if result is None or result.info.silent:  # IPython does not report the end of such a cell.
+            return
+        self._raw_cell = result.info.raw_cell
+        events = self._shell.events
+        # Before matplotlib draws the figures of the cell, which is no time of its last line.
+        events.callbacks["post_execute"].insert(0, self._observer.read_clocks)
+        self._undo.callback(events.unregister, "post_execute", self._observer.read_clocks)
+        events.register("post_run_cell", self._after_cell)
+        self._undo.callback(events.unregister, "post_run_cell", self._after_cell)
+        self._undo.callback(self._remove_marks)
+        self._cell.on_loop = self._observer.note_loop
+        self._undo.callback(setattr, self._cell, "on_loop", None)
+        is_captured = hasattr(self._shell.display_pub, "outputs")
+        if self._is_shown and not self._is_plain and not is_captured:
+            self._guard.draw(self._open)
+
+    def _open(self) -> None:
+        self._live = _LiveView(self._observer.record(), self._variables, self._guard)
+        self._undo.callback(self._live.stop)
+        self._live.start(self._observer)
+
+    def _after_cell(self, result: ExecutionResult | None) -> None:
+        if result is not None and result.info.raw_cell != self._raw_cell:  # This cell has run another one.
+            return
+        self._undo.close()
+        error: BaseException | None = KeyboardInterrupt()
+        if result is not None:
+            error = result.error_before_exec if result.error_in_exec is None else result.error_in_exec
+        with without_collections():
+            self._guard.write(lambda: self._end(error))
+
+    def _end(self, error: BaseException | None) -> None:
+        self._observer.end(error)
+        record = self._observer.record()
+        self._variables.note_end(record)
+        run = ObservedRun(record, self._variables, self._text)
+        run.plain = self._is_plain
+        run._is_folded = settings.current.finished == "folded"
+        guard_of(run, default=self._guard)
+        if self._out in record.writers:
+            terminal.say(
+                f"The run is not kept, because the cell assigns {self._out!r}. Give -o another name.", sys.stderr
+            )
+        elif self._out:
+            self._shell.user_ns[self._out] = run
+        if self._live is not None:
+            self._live.show_end(run)
+        elif self._is_shown:
+            outlets.show(run._bundle(), raw=True)
+
+
+class _LiveView:
+    """The widget at the top of the cell, and the output below it for saved notebooks."""
+
+    def __init__(self, record: ObservedRecord, variables: CellVariables, guard: ViewGuard) -> None:
+        from mpreg_lab.notebook.widgets.run_view import RunView  # An error of its libraries is one of the view.
+
+        self._record = record
+        self._guard = guard
+        self._saved = CellOutput()
+        self._stopped = threading.Event()
+        self._drawing = threading.Lock()
+        self._view = RunView(
+            record,
+            fetch=lambda step: variables.result(self._record, step),
+            items=variables.page,
+            folds_when_done=settings.current.finished == "folded",
+        )
+        guard.widgets.add(self._view)
+        current_cell.release_with_cell(self._view.close)
+
+    def start(self, observer: Observer) -> None:
+        """Display the view, and update it until `stop`."""
+        if kept_output.current is None:
+            self._display()
+        else:
+            kept_output.current.keep_at_top(lambda: self._guard.draw(self._display))
+        here = contextvars.copy_context().run  # The context identifies the cell for the kernel.
+        threading.Thread(target=here, args=(self._follow, observer), name="mpreg-graph", daemon=True).start()
+
+    def _display(self) -> None:
+        bundle, metadata = self._view._repr_mimebundle_()  # type: ignore[misc]  # anywidget has no hints here
+        outlets.show(bundle | {"text/plain": ""}, metadata=metadata, raw=True)
+        self._saved = CellOutput()
+        if not is_in_nbval():  # It ignores the update of an output.
+            self._saved.show(in_progress("The cell was running"), awaits=self._view)
+
+    def _follow(self, observer: Observer) -> None:
+        shown: object = None
+        is_behind = False
+        rest_s = EVERY_S
+        while not self._stopped.wait(rest_s):
+            began_s = runtime.thread_time()
+            with self._drawing:
+                version = observer.version()
+                if (is_behind or version != shown) and not self._stopped.is_set():
+                    shown = version
+                    is_behind = bool(self._guard.draw(lambda: self._update(observer.record())))
+            rest_s = max(EVERY_S, _REST * (runtime.thread_time() - began_s))
+
+    def _update(self, record: ObservedRecord) -> bool:
+        self._record = record
+        is_behind = self._view.update(record, record.small_results())
+        self._view.show_alerts(record)
+        return is_behind
+
+    def stop(self) -> None:
+        """End the updates, and wait for one that is in progress."""
+        self._stopped.set()
+        with self._drawing:
+            pass
+
+    def show_end(self, run: ObservedRun) -> None:
+        """Show the final state in both outputs."""
+        self._guard.draw(self._update, run.record)
+        bundle = run._bundle()
+        self._saved.show(bundle)
+        self._view.offer_saved(lambda: bundle)

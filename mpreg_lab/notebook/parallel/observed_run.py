@@ -1,0 +1,216 @@
+"""The run of a `%%mpreg_parallel --graph` cell, and its tab Results.
+
+Both keep only the names of variables, and read the values from the notebook when the user asks for them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from mpreg_lab.client.runs.saved_run import DRAWING, SavedRun
+from mpreg_lab.errors import DebugError, SavedRunError
+from mpreg_lab.types import StepName
+from mpreg_lab.view.formats.excerpts import Excerpt, excerpt_of
+from mpreg_lab.view.formats.exports import Export, Target
+from mpreg_lab.view.formats.style import counted, line
+from mpreg_lab.view.formats.values import Rendered, masked, rendered
+from mpreg_lab.view.reports.results_tab import (
+    ResultsPage,
+    ResultsQuery,
+    SavedVariables,
+    Variable,
+    page_of_items,
+    saved_chart,
+)
+from mpreg_lab.view.summaries.cell_lines import code_of
+from mpreg_lab.view.summaries.item_tables import ItemTable, export_items
+from mpreg_lab.view.summaries.statements import ObservedRecord
+from mpreg_lab.view.summaries.tables import results_of_steps
+from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
+
+if TYPE_CHECKING:
+    from pandas import DataFrame
+
+    from mpreg_lab.client.debug import StepCall
+
+_MOST_VARIABLES = 100
+_PAGE_ROWS = 10
+_FAN_OUT = "fan-out"
+_WITH_SIZES = frozenset(
+    {
+        *(f"builtins.{name}" for name in ("bool", "bytes", "dict", "float", "int", "list", "set", "str", "tuple")),
+        *(f"collections.{name}" for name in ("Counter", "OrderedDict", "defaultdict", "deque")),
+        *(f"numpy.{name}" for name in ("float32", "float64", "int64", "ndarray")),
+        *("pandas.DataFrame", "pandas.Index", "pandas.Series", "polars.DataFrame", "polars.Series"),
+        *("pyarrow.Table", "scipy.csr_array", "scipy.csr_matrix", "torch.Tensor"),
+    }
+)
+"""The list has the sizes of these types. The length of any other value can run code of the user, or a query."""
+_MISSING: Any = object()
+
+
+class CellVariables:
+    """Answers the questions of a view about the variables of a cell, on any thread."""
+
+    def __init__(self, namespace: Mapping[str, Any]) -> None:
+        self._namespace = namespace
+        self._addresses: dict[str, int] = {}
+
+    def note_end(self, record: ObservedRecord) -> None:
+        """Note which objects the cell has left, to tell them from those of later cells."""
+        self._addresses = {name: id(self._namespace.get(name)) for name in record.writers}
+
+    def values(self, record: ObservedRecord) -> dict[str, Any]:
+        """Return the present values of the variables whose statements have run."""
+        ended = [name for name, row in record.writers.items() if record.table.ended_s[row] is not None]
+        values = {name: self._namespace.get(name, _MISSING) for name in ended}
+        return {name: value for name, value in values.items() if value is not _MISSING}
+
+    def result(self, record: ObservedRecord, step: str) -> Rendered:
+        """Render the variables of a statement, or the small results of an item."""
+        with DRAWING:
+            shown = rendered(self._value(record, step))
+        notes = [self._note(record, name) for name in record.variables_of(record.steps[StepName(step)]._key)]
+        return replace(shown, note=next(filter(None, notes), shown.note))
+
+    def page(self, record: RunRecord, query: ResultsQuery) -> ResultsPage:
+        """Return the list of the tab Results, and the chosen variable or loop."""
+        assert isinstance(record, ObservedRecord)
+        if query.target is not None:
+            return ResultsPage([], query.key, export=self._export(record, query, query.target))
+        variables, omitted = self._listed(record, shows_numbers=True)
+        if not variables:
+            return ResultsPage([], "")
+        chosen = max(
+            reversed(variables),
+            key=lambda each: (each.key == query.key, each.type_name == _FAN_OUT, each.status.succeeded),
+        )
+        if chosen.key in record.loops:
+            page = page_of_items(_item_table(record, chosen.key), query.items, variables)
+        else:
+            page = self._page_of_value(record, query if chosen.key == query.key else ResultsQuery(chosen.key))
+        return replace(page, variables=variables, omitted=omitted)
+
+    def saved(self, record: ObservedRecord) -> SavedVariables:
+        """Return the list and the charts for a saved notebook or a report."""
+        charts = {name: saved_chart(iterations.item_table()) for name, iterations in record.loops.items()}
+        variables, omitted = self._listed(record, shows_numbers=False)
+        return SavedVariables(variables, omitted, {name: chart for name, chart in charts.items() if chart is not None})
+
+    def _listed(self, record: ObservedRecord, *, shows_numbers: bool) -> tuple[list[Variable], int]:
+        values = self.values(record)
+        variables = []
+        for name, row in record.writers.items():
+            status = record.table.status[row]
+            if name in values:
+                heading = _heading(values[name])
+                size = heading.size if shows_numbers or not heading.is_scalar else ""
+                variables.append(Variable(name, line(name), status, heading.type_name, size, row))
+            elif not status.succeeded:
+                variables.append(Variable(name, line(name), status, step=row))
+        for name, iterations in record.loops.items():
+            status = StepStatus(iterations.status)
+            variables.append(Variable(name, code_of(record, name), status, _FAN_OUT, counted(iterations.total, "item")))
+        return variables[-_MOST_VARIABLES:], max(0, len(variables) - _MOST_VARIABLES)
+
+    def _page_of_value(self, record: ObservedRecord, query: ResultsQuery) -> ResultsPage:
+        name = query.key
+        value = self.values(record).get(name, _MISSING)
+        is_running = record.status is RunStatus.RUNNING
+        if value is _MISSING:
+            return ResultsPage([], name, note="It has no value yet." if is_running else "The cell has not assigned it.")
+        version = f"{name} {id(value)} {record.writers[name]} {record.status} {query.first_row} {query.table.text}"
+        if version == query.version:
+            return ResultsPage([], name, version=version)
+        found = excerpt_of(value, query.first_row, _PAGE_ROWS, query.table.text)
+        if found.preview is not None:
+            found = replace(found, preview=masked(found.preview, name))
+        if found.is_rich and not is_running:  # The cell may be drawing the same figure.
+            with DRAWING:
+                shown = rendered(value)
+            found = replace(found, image=shown.image, html=shown.html, height_px=shown.height_px, note=shown.note)
+        return ResultsPage([], name, value=replace(found, note=self._note(record, name) or found.note), version=version)
+
+    def _note(self, record: ObservedRecord, name: str) -> str:
+        if name in self._addresses and self._addresses[name] != id(self._namespace.get(name)):
+            return f"This is the present value. A later cell has assigned {name} again."
+        if not record.table.status[record.writers[name]].succeeded:
+            return "Its line has not succeeded, so this value may be incomplete, or an earlier one."
+        return ""
+
+    def _value(self, record: ObservedRecord, key: str) -> object:
+        values = self.values(record) | results_of_steps(record, record.small_results())
+        if key in values:
+            return values[key]
+        step = record.steps.get(StepName(key))
+        names = [name for name in record.variables_of(step._key) if name in values] if step else []
+        if not names:
+            raise SavedRunError(f"the notebook has no variable with the value of {code_of(record, key)}")
+        return values[names[0]] if len(names) == 1 else {name: values[name] for name in names}
+
+    def _export(self, record: ObservedRecord, query: ResultsQuery, target: Target) -> Export:
+        name = query.key
+        if name in record.loops:
+            table = _item_table(record, name)
+            code = 'pandas.DataFrame(results).to_csv("table.csv"), with the list that your loop has filled'
+            return export_items(table, table, query.items, target, code)
+        wanted = replace(query.table, target=target, name=name, code=name)
+        found = excerpt_of(self._value(record, name), 0, 1, wanted.text)
+        return found.export or Export("", f"Its rows are only in Python: {name}")
+
+
+def _heading(value: object) -> Excerpt:
+    kind = type(value)
+    package = str(kind.__module__).partition(".")[0]
+    return excerpt_of(value, 0, 0) if f"{package}.{kind.__name__}" in _WITH_SIZES else Excerpt(line(kind.__name__), "")
+
+
+def _item_table(record: ObservedRecord, name: str) -> ItemTable:
+    """Return the table of a loop, whose items refer to the rows of the cell's record."""
+    table = record.loops[name].item_table()
+    steps = record.members(StepName(name))
+    items = [item._replace(step=record.steps[step]) for item, step in zip(table.items, steps, strict=True)]
+    return ItemTable(name, items, table.total, table.noun)
+
+
+class ObservedRun(SavedRun):
+    """The statements and loops of a `%%mpreg_parallel` cell that has ended. `run["name"]` reads the notebook."""
+
+    record: ObservedRecord
+
+    def __init__(self, record: ObservedRecord, variables: CellVariables, source: str) -> None:
+        super().__init__(record, record.small_results())
+        self._variables = variables
+        self._source = source
+
+    @property
+    def results(self) -> dict[str, Any]:
+        """The present values of the variables that the cell has assigned or changed."""
+        return self._variables.values(self.record)
+
+    def frame(self, fan_out: str | None = None) -> DataFrame:
+        """Return a table of the statements and iterations.
+
+        Args:
+            fan_out: A variable that a parallel loop fills. The table then has its iterations, with their small results.
+        """
+        return super().frame() if fan_out is None else self.record.loops[self._fan_out(fan_out).name].frame()
+
+    @property
+    def _source_text(self) -> str:
+        return self._source
+
+    def _saved_variables(self, record: RunRecord, *, is_report: bool) -> SavedVariables:
+        return self._variables.saved(self.record)
+
+    def _call_of(self, name: str | None, function: object) -> StepCall:
+        raise DebugError("IPython has run the lines of this cell. Use %debug after an error, or %prun for a profile")
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return SavedRun, (self.record.copy(), self._results)  # Without the variables of the notebook.
+
+    def __repr__(self) -> str:
+        return self._text("Run")

@@ -1,0 +1,230 @@
+"""Notes when the statements of a `%%mpreg_parallel --graph` cell run, and what becomes of their loops.
+
+The thread of the cell writes, and any thread can ask for a record. No value of the user is read.
+"""
+
+from __future__ import annotations
+
+import ast
+import asyncio
+import re
+from collections.abc import Sequence
+from concurrent.futures import CancelledError
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from mpreg_lab import runtime
+from mpreg_lab.engine.output import failure
+from mpreg_lab.libraries import catalog
+from mpreg_lab.parallel_loops.analysis.rewriting import ADD, WrittenLoop, function_in
+from mpreg_lab.parallel_loops.runtime.reporting.messages import cause_of
+from mpreg_lab.support import remarks
+from mpreg_lab.view.formats.style import line
+from mpreg_lab.view.summaries.iterations import IterationsRecord
+from mpreg_lab.view.summaries.statements import NOTEBOOK, ObservedLoop, ObservedRecord, Statement
+from mpreg_lab.workflow.loop_log import LoopLog
+from mpreg_lab.workflow.record import RunStatus, StepState, StepStatus, Usage
+from mpreg_lab.workflow.steps.masking import Mask
+from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
+
+if TYPE_CHECKING:
+    from mpreg_lab.parallel_loops.runtime.loop import LoopExecution
+
+SLOW_S = 0.25
+"""The box of a loop that has run in order for so long says why."""
+_NO_GAIN = "nodes were not expected to save time"
+_OTHER_FORM = "the magic leaves this form of loop to Python"
+_CALLED = re.compile(r"(\w+)\(")
+
+
+@dataclass
+class _Loop:
+    """The executions of one loop during one statement.
+
+    Attributes:
+        running: The current execution. It refers to values, so it is dropped at its end.
+        log: The log of the last execution that has ended and has used nodes. `executions` counts these.
+        in_order_s, why: The time and the reason of the executions that have run in order, wholly or in part.
+        iterations: The last record that was made of a log.
+    """
+
+    statement: int
+    written: WrittenLoop
+    running: LoopExecution | None = None
+    began_s: float = 0.0
+    log: LoopLog | None = None
+    executions: int = 0
+    in_order_s: float = 0.0
+    why: str = ""
+    iterations: IterationsRecord | None = None
+
+
+class Observer:
+    """Follows one execution of a cell.
+
+    Attributes:
+        position: The position of the statement that is running, or that ran last. -1 before the first.
+    """
+
+    def __init__(self, statements: Sequence[Statement]) -> None:
+        self._statements = statements
+        self._states = [StepState()] * len(statements)
+        self._loops: dict[tuple[int, int], _Loop] = {}
+        self._doubts: Sequence[str] = () if remarks.doubts is None else remarks.doubts
+        self._status = RunStatus.RUNNING
+        self._began_at = runtime.time()
+        self._began_s = runtime.monotonic()
+        self._now_s = 0.0
+        self._processor_s = 0.0
+        self._earlier_processor_s = 0.0
+        self.position = -1
+
+    # --- on the thread of the cell ---
+
+    def begin_statement(self, position: int) -> None:
+        """Note that a statement begins, and that all before it have succeeded."""
+        if self.position < 0:
+            self._began_at = runtime.time()
+            self._began_s = runtime.monotonic()
+        self.read_clocks()
+        now_s = self._now_s
+        for following in range(self.position + 1, position + 1):
+            self._end_statement(StepStatus.DONE)
+            self._states[following] = StepState(
+                status=StepStatus.RUNNING, node=NOTEBOOK, attempts=1, ready_s=now_s, sent_s=now_s, started_s=now_s
+            )
+            self._earlier_processor_s = self._processor_s
+            self.position = following
+
+    def read_clocks(self) -> None:
+        """Note the time at which the current statement may have ended."""
+        self._now_s = runtime.monotonic() - self._began_s
+        self._processor_s = runtime.process_time()
+
+    def _end_statement(self, status: StepStatus, error: BaseException | None = None) -> None:
+        if self.position >= 0:
+            self._states[self.position] = replace(
+                self._states[self.position],
+                status=status,
+                ended_s=self._now_s,
+                known_s=self._now_s,
+                usage=Usage(self._processor_s - self._earlier_processor_s),
+                failure=None if error is None else failure(error),
+            )
+
+    def end(self, error: BaseException | None) -> None:
+        """Note that the cell has ended when the clocks were last read."""
+        rest = StepState(status=StepStatus.CANCELLED)
+        if error is None:
+            self._end_statement(StepStatus.DONE)
+            self._status = RunStatus.DONE
+        elif isinstance(error, KeyboardInterrupt | CancelledError | asyncio.CancelledError):
+            self._end_statement(StepStatus.CANCELLED)
+            self._status = RunStatus.CANCELLED
+        else:
+            self._end_statement(StepStatus.FAILED, error)
+            self._status = RunStatus.FAILED
+            rest = StepState(status=StepStatus.SKIPPED, because=self._statements[self.position].name)
+        for position in range(self.position + 1, len(self._states)):
+            self._states[position] = rest
+
+    def note_loop(self, written: WrittenLoop, execution: LoopExecution, has_ended: bool) -> None:
+        """Note the beginning or the end of a loop of the current statement."""
+        key = self.position, id(written.node)
+        loop = self._loops.setdefault(key, _Loop(self.position, written))
+        if not has_ended:
+            loop.began_s = runtime.monotonic()
+            loop.running = execution
+            return
+        if execution.has_used_nodes:
+            loop.log = execution.logbook.log
+            loop.executions += 1
+        if execution.reason is not None or not execution.has_used_nodes:
+            loop.in_order_s += runtime.monotonic() - loop.began_s
+            loop.why = _reason_of(execution, written) or _NO_GAIN
+        loop.running = None
+
+    # --- on any thread ---
+
+    def version(self) -> object:
+        """Return a value that changes when a new record would show something else."""
+        loops = list(self._loops.copy().values())
+        if any(_uses_nodes(loop.running) for loop in loops):
+            return runtime.monotonic()
+        return self.position, sum(loop.executions for loop in loops), self._why_in_order(self.position, loops)
+
+    def record(self) -> ObservedRecord:
+        """Return the state of the cell. Later changes do not affect it."""
+        loops = list(self._loops.copy().values())
+        statements = list(self._statements)
+        for position, statement in enumerate(statements):
+            if why := self._why_in_order(position, loops):
+                statements[position] = statement._replace(caption=replace(statement.caption, why_whole=why))
+        on_nodes = list(filter(None, map(_observed, loops)))
+        record = ObservedRecord(statements, self._states.copy(), on_nodes, self._began_at)
+        record.add_notices(as_notices(NoticeKind.CODE, list(self._doubts)))
+        if self._status is RunStatus.RUNNING:
+            record.now_s = runtime.monotonic() - self._began_s
+        else:
+            record.end(self._status, self._now_s)
+        return record
+
+    def _why_in_order(self, position: int, loops: Sequence[_Loop]) -> str:
+        """Return the reason of the slowest loop of a statement. Empty: none is slow and runs in order."""
+        own = [loop for loop in loops if loop.statement == position]
+        state = self._states[position]
+        if not own and self._statements[position].is_loop and state.status is StepStatus.DONE:
+            return _OTHER_FORM if (state.ended_s or 0.0) - (state.started_s or 0.0) >= SLOW_S else ""
+        # A loop around a parallel one needs no reason.
+        own = [loop for loop in own if loop.log is not None or _uses_nodes(loop.running)] or own
+        reasons = [(loop.in_order_s, loop.why) for loop in own]
+        for loop in own:
+            if (running := loop.running) is not None:
+                reasons.append((runtime.monotonic() - loop.began_s, _reason_of(running, loop.written)))
+        time_s, why = max(reasons, default=(0.0, ""))
+        return why if time_s >= SLOW_S else ""
+
+
+def _reason_of(execution: LoopExecution, written: WrittenLoop) -> str:
+    reason = execution.reason or execution.told_reason
+    if reason is None:
+        return ""
+    cause = cause_of(written.line, reason)
+    return f"in {written.line.function}(), {cause}" if written.function else cause
+
+
+def _uses_nodes(execution: LoopExecution | None) -> bool:
+    if execution is None:
+        return False
+    run = execution.parallel_run
+    return execution.has_used_nodes or (run is not None and run.dispatcher is not None)
+
+
+def _observed(loop: _Loop) -> ObservedLoop | None:
+    running = loop.running
+    log = running.logbook.log if running is not None and _uses_nodes(running) else loop.log
+    if log is None:
+        return None
+    iterations = loop.iterations
+    if iterations is None or iterations.log is not log or iterations.status is RunStatus.RUNNING:
+        iterations = loop.iterations = IterationsRecord(log, runtime.time() - log.began_at)
+    code = line(Mask()(_work_of(loop.written, log)), 200)
+    return ObservedLoop(loop.statement, code, iterations, loop.executions + (log is not loop.log))
+
+
+def _work_of(written: WrittenLoop, log: LoopLog) -> str:
+    """Return the code above the column of a loop's table."""
+    if written.library_call:
+        return written.library_call
+    if written.kind == "method":
+        return f"{written.node.func.attr}({ast.unparse(function_in(written.node) or written.node)})"
+    for node in ast.walk(written.node):
+        match node:
+            case ast.Call(ast.Attribute(ast.Name(name)), [ast.Call() | ast.BinOp() as value]) if name == ADD:
+                return ast.unparse(value)
+    work = [each.code.strip() for each in log.lines if "work" in each.parts]
+    calls = [code for code in work if _CALLED.search(code)] or work or ["the loop"]
+    slow = [code for code in calls if any(map(catalog.takes_long, _CALLED.findall(code)))]
+    return (slow or calls)[0] + " …" * (len(calls) > 1)
