@@ -16,8 +16,9 @@ from mpreg_lab.workflow.record import StepStatus
 
 from .cluster_status import Belief, ClusterStatus, Life, LinkFault, NodeState, NodeStatus
 from .cluster_usage import UsageTable, usage_table
-from .drawing.graph import EDGE, LABEL_PX, LINE_PX, SUBLABEL_PX, TEXT_LEFT
+from .drawing.graph import EDGE, LABEL_PX
 from .drawing.layout import Point
+from .drawing.line_boxes import LINE_PX, SUBLABEL_PX, TEXT_LEFT
 from .formats.style import BOLD, MARK_PATH, PALETTE, counted, line, listed, shorten, state_css, text_width
 from .formats.values import data_uri
 from .reports.html import HIDE_WIDGET_ERRORS, html_table, without_math

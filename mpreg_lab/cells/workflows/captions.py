@@ -13,6 +13,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.support.parsing import parse_expression
 from mpreg_lab.types import StepName
 from mpreg_lab.values.inspection.libraries import is_library
@@ -93,7 +94,7 @@ def captions(
                 label = _VERSION.sub("", line.name)
                 found[line.name] = CellLine(place, label, is_helper=True, is_part=evaluated.is_part)
             elif statement in joined and body_of(evaluated.function) and not evaluated.is_fan_out:
-                found[line.name] = _of_statements(source, joined[statement])
+                found[line.name] = _of_joined(source, joined[statement], namespace)
             else:
                 found[line.name] = _of_line(source, statement, evaluated, is_alone=len(own) == 1)
             is_code = line.is_expression or body_of(evaluated.function) is not None
@@ -159,6 +160,30 @@ def _arguments(line: Line) -> dict[str, str]:
     given = {str(position): argument for position, argument in enumerate(positional)}
     given |= {keyword.arg: keyword.value for keyword in call.keywords if keyword.arg}
     return {key: ast.unparse(argument)[:_LONGEST] for key, argument in given.items() if any(free_names(argument))}
+
+
+def _of_joined(source: Source, statements: Sequence[ast.stmt], namespace: Mapping[str, object]) -> CellLine:
+    """Label joined lines with the one that matters most. Their title, which nbval compares, has the first one."""
+    caption = _of_statements(source, statements)
+    if not caption.below:  # They are one line, which the label has whole.
+        return caption
+    main = max(statements, key=lambda statement: _importance(statement, namespace))
+    return replace(caption, label=_of_statements(source, [main]).label)
+
+
+def _importance(statement: ast.stmt, namespace: Mapping[str, object]) -> tuple[int, ...]:
+    """Rank a statement. Of several fits, the last one is usually that of the model, after those of its scalers."""
+    functions = [node.func for node in ast.walk(statement) if isinstance(node, ast.Call)]
+    names = [getattr(function, "attr", None) or getattr(function, "id", "") for function in functions]
+    is_slow = any(catalog.takes_long(name) and name != "fit_transform" for name in names)
+    return (
+        statement.lineno if is_slow else 0,
+        _calls_own_function(ast.unparse(statement), namespace),
+        any(map(conventions.plots, names)),
+        not is_brief([statement], namespace),
+        isinstance(statement, ast.For | ast.While),
+        not any(conventions.opens_figure(name) or conventions.closes_figure(name) for name in names),
+    )
 
 
 def _of_statements(source: Source, statements: Sequence[ast.stmt]) -> CellLine:

@@ -133,11 +133,18 @@ export class GraphTab {
     this.legend = element("div", { class: "mpreg-legend" });
     this.legendKey = "";
     const footer = element("div", { class: "mpreg-footer" }, this.legend, this.criticalNote);
-    this.element = element("div", {}, this.pane, this.failures, footer);
+    this.element = element("div", {}, this.createSlowest(), this.pane, this.failures, footer);
     this.listen();
   }
 
   // --- elements ---
+
+  /** The note that names the slowest line of a long cell, whose box may be far down. */
+  createSlowest() {
+    const { slowest } = this.scene;
+    if (!slowest) return null;
+    return createButton("mpreg-link mpreg-slowest-line", slowest.text, () => this.run.openStep(slowest.step));
+  }
 
   /**
    * @param {PictureNode} node
@@ -161,7 +168,8 @@ export class GraphTab {
       class: "mpreg-node-mark",
       transform: `translate(${x + 9} ${middle - 8})`,
     });
-    const clock = svgElement("text", { class: "mpreg-clock", x: x + width, y: y - 4 });
+    const [clockX, clockY] = node.time_at ?? [x + width, y - 4];
+    const clock = svgElement("text", { class: "mpreg-clock", x: clockX, y: clockY });
     const progress = svgElement("rect", { class: "mpreg-share", x: x + 8, y: y + height - 5, width: 0, height: 3 });
     const title = svgElement("title");
     const squares = tiles ? this.createTiles(node.count, tiles) : [];
@@ -181,9 +189,13 @@ export class GraphTab {
       group.prepend(title);
       group.append(mark, ...lines.map(createLine), ...squares.map((square) => square.element));
       group.append(foot?.element ?? progress);
-      if (canUnfold) group.append(foldSign("M-4 0H4M0 -4V4", x + width - 14, y + 13, "Show these steps", unfold));
+      const signY = node.is_low ? middle : y + 13;
+      if (canUnfold) group.append(foldSign("M-4 0H4M0 -4V4", x + width - 14, signY, "Show these steps", unfold));
       group.append(clock);
     }
+    group.classList.toggle("mpreg-low-box", node.is_low);
+    group.classList.toggle("mpreg-minor-box", node.is_minor);
+    group.classList.toggle("mpreg-slow-box", node.is_slow);
     if (tiles) {
       group.classList.add("mpreg-folded");
       group.classList.toggle("mpreg-dense", tiles.size_px < DENSE_PX);
@@ -289,7 +301,7 @@ export class GraphTab {
       const box = boxAt(event);
       const square = this.squareAt(event);
       if (square) this.run.openStep(square.step);
-      else if (box !== null && !this.boxes[box].table) this.run.openBox(box);
+      else if (box !== null && !this.boxes[box].table) this.activate(box);
     });
     this.svg.addEventListener("keydown", (event) => {
       const box = boxAt(event);
@@ -304,6 +316,22 @@ export class GraphTab {
       if (event.target instanceof Element && event.target.matches(":focus-visible")) this.highlight(boxAt(event));
     });
     this.svg.addEventListener("focusout", () => this.highlight(null));
+  }
+
+  /**
+   * Unfolds brief lines, or opens the panel of a box. The panel also lists lines that the kernel may not unfold now.
+   *
+   * @param {number} box
+   */
+  activate(box) {
+    const isIdle = !this.run.isDisconnected && this.run.state.status !== "running";
+    if (this.scene.nodes[box].has_lines && this.boxes[box].canUnfold && isIdle) this.run.toggleFold(box);
+    else this.run.openBox(box);
+  }
+
+  /** Whether the boxes are the lines of a long cell, one below the other. */
+  get isListing() {
+    return this.scene.nodes.some((node) => node.time_at);
   }
 
   /** @param {Event} event */
@@ -353,7 +381,7 @@ export class GraphTab {
   handleBoxKey(event, box) {
     if (event.ctrlKey || event.metaKey || event.altKey) return;
     const { key } = event;
-    if (key === "Enter" || key === " ") this.run.openBox(box);
+    if (key === "Enter" || key === " ") this.activate(box);
     else if (key === "f") this.run.toggleFold(box);
     else if (key in DIRECTIONS) {
       const direction = DIRECTIONS[/** @type {keyof typeof DIRECTIONS} */ (key)];
@@ -402,6 +430,7 @@ export class GraphTab {
   }
 
   get showsCriticalPath() {
+    if (this.isListing) return this.wantsCriticalPath ?? false; // Thick arrows would hide the lanes beside them.
     const { duration_s } = this.run.state;
     const isLong = duration_s !== null && duration_s >= CRITICAL_FROM_S;
     const { steps, ran_s } = this.criticalPath;
@@ -470,6 +499,7 @@ export class GraphTab {
   readableScale() {
     const width = Math.min(this.greatestScale, ((this.pane.clientWidth || this.run.width) - 2) / this.width);
     const tall = TALL_HEIGHT / this.height;
+    if (this.isListing) return Math.max(TALL_SCALE, tall >= TALL_SCALE ? Math.min(width, tall) : width);
     // The text of a table is small already. Beside the panel, or if it is long, it is scrolled.
     if (this.tables.length && this.boxes.length <= FEW_BOXES) {
       const least = this.run.width ? Math.min(TALL_SCALE, (this.run.width - 2) / this.width) : TALL_SCALE;
@@ -521,7 +551,7 @@ export class GraphTab {
     this.svg.style.width = `${this.width * this.currentScale}px`;
     this.svg.style.height = `${this.height * this.currentScale}px`;
     const height = this.height * this.readableScale();
-    const scrolledHeight = this.tables.length ? TALL_HEIGHT : 0;
+    const scrolledHeight = this.tables.length || this.isListing ? TALL_HEIGHT : 0;
     this.pane.style.maxHeight = `${Math.max(MAX_HEIGHT, height <= TALL_HEIGHT + 1 ? height : scrolledHeight) + 4}px`;
   }
 
@@ -575,7 +605,7 @@ export class GraphTab {
    */
   scrollAs(previous) {
     const hasGrown = this.boxes.length >= previous.boxes.length && this.width >= previous.width;
-    if (hasGrown) this.greatestScale = previous.readableScale();
+    if (hasGrown && !this.isListing) this.greatestScale = previous.readableScale();
     this.resize();
     const change = this.currentScale / previous.currentScale;
     this.pane.scrollLeft = previous.pane.scrollLeft * change;
@@ -623,7 +653,8 @@ export class GraphTab {
     const retried = fanOut?.retried ? fanOut.each : "";
     const facts = [counts ? countsText(counts) : look, progress?.text, retried, hasWarned ? "has warned" : ""];
     const text = `${node.name}: ${facts.filter(Boolean).join(", ")}`;
-    const shade = counts ? 0 : (ran_s[node.steps[0]] ?? 0) / this.longest_s;
+    const duration_s = counts ? 0 : node.steps.reduce((sum, step) => sum + (ran_s[step] ?? 0), 0);
+    const shade = Math.min(1, duration_s / this.longest_s);
     const key = `${look} ${text} ${progress?.share} ${shade.toFixed(2)}`;
     if (box.key === key) return;
     box.key = key;
@@ -645,7 +676,6 @@ export class GraphTab {
     } else if (status === "running") this.runningBoxes.add(index);
     else {
       this.runningBoxes.delete(index);
-      const duration_s = ran_s[node.steps[0]] ?? 0;
       setText(box.clock, duration_s < TIMED_FROM_S ? "" : formatDuration(duration_s));
     }
   }
@@ -748,7 +778,8 @@ export class GraphTab {
   tick() {
     for (const table of this.tables) table.tick();
     for (const box of this.runningBoxes) {
-      setText(this.boxes[box].clock, formatClock(this.run.elapsed_s(this.scene.nodes[box].steps[0])));
+      const running = this.scene.nodes[box].steps.find((step) => this.run.state.steps.status[step] === "running");
+      setText(this.boxes[box].clock, running === undefined ? "" : formatClock(this.run.elapsed_s(running)));
     }
   }
 }

@@ -32,6 +32,7 @@ from mpreg_lab.view.reports.results_tab import ResultsPage, ResultsQuery
 from mpreg_lab.view.reports.state import Estimate, Wanted
 from mpreg_lab.view.summaries.alerts import alerts
 from mpreg_lab.view.summaries.cell_lines import by_lines
+from mpreg_lab.view.summaries.long_cells import is_long_cell
 from mpreg_lab.view.summaries.step_states import MOST_LISTED, Squares, StepChanges, step_columns
 from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.model import Group, Step, Workflow
@@ -102,7 +103,7 @@ class RunView(View):
     _esm = script("run_view.js")
     # Text, because anywidget keeps every widget whose style is a file.
     _css = "".join(map(source, ("run_view.css", "results_tab.css", "latency_tab.css", "fan_out_foot.css")))
-    _css += source("loop_table.css")
+    _css += source("loop_table.css") + source("line_boxes.css")
     _css += view_css(".mpreg-run", {state: LOOKS[state].colours for state in LIVE_STATES})
 
     _last_page_px = WIDE_PX
@@ -233,8 +234,10 @@ class RunView(View):
             return not has_details or (record.status is RunStatus.RUNNING and self.shows("Timeline"))
 
     def _must_begin_anew(self, record: RunRecord) -> bool:
-        """Whether the boxes of a cell change: a helper step has failed, or they gain or lose the cache's reasons."""
+        """Whether the boxes of a cell change: a helper has failed, or the cache's reasons or the slow lines differ."""
         before = self._record
+        if (record.status, record.duration_s) != (before.status, before.duration_s) and is_long_cell(record):
+            return True
         names = before.table.names
         has_moved = record.table.names[: len(names)] != names
         return has_moved or (record.status is not before.status and bool(record.table.cache or before.table.cache))
@@ -418,7 +421,7 @@ class RunView(View):
         self._drawn = page_scene(record, self._chosen, self._drawn, self._page_px)
         workflow = self._workflow() if self._count <= _SMALL_STEPS and not self._withholds_values else None
         self.scene = self._sendable(picture(record, workflow, self._drawn))
-        self._folded = {i: box.steps for i, box in enumerate(self._drawn.nodes) if box.tiles or box.table}
+        self._folded = {i: box.steps for i, box in enumerate(self._drawn.nodes) if box.count > 1 or box.table}
         self._squares = {}
 
     def _show_state(self) -> None:
@@ -429,6 +432,7 @@ class RunView(View):
         tables = {str(box): each.of(self._record, states) for box, each in loops.items()}
         if self._count > MOST_LISTED:
             rows = {box.steps[0] for box in boxes}.union(map(int, self.detail.get("plans", ())))
+            rows.update(step for box in boxes if box.has_lines for step in box.steps)
             rows.update(step for each in tables.values() for row in each.rows for step in row.steps)
             self.base, steps = None, step_columns(table, sorted(row for row in rows if row < len(table)))
         else:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from mpreg_lab.view.formats.style import shorten_end, text_width
@@ -21,6 +21,8 @@ _READABLE_TABLE = 0.85
 _MOST_LINES = 3
 _WORD = re.compile(r".*?(?:(?<!@) +|[(\[]+|\.(?!\d)|$)")
 """Matches a piece of code after which a line can end."""
+_TOKEN = re.compile(r"\d[\w.]*|\w+|.")
+_OPERAND = re.compile(r"[\w.]+\W*|\W+")
 
 
 class Needs(NamedTuple):
@@ -51,6 +53,11 @@ def fitted(boxes: Sequence[Needs], edges: Sequence[Edge], page_px: float) -> Lay
         return min(across, _TALL_PX / drawn.height), min(across, _HEIGHT_PX / drawn.height)
 
     return max(right, down, key=scale)
+
+
+def is_readable(drawn: Layout, page_px: float) -> bool:
+    """Return whether all of a graph is in sight at a scale at which small texts are easy to read."""
+    return min(page_px / drawn.width, _HEIGHT_PX / drawn.height) >= _READABLE_TABLE
 
 
 def _from_left(boxes: Sequence[Needs], edges: Sequence[Edge], layer: Sequence[int], page_px: float) -> Layout:
@@ -103,7 +110,7 @@ def wrapped(text: str, limit_px: float, size_px: float, *, breaks_names: bool = 
         breaks_names: Whether a name that is longer than a line is broken at its underscores.
     """
     words: list[str] = []
-    for word in _WORD.findall(text):
+    for word in _words(text, limit_px, size_px):
         is_too_long = breaks_names and text_width(word.rstrip(), size_px) > limit_px
         words += re.split("(?<=_)", word) if is_too_long else [word]
     lines = [""]
@@ -112,4 +119,24 @@ def wrapped(text: str, limit_px: float, size_px: float, *, breaks_names: bool = 
         if word and is_full and lines[-1] and len(lines) < _MOST_LINES:
             lines.append("")
         lines[-1] += word
-    return [shorten_end(each.rstrip(), limit_px, size_px) for each in lines]
+    return [shorten_code(each.rstrip(), limit_px, size_px) for each in lines]
+
+
+def _words(text: str, limit_px: float, size_px: float) -> Iterator[str]:
+    """Yield the pieces of code. One that is longer than a line, such as `a,b=c`, is divided after its operators."""
+    for word in _WORD.findall(text):
+        yield from _OPERAND.findall(word) if text_width(word.rstrip(), size_px) > limit_px else [word]
+
+
+def longest_name_px(text: str, size_px: float) -> float:
+    """Return the width of the widest part of some code that `wrapped` cannot break, with an ellipsis after it."""
+    return max((text_width(f"{name}(…", size_px) for name in re.findall(r"[^\W_]+", text)), default=0.0)
+
+
+def shorten_code(text: str, limit_px: float, size_px: float) -> str:
+    """Return code that fits a width. It is cut between names and numbers, unless even the first one is too long."""
+    short = shorten_end(text, limit_px, size_px)
+    if short == text:
+        return text
+    end = max((token.end() for token in _TOKEN.finditer(text) if token.end() < len(short)), default=0)
+    return text[:end].rstrip(" .") + "…" if re.search(r"\w", text[:end]) else short

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from html import escape
@@ -26,21 +27,39 @@ from mpreg_lab.view.formats.style import (
 )
 from mpreg_lab.view.formats.values import Argument, arguments
 from mpreg_lab.view.summaries.cell_lines import code_of, masked_step, why_it_waits
+from mpreg_lab.view.summaries.long_cells import LongCell, caption_at, is_long_cell, line_number, took_s, whole_code
 from mpreg_lab.view.summaries.loops import LoopSummary, loops_of
 from mpreg_lab.view.summaries.outlook import Freshness
 from mpreg_lab.view.summaries.reasons import reason_on_box
 from mpreg_lab.view.summaries.row_texts import warned_rows
 from mpreg_lab.view.summaries.step_states import MOST_LISTED
 from mpreg_lab.view.summaries.stretches import has_dependencies, value_counts
+from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
 from mpreg_lab.workflow.steps.text import plain
 
 from .charts import INK, ink_on
 from .fan_outs import FOOT_PX, HISTOGRAM_PX, FanOutFacts, fan_out_facts
-from .fitting import NARROW_GAP, Needs, fitted, wrapped
+from .fitting import NARROW_GAP, Needs, fitted, is_readable, longest_name_px, wrapped
 from .layout import Box, Direction, Edge, Layout, Point, Size, depths, extended, layers, layout, topological
 from .legend import EARLIER_OUTDATED, LOOKS, Shape, State, explained, shown_states, tally
+from .line_boxes import (
+    CODE_PX,
+    LINE_PX,
+    SIGN_PX,
+    SUBLABEL_PX,
+    TEXT_LEFT,
+    TEXT_RIGHT,
+    LineContent,
+    SlowestLine,
+    code_at,
+    heading_of,
+    line_content,
+    slowest_line,
+    why_whole,
+)
+from .listing import TIME_PX, Entry, lane_path, listing, reading_order
 from .loop_rows import TableRows, TableState
 from .loop_svg import TABLE_STYLE, table_parts
 from .loop_tables import ALL_ROWS, MOST_ROWS, LoopTable, TableContent
@@ -61,12 +80,14 @@ class Fold(msgspec.Struct, frozen=True):
         name: The name of the step or the fan-out. For similar steps, it consists of the first and the last one.
         similar: Whether the steps are similar, but not a fan-out.
         loop: The loop whose steps they are. It is always one box.
+        subject: For brief lines of a long cell, see `BriefLines.subject`. None for other steps.
     """
 
     name: str
     steps: Sequence[int]
     similar: bool = False
     loop: LoopSummary | None = None
+    subject: str | None = None
 
 
 def folds(record: RunRecord, *, has_tables: bool = False) -> list[Fold]:
@@ -192,13 +213,6 @@ def _similar(
 # --- the scene ----------------------------------------------------------------------------------------------------
 
 LABEL_PX = 13.0
-SUBLABEL_PX = 11.0
-LINE_PX = 15.0
-TEXT_LEFT = 28.0
-"""The distance in px from the left border to the text, with space for the symbol."""
-_TEXT_RIGHT = 8.0
-_SIGN_PX = 24.0
-"""The space on the right for the sign that unfolds a box."""
 _WIDTHS = (140.0, 172.0, 204.0)
 """All boxes of a graph have one of these widths: the first one at which no text needs to be shortened."""
 _NARROW_WIDTHS = (92.0, 108.0, 124.0, 140.0, 156.0, 172.0, 188.0, 204.0)
@@ -218,6 +232,8 @@ _PAGE_PX = (816.0, 410.0)
 """The space for the graph in a notebook, on a screen of 1280 by 800 px."""
 WIDE_PX = 1066.0
 """The width of that space if the file browser is closed."""
+SAVED_PX = 930.0
+"""The width of the page for saved notebooks and files."""
 
 _FOLD_FROM = (13, 7, 2)
 """Fan-outs with this many steps are folded. The later numbers are used if more than 40 boxes would remain."""
@@ -228,6 +244,7 @@ _TILES_LEFT, _TILES_BELOW = 9.0, 8.0
 _COLUMNS = 9
 """The number of tiles side by side in the narrowest box."""
 _MOST_TILES = 2000
+_NAME = re.compile(r"\w+")
 
 
 class Tiles(msgspec.Struct, frozen=True):
@@ -258,6 +275,10 @@ class PictureNode(msgspec.Struct, frozen=True):
         steps: The positions of its steps in the workflow. In the Picture of a large run, only of the first ones.
         count: The number of its steps.
         table: The places in the box of a loop, which has no other texts.
+        is_low: Whether its label is all of its code, in a smaller font.
+        is_minor, is_slow: See `LongCell`.
+        has_lines: Whether its steps are brief lines of a long cell.
+        time_at: Where the text of its time ends, in a listing. None: above its right corner.
     """
 
     name: str
@@ -272,6 +293,11 @@ class PictureNode(msgspec.Struct, frozen=True):
     count: int
     tiles: Tiles | None
     table: LoopTable | None = None
+    is_low: bool = False
+    is_minor: bool = False
+    is_slow: bool = False
+    has_lines: bool = False
+    time_at: Point | None = None
 
 
 class PictureEdge(msgspec.Struct, frozen=True):
@@ -288,7 +314,7 @@ class Scene(msgspec.Struct, frozen=True):
     """The layout of a graph, in px.
 
     Attributes:
-        nodes: The boxes, in the order of their first steps.
+        nodes: The boxes, in the order of their first steps, or of the lines of a long cell.
         order: The positions of the nodes in reading order. Dependencies come first.
     """
 
@@ -308,6 +334,7 @@ class Drawing(Scene, frozen=True):
     """See `page_scene`."""
     loops: dict[int, TableRows]
     """What fills each table, by the position of its node."""
+    slowest: SlowestLine | None = None
 
 
 def page_scene(
@@ -329,6 +356,10 @@ def page_scene(
     """
     folded = folded or {}
     found = folds(record, has_tables=page_px is not None)
+    if page_px is not None and is_long_cell(record):
+        fan_outs = [fold for fold in found if not fold.similar]
+        if (scene := _long_cell_scene(record, fan_outs, folded, page_px)) is not None:
+            return scene
     for least in _FOLD_FROM:
         closed = [fold for fold in found if fold.loop or folded.get(fold.name, len(fold.steps) >= least)]
         every = boxes(record, closed)
@@ -343,7 +374,7 @@ def page_scene(
     contents = [
         TableContent(record, box.loop, is_unfolded=not folded.get(box.name, True))
         if box.loop
-        else msgspec.structs.replace(_content(record, box), is_fitted=page_px is not None)
+        else (_content if page_px is None else _fitted_content)(record, box)
         for box in every
     ]
     if before and _has_grown(before, every) and not _is_crowded(before, contents):
@@ -354,10 +385,98 @@ def page_scene(
         drawing = fitted([content.needs() for content in contents], edges, page_px)
     else:
         drawing = _placed(contents, edges)
-    nodes = tuple(
-        _table_node(fold, content, box) if isinstance(content, TableContent) else _node(record, fold, content, box)
-        for fold, content, box in zip(every, contents, drawing.boxes, strict=True)
-    )
+    return _scene(record, every, contents, drawing, found, page_px)
+
+
+def file_scene(record: RunRecord) -> Drawing:
+    """Return the scene for a file: the plain layout, unless it would hide what matters in the lines of a cell."""
+    if record.cell is None:
+        return page_scene(record)
+    is_renamed = any(_first_line(caption) != caption.label for caption in record.cell.lines.values())
+    if not is_long_cell(record) and not is_renamed:
+        scene = page_scene(record)
+        if not any("…" in text for node in scene.nodes for text in (*node.label, *node.below)):
+            return scene
+    return page_scene(record, page_px=SAVED_PX)
+
+
+def _long_cell_scene(
+    record: RunRecord, fan_outs: list[Fold], folded: Mapping[str, bool], page_px: float
+) -> Drawing | None:
+    """Fold the brief lines, and draw layers if they fit the page, or else a listing. None: it has too many boxes."""
+    lines = _in_reading_order(record, boxes(record, fan_outs))
+    cell = LongCell(record, [box.steps for box in lines])
+    names = record.table.names
+    brief = [Fold(f"{names[rows[0]]} … {names[rows[-1]]}", tuple(rows), subject=name) for name, rows in cell.folds]
+    found = fan_outs + brief
+    closed = [fold for fold in found if fold.loop or folded.get(fold.name, True)]
+    position = {step: at for at, box in enumerate(lines) for step in box.steps}
+    every = sorted(boxes(record, closed), key=lambda box: position[box.steps[0]])
+    if not 0 < len(every) <= _MOST_BOXES:
+        return None
+    edges = _without_bypasses(every, edges_between(record, every))
+
+    def content_of(box: Fold, *, is_listed: bool) -> _AnyContent:
+        if box.loop:
+            return TableContent(record, box.loop, is_unfolded=not folded.get(box.name, True))
+        is_minor = cell.minor.issuperset(box.steps)
+        if box.subject is not None or is_minor or (is_listed and len(box.steps) == 1):
+            return line_content(record, box.steps, box.subject or "", is_minor=is_minor, is_slow=box.steps in cell.slow)
+        return _fitted_content(record, box)
+
+    opened = [fold for fold in found if fold not in closed]
+    drawing = None
+    # In layers, the lines of an open fold would be scattered, without a frame that closes them again.
+    if len(every) <= PAGE_BOXES and all(fold.subject is None for fold in opened):
+        contents = [content_of(box, is_listed=False) for box in every]
+        drawing = fitted([content.needs() for content in contents], edges, page_px)
+    is_listed = drawing is None or not is_readable(drawing, page_px)
+    if drawing is None or is_listed:
+        contents = [content_of(box, is_listed=True) for box in every]
+        entries = [_entry(box, content, opened) for box, content in zip(every, contents, strict=True)]
+        drawing = listing(entries, edges, page_px)
+    scene = _scene(record, every, contents, drawing, found, page_px, is_listed=is_listed)
+    nodes = tuple([msgspec.structs.replace(node, is_slow=node.steps in cell.slow) for node in scene.nodes])
+    slowest = next((_slowest(record, box, page_px) for box in lines if box.steps in cell.slow[:1]), None)
+    return msgspec.structs.replace(scene, nodes=nodes, slowest=slowest)
+
+
+def _in_reading_order(record: RunRecord, every: Sequence[Fold]) -> list[Fold]:
+    numbers = [line_number(record, box.steps[0]) for box in every]
+    return [every[at] for at in reading_order(numbers, edges_between(record, every))]
+
+
+def _entry(box: Fold, content: _AnyContent, opened: Sequence[Fold]) -> Entry:
+    """Leave room in a listing for the frame of an open fold, and for the tally above a fan-out."""
+    if not isinstance(content, LineContent):
+        return Entry(content.size, above_px=SUBLABEL_PX)
+    is_first = any(fold.steps[0] == box.steps[0] for fold in opened)
+    is_last = any(fold.steps[-1] == box.steps[0] for fold in opened)
+    return Entry(content.size, _ABOVE * is_first, _AROUND * is_last)
+
+
+def _slowest(record: RunRecord, box: Fold, page_px: float) -> SlowestLine:
+    if box.loop:
+        column = max(box.loop.columns, key=lambda column: took_s(record, column.steps))
+        return slowest_line(record, column.steps, column.code, page_px)
+    caption = caption_at(record, box.steps[0])
+    return slowest_line(record, box.steps, box.name if caption is None else whole_code(caption), page_px)
+
+
+def _scene(
+    record: RunRecord,
+    every: Sequence[Fold],
+    contents: Sequence[_AnyContent],
+    drawing: Layout,
+    found: list[Fold],
+    page_px: float | None,
+    *,
+    is_listed: bool = False,
+) -> Drawing:
+    """Put the contents into the places of a layout."""
+    nodes = tuple(_node(record, *each) for each in zip(every, contents, drawing.boxes, strict=True))
+    if is_listed:
+        nodes = tuple(map(_with_time_beside, nodes))
     loops = {
         i: TableRows(content, node.table)
         for i, (content, node) in enumerate(zip(contents, nodes, strict=True))
@@ -372,7 +491,10 @@ def page_scene(
         nodes,
         tuple(
             PictureEdge(
-                curve(route.points, direction), route.source, route.target, (route.source, route.target) in waits
+                lane_path(route.points) if is_listed else curve(route.points, direction),
+                route.source,
+                route.target,
+                (route.source, route.target) in waits,
             )
             for route in drawing.routes
         ),
@@ -384,8 +506,16 @@ def page_scene(
     )
 
 
+def _with_time_beside(node: PictureNode) -> PictureNode:
+    if not node.is_low:
+        return node
+    return msgspec.structs.replace(node, time_at=(node.x + node.width + TIME_PX, node.y + node.height / 2 + 4))
+
+
 def depends_on_page(scene: Drawing) -> bool:
     """Return whether another width of the page needs another layout. That of one box or of very many hardly does."""
+    if any(node.is_low for node in scene.nodes):
+        return True
     return len(scene.nodes) <= PAGE_BOXES and (len(scene.nodes) > 1 or bool(scene.loops))
 
 
@@ -400,6 +530,7 @@ def _has_grown(before: Drawing, every: Sequence[Fold]) -> bool:
     return (
         0 < len(before.nodes) == len(pairs)
         and len(every) <= _MOST_BOXES
+        and not any(node.is_low for node in before.nodes)
         and all(_is_same_box(old, new) for old, new in pairs)
         and not any(new.loop for new in every[len(pairs) :])  # The width of a table depends on all other boxes.
     )
@@ -446,7 +577,7 @@ def _width(contents: Sequence[_Content], widths: Sequence[float]) -> float:
 
 def _room(width: float) -> float:
     """Return the space for text in a box of this width."""
-    return width - TEXT_LEFT - _TEXT_RIGHT
+    return width - TEXT_LEFT - TEXT_RIGHT
 
 
 def _scale(drawing: Layout) -> float:
@@ -476,9 +607,14 @@ class _Content(msgspec.Struct, frozen=True):
 
     def needs(self) -> Needs:
         """Return the widths at which the texts are whole."""
-        name_px = text_width(self.name, LABEL_PX * BOLD) + (_SIGN_PX if self.columns else _TEXT_RIGHT)
-        below_px = max((text_width(text, SUBLABEL_PX) + _TEXT_RIGHT for text in self.below), default=0.0)
+        name_px = text_width(self.name, LABEL_PX * BOLD) + (SIGN_PX if self.columns else TEXT_RIGHT)
+        below_px = max((text_width(text, SUBLABEL_PX) + TEXT_RIGHT for text in self.below), default=0.0)
         floor_px = max(self.least_px, _WIDTHS[0] if self.columns else 0.0)
+        if self.is_code:
+            names_px = [longest_name_px(text, SUBLABEL_PX) for text in self.below]
+            longest_px = max([longest_name_px(self.name, LABEL_PX * BOLD), *names_px])
+            if longest_px > _room(_WRAPPED_PX):
+                floor_px = min(longest_px + TEXT_LEFT + TEXT_RIGHT, _FITTED_WIDTHS[-1])
         widths = [width for width in _FITTED_WIDTHS if width >= floor_px]
         best_px = next((width for width in widths if width >= TEXT_LEFT + max(name_px, below_px)), widths[-1])
         whole = (width for width in widths if width >= min(best_px, _WRAPPED_PX) or self._is_whole(width))
@@ -497,7 +633,11 @@ class _Content(msgspec.Struct, frozen=True):
         return _TILES_BELOW + FOOT_PX * self.is_fitted
 
     def lines(self, width: float) -> tuple[str, ...]:
-        return wrap(self.name, width - TEXT_LEFT - (_SIGN_PX if self.columns else _TEXT_RIGHT), LABEL_PX * BOLD)
+        room_px = width - TEXT_LEFT - (SIGN_PX if self.columns else TEXT_RIGHT)
+        lines = wrap(self.name, room_px, LABEL_PX * BOLD)
+        if self.is_fitted and self.is_code and _NAME.findall(" ".join(lines)) != _NAME.findall(self.name):
+            return tuple(wrapped(self.name, room_px, LABEL_PX * BOLD))
+        return lines
 
     def fits(self, width: float) -> bool:
         """Return whether the name is neither shortened nor broken within a word, and the lines below are whole."""
@@ -536,6 +676,27 @@ class _Content(msgspec.Struct, frozen=True):
         return min((width - 2 * _TILES_LEFT) / self.columns, below_px / self.rows, _TILE_PX)
 
 
+_AnyContent = _Content | TableContent | LineContent
+
+
+def _fitted_content(record: RunRecord, box: Fold) -> _Content:
+    content = _content(record, box)
+    caption = caption_at(record, box.steps[0]) if content.is_code else None
+    name = content.name if caption is None else line(caption.label, 500)
+    return msgspec.structs.replace(content, name=name, is_fitted=True)
+
+
+def _first_line(caption: CellLine) -> str:
+    """Return the label in the plain layout, which names joined lines after the first one."""
+    return caption.title.removesuffix(" …") if caption.below == caption.place and caption.title else caption.label
+
+
+def _main_line(record: RunRecord, row: int) -> str:
+    """Return the title of joined lines if another than the first one names them. Otherwise, it is empty."""
+    caption = caption_at(record, row)
+    return "" if caption is None or _first_line(caption) == caption.label else whole_code(caption)
+
+
 def _content(record: RunRecord, box: Fold) -> _Content:
     table, count = record.table, len(box.steps)
     functions = list(value_counts(table.functions, box.steps))
@@ -546,9 +707,9 @@ def _content(record: RunRecord, box: Fold) -> _Content:
     caption = record.cell.lines.get(name) if record.cell is not None else None
     reason = "" if record.cell is None else reason_on_box(record, box.steps)
     if caption is not None and count == 1:
-        whole = caption.why_whole and f"one step: {caption.why_whole}"
+        whole = why_whole(record, box.steps[0])
         texts = tuple(line(text, 500) for text in (caption.below, whole, where, reason) if text)
-        return _Content(line(caption.label, 500), texts, is_code=True)
+        return _Content(line(_first_line(caption), 500), texts, is_code=True)
     if caption is not None:
         texts = f"{count:,} \N{MULTIPLICATION SIGN} {below}", where, reason
         return _Content(line(caption.label, 500), tuple(line(text, 500) for text in texts if text), *_grid(record, box))
@@ -618,7 +779,14 @@ def _grid(record: RunRecord, box: Fold) -> tuple[int, int]:
     return columns, -(-count // columns)
 
 
-def _node(record: RunRecord, fold: Fold, content: _Content, box: Box) -> PictureNode:
+def _node(record: RunRecord, fold: Fold, content: _AnyContent, box: Box) -> PictureNode:
+    if isinstance(content, TableContent):
+        return _table_node(fold, content, box)
+    title = record.title(record.table.names[fold.steps[0]])
+    if isinstance(content, LineContent):
+        return _low_node(content.heading or _main_line(record, fold.steps[0]) or title, fold, content, box)
+    if content.is_fitted:
+        title = _main_line(record, fold.steps[0]) or title
     head, tiles = box.height, None
     if content.columns:
         # The box of a fan-out that has grown is as large as before, so its tiles get smaller.
@@ -627,7 +795,7 @@ def _node(record: RunRecord, fold: Fold, content: _Content, box: Box) -> Picture
         gap, every = 2.0 if pitch > 8 else 1.0, -(-len(fold.steps) // _MOST_TILES)
         tiles = Tiles(box.x + _TILES_LEFT, box.y + head, content.columns, round(pitch - gap, 2), gap, every)
     return PictureNode(
-        line(fold.name if tiles else record.title(record.table.names[fold.steps[0]]), 500),
+        line(fold.name if tiles else title, 500),
         content.lines(box.width),
         content.lines_below(box.width),
         box.x,
@@ -638,6 +806,15 @@ def _node(record: RunRecord, fold: Fold, content: _Content, box: Box) -> Picture
         fold.steps,
         len(fold.steps),
         tiles,
+    )
+
+
+def _low_node(name: str, fold: Fold, content: LineContent, box: Box) -> PictureNode:
+    texts = line(name, 500), content.lines(box.width), content.lines_below(box.width)
+    place = box.x, box.y, box.width, box.height, box.height
+    count = len(fold.steps)
+    return PictureNode(
+        *texts, *place, fold.steps, count, None, is_low=True, is_minor=content.is_minor, has_lines=count > 1
     )
 
 
@@ -718,6 +895,15 @@ _STYLE = (
     f"rect.g{{fill:#fff}}.n{{font-size:{SUBLABEL_PX:g}px;fill:{INK}}}.r{{text-anchor:end}}"
     "@media(prefers-color-scheme:dark){rect.g{fill:#111}.n{fill:#9aa3ad}}"
 )
+_NOTE_PX = 24.0
+"""The height of the note on the slowest line."""
+_DONE = PALETTE[StepStatus.DONE]
+_LONG_CELL_STYLE = (
+    f".k{{font-size:{CODE_PX:g}px}}.b{{font-weight:600}}.minor{{fill-opacity:.3;stroke-opacity:.3}}.thick{{stroke-width:3}}"
+    f".slow{{fill:{_DONE.light.stroke}}}.slow-t{{fill:#fff;opacity:1}}.slow-m{{stroke:#fff}}.ink{{fill:#1f2328}}"
+    f"@media(prefers-color-scheme:dark){{.slow{{fill:{_DONE.dark.stroke}}}.slow-t{{fill:#111}}.slow-m{{stroke:#111}}"
+    ".ink{fill:#e6e8eb}}"
+)
 
 
 def svg(scene: Drawing, record: RunRecord, *, title: str = "Workflow", states: Sequence[State] | None = None) -> str:
@@ -731,8 +917,12 @@ def svg(scene: Drawing, record: RunRecord, *, title: str = "Workflow", states: S
     states = shown_states(record) if states is None else states
     total = Counter(states)
     legend, legend_px = _svg_legend(explained(total), scene.height + _LEGEND_PX, any(n.tiles for n in scene.nodes))
-    width = _number(max(scene.width, legend_px) + 2 * _MARGIN)
-    height = _number(scene.height + _LEGEND_PX * bool(legend) + 2 * _MARGIN + _TIME_PX * (scene.page_px is not None))
+    note = "" if scene.slowest is None else scene.slowest.text
+    is_timed = scene.page_px is not None
+    top = _MARGIN + _TIME_PX * is_timed + _NOTE_PX * bool(note)
+    width = _number(max(scene.width, legend_px, text_width(note, CODE_PX)) + 2 * _MARGIN)
+    height = _number(scene.height + _LEGEND_PX * bool(legend) + _MARGIN + top)
+    is_long = bool(note) or any(node.is_low for node in scene.nodes)
     counts = [Counter(states[step] for step in node.steps) for node in scene.nodes]
     description = f"Dependency graph of {counted(len(states), 'step')}{f': {_states(total)}' if total else ''}"
     has_results = [all(map(_has_result, count)) for count in counts]
@@ -740,15 +930,13 @@ def svg(scene: Drawing, record: RunRecord, *, title: str = "Workflow", states: S
     is_partial = record.partial
     warned = set(warned_rows(record.table))
     waits = [not (has_results[edge.source] or (is_partial and has_results[edge.target])) for edge in scene.edges]
-    is_timed = scene.page_px is not None
     facts = box_facts(record, scene) if is_timed else {}
-    top = _MARGIN + _TIME_PX * is_timed
     others = [(node, count) for node, count in zip(scene.nodes, counts, strict=True) if not node.table]
     parts = [
         '<svg xmlns="http://www.w3.org/2000/svg" role="img" aria-labelledby="t d" '
         f'width="{width}" height="{height}" viewBox="{-_MARGIN:g} {-top:g} {width} {height}">',
         f'<title id="t">{escape(plain(title))}</title><desc id="d">{escape(description)}</desc>',
-        f"<style>{_STYLE}{TABLE_STYLE * bool(scene.loops)}{_colours(counts)}</style>",
+        f"<style>{_STYLE}{TABLE_STYLE * bool(scene.loops)}{_colours(counts)}{_LONG_CELL_STYLE * is_long}</style>",
         '<defs><marker id="a" viewBox="0 0 8 8" refX="7" refY="4" markerWidth="8" markerHeight="8" '
         f'markerUnits="userSpaceOnUse" orient="auto"><path d="M0 .5L7.5 4L0 7.5Z" fill="{EDGE}"/></marker></defs>',
         *(_svg_edge(edge, is_pending=w) for edge, w in zip(scene.edges, waits, strict=True)),
@@ -756,6 +944,7 @@ def svg(scene: Drawing, record: RunRecord, *, title: str = "Workflow", states: S
         *(_svg_table(scene.nodes[i], counts[i], rows.of(record, states)) for i, rows in scene.loops.items()),
         *(_svg_times(node, record, facts.get(node.steps[0])) for node, _ in others if is_timed),
         *(_svg_warning(node) for node, _ in others if warned and not warned.isdisjoint(node.steps)),
+        *([_svg_text(escape(note), "k ink", (0, -_NOTE_PX))] if note else ()),
         *legend,
         "</svg>",
     ]
@@ -791,19 +980,26 @@ def _colours(counts: Sequence[Counter[State]]) -> str:
 def _svg_node(node: PictureNode, counts: Counter[State], record: RunRecord, states: Sequence[State]) -> str:
     state = _group_state(counts)
     place = f'x="{_number(node.x)}" y="{_number(node.y)}" width="{_number(node.width)}" height="{_number(node.height)}"'
-    lines = [*(("l", text) for text in node.label), *(("s", text) for text in node.below)]
+    is_filled = node.is_slow and state is StepStatus.DONE and not node.tiles
+    ink = "slow" if is_filled else str(state)
+    classes = ink + " g" * bool(node.tiles) + " minor" * node.is_minor + " thick" * node.is_slow
+    font = "l"
+    if node.is_low:
+        font = "s" if node.is_minor else "k" + " b" * node.is_slow
+    told = "" if node.has_lines else box_tally(counts, node.width)
+    lines = [*((font, text) for text in node.label), *(("s", text) for text in node.below)]
     left, top = _number(node.x + TEXT_LEFT), node.y + (node.head - (len(lines) - 1) * LINE_PX) / 2 + 4.5
     above = f'x="{_number(node.x + node.width)}" y="{_number(node.y - 3.5)}"'
     return "".join(
         [
             f"<g><title>{escape(_tooltip(node, counts, record))}</title>",
-            f'<rect class="{state}{" g" if node.tiles else ""}" {place} rx="{_ROUND:g}"/>',
-            _svg_mark(state, (node.x + 8, node.y + node.head / 2 - 8)),
+            f'<rect class="{classes}" {place} rx="{_ROUND:g}"/>',
+            _svg_mark(state, (node.x + 8, node.y + node.head / 2 - 8), ink),
             *(
-                f'<text class="{kind} {state}-t" x="{left}" y="{_number(top + i * LINE_PX)}">{escape(text)}</text>'
+                f'<text class="{kind} {ink}-t" x="{left}" y="{_number(top + i * LINE_PX)}">{escape(text)}</text>'
                 for i, (kind, text) in enumerate(lines)
             ),
-            f'<text class="n r" {above}>{text}</text>' if (text := box_tally(counts, node.width)) else "",
+            f'<text class="n r" {above}>{told}</text>' if told else "",
             *(_svg_tiles(node.tiles, [states[step] for step in node.steps]) if node.tiles else ()),
             "</g>",
         ]
@@ -816,7 +1012,7 @@ def _svg_table(node: PictureNode, counts: Counter[State], state: TableState) -> 
     return "".join(
         [
             f"<g><title>{escape(node.name)}: {_states(counts)}</title>",
-            f'<rect class="g" {place} rx="{_ROUND:g}" fill="#fff" stroke="{EDGE}"/>',
+            f'<rect class="g{" thick" * node.is_slow}" {place} rx="{_ROUND:g}" fill="#fff" stroke="{EDGE}"/>',
             _svg_text(box_tally(counts, node.width), "n r", (node.x + node.width, node.y - 3.5)),
             *table_parts(node.table, state),
             "</g>",
@@ -833,8 +1029,11 @@ def _svg_times(node: PictureNode, record: RunRecord, facts: FanOutFacts | None) 
     """Draw the time of a step above its box, or the facts of a fan-out below its tiles, as fan_out_foot.js does."""
     right = node.x + node.width
     if facts is None or node.tiles is None:
-        ran_s = StepRecord(record.table, node.steps[0]).ran_s or 0.0
-        return _svg_text(duration(ran_s), "n r", (right, node.y - 3.5)) if ran_s >= _TIMED_FROM_S else ""
+        ran_s = sum(StepRecord(record.table, step).ran_s or 0.0 for step in node.steps)
+        classes = "n r" + " b ink" * node.is_slow
+        return (
+            _svg_text(duration(ran_s), classes, node.time_at or (right, node.y - 3.5)) if ran_s >= _TIMED_FROM_S else ""
+        )
     left, right, text_y = node.x + _TILES_LEFT, right - _TILES_LEFT, node.y + node.height - _TILES_BELOW
     parts = [_svg_text(facts.took, "n", (left, text_y)), _svg_text(facts.each, "n r", (right, text_y))]
     bottom, pitch = text_y - LINE_PX + 1, (right - left) / facts.columns
@@ -870,8 +1069,8 @@ def _svg_warning(node: PictureNode) -> str:
     )
 
 
-def _svg_mark(state: State, corner: Point) -> str:
-    return f'<path class="m {state}-m" transform="translate({_at(corner)})" d="{LOOKS[state].mark}"/>'
+def _svg_mark(state: State, corner: Point, ink: str = "") -> str:
+    return f'<path class="m {ink or state}-m" transform="translate({_at(corner)})" d="{LOOKS[state].mark}"/>'
 
 
 def _svg_tiles(tiles: Tiles, of_steps: Sequence[State]) -> Iterable[str]:
@@ -916,6 +1115,8 @@ def _svg_legend(texts: Mapping[State, str], bottom: float, has_tiles: bool) -> t
 
 
 def _tooltip(node: PictureNode, counts: Counter[State], record: RunRecord) -> str:
+    if node.has_lines:
+        return "\n".join([f"{node.name}: {_states(counts)}", *(code_at(record, step) for step in node.steps)])
     if len(node.steps) > 1:
         return f"{node.name}: {_states(counts)}"
     plan = record.table.plan(node.steps[0])
@@ -1005,6 +1206,7 @@ class Picture(Scene, frozen=True):
     marks: dict[str, str]
     shapes: dict[str, Shape]
     legend: dict[str, str]
+    slowest: SlowestLine | None
 
 
 def picture(record: RunRecord, workflow: Workflow | None = None, scene: Drawing | None = None) -> dict[str, Any]:
@@ -1041,6 +1243,7 @@ def picture(record: RunRecord, workflow: Workflow | None = None, scene: Drawing 
             marks={state: LOOKS[state].mark for state in LIVE_STATES},
             shapes={state: LOOKS[state].shape for state in LIVE_STATES},
             legend={**{status: LOOKS[status].text for status in StepStatus}, Freshness.OUTDATED: EARLIER_OUTDATED},
+            slowest=scene.slowest,
         )
     )
     return values
@@ -1048,6 +1251,8 @@ def picture(record: RunRecord, workflow: Workflow | None = None, scene: Drawing 
 
 def _fold(fold: Fold, nodes: set[int], scene: Scene) -> PictureFold:
     label = f"{line(fold.name)} \N{MULTIPLICATION SIGN}{len(fold.steps)}"
+    if fold.subject is not None:
+        label = heading_of(fold.subject, len(fold.steps))
     label = shorten_end(label, min(scene.nodes[i].width for i in nodes) - _BESIDE_LABEL, SUBLABEL_PX)
     frame = None if len(nodes) == 1 else _frame(nodes, scene)
     return PictureFold(fold.name, label, tuple(fold.steps), len(nodes) == 1, frame)
@@ -1100,6 +1305,7 @@ def picture_steps(
         name = table.names[row]
         label = line(record.label(name) or item_at(row), 200)
         title = line(record._in_words(name) or (f"{name} ({label})" if label else code_of(record, name)), 200)
+        title = line(_main_line(record, row), 200) or title
         resources = tuple(map(line, sorted(table.resources[row])))
         needs = tuple(filter(node_of.__contains__, table.needs[row]))
         given = written.get(name, ())
