@@ -46,6 +46,7 @@ from mpreg_lab.view.summaries.loops import loops_of
 from mpreg_lab.view.summaries.notebook_cells import NotebookRecord
 from mpreg_lab.view.summaries.outlook import FRESHNESS_MARK, Freshness, Outlook, reason_rows
 from mpreg_lab.view.summaries.reasons import reason_of, reasons_without_time, time_saved
+from mpreg_lab.view.summaries.statements import ObservedRecord
 from mpreg_lab.view.summaries.tables import data_frame, event_rows, labelled_results
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord, StepStatus, consequential
 from mpreg_lab.workflow.steps.masking import Mask
@@ -190,7 +191,7 @@ def run_html(
     parts = [
         f'<div style="{_WARNING}">{escape(lacking)}</div>' if (lacking := partial_line(record)) else "",
         _why(record) if begun else "",
-        _graph(record, outlook, is_timed=has_additions) if steps else "",
+        _graph(record, outlook, is_timed=has_additions, is_report=rich) if steps else "",
         _reasons(record, outlook.reasons) if outlook else "",
         *(_error(record, group) for group in failures[:_RESULTS]),
         _more(len(failures) - _RESULTS, "error"),
@@ -256,13 +257,17 @@ def graph_html(record: RunRecord) -> str:
     return f"<div>{escape(headline(record))} {timing(took(record))}</div>{graph}"
 
 
-def _graph(record: RunRecord, outlook: Outlook | None, *, is_timed: bool) -> str:
+def _graph(record: RunRecord, outlook: Outlook | None, *, is_timed: bool, is_report: bool = False) -> str:
     states = outlook.states if outlook else shown_states(record)
     names = record.table.names[:50]
     first = [f"{line(code_of(record, name))} {state}" for name, state in zip(names, states, strict=False)]
     told = listed([*first, *record.table.names[50:]], 50, "step")
     is_fitted = is_timed or bool(outlook and loops_of(record))
-    picture = data_uri(svg(page_scene(record, page_px=_PAGE_PX if is_fitted else None), record, states=states))
+    drawing = svg(page_scene(record, page_px=_PAGE_PX if is_fitted else None), record, states=states)
+    if is_report and isinstance(record, ObservedRecord):
+        # An image has no tooltips, and only these have the whole reason of a loop that has run in order.
+        return f'<div style="margin-top:4px;overflow:auto">{" ".join(drawing.splitlines())}</div>'
+    picture = data_uri(drawing)
     marked = 'class="mpreg-timing" ' * is_timed
     return f'<div style="margin-top:4px"><img {marked}alt="Dependency graph: {escape(told)}" src="{picture}"></div>'
 
