@@ -42,6 +42,8 @@ def main() -> int:
         programs = [program for program in programs if any(name in program.name for name in options.names)]
     elif options.command == "check" and not options.weekly:
         programs = [program for program in programs if not program.is_weekly]
+    if options.parallel:
+        programs = [program for program in programs if "%%mpreg_parallel" in program.text]
     if not programs:
         sys.exit(f"No program has {' or '.join(options.names)} in its name.")
     return {"check": check, "record": record, "show": show}[options.command](programs, options)
@@ -54,7 +56,7 @@ def check(programs: list[Program], options: argparse.Namespace) -> int:
 
     def check_one(checker: Checker, program: Program) -> None:
         started_s = time.monotonic()
-        verdict = verdicts[program.name] = checker.check(program, records, reasons)
+        verdict = verdicts[program.name] = checker.check(program, records, reasons, draws_all=options.weekly)
         if options.verbose:
             _say(f"{time.monotonic() - started_s:5.1f} s  {program.name}")
         for finding in verdict.findings:
@@ -177,6 +179,7 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("command", choices=["check", "record", "show"])
     parser.add_argument("names", nargs="*", metavar="NAME")
     parser.add_argument("--weekly", action="store_true", help="also check the weekly programs and crossings")
+    parser.add_argument("--parallel", action="store_true", help="only the programs with a parallel cell")
     parser.add_argument("--release", action="append", choices=read_releases(), help="use only this record")
     parser.add_argument("--commit", help="run the package of this commit")
     parser.add_argument("--again", action="store_true", help="also record the programs that the record has")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -16,6 +17,9 @@ from tests.gate.records import Reason, Record
 from tests.gate.trials import Seen, run_program
 
 WHOLE = "whole"
+DRAWN = ("first/", "graph/")
+"""The programs whose parallel cells also run with `--graph` in the check of each commit."""
+_PARALLEL = re.compile(r"^%%mpreg_parallel\b", re.MULTILINE)
 
 
 @dataclass
@@ -49,8 +53,10 @@ class Checker:
         splitter = package / "mpreg_lab" / "stages" / "splitter.py"
         self._can_stay_whole = splitter.exists() and "IS_ENABLED" in splitter.read_text("utf-8")
 
-    def check(self, program: Program, records: Iterable[Record], reasons: list[Reason]) -> Verdict:
-        """Compare a program with the releases, and with itself without splitting."""
+    def check(
+        self, program: Program, records: Iterable[Record], reasons: list[Reason], *, draws_all: bool = False
+    ) -> Verdict:
+        """Compare a program with the releases, and with itself without splitting and with `--graph`."""
         plain_runs: list[list[Seen | None]] = []
         now = self._outcomes(program, Way.PRODUCT, plain_runs)
         findings = faults_in(program, now)
@@ -77,7 +83,21 @@ class Checker:
             elif not any(reason.is_justified(finding.aspect, baselines[finding.baseline]) for reason in excuses):
                 text = f"{finding.text}. Its reason does not count: {finding.baseline} was right (see reasons.toml)"
                 verdict.findings.append(replace(finding, text=text))
+        if _PARALLEL.search(program.text) and (draws_all or program.name.startswith(DRAWN)):
+            verdict.findings += self._changes_by_graph(program, now, plain_runs)  # No reason excuses these.
         return verdict
+
+    def _changes_by_graph(
+        self, program: Program, now: list[Outcome], plain_runs: list[list[Seen | None]]
+    ) -> list[Finding]:
+        """Return the differences in both directions, because the flag only observes."""
+        cells = [replace(cell, code=cell.code and _PARALLEL.sub(r"\g<0> --graph", cell.code)) for cell in program.cells]
+        drawn = self._outcomes(replace(program, cells=tuple(cells)), Way.PRODUCT, plain_runs)
+        return [
+            *faults_in(program, drawn),
+            *findings_in(program, drawn, "itself without --graph", [outcome.facts for outcome in now]),
+            *findings_in(program, now, "itself with --graph", [outcome.facts for outcome in drawn]),
+        ]
 
     def observe(self, program: Program) -> list[Outcome]:
         """Return what each cell of a program does."""
