@@ -21,8 +21,8 @@ from mpreg_lab.support.deprecation import user_line
 from mpreg_lab.types import NodeName, RunId, StepName
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import SENT_FUNCTION, did_you_mean, validate
-from mpreg_lab.workflow.record import RunRecord
-from mpreg_lab.workflow.scheduling.events import Abort, Began, Event, Execute, Freed, Raised, Returned, Tick
+from mpreg_lab.workflow.record import MEASURED_S, RunRecord, Usage
+from mpreg_lab.workflow.scheduling.events import Abort, Began, Execute, Freed, Raised, Returned, Tick
 from mpreg_lab.workflow.scheduling.failures import failure_of
 from mpreg_lab.workflow.scheduling.fallbacks import (
     ShortenedLists,
@@ -35,8 +35,10 @@ from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 from mpreg_lab.workflow.scheduling.sites import is_one_of_several, site_of
 
 from .calling.invoke import Arguments, Invocation, arguments_of, invoke_async, is_of_function
+from .calling.overhead import overhead_of
 from .driver import Driver
 from .settings.seeds import seed_of
+from .stopwatch import Stopwatch
 
 HERE = NodeName("here")
 """The name of the only node."""
@@ -128,7 +130,9 @@ class InlineRun:
         started_s = driver.now_s
         driver.feed([Began(started_s, piece.key, piece.attempt, started_s)])
         step = piece.step
-        event: Event
+        event: Raised | Returned
+        stopwatch = Stopwatch()
+        began_s = runtime.monotonic()
         enter_step(self._id, step.name, piece.attempt, HERE)
         try:
             function = self._functions[step.function]
@@ -140,7 +144,8 @@ class InlineRun:
                 piece = replace(piece, step=replace(step, args=args, kwargs=kwargs))
             wait = None if step.timeout_s is None else partial(self._until_aborted, piece)
             seed = None if step.seed is None else seed_of(step.seed, step.seed_position, step.name)
-            value = await invoke_async(function, self._arguments(piece), Invocation(self._id, step.name, seed), wait)
+            how = Invocation(self._id, step.name, seed)
+            value = await invoke_async(function, self._arguments(piece), how, wait, stopwatch)
         except asyncio.CancelledError:
             if (piece.key, piece.attempt) in self._aborted:
                 return False
@@ -169,6 +174,8 @@ class InlineRun:
             event = Returned(ended_s, piece.key, piece.attempt, started_s, ended_s, value)
         finally:
             leave_step()
+        if ended_s - started_s >= MEASURED_S and (overhead := overhead_of(stopwatch, began_s, runtime.monotonic())):
+            event = replace(event, usage=Usage(overhead=overhead))
         # A sync function blocks the event loop, so its timeout may be due before the result is processed.
         driver.feed([event] if step.timeout_s is None else [Tick(ended_s), event])
         return isinstance(event, Returned)

@@ -53,6 +53,13 @@ class Stopwatch:
             self.stopped_s = runtime.monotonic()
             self.at_stop = None if self.stopped_s < self.due_s else read_counters()
 
+    def cover(self, started_s: float, stopped_s: float) -> None:
+        """Set both marks afterwards, for a call of the quick loop."""
+        self.started_s = started_s
+        self.stopped_s = stopped_s
+        self.at_start = None
+        self.at_stop = None
+
 
 class _Imported(runtime.local):
     total_s = 0.0

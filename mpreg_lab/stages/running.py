@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.seed_watch import SeedWatch
-from mpreg_lab.engine.output import current_output
+from mpreg_lab.engine.output import current_output, current_stopwatch
 from mpreg_lab.errors import MpregError
 from mpreg_lab.step_context import current_step, is_in_step
 from mpreg_lab.system.machine import usable_processors
@@ -182,7 +182,7 @@ def _run_item(body: FunctionType, output: str, terms: Terms, inputs: dict[str, A
 @wrapper  # Tracebacks begin after its frame.
 def _run_in_any_case(body: FunctionType, output: str, terms: Terms, inputs: dict[str, Any]) -> Any:
     check = _begin_check(body, terms, inputs) if terms.is_moved and is_in_step() else None
-    result = run_block(body, output, **inputs)
+    result = _run_timed(body, output, inputs)
     if check is not None and (changes := check.changes()):
         raise NeedsNotebookError(f"a call has changed {changes[0].name!r}")
     if type(result) is Missing:
@@ -197,7 +197,7 @@ def _run_or_decline(body: FunctionType, output: str, terms: Terms, inputs: dict[
         return progress.declined
     check = _begin_check(body, terms, inputs)
     try:
-        result = run_block(body, output, **inputs)
+        result = _run_timed(body, output, inputs)
     except StopIteration:  # It ends a `map`, and is an error in other loops. The rest does either.
         progress.declined = Declined("a call has raised StopIteration", affects_later=True)
         return progress.declined
@@ -212,6 +212,17 @@ def _run_or_decline(body: FunctionType, output: str, terms: Terms, inputs: dict[
         if progress.room_bytes < 0:
             progress.declined = Declined("the results of all items would take too much memory")
     return result
+
+
+@wrapper
+def _run_timed(body: FunctionType, outputs: str | tuple[str, ...], inputs: dict[str, Any]) -> Any:
+    """Run the user's statements. What a stage or a rest does around them counts as overhead."""
+    stopwatch = current_stopwatch()
+    stopwatch.start()
+    try:
+        return run_block(body, outputs, **inputs)
+    finally:
+        stopwatch.stop()
 
 
 def _begin_check(body: FunctionType, terms: Terms, inputs: dict[str, Any]) -> ChangeCheck:
@@ -248,7 +259,7 @@ def run_rest(body: FunctionType, outputs: str | tuple[str, ...], /, **inputs: An
     replays = {replay_name(number): Replay(number, **loop) for number, loop in enumerate(loops)}
     began_s = runtime.monotonic()
     try:
-        return _without_excerpts(run_block(body, outputs, **inputs, **replays), outputs)
+        return _without_excerpts(_run_timed(body, outputs, inputs | replays), outputs)
     except Stop:
         return None
     finally:

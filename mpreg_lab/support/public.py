@@ -120,7 +120,8 @@ MEMBERS = {
     "workflow.record.StepStatus": """
         CACHED CANCELLED DONE FAILED QUEUED RETRYING REUSED RUNNING SKIPPED WAITING ended succeeded
     """,
-    "workflow.record.Usage": "cpu_s failed_calls in_bytes kept_s memory_bytes out_bytes processors set_ups",
+    "workflow.record.Usage": "cpu_s failed_calls in_bytes kept_s memory_bytes out_bytes overhead processors set_ups",
+    "workflow.record.Overhead": "after_s before_s packing_s total_s",
     # Errors
     "errors.MpregError": "step",
     "errors.CycleError": "steps",

@@ -15,6 +15,7 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.engine.settings import library_locks
 from mpreg_lab.engine.settings.library_follower import follower
+from mpreg_lab.engine.stopwatch import imported
 from mpreg_lab.support.patches import Patch, Patches
 
 from .seeded_imports import watching_import
@@ -38,7 +39,9 @@ class _Imports(runtime.local):
     def end(self) -> None:
         self._depth -= 1
         if not self._depth:
-            self.spans.append((self._began_s, runtime.monotonic()))
+            ended_s = runtime.monotonic()
+            self.spans.append((self._began_s, ended_s))
+            imported.total_s += ended_s - self._began_s
 
 
 _imports = _Imports()

@@ -7,6 +7,7 @@ the counters are read at most once per millisecond before a step.
 from __future__ import annotations
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.stopwatch import Counters
 from mpreg_lab.system.machine import PeakMemory
 from mpreg_lab.values.copies import differences
 from mpreg_lab.workflow.record import MEASURED_S, Usage
@@ -58,6 +59,20 @@ class Meter:
         # Since the counter was read, the thread may also have run short steps.
         return Usage(min(ran_s, runtime.thread_time() - self._cpu_s))
 
+    def counts_process(self, *, alone: bool) -> bool:
+        """Return whether the processor time of the current step includes all threads."""
+        return alone and self._alone and _process is not None
+
+    def thread_s_until(self, counters: Counters | None) -> float:
+        """Return the processor time of this thread from the last reading until a mark of the current step."""
+        return 0.0 if counters is None else counters.thread_s - self._cpu_s
+
+    def cpu_s_between(self, start: Counters | None, stop: Counters, *, alone: bool) -> float:
+        """Return the processor time between two marks, as `usage` counts it. None stands for the last reading."""
+        if alone and self._alone and _process is not None:
+            return stop.process_s - (_process.read_s if start is None else start.process_s)
+        return self.thread_s_until(stop) - self.thread_s_until(start)
+
     def large_growth(self, now_s: float, *, alone: bool) -> int | None:
         """Return how much the process has grown since the last reading, if that is large. Measure anew from now on."""
         grown_bytes = self.usage(0.0, alone=alone).memory_bytes or 0
@@ -74,6 +89,11 @@ class _Process:
         self._memory_due_s = 0.0
         """The processor time from which the memory may have grown by much."""
         self._only_large = False
+
+    @property
+    def read_s(self) -> float:
+        """The processor time at the last reading."""
+        return self._cpu_s
 
     def read(self, *, only_large: bool) -> None:
         """Measure the usage from now on."""

@@ -124,8 +124,11 @@ def returned_many(
         total_s = mean_s * len(keys)
         cached = [key for key in keys if key in outcome.cached] if outcome.cached else ()
         printed = {key: outcome.printed[key] for key in keys if key in outcome.printed} if outcome.printed else {}
+        usage = {key: outcome.usage[key] for key in keys if key in outcome.usage} if outcome.usage else {}
         times = started_s[part], ended_s[part]
-        events.append(ReturnedMany(now_s, keys, *times, values[part], total_s, payload_of, node, cached, printed))
+        events.append(
+            ReturnedMany(now_s, keys, *times, values[part], total_s, payload_of, node, cached, printed, usage)
+        )
         start = part.stop
     return events
 

@@ -533,6 +533,8 @@ class RunCalls:
         if outcome.weight_bytes and self._scheduler.attempts.is_current(key, outcome.attempt):
             self._results.weights[key] = outcome.weight_bytes
         ended_s = known_s = now_s - outcome.idle_s
+        if usage is not None:
+            ended_s -= usage.overhead.packing_s
         was_sent = self._sent[key] is not _NOT_SENT
         if was_sent:
             ended_s -= self._one_way_s(node, outcome, now_s)
@@ -676,7 +678,10 @@ class RunCalls:
             return 0.0
         # If the call had to wait for its link to open, the transfer began at that moment.
         sent_s = max(self._sent[outcome.key][0], self._sender.open_since_s(node))
-        return max(0.0, now_s - sent_s - outcome.waited_s - (outcome.ran_s or 0.0) - outcome.idle_s) / 2
+        on_node_s = outcome.waited_s + (outcome.ran_s or 0.0) + outcome.idle_s
+        if outcome.usage is not None:
+            on_node_s += outcome.usage.overhead.packing_s
+        return max(0.0, now_s - sent_s - on_node_s) / 2
 
     def _received_bytes(self, key: int, node: NodeName) -> int | None:
         """Return the size of the values that a node has received for a step. None if no bytes were sent.

@@ -29,6 +29,7 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.calling.guards import Guards
 from mpreg_lab.engine.calling.interrupt import interruptible_on
 from mpreg_lab.engine.calling.invoke import Arguments, end_child
+from mpreg_lab.engine.calling.overhead import overhead_of
 from mpreg_lab.engine.calling.step_watch import StepWatch
 from mpreg_lab.engine.calling.usage import FILLING_S
 from mpreg_lab.engine.output import Printed
@@ -67,6 +68,7 @@ from mpreg_lab.values.packing.known_classes import KnownClasses
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.cell_lines import LEAST_ROOM_BYTES
 from mpreg_lab.workflow.ranges import pack_offsets
+from mpreg_lab.workflow.record import MEASURED_S, Usage
 
 from .caller import Caller
 from .jobs import Job
@@ -93,6 +95,7 @@ class BatchCalls(Sequence[Call]):
             each would keep the garbage collector busy.
         of_cache: The outcomes of those among them that have used the cache, by their keys.
         printed: The output of those among them that have any, by their keys.
+        usage: The overhead of those among them that have any, by their keys.
         items: The arguments of the calls. None until `load` has succeeded.
         repeated: The values that the items repeat, if they are loaded and there are any.
         began_s: When a thread began with its calls. Infinite until then, and while its blocks are loaded.
@@ -109,6 +112,7 @@ class BatchCalls(Sequence[Call]):
         self.done: list[Any] = []
         self.of_cache: dict[int, CallReturned] = {}
         self.printed: dict[int, str] = {}
+        self.usage: dict[int, Usage] = {}
         self.items: Sequence[Item] | None = None
         self.began_s = math.inf
         self._sent: SentFunction | None = None
@@ -241,6 +245,8 @@ class BatchCalls(Sequence[Call]):
         done = BatchReturned(spans_of(keys), values, origin_s, began, ended, total_s, runtime.monotonic())
         if self.printed:
             done = replace(done, printed={key: self.printed.pop(key) for key in keys if key in self.printed})
+        if self.usage:
+            done = replace(done, usage={key: self.usage.pop(key) for key in keys if key in self.usage})
         if not self.of_cache:
             return done
         outcomes = [self.of_cache.pop(key) for key in keys if key in self.of_cache]
@@ -382,6 +388,11 @@ def _make_quick_calls(
     meter.read(now(), alone=caller.was_alone(now()), only_large=True)
     filling_s = math.inf if state is None else FILLING_S
     grown_bytes = None
+    stopwatch = printed.stopwatch
+    stopwatch.due_s = math.inf
+    stopwatch.takes_turns = turn is not None
+    # Only watches and slow copies set marks. Without them, an item has no overhead.
+    notable_s = MEASURED_S if entered.watched or with_arguments or copies is not None else filling_s
     following: int | None = position
     guards = after_each = after_last = None
     try:
@@ -421,6 +432,7 @@ def _make_quick_calls(
                 item = items[at]
                 if with_arguments and at in with_arguments:
                     args, kwargs = caller.arguments_in_batch(job, with_arguments[at], given)
+                    stopwatch.start()
                     has_objects = True
                 elif copies is not None:
                     args, kwargs = copies.arguments(item, first, printed)
@@ -461,9 +473,12 @@ def _make_quick_calls(
                 if after_last is not None and (is_last or has_changes or job.dropped):
                     variables.run(after_last)
                 is_plain = not holding or (run, steps[at], 1) not in holding
-                if (ran_s := ended_s - began_s) >= filling_s:
-                    grown_bytes = meter.large_growth(ended_s, alone=caller.was_alone(calls.began_s))
-                    is_plain = is_plain and grown_bytes is None
+                if (ran_s := ended_s - began_s) >= notable_s:
+                    if (overhead := overhead_of(stopwatch, began_s, ended_s)) is not None:
+                        calls.usage[key] = Usage(overhead=overhead)
+                    if ran_s >= filling_s:
+                        grown_bytes = meter.large_growth(ended_s, alone=caller.was_alone(calls.began_s))
+                        is_plain = is_plain and grown_bytes is None
                 if is_weighed and estimated_bytes(value) > LEAST_ROOM_BYTES:
                     is_plain = False
                 if is_plain and (small := small_result_of(value, classes, result_bytes)) is not ...:
@@ -477,6 +492,9 @@ def _make_quick_calls(
                     calls.done.extend((key, began_s, ended_s, small))
                 else:
                     del args, kwargs, item  # Otherwise, a result that is an argument would be copied.
+                    if stopwatch.started_s < began_s:
+                        stopwatch.cover(began_s, ended_s)
+                    stopwatch.stop()
                     value = copied_result(value)
                     outcome = caller.returned(job, calls.without_arguments(at), value, began_s, printed, None)
                     if ran_s >= filling_s and outcome.usage is not None:
@@ -540,6 +558,7 @@ class _Copies:
             self._uncounted_s += took_s
         else:
             self._count(began_s, took_s, before_s, printed)
+            printed.stopwatch.start()
         return arguments
 
     def _count(self, began_s: float, took_s: float, before_s: float | None, printed: Printed) -> None:

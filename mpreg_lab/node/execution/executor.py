@@ -46,6 +46,7 @@ from mpreg_lab.step_context import cancel_started, enter_step
 from mpreg_lab.types import FunctionName, NodeName, RunId
 from mpreg_lab.values.items import small_result_in
 from mpreg_lab.workflow.cell_lines import LEAST_ROOM_BYTES
+from mpreg_lab.workflow.record import MEASURED_S, Usage
 
 from .batches import BatchCalls, make_batch
 from .caller import Caller, attempt_of
@@ -53,6 +54,7 @@ from .dispatcher import TICK_S, Dispatcher
 from .jobs import Job, JobsByRun, Report
 from .journal import Journal, tag_of
 from .stack_probe import ProbedNode, running_stacks
+from .step_times import add_overhead
 
 MAX_CHAINS = 100_000
 """The maximum number of chains on a node. It suffices for the largest workflows, and takes some hundred megabytes."""
@@ -409,6 +411,7 @@ class Executor:
             return False
         if began_s >= meter.due_s:
             meter.read(began_s, alone=self._used == 1, only_large=job.position > 0 and _is_batch(job))
+        printed.stopwatch.due_s = began_s + MEASURED_S
         printed.place = self.node_values, call.key, call.submitted
         # Not in a variable: an exception refers to this frame, and would keep itself and all arguments alive.
         return self._put(job, self.caller.call(job, call, function, began_s, printed))
@@ -537,6 +540,8 @@ class Executor:
             if (began_s := self._begin(job, call)) is None:
                 break
             enter_step(job.run, call.step, call.attempt, self._node, printed)
+            printed.stopwatch.due_s = began_s + MEASURED_S
+            printed.stopwatch.takes_turns = call.caching is not None  # It awaits the lookup.
             printed.place = self.node_values, call.key, call.submitted
             try:
                 # Not in a variable, as in `make_calls`.
@@ -558,13 +563,15 @@ class Executor:
 
     def _put(self, job: Job, outcome: CallReturned | CallFailed) -> bool:
         """Store an outcome for the next report. Return whether the chain continues."""
+        # On threads, the processor time of the first call shows whether batches take turns for the GIL.
+        is_measured = not job.position and outcome.usage is not None and not job.pack
+        if job.since_s is not None and runtime.monotonic() - job.since_s >= MEASURED_S:
+            add_overhead(job, outcome, job.since_s, alone=self._was_alone(job.since_s))
         if holding:
             attempt = job.run, job.calls[job.position].step, outcome.attempt
             if outcome.usage is not None and job.since_s is not None:
-                outcome.usage.set_ups = set_ups_of(attempt, job.since_s)
+                outcome.usage.set_ups = set_ups_of(attempt, job.since_s + outcome.usage.overhead.before_s)
             end_step(attempt)
-        # On threads, the processor time of the first call shows whether batches take turns for the GIL.
-        is_measured = not job.position and outcome.usage is not None and not job.pack
         if not is_measured and type(job.calls) is BatchCalls and self._put_small(job, job.calls, outcome):
             return True
         if outcome.ran_s is not None:
@@ -616,6 +623,8 @@ class Executor:
                 self.journal.ended(job.run, outcome)
         elif self.journal is not None:
             self.journal.returned(tag_of(job.run), outcome.key, outcome.ran_s, small)
+        if outcome.usage is not None and outcome.usage.overhead.total_s:
+            calls.usage[outcome.key] = Usage(overhead=outcome.usage.overhead)
         began_s, job.since_s, job.told = job.since_s, None, False
         calls.done.extend((outcome.key, began_s, began_s + outcome.ran_s, small))
         return True

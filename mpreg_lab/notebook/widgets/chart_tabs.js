@@ -17,7 +17,7 @@ const CHARACTER_WIDTH = 6.2;
 const ZOOM_FACTOR = 10;
 const SHORTEST_WINDOW_S = 1e-5;
 const DRAG_PX = 5;
-const SPAN_LAYERS = { waiting: 0, travelling: 1, running: 2 };
+const SPAN_LAYERS = { waiting: 0, travelling: 1, overhead: 1, running: 2 };
 const MARKED = ["failed", "retrying", "cancelled"];
 
 /**
@@ -339,6 +339,7 @@ export class TimelineTab {
       return element("div", {
         class: `mpreg-span mpreg-span-${span.kind}`,
         style,
+        title: span.kind === "overhead" ? `copies and checks: ${formatDuration(duration_s)}` : "",
       });
 
     const hasMark = MARKED.includes(bar.status);
@@ -389,6 +390,8 @@ export class TimelineTab {
     const layers = timeline.lanes.flatMap((lane) => (this.isFolded(lane) ? lane.load : []));
     const marked = new Set(layers.flatMap((layer) => (layer.function ? [] : [layer.status])));
     const hasBars = timeline.lanes.some((lane) => !this.isFolded(lane));
+    const bars = timeline.lanes.flatMap((lane) => (this.isFolded(lane) ? [] : lane.bars));
+    const hasOverhead = bars.some((bar) => bar.spans.some((span) => span.kind === "overhead"));
     return element(
       "div",
       { class: "mpreg-legend" },
@@ -396,6 +399,7 @@ export class TimelineTab {
       ...[...marked].map((status) => legendItem(status, `mpreg-${status}`, "background:var(--stroke)")),
       hasBars ? legendItem("queued", "mpreg-key-waiting") : null,
       hasBars ? legendItem("in transit", "mpreg-key-travelling") : null,
+      hasOverhead ? legendItem("copies and checks", "mpreg-key-overhead") : null,
       hasBars && timeline.critical.length ? legendItem("critical path", "mpreg-key-critical") : null,
     );
   }

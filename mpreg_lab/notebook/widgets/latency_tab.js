@@ -18,6 +18,7 @@ const MARK_LABEL_PX = 28;
 const PHASES = {
   queued: "The step was ready and a slot was free, but it had not begun: imports, a limit or a delay",
   "in transit": "Its call or its result was being sent",
+  "copies and checks": "The node loaded, copied, compared or pickled values, before and after the function",
   computing: "The function used a processor",
   blocked: "The function had begun, and was held up by a service, a file, a lock or a busy processor",
   running: "The function ran, and its processor time is not known",
@@ -409,7 +410,7 @@ function createMarkLabels(marks, numbers) {
  */
 function createShares({ bars, phases }) {
   /** @param {string} phase */
-  const classOf = (phase) => `mpreg-share-${phase.replace(" ", "-")}`;
+  const classOf = (phase) => `mpreg-share-${phase.replaceAll(" ", "-")}`;
   const max_s = Math.max(...bars.map((bar) => bar.total_s));
   const rows = bars.map(({ name, parts, text }) => {
     const pieces = Object.entries(parts).map(([phase, phase_s]) =>

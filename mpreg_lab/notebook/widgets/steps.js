@@ -81,8 +81,8 @@ export function mergeSteps(base, changes) {
   /** @type {StepStates} */
   const merged = { ...steps, queued_s: [], ran_s: [], travel_s: [] };
   for (const row of (base?.row ?? []).concat(changes.row)) {
-    const back_s = started_s[row] === null ? null : between(ended_s[row], known_s[row]);
-    merged.queued_s[row] = between(ready_s[row], started_s[row], back_s ?? 0);
+    const back_s = started_s[row] === null ? null : between(ended_s[row], known_s[row], steps.after_s?.[row] ?? 0);
+    merged.queued_s[row] = between(ready_s[row], started_s[row], (back_s ?? 0) + (steps.before_s?.[row] ?? 0));
     merged.ran_s[row] = between(started_s[row], ended_s[row]);
     merged.travel_s[row] = back_s === null ? null : 2 * back_s;
   }

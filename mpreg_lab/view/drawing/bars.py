@@ -17,10 +17,11 @@ from mpreg_lab.view.formats.style import line
 from mpreg_lab.view.summaries.stretches import Stretch, stretches
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus, StepTable
 
-SpanKind = Literal["waiting", "travelling", "running"]
+SpanKind = Literal["waiting", "travelling", "overhead", "running"]
 
+_ON_NODE = ("overhead", "running")
 MOST_BARS = 700
-"""More attempts are merged. A bar has up to six elements on a page."""
+"""More attempts are merged. A bar has up to eight elements on a page."""
 _PIXELS = 600
 """The approximate width of the time axis."""
 
@@ -117,8 +118,9 @@ def bars_in(record: RunRecord, window: Window, now_s: float) -> Lanes:
         for key in keys:
             for node, bar in _bars(table, key, now_s):
                 if is_crowded:
-                    bar = replace(bar, spans=tuple([span for span in bar.spans if span.kind == "running"]))
-                if bar.spans and bar.busy[0] <= window.end_s and bar.busy[1] >= window.start_s:
+                    bar = replace(bar, spans=tuple([span for span in bar.spans if span.kind in _ON_NODE]))
+                held = [span for span in bar.spans if span.kind in _ON_NODE] or bar.spans
+                if held and held[0].start_s <= window.end_s and held[-1].end_s >= window.start_s:
                     lanes[node].append(bar)
     return {
         node: [replace(bar, spans=window.crop(bar.spans), set_ups=window.crop(bar.set_ups)) for bar in _packed(bars)]
@@ -129,7 +131,7 @@ def bars_in(record: RunRecord, window: Window, now_s: float) -> Lanes:
 def _keys_in(table: StepTable, stretch: Stretch, window: Window) -> range:
     """Return the steps that may have a bar in a window. Items that wait in a batch have none."""
     first = stretch.rows[0]
-    if stretch.has_run and first not in table.earlier:
+    if stretch.has_run and first not in table.earlier and not table.overhead(first).total_s:
         return stretch.rows[
             bisect_left(stretch.ended_s, window.start_s) : bisect_right(stretch.started_s, window.end_s)
         ]
@@ -191,7 +193,7 @@ def _bars(table: StepTable, key: int, now_s: float) -> Iterable[tuple[NodeName |
     ready_s = step.ready_s
     for number, earlier in enumerate(step.earlier, 1):
         started_s = earlier.ended_s if earlier.started_s is None else earlier.started_s
-        spans = _spans(ready_s, earlier.sent_s, earlier.sent_s, started_s, earlier.ended_s)
+        spans = _spans(ready_s, earlier.sent_s, earlier.sent_s, started_s, started_s, earlier.ended_s)
         yield earlier.node, Bar(name, key, function, number, StepStatus.RETRYING, spans, earlier.ended_s - started_s)
         ready_s = earlier.ended_s
     if step.sent_s is None or step.status is StepStatus.RETRYING or step.attempts <= len(step.earlier):
@@ -200,10 +202,13 @@ def _bars(table: StepTable, key: int, now_s: float) -> Iterable[tuple[NodeName |
     if step.started_s is None:
         spans = _spans(ready_s, step.sent_s, now_s if step.known_s is None else step.known_s)
     else:
+        overhead = table.overhead(key)
+        arrived_s = step.started_s - overhead.before_s
+        packed_s = ended_s + overhead.after_s + overhead.packing_s
         # The transit time is assumed to be the same in both directions, but the step cannot start before it was sent.
-        left_s = max(step.sent_s, step.started_s - (step.travel_s or 0.0) / 2)
+        left_s = max(step.sent_s, arrived_s - (step.travel_s or 0.0) / 2)
         known_s = ended_s if step.known_s is None else step.known_s
-        spans = _spans(ready_s, step.sent_s, left_s, step.started_s, ended_s, known_s)
+        spans = _spans(ready_s, step.sent_s, left_s, arrived_s, step.started_s, ended_s, packed_s, known_s)
     ran_s = 0.0 if step.started_s is None else max(0.0, ended_s - step.started_s)
     yield step.node, Bar(name, key, function, step.attempts, step.status, spans, ran_s, set_ups=_set_ups(step, ended_s))
 
@@ -217,7 +222,7 @@ def _set_ups(step: StepRecord, ended_s: float) -> tuple[SetUpSpan, ...]:
     return tuple(sorted(found, key=lambda span: span.start_s))
 
 
-_KINDS: tuple[SpanKind, ...] = ("waiting", "travelling", "running", "travelling")
+_KINDS: tuple[SpanKind, ...] = ("waiting", "travelling", "overhead", "running", "overhead", "travelling")
 
 
 def _spans(ready_s: float | None, sent_s: float, *ends_s: float) -> tuple[Span, ...]:

@@ -146,7 +146,7 @@ def critical_rows(record: RunRecord) -> list[int]:
     for row in topological(len(table), edges):
         if (end_s := _known_end(step := StepRecord(table, row))) is not None:
             starts_s = (*(attempt.started_s for attempt in step.earlier), step.started_s)
-            start_s = next((at_s for at_s in starts_s if at_s is not None), end_s)
+            start_s = next((at_s for at_s in starts_s if at_s is not None), end_s) - table.overhead(row).before_s
             before_s, count = (0.0, 0) if (need := last_of(table.needs[row])) is None else longest[need]
             longest[row] = before_s + max(0.0, end_s - start_s), count + 1
     path: list[int] = []
@@ -360,6 +360,8 @@ _FAULT_ROW = 18
 _BAR = 16
 INK = "#76808c"
 """Readable on light and dark backgrounds."""
+OVERHEAD_COLOUR = "#8c6d5a"
+"""Differs from the colours of functions and of the other phases."""
 _DARK, _LIGHT = "#1b1f24", "#ffffff"
 _STYLE = (
     f"text{{font:{_TEXT_PX:g}px system-ui,-apple-system,'Segoe UI',Roboto,'Noto Sans',sans-serif;fill:{INK}}}"
@@ -432,6 +434,8 @@ def timeline_svg(record: RunRecord) -> str:
         top += _height(lane) + 8
     marked = {layer.status for lane in drawn.lanes for layer in lane.load if not layer.function}
     legend = {line(function): colour for function, colour in list(colours.items())[: 6 - len(marked)]}
+    if any(span.kind == "overhead" for lane in drawn.lanes if not lane.load for bar in lane.bars for span in bar.spans):
+        legend = {"copies and checks": OVERHEAD_COLOUR} | dict(list(legend.items())[: 5 - len(marked)])
     chart.legend(legend | {str(s): PALETTE[s].light.stroke for s in _MARKED if s in marked}, bottom + 40)
     return chart.document(bottom + 48, "Timeline")
 
@@ -493,12 +497,16 @@ def _draw_lane(chart: Chart, record: RunRecord, lane: Lane, top: float, colours:
                 if bar.critical:
                     lines.setdefault((3, "k", INK), []).append(f"M{x:g} {y + 10:g}h{width:.4g}")
             if width > 0:
-                style = {"waiting": (0, "w", INK), "travelling": (1, "t", colour), "running": (2, "p", colour)}[
-                    span.kind
-                ]
+                style = {
+                    "waiting": (0, "w", INK),
+                    "travelling": (1, "t", colour),
+                    "overhead": (1, "v", OVERHEAD_COLOUR),
+                    "running": (2, "p", colour),
+                }[span.kind]
                 lines.setdefault(style, []).append(f"M{x:g} {y:g}h{width:.4g}")
     for (_, kind, colour), pieces in sorted(lines.items()):
-        chart.add("path", class_=kind, stroke=colour, d="".join(pieces))
+        thickness = {"stroke_width": _BAR / 2} if kind == "v" else {}
+        chart.add("path", class_=kind, stroke=colour, d="".join(pieces), **thickness)
     for bar, x, width in bars:
         _draw_text(chart, record, bar, x, width, top + bar.row * ROW + 3, colours)
         for set_up in bar.set_ups:

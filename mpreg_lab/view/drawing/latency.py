@@ -24,7 +24,7 @@ from .layout import depths
 
 HISTOGRAM_FROM = 25
 """Fewer calls are dots."""
-PHASES = ("queued", "in transit", "computing", "blocked", "running")
+PHASES = ("queued", "in transit", "copies and checks", "computing", "blocked", "running")
 _FEWEST_CALLS = {50: 3, 90: 10, 99: 100}
 """With fewer calls, a percentile says no more than the maximum."""
 _LEAST_SHARE = 0.005

@@ -8,7 +8,7 @@ from mpreg_lab.view.formats.style import PALETTE, function_colours, line, text_w
 from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 
-from .charts import INK, LEFT, ROW, WIDTH, Chart
+from .charts import INK, LEFT, OVERHEAD_COLOUR, ROW, WIDTH, Chart
 from .histograms import Scale
 from .latency import PHASES, Distribution, FunctionLatency, Latency, TimeBar, latency
 
@@ -22,7 +22,9 @@ _DOTS_PX, _LEVEL_PX = 28, 4.5
 _LEAST_BAR_PX = 3.0
 _MARK_LABEL_PX = 26.0
 _FAILED = PALETTE[StepStatus.FAILED].light.stroke
-_PHASE_COLOURS = dict(zip(PHASES, ("#a9b2bd", "#e69f00", "#0072b2", "#7fb9dd", "#009e73"), strict=True))
+_PHASE_COLOURS = dict(
+    zip(PHASES, ("#a9b2bd", "#e69f00", OVERHEAD_COLOUR, "#0072b2", "#7fb9dd", "#009e73"), strict=True)
+)
 
 
 def latency_svg(record: RunRecord, *, by_node: bool = False) -> str:

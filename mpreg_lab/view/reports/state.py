@@ -637,6 +637,9 @@ def estimate(record: RunRecord) -> Estimate | None:
         elif not stretch.status.ended:
             rest.append(stretch)
     mean_s = {function: fmean(chain(*[each.ran_s for each in ended])) for function, ended in done.items()}
+    for function, ended in done.items():
+        overhead_s = sum([table.overhead(each.rows[0]).total_s for each in ended])
+        mean_s[function] += overhead_s / sum([len(each.rows) for each in ended])
     left_s: dict[int, float] = {}  # For the first step of each stretch.
     waiting = Counter[FunctionName]()
     work_s = 0.0

@@ -96,7 +96,10 @@ def _keeping_was_costly(record: RunRecord) -> bool:
     if record.duration_s is None or (kept_s := sum([each.kept_s for each in table.usage.copy().values()])) < _COSTLY_S:
         return False
     times = zip(table.started_s, table.ended_s, strict=False)
-    return 5 * kept_s > sum([ended_s - began_s for began_s, ended_s in times if began_s is not None and ended_s])
+    overhead_s = sum([each.overhead.total_s for each in table.usage.copy().values()])
+    return 5 * kept_s > overhead_s + sum(
+        [ended_s - began_s for began_s, ended_s in times if began_s is not None and ended_s]
+    )
 
 
 def untracked_line(notes: Iterable[CacheNote], noun: str = "step") -> str:

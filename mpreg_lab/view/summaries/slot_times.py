@@ -26,6 +26,7 @@ class Share(msgspec.Struct):
     Attributes:
         waiting_s: A slot was free and a step was ready, but did not run: because of a limit, a delay or imports.
         travelling_s: A slot was free while a call or a result was in transit, or between the items of a batch.
+        overhead_s: The node copied and checked values around the function.
         running_s: The function ran.
         computing_s: That part of `running_s` in which it used a processor, as far as that is known.
         unmeasured_s: That part of `running_s` of which it is not known, as for an async function.
@@ -37,10 +38,11 @@ class Share(msgspec.Struct):
     running_s: float = 0.0
     computing_s: float = 0.0
     unmeasured_s: float = 0.0
+    overhead_s: float = 0.0
 
     @property
     def total_s(self) -> float:
-        return self.waiting_s + self.travelling_s + self.running_s
+        return self.waiting_s + self.travelling_s + self.overhead_s + self.running_s
 
     @property
     def phases(self) -> dict[str, float]:
@@ -48,6 +50,7 @@ class Share(msgspec.Struct):
         return {
             "queued": self.waiting_s,
             "in transit": self.travelling_s,
+            "copies and checks": self.overhead_s,
             "computing": self.computing_s,
             "blocked": max(0.0, self.running_s - self.computing_s - self.unmeasured_s),
             "running": self.unmeasured_s,
@@ -107,6 +110,10 @@ def _count_attempts(record: RunRecord, stretch: Stretch, share: Share) -> Iterat
         share.unmeasured_s += ran_s
     else:
         share.computing_s += min(step.usage.cpu_s, ran_s)  # That of several threads can be longer.
+    overhead = step.usage.overhead
+    share.overhead_s += overhead.total_s
+    start_s -= overhead.before_s
+    end_s += overhead.after_s + overhead.packing_s
     yield stretch.node, _Stay(start_s, end_s, ready_s, (step.travel_s or 0.0) / 2, stretch.function)
 
 

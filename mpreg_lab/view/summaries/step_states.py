@@ -29,6 +29,7 @@ class StepColumns(msgspec.Struct, frozen=True):
     """The state of some steps. One list per field is smaller than one struct per step.
 
     The lists that the graph does not need can be empty.
+    `before_s` and `after_s` are the overhead on both sides of the function.
     """
 
     row: list[int]
@@ -40,11 +41,14 @@ class StepColumns(msgspec.Struct, frozen=True):
     ready_s: list[float | None] = []
     sent_s: list[float | None] = []
     known_s: list[float | None] = []
+    before_s: list[float] = []
+    after_s: list[float] = []
 
 
 def step_columns(table: StepTable, rows: Sequence[int] | None = None) -> StepColumns:
     """Return the state of some steps, or of all."""
-    return _of_rows({name: getattr(table, name) for name in _COLUMNS}, range(len(table)) if rows is None else rows)
+    columns = {name: getattr(table, name) for name in _COLUMNS}
+    return _of_rows(table, columns, range(len(table)) if rows is None else rows)
 
 
 Square = tuple[int, StepStatus, float | None]
@@ -129,14 +133,19 @@ class StepChanges:
         self._sent += len(self._recent)
         # A new base is due when repeating the changes has cost as much as it does.
         if not _FEW < count <= self._sent:
-            return None, _of_rows(columns, sorted(self._recent))
+            return None, _of_rows(table, columns, sorted(self._recent))
         self._recent, self._sent = set(), 0
-        return _of_rows(columns, range(count)), _of_rows(columns, ())
+        return _of_rows(table, columns, range(count)), _of_rows(table, columns, ())
 
 
-def _of_rows(columns: Mapping[str, Sequence[Any]], rows: Sequence[int]) -> StepColumns:
+def _of_rows(table: StepTable, columns: Mapping[str, Sequence[Any]], rows: Sequence[int]) -> StepColumns:
     found = {name: list(map(column.__getitem__, rows)) for name, column in columns.items()}
     if nodes := found.get("node"):
         printable = {node: node and line(node) for node in set(nodes)}
         found["node"] = list(map(printable.__getitem__, nodes))
+    if "known_s" in found:
+        overheads = list(map(table.overhead, rows))
+        # Most are zero, which is shorter as an integer.
+        found["before_s"] = [round(each.before_s, 5) or 0 for each in overheads]
+        found["after_s"] = [round(each.after_s + each.packing_s, 5) or 0 for each in overheads]
     return StepColumns(list(rows), **found)

@@ -67,6 +67,8 @@ def usage_texts(step: StepRecord) -> tuple[tuple[str, str], ...]:
     if (step.ran_s or 0.0) < MEASURED_S:
         values["cpu_s"] = None  # Short calls are not measured.
     texts = [(column.title, column.format(values[name])) for name, column in USAGE.items() if values[name] is not None]
+    if overhead_s := step.usage.overhead.total_s:
+        texts.append(("Copies and checks", duration(overhead_s)))
     if step.usage.processors is not None:
         texts.append(("Processors", str(step.usage.processors)))
     set_ups = [

@@ -112,6 +112,8 @@ class ReturnedMany(_Event, frozen=True):
     """Those of the keys whose results come from the cache."""
     printed: dict[int, str] = {}
     """The output of those that have any."""
+    usage: dict[int, Usage] = {}
+    """The usage of those that have an overhead."""
 
 
 class Raised(_Event, frozen=True):

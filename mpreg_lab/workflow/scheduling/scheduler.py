@@ -384,9 +384,11 @@ class RunScheduler:
                 # The step is in a chain, and the outcome of the step before has not arrived yet.
                 table.node[key], table.attempts[key] = node, event.attempt
                 table.ready_s[key] = table.sent_s[key] = event.started_s
-            table.started_s[key], table.ended_s[key], table.status[key] = event.started_s, event.ended_s, _DONE
+            table.started_s[key], table.ended_s[key] = event.started_s, event.ended_s
         if event.usage is not None:
-            table.usage[key] = event.usage
+            table.set_usage(key, event.usage)
+        if not event.cached:
+            table.status[key] = _DONE
         self.record.changed(key, known_s)
         self._left -= 1
         if self.ended is not None:
@@ -442,6 +444,8 @@ class RunScheduler:
         write(table.started_s, keys, event.started_s)
         write(table.ended_s, keys, event.ended_s)
         write(table.known_s, keys, event.ended_s)
+        for key, usage in event.usage.items():
+            table.set_usage(key, usage)
         fill(table.status, keys, _DONE)
         for cached in ranges_of(event.cached):
             fill(table.status, cached, StepStatus.CACHED)
@@ -483,8 +487,9 @@ class RunScheduler:
             else:
                 result = event.load(value)
                 printed = event.printed.get(key, "")
+                usage = event.usage.get(key)
                 self._returned(
-                    Returned(event.now_s, key, 1, started_s, ended_s, result, printed, ended_s, key in cached)
+                    Returned(event.now_s, key, 1, started_s, ended_s, result, printed, ended_s, key in cached, usage)
                 )
 
     def _pass_on(self, dependents: Iterable[int], now_s: float, follower: int = -1) -> None:
@@ -546,7 +551,7 @@ class RunScheduler:
         if event.printed:
             table.printed[key] = self._logged.get(key, "") + event.printed
         if event.usage is not None:
-            table.usage[key] = event.usage
+            table.set_usage(key, event.usage)
         if OUR_FAULT in event.kinds:
             self._fail_with(None, key, event.error, event.failure, event.now_s)
         else:
@@ -1107,7 +1112,10 @@ class RunScheduler:
         table = self._table
         if event.retry_after_s:
             table.waits_for[key] = f"a delay of {pause_s:,.1f} s that its exception asks for"
-        attempt = Attempt(node, table.sent_s[key] or 0.0, event.started_s, event.now_s, event.failure)
+        started_s = event.started_s
+        if started_s is not None and event.usage is not None:
+            started_s += event.usage.overhead.before_s
+        attempt = Attempt(node, table.sent_s[key] or 0.0, started_s, event.now_s, event.failure)
         table.earlier[key] = (*table.earlier.get(key, ()), attempt)
         table.status[key] = _RETRYING
         # The output of a failed attempt is discarded, but what it has logged has happened.
