@@ -40,6 +40,7 @@ from mpreg_lab.values.packing.module_state import Place
 
 from .inprocess import InProcessHandle, InProcessLauncher
 from .launcher import ListenConfig, Location
+from .node_joblib import JoblibWorkers
 from .spec import NodeSpec
 
 
@@ -100,6 +101,7 @@ async def _live(orders: int, write: Callable[[bytes], None]) -> None:
     handle.node.calls.executor.caller.process_state = state
     threads = StepThreads(state, setup.spec.threads, setup.given_limits, is_home=setup.is_home)
     handle.node.calls.executor.caller.threads = threads
+    workers = JoblibWorkers(threads)
     if setup.journal:
         with suppress(OSError):  # The launcher sees that no journal is kept.
             handle.node.calls.executor.journal = journal.Journal(attach(setup.journal, journal.SIZE_BYTES))
@@ -108,7 +110,7 @@ async def _live(orders: int, write: Callable[[bytes], None]) -> None:
     answering: asyncio.Future[None] | None = None
     while not isinstance(order := await given.get(), Leave):
         # Handle orders concurrently, because one order may wait for a link that another one heals.
-        done = loop.create_task(_done(order, handle, launcher.network, state, settings, threads))
+        done = loop.create_task(_done(order, handle, launcher.network, state, settings, threads, workers))
         answering = loop.create_task(_answer(write, done, answering))
     await handle.stop()
 
@@ -131,6 +133,7 @@ async def _done(
     state: ProcessState,
     settings: Follower,
     threads: StepThreads,
+    workers: JoblibWorkers,
 ) -> Answer:
     try:
         match order:
@@ -143,6 +146,7 @@ async def _done(
                 settings.apply(order.settings)
                 pools.set_authkey(bytes.fromhex(order.authkey))
             case ReloadModules():
+                workers.outdate()
                 await asyncio.to_thread(modules.reload)
             case CompareModules():
                 differences, took_s = await asyncio.to_thread(_compare, order)

@@ -38,6 +38,7 @@ from mpreg_lab.system.children import Child, describe_end, interrupt, start_pyth
 from mpreg_lab.system.crash_memory import CrashMemory
 from mpreg_lab.system.environment import key_of
 from mpreg_lab.system.forks import Template
+from mpreg_lab.system.leftovers import remove_leftovers
 from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection
@@ -376,6 +377,7 @@ class ProcessHandle(Handle):
 
     def _wait(self) -> None:
         self._popen.wait_and_clean_up()
+        remove_leftovers(self._popen.pid)
         with contextlib.suppress(RuntimeError):  # The loop is closed, so no caller is waiting.
             self._loop.call_soon_threadsafe(self._set_ended)
 

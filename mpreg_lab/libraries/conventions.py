@@ -111,6 +111,7 @@ passes_over_data = _names(
     (is|not)(na|null) isin duplicated corr n(largest|smallest) sort_(values|index) drop(na)? fillna rename astype
     (re)?set_index select_dtypes to_(numpy|frame) (as)?array (zeros|ones)(_like)? reshape ravel flatten transform
     train_test_split make_pipeline default_rng [xy](label|lim|ticks) grid tight_layout barh? scatter heatmap
+    (read|to)_(csv|table|parquet|feather) get_dummies crosstab bincount groupby to_(datetime|numeric) makedirs mkdir
     (accuracy|precision|recall|f1|r2|roc_auc)_score .*mean_.*_error confusion_matrix classification_report"""
 )
 """Calls that read their data about once, and so are brief beside a fit."""

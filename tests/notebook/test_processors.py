@@ -1,14 +1,19 @@
 """A step on a node process uses the processors that others leave, and the next step has its own share again."""
 
+import os
+import random
 import subprocess
 import sys
+from pathlib import Path
 
+import psutil
 import pytest
 from IPython.core.interactiveshell import InteractiveShell
 from IPython.utils.capture import capture_output
 
-from mpreg_lab import LocalCluster
+from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.engine.settings.thread_pools import VARIABLES
+from mpreg_lab.errors import MpregError
 from mpreg_lab.system.machine import physical_cores, usable_processors
 from mpreg_lab.view.summaries.tables import usage_texts
 from tests.support.waiting import until
@@ -34,8 +39,8 @@ def process(*_):
     return os.getpid()
 def numbers(count):
     return list(range(count))
-def in_workers(function, *args):
-    return Parallel(n_jobs=-1)(delayed(function)(*args) for _ in range(2))
+def in_workers(function, *args, n_jobs=-1, **options):
+    return Parallel(n_jobs, **options)(delayed(function)(*args) for _ in range(2))
 def wait_for(path):
     while not os.path.exists(path):
         time.sleep(0.01)
@@ -171,12 +176,69 @@ def test_a_fork_of_a_lone_step_has_one_thread(notebook):
     assert notebook.workflow("found = in_fork()") == ONE
 
 
-def test_the_cache_sees_a_file_that_a_task_of_joblib_reads(notebook, tmp_path):
+def test_the_workers_of_joblib_call_the_notebooks_functions_divide_the_share_and_print(notebook):
+    notebook("def work():\n    print('working')\n    return os.getppid(), limit()")
+    notebook("def fail():\n    print('failing')\n    raise KeyError('lost')")
+    home = notebook.workflow("found = process()")
+
+    assert notebook.workflow("found = in_workers(work)") == [(home, 1)] * 2
+    assert notebook.printed.startswith("working\nworking\n")
+    with pytest.raises(KeyError, match="lost"):
+        notebook.workflow("found = in_workers(fail)")
+    assert "failing" in notebook.shell.user_ns["run"].record.steps["found"].printed
+
+
+def test_the_workers_of_joblib_follow_the_folder_and_the_modules_of_the_notebook(notebook, tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    (tmp_path / "worker_rates.py").write_text("def rate(): return 1")
+    notebook("import importlib, worker_rates")
+    assert notebook.workflow("found = in_workers(worker_rates.rate)") == [1, 1]
+
+    (tmp_path / "worker_rates.py").write_text("def rate(): return 22")
+    notebook("importlib.reload(worker_rates)")
+    assert notebook.workflow("found = in_workers(worker_rates.rate)") == [22, 22]
+    monkeypatch.chdir(tmp_path)
+    assert notebook.workflow("found = in_workers(os.getcwd)") == [str(tmp_path)] * 2
+
+
+def test_a_task_of_joblib_that_works_in_its_step_works_in_a_larger_share(notebook):
+    notebook("""import sqlite3, numpy, mpreg_lab
+def query():
+    database = sqlite3.connect(":memory:")
+    return in_workers(lambda: database.execute("select 7").fetchone()[0])
+def shift(values):
+    values += 1
+    return values[0]
+def shift_all():
+    return Parallel(-1)(delayed(shift)(numpy.ones(200_000)) for _ in range(2))
+def name():
+    return mpreg_lab.current_step().step""")
+
+    assert notebook.workflow("found = query()") == [7, 7]
+    assert notebook.workflow("found = shift_all()") == [2, 2]
+    assert notebook.workflow("found = in_workers(name)") == ["found"] * 2
+
+
+@pytest.mark.parametrize("flags", ["", "--cache"])
+def test_the_threads_of_joblib_run_side_by_side_and_print_as_their_step(notebook, flags):
+    notebook("""import threading
+def meet():
+    both = threading.Barrier(2, timeout=30)
+    return sorted(in_workers(lambda: print("here") or both.wait(), prefer="threads"))""")
+
+    assert notebook.workflow("found = meet()", flags) == [0, 1]
+    assert notebook.shell.user_ns["run"].record.steps["found"].printed.count("here") == 2
+    assert notebook.workflow("found = joblib.cpu_count()") == ALL
+
+
+@pytest.mark.parametrize("options", ["", "n_jobs=joblib.cpu_count()", "backend='multiprocessing'", "prefer='threads'"])
+def test_the_cache_sees_a_file_that_a_task_of_joblib_reads(notebook, tmp_path, options):
+    notebook(f"def read_all():\n    return in_workers(read, {options})")
     notebook(f"def read():\n    return pathlib.Path({str(tmp_path / 'rate')[::-1]!r}[::-1]).read_text()")
 
     for text in ("1", "22"):
         (tmp_path / "rate").write_text(text)
-        assert notebook.workflow("found = in_workers(read)", "--cache") == [text, text]
+        assert notebook.workflow("found = read_all()", "--cache") == [text, text]
 
 
 @pytest.mark.parametrize("text", ["found = in_workers(draw) | seed(1)", "random.seed(1)\nfound = in_workers(draw)"])
@@ -184,6 +246,79 @@ def test_a_seed_holds_in_the_tasks_of_joblib(notebook, text):
     notebook("def draw():\n    return random.random()")
 
     assert notebook.workflow(text) == notebook.workflow(text)
+
+
+def test_the_threads_of_joblib_draw_in_order_after_a_seed(notebook):
+    notebook("""def draw_late(seconds):
+    time.sleep(seconds)
+    return random.random()
+def draw_both():
+    random.seed(1)
+    return Parallel(-1, prefer="threads")(map(delayed(draw_late), (0.2, 0)))""")
+    generator = random.Random(1)
+
+    assert notebook.workflow("found = draw_both()") == [generator.random(), generator.random()]
+
+
+def test_lines_that_read_a_table_or_a_setting_take_no_processors(notebook, tmp_path):
+    (tmp_path / "a.csv").write_text("a\n1")
+    notebook(f"import pandas\nclass Config: depth = 3\nconfig = Config()\npath = {str(tmp_path / 'a.csv')!r}")
+    notebook("def jobs():\n    return joblib.cpu_count()")
+
+    assert notebook.workflow("table = pandas.read_csv(path)\nprint(config.depth)\nfound = jobs()") == ALL
+
+
+def test_a_line_that_reads_the_file_of_a_task_too_early_gets_its_warning(notebook, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    notebook("""import numpy
+numpy.save("a.npy", 0)
+def write_all(folder):
+    return in_workers(getattr(numpy, "save"), folder + "/a", 1)""")
+
+    notebook.workflow("done = write_all('.')\nfound = numpy.load('a.npy')")
+
+    assert any("a.npy" in str(notice) for notice in notebook.shell.user_ns["run"].notices)
+
+
+def stay_in_workers(folder):
+    import time
+
+    import joblib
+    import numpy as np
+
+    def stay(_):
+        Path(folder, str(os.getpid())).touch()
+        time.sleep(60)
+
+    joblib.Parallel(-1)(joblib.delayed(stay)(np.ones(500_000)) for _ in range(2))
+
+
+@pytest.mark.parametrize("end", ["cancel", "crash", pytest.param("timeout", marks=pytest.mark.weekly)])
+def test_the_workers_of_joblib_end_with_their_step(tmp_path, end):
+    with LocalCluster(1, processes=True) as cluster:
+        cluster.register(stay_in_workers)
+        step = Step("a", "stay_in_workers", (str(tmp_path),), timeout=20 if end == "timeout" else None)
+        run = cluster.submit(Workflow([step]))
+        until(lambda: len(list(tmp_path.iterdir())) == 2)
+        workers = [psutil.Process(int(path.name)) for path in tmp_path.iterdir()]
+        node = workers[0].parent()
+
+        if end == "cancel":
+            run.cancel()
+        elif end == "crash":
+            node.kill()
+        with pytest.raises(MpregError):
+            run.wait()
+
+        until(lambda: not any(map(is_alive, workers)))
+    assert not list(Path("/dev/shm").glob(f"*[-_]{node.pid}[-_]*"))
+
+
+def is_alive(process):
+    try:
+        return process.status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False
 
 
 def pools(_):
@@ -205,11 +340,29 @@ def test_each_slot_of_a_node_has_its_own_share_again_and_a_variable_of_the_node_
 
 
 def of_library(name):
-    return __import__(name).get_num_threads()
+    library = __import__(name)
+    if name == "numba":
+        import numpy as np
+
+        library.njit(parallel=True)(lambda values: values + 1)(np.ones(2))
+    return library.get_num_threads()
+
+
+def has_pool(_):
+    import numba
+
+    return numba.np.ufunc.parallel._is_initialized
 
 
 @pytest.mark.weekly
-@pytest.mark.parametrize(("library", "most"), [("torch", CORES)])
+def test_the_share_does_not_start_the_pool_of_numba_which_would_crash_a_fork():
+    with LocalCluster(ALL, processes=True) as cluster:
+        for items in (4 * ALL, 1, 4 * ALL):
+            assert not any(cluster.map(has_pool, range(items)))
+
+
+@pytest.mark.weekly
+@pytest.mark.parametrize(("library", "most"), [("torch", CORES), ("numba", ALL)])
 @pytest.mark.parametrize("first", [1, 4 * ALL])
 def test_a_library_with_its_own_limit_follows_the_share(library, most, first):
     with LocalCluster(ALL, processes=True) as cluster:

@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import ast
 import builtins
+import inspect
 from collections.abc import Iterable, Mapping
 from types import ModuleType
+from typing import TypeGuard
 
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.values.inspection.libraries import is_library
@@ -19,14 +21,23 @@ _REPEATS = (ast.While, ast.MatMult, ast.Await)
 def is_brief(code: Iterable[ast.AST], namespace: Mapping[str, object]) -> bool:
     """Whether code calls only functions of libraries that usually take little time."""
     for part in code:
+        owners = {node.value for node in ast.walk(part) if _is_stored_value(node, namespace)}
         for node in ast.walk(part):
             if isinstance(node, _REPEATS):
                 return False
-            if isinstance(node, ast.Name) and _is_own_code(namespace.get(node.id)):
+            if isinstance(node, ast.Name) and node not in owners and _is_own_code(namespace.get(node.id)):
                 return False  # It can also be passed, as in `df.apply(fit)`.
             if isinstance(node, ast.Call) and not _is_brief_call(node.func, namespace):
                 return False
     return True
+
+
+def _is_stored_value(node: ast.AST, namespace: Mapping[str, object]) -> TypeGuard[ast.Attribute]:
+    """Whether code reads a plain value from an object, as `config.depth` does."""
+    if not (isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name)):
+        return False
+    value = inspect.getattr_static(namespace.get(node.value.id), node.attr, None)
+    return type(value) in (int, float, bool, str, list, tuple, dict)
 
 
 def _is_own_code(value: object) -> bool:

@@ -243,8 +243,13 @@ def _code_in(found: Fingerprint) -> list[object]:
 def _rebound(noted: Mapping[str, Any], found: Mapping[str, Any]) -> Iterator[str]:
     for name in {**noted, **found}:
         old, new = noted.get(name, _ABSENT), found.get(name, _ABSENT)
-        if old is not new and not _is_same_definition(old, new):
+        if old is not new and not _is_table_of_library(name, old, new) and not _is_same_definition(old, new):
             yield name
+
+
+def _is_table_of_library(name: str, old: Any, new: Any) -> bool:
+    """Whether a member such as `__dataclass_params__` was replaced, as it is when joblib's workers return an object."""
+    return name.rpartition(".")[2].startswith(("__dataclass_", "__pydantic_", "__attrs_")) and type(old) is type(new)
 
 
 def _is_same_definition(old: Any, new: Any) -> bool:

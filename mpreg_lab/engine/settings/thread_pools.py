@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any
 
@@ -15,13 +15,13 @@ from mpreg_lab.system.machine import physical_cores
 from mpreg_lab.values.inspection.libraries import imported
 
 OPENMP = "OMP_NUM_THREADS"
+NUMBA = "NUMBA_NUM_THREADS"
+JOBLIB = "LOKY_MAX_CPU_COUNT"
 POLARS = "POLARS_MAX_THREADS"
 _BLAS = {"openblas": "OPENBLAS_NUM_THREADS", "mkl": "MKL_NUM_THREADS", "blis": "BLIS_NUM_THREADS"}
 _BY_API = {"openmp": OPENMP, "flexiblas": OPENMP, **_BLAS}
 """The variables by threadpoolctl's names of the libraries."""
-VARIABLES = (OPENMP, *_BLAS.values(), POLARS)
-"""joblib and numba keep the share of the node. The workers of `n_jobs=-1` would read files unseen and lose their
-output, and to limit numba starts its pool, after which a fork crashes."""
+VARIABLES = (OPENMP, *_BLAS.values(), NUMBA, JOBLIB, POLARS)
 
 
 def limits_in(environment: Mapping[str, str]) -> dict[str, int]:
@@ -47,6 +47,8 @@ def limits_here() -> tuple[tuple[str, int], ...]:
         found += [(name, pool.get_num_threads()) for name, pool in _pools(len(sys.modules))]
     if (torch := imported("torch")) is not None:
         found.append((OPENMP, torch.get_num_threads()))
+    if (numba := imported("numba")) is not None and _has_started(numba):
+        found.append((NUMBA, numba.get_num_threads()))
     limits: dict[str, int] = {}
     for name, count in found:
         if count is not None and count > 0:
@@ -55,7 +57,7 @@ def limits_here() -> tuple[tuple[str, int], ...]:
 
 
 def use_threads(of_thread: Mapping[str, int], of_process: Mapping[str, int]) -> None:
-    """Set the threads of the libraries that are loaded. OpenMP has a number for each calling thread."""
+    """Set the threads of the libraries that are loaded. OpenMP and numba have a number for each calling thread."""
     for name, pool in _pools(len(sys.modules)):
         count = of_thread.get(name) if name == OPENMP else of_process.get(name)
         if count is not None and count != pool.get_num_threads():
@@ -65,6 +67,41 @@ def use_threads(of_thread: Mapping[str, int], of_process: Mapping[str, int]) -> 
     if (torch := imported("torch")) is not None and OPENMP in of_thread:
         torch.get_num_threads()  # The first use on a thread would otherwise set the number of another thread.
         torch.set_num_threads(of_thread[OPENMP])
+    # The call would start the pool, after which a fork crashes and the user cannot choose the threading layer.
+    if (numba := imported("numba")) is not None and NUMBA in of_thread and _has_started(numba):
+        numba.set_num_threads(min(of_thread[NUMBA], numba.config.NUMBA_NUM_THREADS))
+
+
+def limit_new_pool(numba: Any, ask: Callable[[], int | None]) -> None:
+    """Limit the thread on which numba compiles or loads its first parallel function, which starts the pool."""
+    events: Any = getattr(getattr(numba, "core", None), "event", None)
+    if events is None:  # It is a module of the user with that name.
+        return
+
+    class Listener(events.Listener):  # type: ignore[misc]
+        is_done = False
+
+        def on_start(self, _event: object) -> None:
+            """Wait for the end."""
+
+        def on_end(self, _event: object) -> None:
+            if self.is_done or not _has_started(numba):
+                return
+            self.is_done = True
+            count = ask()
+            size = numba.config.NUMBA_NUM_THREADS
+            if count is not None and numba.get_num_threads() == size:  # Otherwise, the user has set a number.
+                numba.set_num_threads(min(count, size))
+
+    events.register("numba:compiler_lock", Listener())
+
+
+def _has_started(numba: Any) -> bool:
+    try:
+        numba.threading_layer()
+    except (ValueError, AttributeError):
+        return False
+    return True
 
 
 def _release(pool: Any) -> None:

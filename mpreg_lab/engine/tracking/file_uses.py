@@ -123,6 +123,11 @@ class FileUses:
                 self._uses[absolute + os.sep if is_listing else absolute, "read"] = None
 
 
+def are_noted() -> bool:
+    """Whether the files of the current context are compared with those of other lines."""
+    return _current.get() is not None
+
+
 def _looks_private(path: str, event: str) -> bool:
     """Whether a library that uses a file seems to keep it for itself."""
     folder = os.getcwd()

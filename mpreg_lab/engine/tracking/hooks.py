@@ -114,12 +114,21 @@ Handler = Callable[..., object]
 _lock = runtime.Lock()
 _open: list[Ledger] = []
 
+on_begin: list[Callable[[], None]] = []
+"""Is called whenever a ledger has been opened."""
 
-def begin(ledger: Ledger) -> None:
-    """Let a ledger receive the operations of the current context, and of the threads that it starts."""
+
+def _add(ledger: Ledger) -> None:
     with _lock:
         _install()
         _open.append(ledger)
+    for listener in on_begin:
+        listener()
+
+
+def begin(ledger: Ledger) -> None:
+    """Let a ledger receive the operations of the current context, and of the threads that it starts."""
+    _add(ledger)
     _current.set(ledger)
 
 
@@ -134,9 +143,7 @@ def end(ledger: Ledger) -> None:
 @contextmanager
 def also_reporting_to(ledger: Ledger) -> Iterator[None]:
     """Let a ledger receive the operations of the current context, beside the ledger of the call if there is one."""
-    with _lock:
-        _install()
-        _open.append(ledger)
+    _add(ledger)
     try:
         with reporting_once_watched(ledger):
             yield
@@ -195,6 +202,11 @@ def _unreported_directory() -> str:
         return working_directory()
     finally:
         _is_reporting.reset(token)
+
+
+def is_watched() -> bool:
+    """Whether the cache or a parallel cell depends on the files that any running call uses."""
+    return bool(_open)
 
 
 def _receivers() -> tuple[Ledger, ...]:
@@ -486,6 +498,8 @@ class _Reporting(Replacement):
         self._handler = handler
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        if _is_reporting.get():
+            return self._original(*args, **kwargs)
         if _open and args and self._handler in _LOOKING and "dir_fd" not in kwargs:
             _report_reading(self._handler, sys._getframe().f_back, args[0], args, kwargs)
         elif _open:

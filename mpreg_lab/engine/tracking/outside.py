@@ -132,11 +132,21 @@ class OutsideLedger(Ledger):
         if aspect in ("names", "matches", "all matches"):
             name = self._path(path, own=own)
             self._note_listing(name if aspect == "names" else os.path.dirname(name))
-        elif own and not os.path.isdir(path):
-            self.read(path, own=True)
+        elif own:
+            self._test(path)
         else:
             self.name(path, own=own)  # Libraries test a file before their native code opens it.
         return ()
+
+    def _test(self, path: str) -> None:
+        """Note that the user's code has asked about a path, which counts as reading unless it is a folder."""
+        name = self._path(path, own=True)
+        if name and name not in self._written and "\0" not in name and not os.access(name, os.F_OK):
+            self._read.setdefault(name, None)  # A shortcut: it saves two calls of `os.stat` with their exceptions.
+        elif os.path.isdir(path):
+            self.name(path, own=True)
+        else:
+            self.read(path, own=True)
 
     def _note_listing(self, folder: str) -> None:
         self._listed.add(folder)
