@@ -39,6 +39,7 @@ from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.values.inspection.texts import names_in
 
+from .declarations import with_globals_first
 from .division import obstacle_in
 from .liveness import bound_by, jumps_in, named_first, statements_in
 
@@ -140,6 +141,8 @@ def rewrite(
         callees: The number of the `Callees` in SITES. None: calls stay as they are.
         local_names: The variables of the function whose body it is. None: it is a cell.
     """
+    if local_names is None:
+        cell.body = [with_globals_first(statement) for statement in cell.body]
     rewriter = _Rewriter(cell, register, callees, local_names)
     rewritten: ast.Module = rewriter.with_callees(rewriter.visit(cell))
     return ast.fix_missing_locations(rewritten)
