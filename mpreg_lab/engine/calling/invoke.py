@@ -37,6 +37,7 @@ from .copied_locks import warn_of_locks_in
 from .foreign_clients import remedy_for
 from .guards import Copies, Guards
 from .interrupt import interruptible
+from .loop_items import note_on_item
 from .step_watch import StepWatch
 
 Arguments = tuple[Any, dict[str, Any]]
@@ -245,6 +246,8 @@ def reportable(error: BaseException, files: Collection[str]) -> tuple[Exception,
     BaseException.__setattr__(error, "__traceback__", frames)
     if remedy := remedy_for(error):
         add_note(error, remedy)
+    if item := note_on_item(frames):
+        add_note(error, item)
     description = failure(error)
     return error if isinstance(error, Exception) else _replacement(error), description
 
