@@ -8,8 +8,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from mpreg_lab import runtime, terminal
+from mpreg_lab.cells.loop_reasons import Cause
 from mpreg_lab.cells.workflows.resuming import Rest, rest_of
-from mpreg_lab.cells.workflows.uses import Uses
+from mpreg_lab.cells.workflows.uses import Use, Uses
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import UnserialisableResultError
 from mpreg_lab.support.remarks import may_advise
@@ -64,13 +65,28 @@ def _slow_loop(line: int, caption: CellLine | None) -> str:
     if caption is not None and caption.stages:
         return f"line {line} has slow calls that are no stages, so these run one after another. {advice}"
     reason = f": {caption.why_whole}" if caption is not None and caption.why_whole else ""
+    if reason.endswith(Cause.NO_KNOWN_WORK.value):  # By now, one is known to be slow.
+        reason = ""
     return f"line {line} is one step, so its items run one after another{reason}. {advice}"
+
+
+def _loops_with_the_work(uses: Uses) -> dict[int, int]:
+    """Return the line of the loop in each group, if no other line can be the slow one. Only whole steps are timed."""
+    groups: dict[int, list[Use]] = {}
+    for use in uses.statements:
+        groups.setdefault(use.group, []).append(use)
+    lines = {}
+    for group, members in groups.items():
+        suspects = [use for use in members if not use.is_brief] or [use for use in members if use.is_serial]
+        if len(suspects) == 1 and suspects[0].is_serial:
+            lines[group] = suspects[0].line
+    return lines
 
 
 @contextmanager
 def naming_slow_loops(run: Run, uses: Uses) -> Iterator[None]:
     """While the cell waits in this context, name a slow line whose loop or `apply` is a single step."""
-    lines = {use.group: use.line for use in reversed(uses.statements) if use.is_serial}
+    lines = _loops_with_the_work(uses)
     templates = [fan_out.step.name for fan_out in run.template.fan_outs] if run.template else []
     captions = run.record.cell.lines if run.record.cell is not None else {}
     of_slow_rests = {

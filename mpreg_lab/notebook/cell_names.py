@@ -53,6 +53,7 @@ class BuiltCell:
         withheld: Its constants below a failed line, which a rerun can still assign.
         resumes: Whether its magic is waiting, and can run the lines whose values cannot leave their nodes.
         rest: These lines and those that are left, if its run has failed in that way.
+        reported: The names that it has called unassigned. A rerun by a button would repeat that under another cell.
     """
 
     outcome: Outcome
@@ -64,6 +65,7 @@ class BuiltCell:
     withheld: set[str] = field(default_factory=set)
     resumes: bool = False
     rest: Rest | None = None
+    reported: set[str] = field(default_factory=set)
 
 
 class _Source(NamedTuple):
@@ -276,8 +278,12 @@ class CellNames:
                 self._variables[name] = with_notebook_functions(values[name], self._variables)
         if missing:
             self._restore(outcome, missing, source.variables)
-            cause = line(causes[0], 300) if run.status is RunStatus.DONE else "The run has not finished their lines"
-            messages.append(f"Not assigned: {listed(missing, 8)}. {cause}")
+            if run.status is RunStatus.DONE:
+                messages.append(f"Not assigned: {listed(missing, 8)}. {line(causes[0], 300)}")
+            elif not source.cell.reported.issuperset(missing):
+                cause = "The cell stops at its first error" if failed else "The run has not finished their lines"
+                messages.append(f"Not assigned: {listed(missing, 8)}. {cause}")
+        source.cell.reported = set(missing)
         outcome.started = {}
         for message in messages:
             (terminal.warn if run.status is RunStatus.DONE else terminal.say)(message)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -25,9 +25,8 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.types import StepName
 from mpreg_lab.values.packing.error_pickling import notes_of
-from mpreg_lab.view.formats.style import counted, line, listed
+from mpreg_lab.view.formats.style import counted, listed
 from mpreg_lab.view.formats.tracebacks import Frame, folded_trace, own_frame, trace_parts
-from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.view.summaries.failures import failure_groups, name_of, title_of
 from mpreg_lab.workflow.cell_lines import EXCERPT
 from mpreg_lab.workflow.record import StepRecord
@@ -84,16 +83,16 @@ def error_lines(
     if run is not None and run.record.failed:
         return _failed(run, cell, lines, variable)
     if isinstance(error, KeyboardInterrupt):
-        return [_title(error, "the run was cancelled"), *map(plain, notes_of(error)), "", _kept(run)]
+        return [_title(error, "the run was cancelled"), *map(plain, notes_of(error)), *_kept(run)]
     if isinstance(error, (RunCancelledError, RunTimeoutError)):
-        return [_title(error, plain(str(error))), *map(plain, notes_of(error)), "", _kept(run)]
+        return [_title(error, plain(str(error))), *map(plain, notes_of(error)), *_kept(run)]
     step = getattr(error, "step", None) if isinstance(error, MpregError) else None
     return [_title(error, plain(str(error))), *_mark(cell, lines, step or ""), *_elsewhere(error)]
 
 
 def earlier_error_lines(rest: Run, run: Run) -> list[str]:
     """Return the lines to display for the error of a rest that has run apart from the run of its cell."""
-    return [*_failed_step(rest, rest.record.failed[0], *run.cell), "", _kept(run)]
+    return _failed_step(rest, rest.record.failed[0], *run.cell)
 
 
 def interrupt_lines(error: KeyboardInterrupt) -> list[str]:
@@ -115,25 +114,15 @@ def _failed(run: Run, cell: str, lines: Mapping[StepName, int], variable: str) -
         shown += [*_failed_step(run, StepRecord(run.record.table, group.steps[0]), cell, lines), *group.others, ""]
     if others := sum(len(group.steps) for group in groups[_SHOWN:]):
         shown += [f"... and {others} more: {variable}.record.failed", ""]
-    lines_only = by_lines(run.record)
-    if skipped := [
-        line(lines_only.title(step.name), 120 if lines_only._in_words(step.name) else 60) for step in lines_only.skipped
-    ]:
-        shown.append(f"Skipped as a result: {listed(skipped, 8)}")
-    advice = run._advice_for(variable)
-    # The advice counts the results of the fan-out that has failed.
-    advised = {line_of_step(step.name) for step in failed} if len(advice) > 1 else set()
-    if len(advised) > 1:
-        advised.clear()
-    if not advised or _succeeded(run, advised):
-        shown.append(_kept(run, advised))
-    shown += map(plain, advice)
+    shown += map(plain, run._advice_for(variable))
     # The debugger cannot show why a result was not sent, or why a reference was wrong.
     # After a timeout, it would call a function that hangs.
     failure = failed[0].failure
     if failure is not None and 'File "' in failure.traceback and failure.type_name != "StepTimeoutError":
         shown.append(_how_to_debug(run))
-    return shown
+    if not shown[-1]:
+        shown.pop()
+    return shown if run.record.cell is None else [run.record.cell.worded(text) for text in shown]
 
 
 def _how_to_debug(run: Run) -> str:
@@ -199,11 +188,11 @@ def _title(error: BaseException, message: str) -> str:
     return f"{_RED}{type(error).__name__}{_END}: {message}"
 
 
-def _succeeded(run: Run, without: Collection[str]) -> list[str]:
-    """Return the names of the steps with results, without those of some fan-outs."""
+def _succeeded(run: Run) -> list[str]:
+    """Return the names of the steps with results."""
     ended = [step.name for step in run.record.steps.values() if step.status.succeeded]
     # Those that begin with "for" only list the items of a fan-out.
-    ended = [name for name in ended if not name.startswith(("for ", EXCERPT)) and line_of_step(name) not in without]
+    ended = [name for name in ended if not name.startswith(("for ", EXCERPT))]
     cell = run.record.cell
     counts = Counter(line_of_step(name) if cell is not None and cell.code_of(name) else name for name in ended)
     return [
@@ -212,8 +201,9 @@ def _succeeded(run: Run, without: Collection[str]) -> list[str]:
     ]
 
 
-def _kept(run: Run | None, without: Collection[str] = ()) -> str:
+def _kept(run: Run | None) -> list[str]:
+    """Return the lines that say what is left of a run that was ended early."""
     if run is None:
-        return "Nothing was started."
-    ended = _succeeded(run, without)
-    return f"Available results: {listed(ended, 6)}" if ended else "No step has succeeded."
+        return ["", "Nothing was started."]
+    ended = _succeeded(run)
+    return ["", f"Available results: {listed(ended, 6)}"] if ended else []

@@ -24,7 +24,7 @@ from mpreg_lab.errors import InvalidStepError
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS
-from mpreg_lab.workflow.cell_lines import CellLine
+from mpreg_lab.workflow.cell_lines import LEFT_OUT, CellLine
 from mpreg_lab.workflow.model import (
     EACH,
     SENT_FUNCTION,
@@ -58,7 +58,7 @@ from .arguments import run_argument
 from .code import brief_lines, function_of, listing_code, rest_code, stage_code
 from .items import Costs, list_items
 from .lifting import assignment_of, block_of
-from .running import LEFT_OUT, Hints, Terms, run_rest, run_stage
+from .running import Hints, Terms, run_rest, run_stage
 
 _NO_COSTS = Costs(0.0, {}, None)
 _LONGEST_CODE = 200

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from mpreg_lab.client.runs.nbval_hints import HINTS
+from mpreg_lab.workflow.warning_places import OWN_PLACE
 
 from .saved_messages import Output, changed, without_messages
 from .saved_views import ADDED, SavedView, is_divided_differently, leave_out_stages, read_view
@@ -27,7 +28,11 @@ PATTERNS = {
     # Commands that the help of earlier releases lacks.
     r"  graph +Draw the workflow cells.*\n": "",
     r'<span data-rounded="([^"]*)">[^<]*</span>': r"\1",
+    # A warning about the call of a step, which earlier releases have placed in this package.
+    rf"(?m)^(?:{OWN_PLACE}|<workflow>:[^:\n]+)(: .*\n(?:\S.*\n)*?)  .*": r"<workflow>\1",
     # Messages whose words have changed.
+    r"Node \S+ had it, but is gone\. ": "",
+    r"\b(?:line \d+|lines [\d, ]+(?: are one step, which)?)(?= has (?:left a fig|a cached|changed a copy)|: in Py)": "",
     r"(belongs to a workflow cell, and is not a variable\.) To use it, .*": r"\1",
     r"(characters\. To see all output): .*": r"\1",
 }
@@ -40,7 +45,7 @@ _PASSING = re.compile(
 )
 _PARALLEL = re.compile(r"^\s*%%mpreg_parallel\b", re.MULTILINE)
 _IN_PROGRESS = re.compile(r"\d of [\d,]+ done")
-_INTERNAL_NAME = re.compile(r"'sent function'|step 'each ")
+_INTERNAL_NAME = re.compile(r"\bsent function\b|step 'each |steps failed: (.*, )?each ")
 """Names that the errors of earlier releases have in place of the user's words."""
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Annotated
 
@@ -15,6 +16,9 @@ LEAST_ROOM_BYTES = 16 * 1024
 """A result of this size needs no weighing by the entry node, so it can return together with others."""
 EXCERPT = "excerpt of "
 """Begins the names of the stages that only reduce a result, which users do not see."""
+LEFT_OUT = "<left out>"
+"""The fallback of a stage with `on_error("skip")`. A gap in the list of results would move the later ones."""
+_STAGE_IN_MESSAGE = re.compile(r"(?<=step )'(each [^']+)'")
 _LONGEST_CODE = 80
 
 
@@ -130,6 +134,10 @@ class CellLines(msgspec.Struct, frozen=True, omit_defaults=True):
         if found is None or not (found.is_stage or found.is_temporary):
             return ""
         return found.below if len(found.below) <= _LONGEST_CODE else found.below[: _LONGEST_CODE - 1] + "…"
+
+    def worded(self, message: str) -> str:
+        """Return a message with the code of stages in place of their names. Nodes know only the names."""
+        return _STAGE_IN_MESSAGE.sub(lambda found: repr(self.code_of(found[1]) or found[1]), message)
 
     def stage_of(self, variable: str) -> str | None:
         """Return the last stage that assigns a variable, or has it as its code."""

@@ -13,6 +13,7 @@ from mpreg_lab.types import StepName
 from .record import RunRecord
 from .steps.findings import Findings
 from .steps.output_codec import Turns, find, substitute
+from .warning_places import with_warnings_at
 
 
 def steps_in_turn(record: RunRecord, stages: Sequence[str]) -> list[StepName]:
@@ -51,8 +52,10 @@ def output_of(record: RunRecord, key: int, output: Mapping[int, str]) -> str:
     table = record.table
     printed = output.get(key, "")
     line = None if record.cell is None else record.cell.of(table.names[key])
-    if line is None or not (line.stages or line.is_stage):
+    if line is None:
         return printed
+    if not (line.stages or line.is_stage):
+        return with_warnings_at(line, printed)
     if line.is_stage:
         return ""
     loops = [[record.steps[step] for step in steps_in_turn(record, stages)] for stages in line.stages]

@@ -239,8 +239,6 @@ CELLS: dict[str, tuple[str, str]] = {
             raise ValueError("no rows to train on")
         ValueError: no rows to train on
 
-        Skipped as a result: after
-        Available results: rows, other
         To debug the failed step with its variables: %mpreg debug
         """,
     ),
@@ -266,7 +264,6 @@ CELLS: dict[str, tuple[str, str]] = {
             raise KeyError("amount") from error
         KeyError: 'amount'
 
-        No step has succeeded.
         To debug the failed step with its variables: %mpreg debug
         """,
     ),
@@ -287,7 +284,6 @@ CELLS: dict[str, tuple[str, str]] = {
             | KeyError: 'two'
             +------------------------------------
 
-        No step has succeeded.
         To debug the failed step with its variables: %mpreg debug
         """,
     ),
@@ -313,8 +309,6 @@ CELLS: dict[str, tuple[str, str]] = {
             raise SystemExit(2)
         SystemExit: 2
 
-        Skipped as a result: c
-        No step has succeeded.
         To debug the failed step with its variables: %mpreg debug
         """,
     ),
@@ -322,14 +316,13 @@ CELLS: dict[str, tuple[str, str]] = {
         "a = lock()\nb = echo(a)",
         "Run(2 steps: 1 failed, 1 skipped)\nUnserialisableResultError in step a on node work\n  line 2: a = lock()\n\n"
         "UnserialisableResultError: step 'a': lock returned a value that cannot be sent to another node: "
-        "its result['rows'][0] is a lock (_thread.lock). Return plain data\n\n"
-        "Skipped as a result: b\nNo step has succeeded.",
+        "its result['rows'][0] is a lock (_thread.lock). Return plain data",
     ),
     "a generator as result": (
         "a = numbers()",
         "Run(1 step: 1 failed)\nUnserialisableResultError in step a on node work\n  line 2: a = numbers()\n\n"
         "UnserialisableResultError: step 'a': numbers returned a value that cannot be sent to another node: "
-        "its result is a generator. Return plain data\n\nNo step has succeeded.",
+        "its result is a generator. Return plain data",
     ),
     "a reference to what is not there": (
         "a = echo({'x': 1}) | on('work')\nb = echo(a['y']) | on('ingest')",
@@ -339,8 +332,6 @@ CELLS: dict[str, tuple[str, str]] = {
           line 3: b = echo(a['y']) | on('ingest')
 
         ReferenceValueError: the reference a['y'] has no value: a is a dict with 1 key ('x') and has no item 'y'
-
-        Available results: a
         """,
     ),
     "a step that takes too long": (
@@ -354,8 +345,6 @@ CELLS: dict[str, tuple[str, str]] = {
           File "notebook cell", line 44, in hang
             await __import__("asyncio").get_running_loop().create_future()
         StepTimeoutError: step 'a' (hang) on node 'work' took longer than 0.5 s; it was running
-
-        No step has succeeded.
         """,
     ),
 }

@@ -25,7 +25,7 @@ from mpreg_lab.workflow.steps.containers import find
 from mpreg_lab.workflow.steps.findings import Link, Path, Slot
 
 from .observed import EARLIER, Observed, Place
-from .uses import Holder
+from .uses import Holder, lines_of_step, subject_for
 from .views import copied_view
 
 
@@ -181,9 +181,9 @@ class Links:
         except Exception:  # noqa: BLE001  # Fetching and comparing run code of the values' classes.
             name = self._observed.name_of(("step", holder)) or holder
             self._messages[name, ""] = (
-                f"line {self._observed.statements_of(step)[0].line}: in Python, {name!r} may share objects with other "
-                "variables. In this cell, the objects are copied, because the earlier value of the variable cannot "
-                "be read. If that matters, run the line in a plain cell"
+                f"{lines_of_step(self._observed.statements_of(step))}: in Python, {name!r} may share objects with "
+                "other variables. In this cell, the objects are copied, because the earlier value of the variable "
+                "cannot be read. If that matters, run the line in a plain cell"
             )
 
     def _as_passed_on(self, holder: str, value: Any) -> Any:
@@ -241,7 +241,7 @@ class Links:
     def _name(self, step: str, link: Link, holder: str) -> None:
         for name, other in self._variables_apart(step, link, holder):
             self._messages[name, other] = (
-                f"line {self._observed.statements_of(step)[0].line}: in Python, {name!r} shares "
+                f"{lines_of_step(self._observed.statements_of(step))}: in Python, {name!r} shares "
                 f"objects with {other!r}. In this cell, the objects are copied, so a later change of one variable "
                 "does not affect the other. If that matters, run the line in a plain cell"
             )
@@ -267,7 +267,7 @@ class Links:
             for part, _ in shared_parts(value, places):
                 if not self._keep_part(name, part, places[id(part)][1]):
                     self._messages[name, other] = (
-                        f"line {self._observed.statements_of(step)[0].line} has changed a copy of {name!r}, and the "
+                        f"{subject_for(self._observed.statements_of(step))} has changed a copy of {name!r}, and the "
                         f"copy replaces the original. In Python, {other!r} shares objects with the original, and "
                         "would change too. Run the line in a plain cell, or use %%mpreg_parallel"
                     )

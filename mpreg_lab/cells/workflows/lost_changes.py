@@ -15,7 +15,7 @@ from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 
 from .observed import Observed, Place
-from .uses import Holder, Use
+from .uses import Holder, Use, subject_for
 
 _ELSEWHERE = "run the line in a plain cell, or use %%mpreg_parallel"
 _MOVED = "generator"
@@ -118,11 +118,11 @@ class LostChanges:
             if not viewer and is_shared and not changed.is_replaced:
                 viewer = "the other items"
             if viewer:
-                line = next((use for use in statements if holder in use.reads), statements[0]).line
+                subject = subject_for([use for use in statements if holder in use.reads] or statements)
                 yield (
                     name,
                     (
-                        f"line {line} has changed a copy of {name!r}, so {viewer} cannot see that change. "
+                        f"{subject} has changed a copy of {name!r}, so {viewer} cannot see that change. "
                         f"Return the changed value from a function and assign it, {_ELSEWHERE}"
                     ),
                 )
@@ -138,7 +138,7 @@ class LostChanges:
                 yield (
                     f"<parts of {whole}>",
                     (
-                        f"line {statements[0].line} has changed a copy of {name!r}, which shares objects with "
+                        f"{subject_for(statements)} has changed a copy of {name!r}, which shares objects with "
                         f"{observed.name_of(others[0])!r} in Python, but not here. Create both variables in a plain "
                         f"cell, {_ELSEWHERE}"
                     ),
@@ -208,10 +208,10 @@ class LostChanges:
             return ""
         if is_generator_class(type(self._observed.variables.get(name))):
             return ""  # The notebook has warned of it when it sent the function.
-        line = next((use for use in statements if variable in use.names), statements[0]).line
+        subject = subject_for([use for use in statements if variable in use.names] or statements)
         if has_copies:
             return (
-                f"line {line} has changed {name!r} on its node, which has a copy of this variable. Other lines and "
+                f"{subject} has changed {name!r} on its node, which has a copy of this variable. Other lines and "
                 f"the notebook cannot rely on that change. Return the new value instead, {_ELSEWHERE}"
             )
         reader = next((use for use in self._later(statements) if variable in use.names), None)
@@ -225,7 +225,7 @@ class LostChanges:
             else f"line {reader.line} does not wait for that change"
         )
         return (
-            f"line {line} has changed {name!r} in a function, and {race}. "
+            f"{subject} has changed {name!r} in a function, and {race}. "
             f"Return the new value and pass it on, {_ELSEWHERE}"
         )
 
@@ -235,7 +235,7 @@ class LostChanges:
         states = self._observed.steps[step].kwargs.get(UNLESS_SEEDED, ())
         if kind == "draw" and name in states and step in self._observed.cached:
             return (
-                f"line {statements[0].line} has a cached result that does not follow the seed of {name}, because it "
+                f"{subject_for(statements)} has a cached result that does not follow the seed of {name}, because it "
                 "was computed without that seed. Run the cell without --cache, or clear the cache"
             )
         if self._observed.steps[step].seed is not None or self._uses.doubts_draws:
@@ -245,8 +245,8 @@ class LostChanges:
         is_too_late = self._uses.drawn_here.get(name, 0) > statements[0].line
         if kind == "seed" and (is_too_late or (not keeps_seed and self._loses_seed(step, name, is_apart=is_apart))):
             return (
-                f"line {statements[0].line} has seeded the global generator of {name} in its step, so later numbers do "
-                f"not follow that seed as in plain Python. Set the seed in an earlier cell, {_ELSEWHERE}"
+                f"{subject_for(statements)} has seeded the global generator of {name} in its step, so later numbers "
+                f"do not follow that seed as in plain Python. Set the seed in an earlier cell, {_ELSEWHERE}"
             )
         if keeps_seed or name not in self._seeded:
             return ""
@@ -260,7 +260,7 @@ class LostChanges:
         if not is_seen:
             return ""
         return (
-            f"line {statements[0].line} has used the global generator of {name}, so its numbers or later ones do not "
+            f"{subject_for(statements)} has used the global generator of {name}, so its numbers or later ones do not "
             f"follow the seed as in plain Python. Give the call a seed of its own, such as random_state=0, {_ELSEWHERE}"
         )
 
@@ -283,7 +283,7 @@ class LostChanges:
         if not is_apart and not name.startswith("the settings of") and not self._later(statements):
             return ""
         return (
-            f"line {statements[0].line} has changed {name} in its step. Other lines and later cells cannot rely on "
+            f"{subject_for(statements)} has changed {name} in its step. Other lines and later cells cannot rely on "
             f"that setting. Set it on a line of its own, {_ELSEWHERE}"
         )
 
@@ -292,7 +292,7 @@ class LostChanges:
             draws_unseen = Act.PLOTS not in use.acts and use.is_expression and use.group in self._with_figure
             if use.needs_figure or draws_unseen:
                 return (
-                    f"line {statements[0].line} has left a figure open, but line {use.line} is another step, and "
+                    f"{subject_for(statements)} has left a figure open, but line {use.line} is another step, and "
                     "cannot draw on that figure. To share the figure, put both lines under one `if True:`. "
                     "Otherwise, call plt.show() between them"
                 )

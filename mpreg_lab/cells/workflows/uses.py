@@ -16,6 +16,7 @@ from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.values.comparing.snapshots import CONSTANTS
 from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, LOOKS, PROCESS, STAMP
 
+from .brief_code import is_brief
 from .flow import Flow, Statement
 from .rewriting import call_place, has_work
 from .shared_places import existing_files, only_inserts
@@ -43,6 +44,7 @@ class Use:
         shares_values: Whether it is a fan-out whose items have a value in common.
         needs_figure: Whether it draws in the current figure of pyplot, or saves that.
         is_serial: Whether it has a loop or an `apply` whose items are not steps.
+        is_brief: Whether its code usually takes little time.
         has_writing_items: Whether it is a `for` statement whose items run in parallel, and may write files.
         only_inserts: See `shared_places.only_inserts`.
         existing_files: The absolute paths of `shared_places.existing_files`.
@@ -69,6 +71,7 @@ class Use:
     shares_values: bool
     needs_figure: bool
     is_serial: bool
+    is_brief: bool
     has_writing_items: bool
     only_inserts: bool
     existing_files: frozenset[str]
@@ -172,6 +175,18 @@ class Uses:
         return found
 
 
+def lines_of_step(statements: Sequence[Use]) -> str:
+    """Return the place of what a node has observed in a step. It cannot tell which of several lines is the cause."""
+    numbers = list(dict.fromkeys(str(use.line) for use in statements))
+    return f"line {numbers[0]}" if len(numbers) == 1 else f"lines {', '.join(numbers)}"
+
+
+def subject_for(statements: Sequence[Use]) -> str:
+    """Return `lines_of_step` for a sentence that goes on with "has"."""
+    place = lines_of_step(statements)
+    return f"{place} are one step, which" if place.startswith("lines") else place
+
+
 def uses_of(
     flow: Flow, namespace: Mapping[str, object], groups: Mapping[Statement, int], steps: Mapping[Any, str]
 ) -> Uses:
@@ -214,6 +229,7 @@ def uses_of(
             shares_values=_shares_values(statement, list(reads)),
             needs_figure=_needs_figure(statement),
             is_serial=_is_serial(statement),
+            is_brief=_only_seeds(statement) or is_brief([statement.node], namespace),
             has_writing_items=statement.expects_order and (statement in opaque or _writes_files(statement)),
             only_inserts=only_inserts(statement),
             existing_files=frozenset(map(os.path.abspath, existing_files(statement))),
@@ -314,6 +330,10 @@ def _needs_figure(statement: Statement) -> bool:
         return False
     # `plt.show()` shows the figures of all earlier lines.
     return not (Act.CLOSES_FIGURE in statement.effects.own_acts and isinstance(statement.node, ast.Expr))
+
+
+def _only_seeds(statement: Statement) -> bool:
+    return isinstance(statement.node, ast.Expr) and Act.SEEDS in statement.effects.own_acts
 
 
 def _is_serial(statement: Statement) -> bool:

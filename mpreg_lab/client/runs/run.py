@@ -403,9 +403,14 @@ class Run(SavedRun):
         errors = without_later_turns(self.record, self._untolerated())
         # If the entry node was lost, all steps that were in progress have the same exception.
         failed = list({id(error): error for error in (*errors.values(), self._refused) if error is not None}.values())
+        if (cell := self.record.cell) is not None:
+            for error in failed:
+                if isinstance(error, MpregError) and (message := cell.worded(str(error))) != str(error):
+                    error.args = (message, *error.args[1:])
         if len(failed) <= 1:
             return failed[0] if failed else None
-        group = RunFailedError(f"{len(failed)} steps failed: {listed(errors, 8)}", failed, run=self)
+        names = (name_of(self.record, step) if step.startswith("each ") else step for step in errors)
+        group = RunFailedError(f"{len(failed)} steps failed: {listed(names, 8)}", failed, run=self)
         if advice := self.advice:
             group.add_note(advice)
         return group

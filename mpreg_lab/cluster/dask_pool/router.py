@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 
 from mpreg_lab.errors import RoutingError
-from mpreg_lab.node.router import Router
+from mpreg_lab.node.router import Router, function_in_words
 from mpreg_lab.protocol.messages import Chain, FunctionInfo, Member
 from mpreg_lab.types import POOL, FunctionName, NodeName, Resource
 from mpreg_lab.workflow.model import Step
@@ -179,7 +179,8 @@ class PoolRouter(Router):
         )
         flag = " ".join(f"{name}=1" for name in needed)
         return RoutingError(
-            f"step {step.name!r}: no worker can run function {step.function!r} with the resources {needed}. They hold: "
-            f"{having}. Start one with `dask worker --resources {flag!r}`, or let the step wait: wait_for(seconds)",
+            f"step {step.name!r}: no worker can run {function_in_words(step)} with the resources {needed}. "
+            f"They hold: {having}. "
+            f"Start one with `dask worker --resources {flag!r}`, or let the step wait: wait_for(seconds)",
             step=step.name,
         )

@@ -84,6 +84,9 @@ class StepWatch:
 
     def begin(self, guards: Guards) -> None:
         """Note the variables of the function, and the process. In a cell, `end` replaces the guards' check of them."""
+        # Python would take the warnings of different lines for repeats, because `call` is the place of them all.
+        if WARNS not in self._watched:
+            globals().get("__warningregistry__", {}).clear()
         if self._has_only_files:
             return
         if WARNS in self._watched and guards.after_last is not None:

@@ -610,8 +610,9 @@ def attempt_of(run: RunId, call: Call) -> tuple[RunId, int, int]:
 
 
 def _unserialisable(call: Call, error: CannotTravelError) -> UnserialisableResultError:
+    function = "its function" if call.function == SENT_FUNCTION else call.function
     return UnserialisableResultError(
-        f"step {call.step!r}: {call.function} returned a value that cannot be sent to another node: "
+        f"step {call.step!r}: {function} returned a value that cannot be sent to another node: "
         f"{error.path} is {error.culprit}. Return plain data",
         step=call.step,
     )

@@ -326,7 +326,7 @@ def _diagram(
     ids = left.copy()
     for number, group in enumerate(record.groups):
         if members := [name for name in group.steps if name in left]:
-            yield begin(number, group.name)
+            yield begin(number, record._in_words(group.name) or group.name)
             yield from (f"    {node(left.pop(name), record.steps[name])}" for name in members)
             yield end
     yield from (f"  {node(key, record.steps[name])}" for name, key in left.items())

@@ -14,9 +14,11 @@ from mpreg_lab.workflow.model import SENT_FUNCTION, Step
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus, StepTable
 from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.names import line_of
-from mpreg_lab.workflow.steps.output_codec import has_pictures
+from mpreg_lab.workflow.steps.output_codec import has_pictures, has_warning
+from mpreg_lab.workflow.warning_places import with_warnings_at
 
 from .iterations import IterationsRecord
+from .skipped_calls import with_skipped_calls
 
 _MOST_NEEDS = 50
 """A helper with more inputs passes on one of each fan-out. Between two fan-outs, all of them would be too many."""
@@ -28,23 +30,6 @@ class LinesRecord(RunRecord):
     def title(self, step: StepName) -> str:
         code = code_of(self, step)
         return super().title(step) if code == step else code
-
-
-class _ExportedRecord(LinesRecord):
-    """The same for files, which programs read. The steps of stages keep their names."""
-
-    def _in_words(self, step: str) -> str:
-        return ""
-
-
-def exported(record: RunRecord) -> RunRecord:
-    """Same as `by_lines`, for a file."""
-    shown = by_lines(record)
-    if type(shown) is not LinesRecord:
-        return shown
-    found = _ExportedRecord()
-    vars(found).update(vars(shown))
-    return found
 
 
 def variable_of(record: RunRecord, name: str) -> str:
@@ -76,8 +61,9 @@ def by_lines(record: RunRecord) -> RunRecord:
     cell = record.cell
     if cell is None or isinstance(record, LinesRecord | IterationsRecord):
         return record
-    still = record.copy()
+    still = with_skipped_calls(record).copy()
     table = still.table
+    _reword(table, cell)
     lines = _lines_of(table, cell)
     shown = LinesRecord()
     vars(shown).update(vars(still))
@@ -87,6 +73,19 @@ def by_lines(record: RunRecord) -> RunRecord:
         shown.table.after = lines.after.copy()
         shown.groups = tuple([group for group in still.groups if lines.hidden.isdisjoint(group.steps)])
     return shown
+
+
+def _reword(table: StepTable, cell: CellLines) -> None:
+    """Put the errors and warnings of nodes into the words of the cell."""
+    for row, failure in table.failure.items():
+        if (message := cell.worded(failure.message)) != failure.message:
+            table.failure[row] = replace(failure, message=message, traceback=cell.worded(failure.traceback))
+    for row, printed in table.printed.items():
+        if has_warning(printed) and (line := cell.of(table.names[row])) is not None:
+            table.printed[row] = with_warnings_at(line, printed)
+
+
+exported = by_lines
 
 
 class _Lines(NamedTuple):

@@ -66,7 +66,6 @@ def test_an_error_names_the_code_and_the_item(notebook, cell):
     assert "clean(df) for f=basel.csv" in said
     assert "1 more step: clean(df) for f=chur.csv" in said
     assert "run.frame('df')" in said
-    assert "read(f) (4 items)" in said
     assert "clean(df) for f=basel.csv" in run.to_html()
     assert not INTERNAL.search(said + panels_of(run))
 
@@ -96,8 +95,9 @@ def test_programs_find_a_stage_by_its_name_its_variable_or_its_code(notebook):
     expected = {"file": "bern.csv", "units": 8}
     assert run["each df (2)[0]"] == run["df", "bern.csv"] == run["read(f)", "bern.csv"] == expected
     assert run.frame("clean(df)").index[0] == "each df (2)[0]"
-    for text in (run.record.title("each df (2)[0]"), run.to_dot(), run.to_svg(), run.to_trace()):
-        assert "each df (2)[0] (bern.csv)" in text
+    assert run.record.title("each df (2)[0]") == "each df (2)[0] (bern.csv)"
+    for text in (run.to_dot(), run.to_svg(), run.to_trace()):
+        assert "clean(df) for f=bern.csv" in text
 
 
 def test_advice_without_a_variable_for_the_run_can_be_typed(notebook):
