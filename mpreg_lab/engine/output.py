@@ -110,6 +110,11 @@ class Printed:
             self._writes += 1
         return self._figures
 
+    @property
+    def has_figures(self) -> bool:
+        """Whether the step may have drawn or displayed something."""
+        return self._figures is not None
+
     def show_figures(self) -> None:
         """Close the open figures, and give them their place in the output. Their images do not count for the limit."""
         if self.recorder is not None:

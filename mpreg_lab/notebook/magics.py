@@ -37,6 +37,7 @@ from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, MpregError, NotationError
 from mpreg_lab.stages.review import find_notices, watched_lines
+from mpreg_lab.stages.skipped import SkippedStages
 from mpreg_lab.stages.split_cell import Built, SplitCell
 from mpreg_lab.stages.splitter import Splitter
 from mpreg_lab.support.parsing import parse_module
@@ -119,6 +120,7 @@ class WorkflowCell:
         self._outcome = Outcome()
         self._build_s = 0.0
         self._draws = ArgumentDraws()
+        self._skipped_stages: SkippedStages | None = None
         self._evaluated: list[tuple[CodeType, dict[str, object]]] = []
 
     def run(
@@ -232,6 +234,8 @@ class WorkflowCell:
                 run.record.start_s = max(0.0, (run.record.began_at or 0.0) - self._began_at)
                 mark_outdated(run, outdated)
                 run.constants = self._outcome.values
+                if self._skipped_stages is not None:
+                    run._run_with_stage = self._skipped_stages.run_with
                 if rests.moved and draft.has_only_steps:
                     known = {**self._earlier, **notebook.names}
                     used = {name: known[name] for name in self._read & known.keys()}
@@ -386,6 +390,9 @@ class WorkflowCell:
 
             places = cell_names(self._notebook.names).places
             self._split.use_cache(places, current_cell.cell_id or "", cached, is_dry=is_dry)
+            if (skipped := self._split.with_skipped_stages()) is not None:
+                staged = self._workflow_of(skipped, workflow)
+                self._skipped_stages = SkippedStages(with_cache(staged) if cache else staged, target)
             workflow = self._workflow_of(self._split.build(), workflow)
         return with_cache(workflow) if cache else workflow
 

@@ -70,3 +70,5 @@ class EarlierWrite(msgspec.Struct, frozen=True, order=True, gc=False):
     step: str
     files: tuple[str, ...] = ()
     """The files that count for a call which runs a program. Empty text: any file. `*`: too many to list."""
+    databases: tuple[str, ...] = ()
+    """The files that can be databases, if the step has written nothing else."""

@@ -7,8 +7,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from msgspec.structs import replace
-
 from mpreg_lab.cells.workflows.notation import Script
 from mpreg_lab.cells.workflows.syntax import Source
 from mpreg_lab.types import StepName
@@ -16,7 +14,6 @@ from mpreg_lab.values.comparing.fingerprint import CONSTANTS
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.steps.blocks import generator_states
-from mpreg_lab.workflow.steps.findings import OUTPUT
 
 from .code import stage_code, without_stages
 from .draws import Place, Places
@@ -128,7 +125,7 @@ class SplitCell:
                 usual = self._wanted(name, self._shapes[name]) | ({name} if shape == "line" else set())
                 if usual <= found:
                     continue
-                with_shape = cached(self._for_lookup(name, shape))
+                with_shape = cached(self.build({name: shape}))
                 if self._wanted(name, shape) <= with_shape:
                     self._shapes[name], found = shape, with_shape
                     break
@@ -148,12 +145,10 @@ class SplitCell:
         self._plans[name] = plans
         return found
 
-    def _for_lookup(self, name: StepName, shape: Shape) -> Built:
-        """Return a script with another shape for a line. A job's result, which has no output, does not count for it."""
-        script, lines = self.build({name: shape})
-        for step in self._wanted(name, shape):
-            lines[step] = replace(lines[step], watched=(*lines[step].watched, OUTPUT))
-        return script, lines
+    def with_skipped_stages(self) -> Built | None:
+        """Return the script with the stages that `use_cache` has given up. None: it has kept all."""
+        shapes = {name: _shapes_of(self._plans[name])[0] for name, shape in self._shapes.items() if shape == "whole"}
+        return self.build(shapes) if shapes else None
 
     def _wanted(self, name: StepName, shape: Shape) -> set[StepName]:
         """Return the steps that make the calls of a line, or take the results of its stages."""

@@ -28,6 +28,9 @@ NOTES = (
     rf"{_PLACE}, so the cell runs in the notebook up to line \d",
     rf"{_PLACE}the loop runs in order, (?:because|without) ",
     # What depends on the cache, or on the cells that have run before.
+    r"not cached: (?:the step appends to |.* changed while the step ran)",
+    r"cached, so nothing was appended to ",
+    r"The cache had only the result of the whole loop, so ",
     r"not cached: its result has [\d,.]+ MiB",
     rf"{_PLACE}: cached with no output, ",
     r".* (?:is|are) outdated: .*\. Run (?:cell \S+|that cell) again",

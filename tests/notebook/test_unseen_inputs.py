@@ -41,6 +41,11 @@ def computed(stem):
         return db.execute("from read_csv(? || '.csv')", [stem]).fetchone()[0]
 def remember(n): duckdb.sql(f"set variable remembered = {n}")
 def recall(): return duckdb.sql("select getvariable('remembered')").fetchall()[0][0]
+def store(n, mode):
+    with contextlib.closing(sqlite3.connect("n.db")) as db:
+        db.executescript(f"pragma journal_mode={mode}; drop table if exists t; create table t as select {n}")
+Path("row.py").write_text("import sqlite3; print(*sqlite3.connect('n.db').execute('select * from t').fetchone())")
+def row(*_): return int(subprocess.check_output([sys.executable, "-S", "row.py"]))
 def size(path): return len(Path(path).read_text())
 """
 
@@ -67,6 +72,8 @@ def outcome(notebook, text, n, step="found"):
         "rows = export(N)\nother = str(rows)\nfound = last(rows)",
         "rows = export(N)\nother = str(rows)\nfound = last(other)",
         "append(N)\nfound = last()",
+        "done = store(N, 'delete')\nfound = row(done)",
+        "done = store(N, 'wal')\nfound = row(done)",
         "code = put(N)\nfound = last(code)",
         "put(N)\nfound = computed('n')",
         "put(N)\nassert size('last.py')\nfound = computed('n')",
@@ -107,3 +114,10 @@ def test_a_script_sees_the_file_of_an_uncached_line_whose_result_it_takes(notebo
 
         assert notebook.user_ns["run"]["found"] == n
     assert notebook.user_ns["run"].record.steps["found"].status == last_status
+
+
+def test_a_database_that_is_too_large_to_compare_outdates_the_program(notebook, monkeypatch):
+    monkeypatch.setattr("mpreg_lab.engine.tracking.sqlite_rows._MOST_BYTES", 100)
+    text = "done = store(N, 'delete')\nfound = row(done)"
+
+    assert [outcome(notebook, text, 1) for _ in range(2)] == [(1, "done")] * 2

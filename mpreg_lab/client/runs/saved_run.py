@@ -116,6 +116,8 @@ class SavedRun:
     _is_folded = False
     """Whether a notebook shows only the first line of its view, if it has succeeded."""
 
+    _run_with_stage: Callable[[Any, str], SavedRun | None] | None = None
+
     def __init__(self, record: RunRecord, results: Mapping[str, Any] | None = None) -> None:
         self.record = record
         self.plain = False
@@ -244,6 +246,8 @@ class SavedRun:
             return IterationsRecord(self.record.loop).frame()
         if fan_out is None:
             return sweep_frame(self.record, results_of_steps(self.record, self.shown_results()))
+        if (staged := self._with_stage(fan_out)) is not None:
+            return staged.frame(fan_out)
         if (parameters := self._joined_items(fan_out)) is not None:
             results = self[fan_out]
             return items_frame(self.record, [StepName(fan_out)] * len(results), parameters, dict(enumerate(results)))
@@ -566,12 +570,18 @@ class SavedRun:
     def _result_with(self, key: tuple[Any, ...], result_of: Callable[[str], Any]) -> Any:
         """Return the result for a key that consists of the name of a fan-out and the values of its parameters."""
         name, *values = key or ("",)
+        if (staged := self._with_stage(name)) is not None:
+            return staged[key]
         parameters = self._joined_items(name)
         if parameters is None:
             return result_of(step_with(self._fan_out(name), values))
         results = result_of(name)
         steps = tuple(StepName(f"{name}[{position}]") for position in range(len(results)))
         return results[steps.index(step_with(Group(name, steps, parameters), values))]
+
+    def _with_stage(self, name: str) -> SavedRun | None:
+        """Return another run that has a stage which this one has skipped: see `stages.skipped`. None: there is none."""
+        return None if self._run_with_stage is None else self._run_with_stage(self, name)
 
     def _joined_items(self, name: str) -> dict[str, tuple[ParameterValue, ...]] | None:
         """Return the parameters of a list of a cell whose items are one step, as below a seed. None: it is none."""

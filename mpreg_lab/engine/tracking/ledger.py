@@ -22,6 +22,7 @@ from mpreg_lab import runtime
 from mpreg_lab.protocol.file_states import Aspect, FileState, Observed, Stamp, escaped, readable
 from mpreg_lab.system.paths import SEPARATORS, from_url, has_separator, is_never_data, is_of_system
 
+from .appends import is_export_of_statement
 from .companions import companions_of
 from .digests import databases, is_in_store, is_output, known_digest, note_output, stamp_of
 from .remote import FAILED, can_check_urls
@@ -99,6 +100,8 @@ class Ledger:
         self._stamps: dict[str, dict[str, Stamp] | None] = {}  # the files of these; None: too many
         self._trees: dict[str, dict[str, Stamp]] = {}  # the files in folders that are written, before that
         self._created: set[str] = set()
+        self._exports: set[str] = set()  # files to which statements append data
+        self._removed: set[str | None] = set()
         self._words: list[str] = []  # arguments such as "site", which are paths only if the call creates them
         self._is_opaque = False
         self._lock = runtime.RLock()
@@ -167,10 +170,13 @@ class Ledger:
                     self._trees[name] = self._stamps_of(os.path.join(name, each) for each in files_below(path))
                 if what == "tree" or self._outputs.get(name, "kind") in (_EXISTS if what == "content" else ("kind",)):
                     self._outputs[name] = what
+            if what == "log" and self._outputs[name] == "log" and is_export_of_statement():
+                self._exports.add(name)
 
     def remove(self, path: str, *, own: bool = False) -> None:
         """Note that a file or a folder is about to be removed."""
         self.write(path, "kind", own=own)
+        self._removed.add(self._name(path, own=own))
 
     def run_program(self, words: list[str]) -> None:
         """Note that a program is about to start, with the words of its command."""
@@ -331,6 +337,9 @@ class Ledger:
             for state in states:
                 if not state.is_output and self.problem is None:
                     self.problem = self._disturbed(state, written)
+            for name in sorted(self._exports - gone):
+                if self._outputs[name] == "log" and name not in self._removed:
+                    self.problem = self.problem or f"the step appends to {name}, which a cached result would not do"
             if self.asked_directory and any(os.path.isabs(each.path) for each in states):
                 states.append(FileState(self._directory, "directory", "here"))
             files = tuple([state.converted(escaped) for state in states])
@@ -432,9 +441,9 @@ class Ledger:
                 for path in [path for path, stamp in now.items() if self._trees[name].get(path) != stamp]:
                     found[path] = self._state(path, "content", wait=False)
             if kind != OTHER:
-                found[name] = self._state(
-                    name, "content" if kind == FILE and what not in _EXISTS else "kind", wait=False
-                )
+                # A call that removes a file before it appends to it has written all of it.
+                is_whole = what not in _EXISTS or (name in self._exports and name in self._removed)
+                found[name] = self._state(name, "content" if kind == FILE and is_whole else "kind", wait=False)
         return [replace(state, is_output=True) for state in found.values()]
 
     def _disturbed(self, state: FileState, written: set[str]) -> str | None:

@@ -8,11 +8,12 @@ Nodes have observed both facts, so a line whose files are all compared keeps its
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace
 
 from mpreg_lab.engine.tracking.ledger import NETWORK, SUBPROCESS
+from mpreg_lab.engine.tracking.sqlite_rows import digest_of_rows
 from mpreg_lab.engine.tracking.unseen import CLOCK
 from mpreg_lab.protocol.file_states import Observed
 from mpreg_lab.protocol.lookups import EarlierWrite
@@ -27,6 +28,7 @@ from .awaited import AFTER_ALL
 _MOST_WRITES = 8
 """More are merged, so that the call below a large fan-out stays small."""
 _ANY_FILE, _MANY_FILES = "", "*"
+_NO_DATABASES = ("-wal", ".csv", ".tsv", ".json", ".parquet", ".xlsx", ".txt", ".sql")
 _NO_FILES = frozenset((CLOCK, NETWORK))
 
 
@@ -41,7 +43,30 @@ def write_of(step: str, note: CacheNote) -> EarlierWrite | None:
     files = tuple([path for path in written if not path.endswith(".log")])
     if not files and SUBPROCESS in note.untracked:
         files = (_ANY_FILE,)
-    return EarlierWrite(note.computed_at, line_of(step), (_MANY_FILES,) if files and note.more_files else files)
+    if files and note.more_files:
+        return EarlierWrite(note.computed_at, line_of(step), (_MANY_FILES,))
+    is_observed = not note.written and _NO_FILES.issuperset(note.untracked)
+    # The problem names only the first input that has changed, so any other can be a database too.
+    inputs = tuple([path for path in note.read if not path.endswith(_NO_DATABASES)])
+    is_observed = is_observed and all(path.removesuffix("-wal") in inputs for path in changed)
+    return EarlierWrite(note.computed_at, line_of(step), files, inputs if is_observed else ())
+
+
+def databases_after(writes: Collection[EarlierWrite]) -> dict[str, str]:
+    """Return digests of the databases that some steps have written, by their paths. Empty: it has no digest."""
+    last = {path: write.at for write in sorted(writes) for path in write.databases}
+    return {path: digest_of_rows(path, at) for path, at in last.items()}
+
+
+def without_equal_rows(writes: Collection[EarlierWrite], noted: Mapping[str, str]) -> list[EarlierWrite]:
+    """Leave out the steps that have only written the same rows again. A writer of SQLite is never a hit itself.
+
+    Args:
+        noted: What `databases_after` has returned for the cached result.
+    """
+    now = databases_after(writes) if noted else {}
+    equal = {path for path, digest in now.items() if digest and noted.get(path) == digest}
+    return [write for write in writes if not write.databases or not equal.issuperset(write.databases)]
 
 
 def missed_write(seen: Observed, computed_at: float, writes: Collection[EarlierWrite], *, is_item: bool) -> str:
@@ -101,6 +126,7 @@ class EarlierWrites:
                 writes.add(EarlierWrite(AFTER_ALL, line_of(name)))
         if len(writes) <= _MOST_WRITES:
             return tuple(sorted(writes))
+        writes = {replace(write, databases=()) for write in writes}  # One of them stands for the others.
         with_files = [write for write in writes if write.files]
         if not with_files:
             return (max(writes),)

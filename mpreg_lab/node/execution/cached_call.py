@@ -22,6 +22,7 @@ from mpreg_lab.engine.calling.loop_batches import LoopBatch
 from mpreg_lab.engine.figures import painter
 from mpreg_lab.engine.output import Printed
 from mpreg_lab.engine.tracking import FileWatch, file_changes
+from mpreg_lab.engine.tracking.appends import appended_data
 from mpreg_lab.engine.tracking.named import Named
 from mpreg_lab.engine.tracking.unseen import uses_files_through_library
 from mpreg_lab.errors import MpregError, NotCachedError
@@ -36,7 +37,7 @@ from mpreg_lab.node.cache.call_keys import (
     shared_arguments_of,
 )
 from mpreg_lab.node.cache.draws import key_of_draw, number_of_draw
-from mpreg_lab.node.cache.earlier_writes import missed_write, write_of
+from mpreg_lab.node.cache.earlier_writes import databases_after, missed_write, without_equal_rows, write_of
 from mpreg_lab.node.cache.whole_statements import joined, whole_output
 from mpreg_lab.protocol.file_states import FileState, Observed, unescaped
 from mpreg_lab.protocol.lookups import Lookup
@@ -52,8 +53,9 @@ from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
+from mpreg_lab.workflow.review import WARNS
 from mpreg_lab.workflow.steps.blocks import WHOLE
-from mpreg_lab.workflow.steps.findings import OUTPUT, Findings
+from mpreg_lab.workflow.steps.findings import Findings
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.output_codec import DISPLAY_KEY, encode, find, with_display_key, without_notices
@@ -89,6 +91,7 @@ class _About(msgspec.Struct, frozen=True, tag="result 1"):
         result: The digest of the result.
         libraries: The versions of the libraries whose objects it contains.
         has_library_files: Whether `files` is known to have those that libraries have opened.
+        databases: See `databases_after`, if the call has untracked inputs.
     """
 
     computed_at: float
@@ -98,6 +101,7 @@ class _About(msgspec.Struct, frozen=True, tag="result 1"):
     files: tuple[FileState, ...]
     untracked: tuple[str, ...]
     has_library_files: bool = False
+    databases: dict[str, str] = {}
 
     def encoded(self) -> bytes:
         try:
@@ -415,7 +419,7 @@ class CachedCall:
             self._outputs = {unescaped(each.path) for each in about.files if each.is_output}
             self._reasons = (Reason(ReasonKind.INPUT, f"it waits for `{awaited}`, which has run again"),)
             return None
-        if self._lacks_files_of_items(about) or (OUTPUT in self._call.watched and not _has_output(about)):
+        if self._lacks_files_of_items(about):
             return None
         if self._lacks_files_of_libraries(about):
             self._reasons = (Reason(ReasonKind.FILE, "an earlier release has not noted its files"),)
@@ -440,6 +444,8 @@ class CachedCall:
             self.output = encode(_NO_OUTPUT)
         elif self._call.watched and isinstance(about, _AboutWithOutput):
             self.output = encode(*find(about.output, Findings))
+        if about.files and (self._caching.with_output or self._call.watched):
+            self.output += encode(*map(_not_appended, appended_data(about.files)))
         return found
 
     def _run_since(self, about: _About) -> str:
@@ -450,7 +456,8 @@ class CachedCall:
         if caching.writes is None or not about.untracked:
             return ""
         seen = Observed(about.files, about.untracked)
-        return missed_write(seen, about.computed_at, caching.writes + self._job.writes, is_item=bool(caching.fan_out))
+        writes = without_equal_rows(caching.writes + self._job.writes, about.databases)
+        return missed_write(seen, about.computed_at, writes, is_item=bool(caching.fan_out))
 
     # --- around the call ---
 
@@ -492,17 +499,20 @@ class CachedCall:
         if self.problem:
             return
         self._is_observed = True
+        if seen.untracked and self._caching.writes is not None:
+            self._about = replace(self._about, databases=databases_after(self._caching.writes + self._job.writes))
         try:
             head, buffers = pack_result(result, self._key.references)
         except CannotTravelError as exc:
             self.problem = f"{exc.culprit} at {exc.path} cannot be stored"
             return
-        if self._caching.with_output:
+        # The hits of a job are quiet, but a cell shows what the job has printed. A job draws no images for it.
+        if self._caching.with_output or (WARNS in self._call.watched and not printed.has_figures):
             self.output = printed.take()  # Only now, because drawing the figures reads files of fonts.
             lasting = without_notices(self.output, lambda notice: notice.kind in _ABOUT_ONE_RUN)
             self._about = _AboutWithOutput(**asdict(self._about), output=lasting, display_key=_display_key())
         elif findings := printed.findings:
-            # A job keeps no output, but the warnings about a result must return with it.
+            # Even without the output, the warnings about a result must return with it.
             lasting = encode(_NO_OUTPUT, *findings)
             self._about = _AboutWithOutput(**asdict(self._about), output=lasting, display_key=_display_key())
         text = self._about.encoded()
@@ -587,10 +597,9 @@ class CachedCall:
         return Lookup(note, key.arguments, key.described(line_of(self._call.step), again=not self._is_hit), observed)
 
 
-def _has_output(about: _About) -> bool:
-    if not isinstance(about, _AboutWithOutput):
-        return False
-    return not about.output.startswith(encode(_NO_OUTPUT))
+def _not_appended(path: str) -> Notice:
+    text = f"cached, so nothing was appended to {whole(path)}. To append in each run, give the line `| cache(False)`"
+    return Notice(NoticeKind.NOT_APPENDED, (), text)
 
 
 def _display_key() -> str:

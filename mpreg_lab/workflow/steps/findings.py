@@ -20,8 +20,8 @@ LOOKS = "looks"
 """With FILES: a test of a path counts as reading it, as does a pattern. An early item finds no file to open."""
 STAMP = "stamp of "
 """With FILES, and followed by a path that the code gives to a library. Native code opens it without an audit event."""
-OUTPUT = "output"
-"""For a lookup in the cache: a result only counts if it has its output."""
+OWN_LOCKS = "own locks"
+"""No other step has a lock that is inside the arguments of this one, so that their copies need no warning."""
 FileUse = Literal["read", "appended", "changed"]
 
 Slot = int | str

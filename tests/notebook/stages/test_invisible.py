@@ -145,16 +145,20 @@ def test_a_rest_that_was_cached_without_excerpts_stays_a_hit(notebook, monkeypat
     assert len(edited.record.groups) == 2
 
 
-def test_a_result_without_output_does_not_take_the_place_of_stages(notebook):
+@pytest.mark.parametrize("form", ["loop", "loop over a result"])
+def test_a_loop_that_a_job_has_cached_is_a_hit_with_its_prints_and_its_items(notebook, form):
     notebook.begin(SETUP + FILES + "from mpreg_lab import parse_workflow")
-    notebook.shell.user_ns["text"] = READING["loop"]
+    notebook.shell.user_ns["text"] = READING[form]
     notebook.run("from mpreg_lab.workflow.cache_options import with_cache")
     assert notebook.run("cluster.run(with_cache(parse_workflow(text, globals()).workflow))").error is None
 
-    seen = notebook.run(f"%%mpreg_workflow --cache\n{READING['loop']}")
+    seen = notebook.run(f"%%mpreg_workflow --cache\n{READING[form]}")
+    run = last_run(notebook)
 
-    assert "month 3\nreads 3" in seen.printed
-    assert last_run(notebook)["read(n)", 2] == 2
+    assert computed(run) == []
+    assert seen.printed.partition("Out:")[0] == notebook.run(READING[form]).printed
+    assert notebook.run("print(cluster.runs[-1]['read(n)', 2])").printed.endswith("2\n")
+    assert list(run.frame("read(n)")["result"]) == [1, 2, 3]
 
 
 DRAW = "def draw(n):\n    return float(np.random.default_rng().random())\n"

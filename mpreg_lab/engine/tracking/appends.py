@@ -1,0 +1,39 @@
+"""Tells rows that a step appends to a file of data from the lines of a log. A cached result adds neither."""
+
+from __future__ import annotations
+
+import os
+import sys
+import traceback
+from collections.abc import Iterable
+
+from mpreg_lab.libraries import catalog
+from mpreg_lab.protocol.file_states import FileState, readable
+from mpreg_lab.values.inspection.libraries import is_library
+from mpreg_lab.workflow.steps.blocks import run_block
+
+from .states import FILE
+
+_OF_DATA = frozenset(("csv", "tsv", "json", "jsonl", "ndjson", "dat", "bin", "npy", "pkl", "pickle"))
+_WRITERS = (catalog.writes_file, catalog.writes_given_file, catalog.exports_file, catalog.exports_to_given_file)
+
+
+def is_export_of_statement() -> bool:
+    """Whether this thread is in a writer of a library, such as `to_csv`, below the statements of a cell."""
+    frames = [frame for frame, _ in traceback.walk_stack(sys._getframe())]
+    if not any(frame.f_code is run_block.__code__ for frame in frames):
+        return False
+    called = ""
+    for frame in frames:
+        module = str(frame.f_globals.get("__name__"))
+        if not module.startswith("mpreg_lab.") and not is_library(module):
+            break
+        if "<locals>" not in frame.f_code.co_qualname:  # The wrapper of a decorator has another name.
+            called = frame.f_code.co_name
+    return any(matches(called) for matches in _WRITERS)
+
+
+def appended_data(files: Iterable[FileState]) -> list[str]:
+    """Return the files of data to which a call has appended. Of such an output, only its existence is noted."""
+    paths = [each.path for each in files if each.is_output and each.aspect == "kind" and each.value == FILE]
+    return [readable(path) for path in paths if _OF_DATA.intersection(os.path.basename(path).lower().split(".")[1:])]
