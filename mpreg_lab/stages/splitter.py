@@ -25,7 +25,7 @@ from mpreg_lab.errors import WorkflowError
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.model import Keep, Ref
-from mpreg_lab.workflow.steps.blocks import VALUE
+from mpreg_lab.workflow.steps.blocks import GENERATORS, VALUE
 from mpreg_lab.workflow.steps.containers import TemporaryList
 from mpreg_lab.workflow.steps.keywords import COSTS
 
@@ -52,7 +52,7 @@ from .lifting import (
     with_references,
     without_call,
 )
-from .seeds import has_draws_beside, may_be_overtaken, seeded_in_notebook
+from .seeds import has_draws_beside, may_be_overtaken, seeded_in_notebook, waiting_for_draws
 from .split_cell import SplitCell
 from .table_attributes import lost_attribute
 
@@ -175,7 +175,26 @@ class Splitter:
                 plan.is_assembled = argument is not None and not _is_only_joined(argument[1], [plan])
                 if argument is not None and (not plan.is_assembled or self._can_be_checked(plan, argument[1])):
                     plan.argument = argument
+        for plan in plans:
+            for step in self._drawing_later(plan, script):
+                script = waiting_for_draws(script, plan.line, step)
+                reason = f"line {plan.verdict.statement.node.lineno} may draw random numbers"
+                lines[step] = replace(lines[step], waits=(*lines[step].waits, reason))
         return SplitCell(script, lines, self._source, plans, self._overtaken(plans, script))
+
+    def _drawing_later(self, plan: StagePlan, script: Script) -> dict[StepName, int]:
+        """Return the steps, with their groups, that continue a seed below moved calls and do not wait for them."""
+        uses = script.outcome.uses
+        own = plan.line.group
+        if not plan.generators or own is None:
+            return {}
+        above = {use.group for use in uses.statements if use.line <= plan.verdict.statement.node.lineno}
+        seeded = {step.name: uses.groups[step.name] for step in script.workflow.steps if step.kwargs.get(GENERATORS)}
+        return {
+            step: group
+            for step, group in seeded.items()
+            if group not in above and uses.may_overtake(group, own) and uses.may_overtake(own, group)
+        }
 
     def _overtaken(self, plans: list[StagePlan], script: Script) -> frozenset[int]:
         """Return the lines whose moved calls would draw out of turn if the notebook made them after all."""
@@ -184,7 +203,15 @@ class Splitter:
         for plan in plans:
             statement = plan.verdict.statement
             last_draw = max((drawn_here.get(name, 0) for name in plan.generators), default=0)
-            if flow and plan.generators and (last_draw >= statement.node.lineno or has_draws_beside(statement, flow)):
+            if flow is None or not plan.generators:
+                continue
+            groups = self._drawing_later(plan, script).values()
+            ordered = [
+                each
+                for each, use in zip(flow.steps, script.outcome.uses.statements, strict=True)
+                if use.group in groups
+            ]
+            if last_draw >= statement.node.lineno or has_draws_beside(statement, flow, ordered):
                 found.add(statement.node.lineno)
         return frozenset(found)
 
@@ -270,9 +297,10 @@ class Splitter:
         plan.generators = seeded_in_notebook(flow)
         if not plan.generators:
             return
-        split = {name for name, found in self._verdicts.items() if any(each.loops for each in found)}
-        unsplit = [line for line in self._cell.lines.values() if line.name not in split]
-        is_overtaken = may_be_overtaken(verdict.statement, flow, unsplit, plan.variables)
+        loops = [loop.written for found in self._verdicts.values() for each in found for loop in each.loops]
+        calls = [call for line in self._cell.lines.values() for call in line.local_calls]
+        staying = [call for call in calls if not any(_overlap(call, loop) for loop in loops)]
+        is_overtaken = may_be_overtaken(verdict.statement, flow, staying, plan.variables)
         if not self._can_continue or is_overtaken or not self._has_watched_argument(plan):
             raise StaysWhole(Reason(Cause.MAY_DRAW))
 
@@ -373,6 +401,13 @@ def _is_only_joined(argument: ast.expr, plans: list[StagePlan]) -> bool:
                 items.setdefault(name, []).append(value)
     are_known = all(plan.items is not None for plan in plans)
     return is_only_joined(argument, [plan.loop for plan in plans], plans[0].variables, items if are_known else {})
+
+
+def _overlap(first: ast.expr | ast.stmt, second: ast.expr | ast.stmt) -> bool:
+    """Whether one of two pieces of code contains the other."""
+    start = max((node.lineno, node.col_offset) for node in (first, second))
+    end = min((node.end_lineno or 0, node.end_col_offset or 0) for node in (first, second))
+    return start < end
 
 
 def _length(plan: StagePlan) -> int | None:

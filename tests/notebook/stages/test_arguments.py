@@ -82,6 +82,7 @@ def test_a_call_whose_assembled_argument_can_be_copied_is_cached_by_its_value(no
 # --- seeds ---
 
 DRAWING = """
+pool, unset = pd.Series(range(1000)), None
 def noise(n, state=None):
     return pd.Series(range(1000)).sample(1, random_state=state).iloc[0].item()
 def late_noise(n):
@@ -99,6 +100,9 @@ MOVED = [
     "out = [slow({0}(n)) for n in months]",
     "a = np.array([{0}(n) for n in months])\nout = np.array([{0}(n) for n in (3, 4)])",
     "a = np.array([{0}(n) for n in months])\nout = a + np.random.rand()",
+    "a = np.array([{0}(n) for n in months])\nout = np.random.rand()",
+    "a = [slow({0}(n)) for n in months]\nout = np.random.rand()",
+    "a = np.array([{0}(n) for n in months])\nout = largest(pool.head(2))",
 ]
 
 
@@ -124,6 +128,8 @@ def test_calls_that_draw_nothing_keep_their_stages_and_hits_after_a_seed(noteboo
         "out = [score(noise(n), noise(-n)) for n in months]",
         "out = np.array([score(noise(n), noise(-n)) for n in months])",
         "a = np.array([noise(n) for n in months])\nout = slow(noise(4))",
+        "a = np.array([noise(n) for n in months])\nout = largest(pool.sample(2, random_state=unset))",
+        "out = np.append([noise(n) for n in months], pool.sample(2, random_state=unset))",
     ],
 )
 def test_calls_that_draw_follow_the_seed_and_advance_it(notebook, cell):
@@ -146,9 +152,8 @@ def test_draws_that_were_cached_without_a_seed_are_no_hits_with_one(notebook):
     assert run_cell(notebook, cell, "--cache")["out"] == expected
 
 
-@pytest.mark.parametrize("order", [1, -1])
-def test_calls_that_draw_beside_a_step_that_draws_get_a_warning(notebook, order):
-    cell = "\n".join(["a = np.random.rand()", "out = np.array([{}(n) for n in months])"][::order])
+def test_calls_that_draw_below_a_step_that_draws_get_a_warning(notebook):
+    cell = "a = np.random.rand()\nout = np.array([{}(n) for n in months])"
 
     _, drawing = notebook.both_as_workflow(SETUP + DRAWING + SEED, cell.format("noise"))
     _, harmless = notebook.both_as_workflow(SETUP + DRAWING + SEED, cell.format("score"))
