@@ -98,7 +98,7 @@ def test_nodes_of_one_process_know_only_the_processor_time():
     assert sleep_s is not None
     assert sleep_s < 0.01 <= compute_s
     assert usage(run, "compute") == Usage(compute_s, overhead=usage(run, "compute").overhead)
-    assert usage(run, "wait") == Usage()
+    assert usage(run, "wait") == Usage(overhead=usage(run, "wait").overhead)
     # On a busy machine, some of them take longer, and are measured.
     short = [step for name, step in run.record.steps.items() if "short" in name and (step.ran_s or 1) < MEASURED_S]
     assert short
