@@ -9,7 +9,7 @@ Only one thread at a time adds items. They are pending before their run sends th
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import CancelledError
 from dataclasses import dataclass
 from inspect import iscoroutinefunction
@@ -25,6 +25,7 @@ from mpreg_lab.client.calls.inputs import unpacked
 from mpreg_lab.client.calls.submitter import Submitter, with_futures_as_references
 from mpreg_lab.client.runs.items import Items
 from mpreg_lab.client.runs.rows import RowRun
+from mpreg_lab.engine.calling.copied_locks import are_locks_separate
 from mpreg_lab.protocol.messages import OfLoop
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.blocks import BlockKind, Blocks, TableBlocks
@@ -105,6 +106,13 @@ class ItemAdder:
                 self._add_calls(group)
         else:
             self._add_calls(calls)
+
+    def note_locks(self, iterables: Sequence[Iterable[Any]]) -> None:
+        """Tell the nodes if no two items share a lock. The items of an iterator are copies, which cannot show that."""
+        if self.call.settings.star or not all(type(each) in (list, tuple, range) for each in iterables):
+            return
+        if are_locks_separate(zip(*iterables, strict=False)):
+            self._of_loop = replace(self._of_loop, has_own_locks=True)
 
     def step(self, function: str | Callable[..., Any]) -> Step:
         """Return what the next steps have in common. It has the name of the first one."""

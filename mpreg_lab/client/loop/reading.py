@@ -59,6 +59,8 @@ class ItemReader:
         call = self._adder.call
         is_pickled = self._adder.fan_out.runs.client.pickles_arguments()
         shares_values = call.settings.share_values
+        if not isinstance(iterables, TableBlocks):
+            self._adder.note_locks(iterables)
         if isinstance(iterables, TableBlocks):
             self._add_all(iterables)
         elif self._buffered is None:

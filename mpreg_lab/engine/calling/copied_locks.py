@@ -5,8 +5,10 @@ The locks of `threading` cannot be pickled, but those of asyncio can, and each n
 
 from __future__ import annotations
 
+import gc
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
 from contextvars import ContextVar
 from functools import partial
 from itertools import islice
@@ -21,6 +23,7 @@ from mpreg_lab.values.copies.reducers import CopyWarning
 from mpreg_lab.values.copies.step_warnings import warn_of_step
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library, is_own_module, module_of
+from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.notices import NoticeKind
 from mpreg_lab.workflow.steps.wrappers import contents_of, layers_of, name_of, owner_of, user_function
@@ -40,11 +43,14 @@ _NOUNS = {
 _CALLED_WITHOUT_NAME = ("__call__", "__enter__", "__aenter__", "__getitem__")
 _IN_ARGUMENT = "in an argument"
 _BUILT_IN = frozenset((*CONSTANTS, FunctionType, list, tuple, dict))
+_CONTAINERS = (list, tuple, dict, defaultdict, SimpleNamespace, MethodType, partial)
 _MOST_VALUES = 300
 _MOST_ITEMS = 8
 
 is_serial = ContextVar("mpreg_is_serial", default=False)
 """Whether the current step has a limit of one call at a time, which does the work of any lock or semaphore."""
+has_own_locks = ContextVar("mpreg_has_own_locks", default=False)
+"""Whether the caller has found that no other call shares a lock inside the arguments of the current step."""
 
 
 def watch_locks(given: Any, known: Known, run: RunId | None) -> Callable[[], None] | None:
@@ -57,7 +63,11 @@ def watch_locks(given: Any, known: Known, run: RunId | None) -> Callable[[], Non
         return None
     bound = [value for layer in layers_of(given) for value in contents_of(layer)[1:]]
     found = _Search(function, owner, bound).locks()
-    return partial(_warn, given, found) if found else None
+    if not found:
+        return None
+    # Each item gets the notice, and the first one shows it. Which of them begins first depends on timing.
+    known.without_lock.count = 0
+    return partial(_warn, given, found)
 
 
 def warn_of_locks_in(function: Any, args: Iterable[Any], kwargs: Mapping[str, Any]) -> None:
@@ -65,12 +75,49 @@ def warn_of_locks_in(function: Any, args: Iterable[Any], kwargs: Mapping[str, An
     for value in (*args, *kwargs.values()):
         if noun := _noun(value):
             _warn(function, [f"{noun} {_IN_ARGUMENT}"])
-        elif not program.is_here and _is_own_object(value) and any(map(_noun, _attributes_of(value).values())):
+        elif not program.is_here and _holds_lock(value) and not has_own_locks.get():
             called = user_function(function)
             if type(called) is FunctionType:
                 _warn(
                     function, [lock for lock in _Search(called, None, [value]).locks() if lock.endswith(_IN_ARGUMENT)]
                 )
+
+
+def are_locks_separate(calls: Iterable[Sequence[Any]]) -> bool:
+    """Whether the arguments of some calls have locks inside, and no two calls the same one. Only originals show that.
+
+    If the first call has none, the others are not searched.
+    """
+    seen: set[int] = set()
+    for arguments in calls:
+        if not seen and not any(map(_holds_lock, arguments)):
+            return False
+        locks = _locks_inside(arguments)
+        if locks is None or not seen.isdisjoint(locks):
+            return False
+        seen |= locks
+    return bool(seen)
+
+
+def _holds_lock(value: Any) -> bool:
+    return _is_own_object(value) and any(map(_noun, _attributes_of(value).values()))
+
+
+def _locks_inside(arguments: Sequence[Any]) -> set[int] | None:
+    """Return the addresses of the locks in some values and their classes. None: they are not all known."""
+    reached: dict[int, Any] = {}
+    todo = list(arguments)
+    for value in todo:
+        if type(value) in CONSTANTS or id(value) in reached:
+            continue
+        if len(reached) == _MOST_VALUES or isinstance(value, Ref | Future):
+            return None
+        reached[id(value)] = value
+        if isinstance(value, type):
+            todo += [*vars(value).values(), *value.__bases__] if _is_own_namespace(value) else []
+        elif type(value) in _CONTAINERS or _is_own_object(value):
+            todo += gc.get_referents(value)
+    return {address for address, value in reached.items() if _noun(value)}
 
 
 class _Search:

@@ -16,7 +16,7 @@ from weakref import WeakKeyDictionary
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.calling.copied_locks import is_serial, warn_of_locks_in
+from mpreg_lab.engine.calling.copied_locks import has_own_locks, is_serial, warn_of_locks_in
 from mpreg_lab.engine.calling.fresh_generators import begin_work, end_work
 from mpreg_lab.engine.calling.guards import Copies
 from mpreg_lab.engine.calling.import_times import take_import_s
@@ -69,6 +69,7 @@ from mpreg_lab.workflow.scheduling.fallbacks import aligns, check_lengths, kinds
 from mpreg_lab.workflow.scheduling.retries import asked_delay_s, kinds_of
 from mpreg_lab.workflow.scheduling.sites import site_of
 from mpreg_lab.workflow.steps.blocks import body_of, without_waits
+from mpreg_lab.workflow.steps.findings import OWN_LOCKS
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.text import whole
@@ -309,6 +310,8 @@ class Caller:
         variables.run(capture_with, printed)
         if call.is_serial:
             variables.run(is_serial.set, True)
+        if OWN_LOCKS in call.watched or (call.loop is not None and call.loop.has_own_locks):
+            variables.run(has_own_locks.set, True)
         reclaim_streams()
         return variables
 
