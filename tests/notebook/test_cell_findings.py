@@ -151,11 +151,13 @@ def test_changes_of_a_node_process_are_named(notebook):
 
 
 def test_on_threads_a_changed_global_is_only_named_if_a_line_does_not_wait_for_it(notebook):
-    run(notebook, "def note(): return hide(old)\ndef size(): return len(old)")
+    run(notebook, "def note(): return hide(old)\ndef size(*_): return len(old)")
 
     assert said(notebook, "n = note()") == []
     assert run(notebook, "old") == [1, 0]
     assert "line 3 does not wait" in said(notebook, "n = note()\nm = size()")[0]
+    assert said(notebook, "n = note()\nm = size(n)") == []
+    assert "line 4 does not wait" in said(notebook, "n = note()\nm = size(n)\nk = size()")[0]
     assert said(notebook, "ns = [note() for _ in 'a']") == []
     assert "its items do not wait for each other" in said(notebook, "ns = [note() for _ in 'ab']")[0]
 

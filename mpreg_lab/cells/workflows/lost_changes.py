@@ -214,7 +214,8 @@ class LostChanges:
                 f"{subject} has changed {name!r} on its node, which has a copy of this variable. Other lines and "
                 f"the notebook cannot rely on that change. Return the new value instead, {_ELSEWHERE}"
             )
-        reader = next((use for use in self._later(statements) if variable in use.names), None)
+        readers = [use for use in self._later(statements) if variable in use.names]
+        reader = next((use for use in readers if self._uses.may_overtake(use.group, statements[0].group)), None)
         has_items = step not in self._uses.groups and f"{line_of(step)}[1]" in self._observed.steps
         # Clients note their traffic, and are what threads are for.
         if reader is None and (not has_items or is_client(self._observed.variables.get(variable))):
