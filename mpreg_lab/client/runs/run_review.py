@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from mpreg_lab import runtime
 from mpreg_lab.support.deprecation import warn_caller
 from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.workflow.review import Review
-from mpreg_lab.workflow.steps.notices import Notice
+from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 
 from .saved_run import SavedRun
 
@@ -27,8 +29,18 @@ class RunReview:
         """Add the notices to the record, unless it has them."""
         with self._lock:
             if self._unshown is None:
-                self._unshown = self.shared.find(run)
+                self._unshown = self._find(run)
                 run.record.add_notices(self._unshown)
+
+    def _find(self, run: SavedRun) -> list[Notice]:
+        # The search reads values of the user, which another thread may be changing.
+        with suppress(Exception):
+            return self.shared.find(run)
+        try:
+            return self.shared.find(run)
+        except Exception as error:  # noqa: BLE001  # The run has its results, and must still be saved.
+            text = f"the check for lost changes and shared files has failed with {error!r}, so warnings may be missing"
+            return [Notice(NoticeKind.UNCHECKED, (), text)]
 
     def take(self, run: SavedRun) -> list[Notice]:
         """Return the notices that have not been shown. The caller shows them."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import concurrent.futures
 import logging
 from collections.abc import Callable, Container, Iterable, Iterator
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from itertools import groupby
 from typing import Any, cast
@@ -368,8 +368,7 @@ class _UnsavedRun:
         ended = self.ended  # Before the record is read, so that no change is missed.
         has_all_errors = run.done
         if ended:
-            with suppress(Exception):  # It searches values of the user, which the program may be changing.
-                run._complete_notices()
+            run._complete_notices()
         with self._lock:
             record = run.record
             ranges = run.briefs.ranges if isinstance(run, MapRun) else []

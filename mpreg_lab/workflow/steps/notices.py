@@ -33,6 +33,7 @@ class NoticeKind(StrEnum):
     DECLINED_ITEMS = "declined items"
     LOST_CHANGE = "lost change"
     SHARED_FILE = "shared file"
+    UNCHECKED = "unchecked"
     CODE = "code"
     """What was said about the text or the inputs of a workflow, or about a parallel loop."""
     ASSIGNMENT = "assignment"
@@ -47,6 +48,7 @@ _DOUBTS = frozenset(
         *(NoticeKind.REPEATED_DRAWS, NoticeKind.SHARED_GENERATORS),
         *(NoticeKind.COMPARED_COPY, NoticeKind.SHARED_VALUE, NoticeKind.INCOMPLETE_COPY),
         *(NoticeKind.LOST_CHANGE, NoticeKind.SHARED_FILE, NoticeKind.CODE, NoticeKind.ASSIGNMENT),
+        NoticeKind.UNCHECKED,
     )
 )
 REPEATED_CALLS = "repeated calls"

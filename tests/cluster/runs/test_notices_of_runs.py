@@ -119,3 +119,38 @@ def test_a_job_warns_once_also_of_cached_results_and_keeps_its_exit_code(tmp_pat
 
         assert output in job.stdout
         assert (job.stdout.count(LOST), job.stderr.count(LOST)) == (0, 1)
+
+
+@pytest.mark.parametrize(("failures", "kind"), [(1, "lost change"), (2, "unchecked")])
+def test_a_search_for_notices_that_fails_is_repeated_or_reported(cluster, variables, tmp_path, failures, kind):
+    workflow = parse_workflow(LOSES, variables).workflow
+    review = workflow.watch.review
+    searches = [review.find] + [lambda _: 1 / 0] * failures
+    review.find = lambda run: searches.pop()(run)
+
+    with pytest.warns(RuntimeWarning, match="change"):
+        cluster.run(workflow)
+    cluster.stop()
+
+    with LocalCluster(1, store=tmp_path / "store") as later:
+        assert [notice.kind for notice in later.runs[-1].notices] == [kind]
+
+
+@pytest.mark.filterwarnings("ignore:line 1 has changed a copy")
+@pytest.mark.parametrize(
+    ("change", "kinds"),
+    [
+        ("table.iloc[-1, 0] = 5", ["lost change"]),
+        ("table.iloc[-1, 1] = 'c'", ["lost change"]),
+        ("table.index.name = 'row'", ["lost change"]),
+        ("table['n'] = table['n'] + 0", []),
+    ],
+)
+def test_a_late_item_that_changes_a_shared_table_is_noticed(cluster, variables, change, kinds):
+    exec("import pandas as pd\nshared = pd.DataFrame({'n': [1, 2], 'word': ['a', 'b']})", variables)
+    exec(f"def touch(table, k):\n    if k == 8: exec({change!r}, {{'table': table}})", variables)
+    cluster.register(variables["touch"])
+
+    run = cluster.run(parse_workflow("out = [touch(shared, k) for k in range(10)]", variables).workflow)
+
+    assert [notice.kind for notice in run.notices] == kinds
