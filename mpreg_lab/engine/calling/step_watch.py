@@ -17,8 +17,10 @@ from mpreg_lab.engine.settings.call_settings import CallSettings
 from mpreg_lab.engine.settings.process_marks import Kind, ProcessMarks
 from mpreg_lab.engine.tracking.file_uses import FileUses
 from mpreg_lab.engine.tracking.network_errors import keep_out_of_cache
+from mpreg_lab.step_context import current_step, is_in_step
 from mpreg_lab.types import ATOMS
 from mpreg_lab.values.comparing.array_views import Memory, may_share_memory
+from mpreg_lab.values.comparing.equal_tables import TableFingerprints
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.reached_variables import is_variable_name, variables_in
@@ -178,7 +180,8 @@ class StepWatch:
             code = [_code_in(value) for value in watched.values()]
             values = {f"<{position}>": value for position, value in enumerate(code) if value}
             return partial(self._compare, ChangeCheck(values, process=False), {}, {}) if values else None
-        check = ChangeCheck({f"<{slot}>": value for slot, value in watched.items()}, process=False)
+        read = TableFingerprints() if is_in_step() and current_step().step.endswith("]") else None
+        check = ChangeCheck({f"<{slot}>": value for slot, value in watched.items()}, process=False, fingerprints=read)
         return partial(self._compare, check, arguments, {slot: _items(value) for slot, value in watched.items()})
 
     def _without_checked(self, arguments: dict[Slot, Any], hints: Any) -> dict[Slot, Any]:
