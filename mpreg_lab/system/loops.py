@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import signal
 import sys
+import threading
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from . import clock
@@ -26,9 +28,42 @@ class _WindowsLoop(asyncio.SelectorEventLoop):
         return clock.monotonic()
 
 
+if sys.platform == "win32":
+    StandardLoop = asyncio.ProactorEventLoop
+else:
+
+    class StandardLoop(asyncio.SelectorEventLoop):
+        """Python's own loop, which also works under another policy, such as that of uvloop."""
+
+        async def _make_subprocess_transport(self, *args: Any, **kwargs: Any) -> Any:
+            # Up to Python 3.13, the loop asks the policy for a watcher of child processes, and uvloop has none.
+            with suppress(NotImplementedError):
+                return await super()._make_subprocess_transport(*args, **kwargs)  # type: ignore[misc]  # private
+            connected = self.create_future()
+            transport = vars(asyncio.unix_events)["_UnixSubprocessTransport"](self, *args, waiter=connected, **kwargs)
+            process = transport.get_extra_info("subprocess")
+
+            def watch() -> None:
+                code = process.wait()
+                with suppress(RuntimeError):  # The loop was closed.
+                    self.call_soon_threadsafe(transport._process_exited, code)
+
+            try:
+                await connected
+            except BaseException:
+                transport.close()
+                raise
+            finally:
+                threading.Thread(target=watch, name="mpreg-child", daemon=True).start()
+            return transport
+
+
 def new_loop() -> asyncio.AbstractEventLoop:
-    """Return a loop that can watch sockets, and whose time is that of `clock.monotonic`."""
-    return _WindowsLoop() if sys.platform == "win32" else asyncio.new_event_loop()
+    """Return a loop that can watch sockets, and whose time is that of `clock.monotonic`.
+
+    It does not follow the policy: uvloop has a coarse clock, and bypasses the socket that limits handshakes.
+    """
+    return _WindowsLoop() if sys.platform == "win32" else StandardLoop()
 
 
 def exact_clock(loop: asyncio.AbstractEventLoop) -> Callable[[], float]:
@@ -38,7 +73,7 @@ def exact_clock(loop: asyncio.AbstractEventLoop) -> Callable[[], float]:
 
 def run(coroutine: Coroutine[Any, Any, T]) -> T:
     """Like `asyncio.run`, on such a loop."""
-    with asyncio.Runner(loop_factory=new_loop if sys.platform == "win32" else None) as runner:
+    with asyncio.Runner(loop_factory=new_loop) as runner:
         return runner.run(coroutine)
 
 

@@ -84,7 +84,8 @@ class WebSocketConnection(Connection):
         websocket.process_event = self._on_event  # type: ignore[method-assign]
         _check_regularly(websocket.transport.get_extra_info("socket"))
         # asyncio uses a buffer of 256 KiB for each read, which is slow for small frames.
-        websocket.transport.max_size = _READ_BYTES  # type: ignore[attr-defined]
+        if hasattr(websocket.transport, "max_size"):  # An AsyncClient can be on a loop of uvloop.
+            websocket.transport.max_size = _READ_BYTES
 
     def send(self, frame: Frame | Message) -> None:
         assert isinstance(frame, (str, bytes))

@@ -12,6 +12,8 @@ from mpreg_lab.engine.output import Printed, capture_with
 from mpreg_lab.engine.set_ups.per_node_values import WorkerValues
 from mpreg_lab.support.loop_thread import uninterrupted
 
+from .step_loops import StepLoop
+
 _MOST_IDLE = 16
 """The maximum number of idle threads. Any further thread ends when it becomes idle."""
 _logger = logging.getLogger("mpreg_lab.engine.workers")
@@ -103,12 +105,14 @@ class WorkerThreads:
 
     def _work(self, inbox: _Inbox) -> None:
         values = WorkerValues(inbox.put)
+        loop = StepLoop()
         try:
-            self._run_tasks(inbox)
+            self._run_tasks(inbox, loop)
         finally:
             values.end()
+            loop.close()
 
-    def _run_tasks(self, inbox: _Inbox) -> None:
+    def _run_tasks(self, inbox: _Inbox, loop: StepLoop) -> None:
         printed = Printed()
         while (task := inbox.get()) is not None:
             if isinstance(task, partial):
@@ -119,13 +123,13 @@ class WorkerThreads:
                 # This thread has time to start another one, but the next caller of `put` may not.
                 self._keep_one_idle()
             if self.has_one_slot:
-                report = _execute(task, printed)
+                report = _execute(task, printed, loop)
                 stays = self._become_idle(inbox)  # Before the report frees the slot.
                 _call(report)
                 del task, report  # An idle thread must not keep a node alive.
             else:
                 while task is not None:
-                    task = self._finish(task, printed)
+                    task = self._finish(task, printed, loop)
                 stays = self._become_idle(inbox)
             if not stays:
                 return
@@ -141,9 +145,9 @@ class WorkerThreads:
                 self._idle.append(inbox)
         return True
 
-    def _finish(self, task: Task, printed: Printed) -> Task | None:
+    def _finish(self, task: Task, printed: Printed, loop: StepLoop) -> Task | None:
         """Run a task and report it. Return the next one for this thread."""
-        report = _execute(task, printed)
+        report = _execute(task, printed, loop)
         added: list[Task] = []
         self._local.following = added
         _call(report)
@@ -151,7 +155,7 @@ class WorkerThreads:
         for other in added[1:]:
             left: Task | None = other
             while left is not None and not self.put(left):  # The pool was closed in the meantime.
-                left = self._finish(left, printed)
+                left = self._finish(left, printed, loop)
         return added[0] if added else None
 
 
@@ -159,7 +163,8 @@ _Inbox = runtime.SimpleQueue[Task | partial[None] | None]
 """Receives the tasks of one thread, the clean-ups of its values, and None if the thread must end."""
 
 
-def _execute(task: Task, printed: Printed) -> Callable[[], object]:
+def _execute(task: Task, printed: Printed, loop: StepLoop) -> Callable[[], object]:
+    loop.provide()
     capture_with(printed)
     report = task.execute(printed)
     # A report can schedule callbacks of users, whose output does not belong to a step.
