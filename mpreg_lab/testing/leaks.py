@@ -12,7 +12,7 @@ import sysconfig
 import threading
 import time
 import traceback
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import AbstractAsyncContextManager
 from typing import Any
 from urllib.parse import urlsplit
@@ -25,6 +25,7 @@ from mpreg_lab.values.inspection.libraries import is_library
 
 from .clients import connected_clients
 from .clock import awaited_at
+from .kept_connections import Ends, connections_of, serves_one_of
 from .servers import running_servers
 
 _LIBRARY = sysconfig.get_path("stdlib") + os.sep
@@ -45,9 +46,14 @@ class LeakWarning(UserWarning):
 
 
 class Watch:
-    """Records the existing resources, and later reports new ones."""
+    """Records the existing resources, and later reports new ones.
 
-    def __init__(self) -> None:
+    Args:
+        fixtures: The values of the fixtures that outlive the test. They may keep connections.
+    """
+
+    def __init__(self, fixtures: Collection[object] = ()) -> None:
+        self._fixtures = fixtures
         self._actors = running_servers()
         self._clients = connected_clients()
         self._clusters = running_clusters()
@@ -94,23 +100,26 @@ class Watch:
         """Return one line per leak. Leaked servers, clients and clusters are stopped, to protect the next test."""
         found = [*self._tasks, *self._ended()]
         discard_template()  # The test has not asked for it, and the next cell starts another.
+        kept = connections_of(self._fixtures) if self._fixtures and self._new_sockets(0.0, set()) else set()
         late_s = time.monotonic() + _END_S
         wider = (_OF_LOOPS, _OF_NODES) if self._actors or self._clusters else (_OF_LOOPS,)
         for thread in set(threading.enumerate()) - self._threads:
-            if not thread.name.startswith(wider) and not _is_of_library(thread):
+            if not thread.name.startswith(wider) and not _is_of_library(thread) and not serves_one_of(thread, kept):
                 thread.join(max(0.0, late_s - time.monotonic()))
                 if thread.is_alive() and not _is_of_library(thread):
                     found.append(_told_thread(thread))
-        return found + [f"socket {told} is open" for told in self._new_sockets(late_s)]
+        return found + [f"socket {told} is open" for told in self._new_sockets(late_s, kept)]
 
-    def _new_sockets(self, late_s: float) -> list[str]:
+    def _new_sockets(self, late_s: float, kept: set[Ends]) -> list[str]:
         """Return new sockets that stay open. The peer of a closed connection may still be closing its own socket."""
         while True:
             new = [
                 told
                 for number, told in open_sockets().items()
                 # Servers that outlive the test can open connections to each other at any time.
-                if number not in self._sockets and not self._ports.intersection(re.findall(r":(\d+)\b", told))
+                if number not in self._sockets
+                and not self._ports.intersection(re.findall(r":(\d+)\b", told))
+                and frozenset(re.findall(r"\S+:\d+", told)) not in kept
             ]
             if not new or time.monotonic() >= late_s:
                 return new

@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 LEVELS = ("error", "warn", "off")
 
 _watch: pytest.StashKey[Watch] = pytest.StashKey()
+_wider: pytest.StashKey[dict[object, object]] = pytest.StashKey()
+"""The values of the active fixtures whose scope is wider than a test."""
 _context: pytest.StashKey[AsyncTestContext] = pytest.StashKey()
 
 
@@ -73,6 +75,17 @@ def pytest_itemcollected(item: Any) -> None:
         item.compare_outputs = CellComparison(item.compare_outputs, item.cell.source, sources, patterns)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_fixture_setup(fixturedef: Any, request: pytest.FixtureRequest) -> Generator[None, Any, Any]:
+    """Note the value of a fixture that outlives a test."""
+    value = yield
+    if request.scope != "function":
+        values = request.config.stash.setdefault(_wider, {})
+        values[fixturedef] = value
+        request.addfinalizer(lambda: values.pop(fixturedef, None))
+    return value
+
+
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, Any]:
     """Close the context of an async test on the loop of the test, and record the tasks that the test leaves there."""
@@ -110,7 +123,7 @@ def no_leaks(request: pytest.FixtureRequest) -> Iterator[None]:
     level = marker.args[0] if marker is not None and marker.args else request.config.getini("mpreg_leaks")
     _check_level(level)
     # Even without leak detection, contexts must be closed on the loop of the test.
-    watch = request.node.stash[_watch] = Watch()
+    watch = request.node.stash[_watch] = Watch(request.config.stash.setdefault(_wider, {}).values())
     yield
     complains = level != "off" and _watch in request.node.stash
     left = watch.left() if complains else []
