@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import sys
 from typing import Any
@@ -40,6 +41,9 @@ class PlotlyFollower:
     def _begin(self, module: Any) -> None:
         self._module = module
         self._browsers = [name for name, each in module.renderers.items() if isinstance(each, module.BrowserRenderer)]
+        for name, each in list(module.renderers.items()):
+            if isinstance(each, module.IFrameRenderer):
+                module.renderers[name] = _with_own_files(each)
         self._configure()
 
     def _configure(self) -> None:
@@ -53,6 +57,28 @@ class PlotlyFollower:
         # The program can have registered a renderer that this process lacks.
         is_known = not default or all(name in renderers for name in default.split("+"))
         renderers.default = default if is_known else "browser"
+
+
+def _with_own_files(renderer: Any) -> Any:
+    """Return a renderer that names each file after its chart. plotly uses the number of the cell, which is 0 here."""
+
+    class OwnFiles(type(renderer)):  # type: ignore[misc]  # plotly is optional.
+        digest = ""
+
+        def to_mimebundle(self, figure: object) -> Any:
+            import hashlib  # Other nodes do not need it.
+
+            text = sys.modules["plotly.io"].to_json(figure, validate=False) + repr(vars(self))
+            named = copy.copy(self)  # Steps on other threads use this renderer too.
+            named.digest = hashlib.sha256(text.encode()).hexdigest()[:16]
+            return type(renderer).to_mimebundle(named, figure)
+
+        def build_filename(self) -> str:
+            return f"{self.html_directory}/figure_{self.digest}.html"
+
+    own = OwnFiles()
+    vars(own).update(vars(renderer))
+    return own
 
 
 def _refusing(base: Any) -> Any:
