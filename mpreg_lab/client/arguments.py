@@ -15,6 +15,7 @@ from mpreg_lab.protocol.messages import SharedArgument
 from mpreg_lab.support.frames import without_collections
 from mpreg_lab.types import SCALARS, StepName
 from mpreg_lab.values.copies.copying import Memo, copied, copied_arguments
+from mpreg_lab.values.inspection.frontend import WITHOUT_SHELL
 from mpreg_lab.values.packing.pickling import snapshot
 from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
 from mpreg_lab.values.shared_memory import SHARED_BYTES
@@ -215,6 +216,8 @@ def _check_argument(step: Step, argument: str, value: object, check: Callable[[A
         check(value, argument)
     except CannotTravelError as exc:
         advice = "Pass its result: .result()" if "CallFuture" in exc.culprit else "Pass plain data"
+        if exc.remedy == WITHOUT_SHELL:
+            advice = WITHOUT_SHELL.partition(", or use threads")[0]  # This check also applies to threads.
         raise UnserialisableArgumentError(
             f"step {step.name!r}: {exc.path} of {function_name(step)} is {exc.culprit}, which cannot be sent to "
             f"another node. {advice}",

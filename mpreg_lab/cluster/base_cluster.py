@@ -33,6 +33,8 @@ from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.system import after_fork
 from mpreg_lab.transport.auth import TokenFile
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource
+from mpreg_lab.values.inspection.imported_notebooks import notebooks_without_module
+from mpreg_lab.values.packing.code_pickling import always_as_code
 from mpreg_lab.view.cluster_status import ClusterStatus
 from mpreg_lab.view.formats.style import counted
 from mpreg_lab.workflow.model import Step, Workflow
@@ -424,6 +426,9 @@ class BaseCluster(Verbs):
         super()._check_running()
         if unfinished_imports.noted and self._registry.by_code:
             unfinished_imports.withhold_noted()
+        if "import_ipynb" in sys.modules and self._registry.by_code:
+            for name in notebooks_without_module():
+                always_as_code(name)
 
     def _check_not_stopped(self) -> None:
         if not self.running:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from mpreg_lab.values.packing.error_pickling import message_of
 
+from . import notebook_needs
+
 _OF_THREAD = (
     "a connection of sqlite3 works only on the thread that has opened it. For one on each thread, open it in a helper "
     "with @mpreg_lab.per_thread"
@@ -25,11 +27,13 @@ _MOST_CAUSES = 8
 
 
 def remedy_for(error: BaseException) -> str:
-    """Return the remedy if an exception or one of its causes is such an error. Otherwise, an empty text."""
+    """Return the remedy if an exception or one of its causes is such an error, or needs the notebook. Else, none."""
     errors = [error]
     for position, found in enumerate(errors):
         if position == _MOST_CAUSES:
             break
+        if need := notebook_needs.need_of(found):
+            return need
         if isinstance(found, RuntimeError) or type(found).__name__ == "ProgrammingError":
             message = message_of(found)
             for text, remedy in _REMEDIES.items():
@@ -44,4 +48,4 @@ def remedy_for(error: BaseException) -> str:
 
 def remedy_in(traceback: str) -> str:
     """Return the remedy that is a note in the text of a traceback. Otherwise, an empty text."""
-    return next((remedy for remedy in (_OF_THREAD, _OF_LOOP) if remedy in traceback), "")
+    return next((remedy for remedy in (_OF_THREAD, _OF_LOOP, *notebook_needs.REMEDIES) if remedy in traceback), "")

@@ -39,7 +39,7 @@ _USE_AT_ONCE = (
 _STATE = {
     FIGURE: "draws on the open figure",
     FILES: "writes to the same file in each iteration",
-    OUTPUT: "shows something in the notebook",
+    OUTPUT: "shows something in the notebook, or needs it for input, a magic or a shell command",
     PROCESS: "uses `is`, id() or hash(), which give other answers for a copy of an object",
 }
 

@@ -6,9 +6,18 @@ from weakref import WeakKeyDictionary
 
 from .libraries import module_of
 
+WITHOUT_SHELL = (
+    "A shell command such as !ls, or a magic such as %time, needs the process of the notebook. Use subprocess.run() or "
+    "time.perf_counter() instead, or use threads: threads=True for a loop, or %mpreg start 2 before a workflow"
+)
 _OF_THE_KERNEL = frozenset(("ipykernel.OutStream", "ipykernel.Kernel", "IPython.InteractiveShell"))
 _SHOWN = frozenset(("tqdm.tqdm", "ipywidgets.Widget"))
 _bases: WeakKeyDictionary[type, frozenset[str]] = WeakKeyDictionary()
+
+
+def is_shell(kind: type) -> bool:
+    """Whether a class is that of IPython's shell."""
+    return "IPython.InteractiveShell" in _bases_of(kind)
 
 
 def is_of_kernel(kind: type) -> bool:

@@ -15,11 +15,14 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.values.comparing.parts import variables_of
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.copies.reducers import CarefulPickler
+from mpreg_lab.values.inspection.frontend import WITHOUT_SHELL, is_shell
 from mpreg_lab.values.inspection.libraries import is_importable, is_library, module_of, unimportable
 from mpreg_lab.workflow.steps.attributes import signature_of
 from mpreg_lab.workflow.steps.wrappers import contents_of
 
 from .code_pickling import code_pickler
+
+_SHELL = "the shell of IPython"
 
 
 class CannotTravelError(TypeError):
@@ -40,6 +43,8 @@ class CannotTravelError(TypeError):
     @property
     def remedy(self) -> str:
         """What to do about a lock, a connection or a client that the function of a loop has."""
+        if self.culprit == _SHELL:
+            return WITHOUT_SHELL
         if "asyncio.locks." in self.culprit:
             return "It belongs to one event loop. To limit the calls, remove it, and give the loop limit=N"
         if "._loop" in self.path:  # The node of `threads=True` has another loop too.
@@ -149,6 +154,8 @@ def blame(value: Any, path: str) -> CannotTravelError:
     path += "".join(steps)
     if is_deep:
         return CannotTravelError(f"{_noun(value)} that is nested too deeply for pickle{_as_base(value)}", path)
+    if is_shell(type(value)):
+        return CannotTravelError(_SHELL, path.removesuffix("'s object"))
     error = why_not(value)
     # "cannot pickle 'generator' object" adds no information to "a generator".
     tells = error is not None and type(value).__name__ not in str(error)
@@ -169,6 +176,8 @@ def _culprit(value: Any) -> tuple[Any, tuple[str, ...]]:
         if not todo:
             break
         part, steps = found = todo.popleft()
+        if is_shell(type(part)):
+            return found
         children = () if _refuses(part) or module_of(type(part)) == "asyncio.locks" else _children(part)
         failing = ((step, child) for step, child in children if id(child) in seen or why_not(child) is not None)
         if not (branches := list(islice(failing, _MOST_BRANCHES))):

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar
 from enum import Enum, EnumType
+from importlib.machinery import ModuleSpec
 from itertools import count
 from types import CodeType, FunctionType, MappingProxyType, ModuleType, SimpleNamespace
 from typing import Any, ClassVar, ForwardRef
@@ -27,6 +28,7 @@ from mpreg_lab.values.copies.class_rules import registrations
 from mpreg_lab.values.copies.reducers import reducer_of
 from mpreg_lab.values.inspection.annotations import ARE_DEFERRED, quoted_variables
 from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.imported_notebooks import is_imported_notebook, variables_to_send
 from mpreg_lab.values.inspection.lazy_imports import LAZY_IMPORT
 from mpreg_lab.values.inspection.libraries import is_always_code, is_library, is_variable_of_module, unimportable
 from mpreg_lab.values.inspection.structs import struct_fields, struct_options
@@ -146,6 +148,9 @@ def code_pickler() -> Any:
                 is_special = kind is not ModuleType and issubclass(kind, ModuleType)
                 if is_special and is_library(name := obj.__name__) and sys.modules.get(name) is obj:
                     return importlib.import_module, (name,)
+                may_be_module = is_special or kind is ModuleSpec or kind is ModuleType
+                if may_be_module and is_imported_notebook(obj) and (kind is not ModuleType or is_as_code(obj.__name__)):
+                    return ModuleType, (obj.__name__,), variables_to_send(obj, can_be_sent)
                 # Most names in mpmath are methods of its contexts. A copy cannot be loaded, and has no later precision.
                 if kind.__name__ in _MPMATH_CONTEXTS and (mpmath := sys.modules.get("mpmath")) is not None:
                     variable = _MPMATH_CONTEXTS[kind.__name__]
@@ -205,7 +210,9 @@ def always_as_code(module: str) -> None:
     import cloudpickle
 
     if module in sys.modules and not is_always_code(module):
-        cloudpickle.register_pickle_by_value(sys.modules[module])
+        # Only its name counts, and an imported notebook may be no real module.
+        found = sys.modules[module]
+        cloudpickle.register_pickle_by_value(found if isinstance(found, ModuleType) else ModuleType(module))
         unimportable.append(module.encode())
 
 
