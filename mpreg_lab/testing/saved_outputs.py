@@ -27,6 +27,10 @@ PATTERNS = {
     r"a template process prepares the next nodes.*\n?": "",
     # Commands that the help of earlier releases lacks.
     r"  graph +Draw the workflow cells.*\n": "",
+    # The setting `graph` and the flags for it, which they lack too.
+    r"(?m)^ *graph +(?:o(?:n|ff) +off\b|whether parallel cells ).*\n": "",
+    r" *<tr>\s*<th>graph</th>\s*<td>o(?:n|ff)<(?s:.*?)</tr>\n": "",
+    r"  --graph +Show the lines of the cell(?s:.*?)the cell fails\n": "",
     r'<span data-rounded="([^"]*)">[^<]*</span>': r"\1",
     # A warning about the call of a step, which earlier releases have placed in this package.
     rf"(?m)^(?:{OWN_PLACE}|<workflow>:[^:\n]+)(: .*\n(?:\S.*\n)*?)  .*": r"<workflow>\1",

@@ -12,6 +12,7 @@ import contextvars
 import importlib
 import sys
 import threading
+from collections.abc import Callable
 from contextlib import ExitStack
 from itertools import count
 from typing import TYPE_CHECKING
@@ -66,8 +67,9 @@ class CellGraph:
         self._guard = ViewGuard()
         self._live: _LiveView | None = None
         self._raw_cell: str | None = None
-        self._number = next(_numbers)
+        """The text by which its end is recognised. None: it has not begun, or is silent."""
         self._last = len(written.body) - 1
+        self._number = next(_numbers)
         self._undo = ExitStack()
         if self._is_shown and not self._is_plain:
             # In a mark, the advice on slow lines would blame the first statement for this time.
@@ -83,9 +85,12 @@ class CellGraph:
             graph = ast.Subscript(ast.Name(_MARKS, ast.Load()), ast.Constant(self._number), ast.Load())
             mark = ast.Expr(ast.Call(ast.Attribute(graph, "mark", ast.Load()), [ast.Constant(position)], []))
             body += [ast.fix_missing_locations(ast.copy_location(mark, statement)), statement]
-        if first <= self._last:
+        if first < len(cell.body):
             _marks[self._number] = self
             setattr(builtins, _MARKS, _marks)
+            self._undo.callback(self._remove_marks)
+            self._shell.events.register("post_run_cell", self._after_cell)
+            self._undo.callback(self._shell.events.unregister, "post_run_cell", self._after_cell)
         cell.body = body
 
     def mark(self, position: int) -> None:
@@ -94,8 +99,6 @@ class CellGraph:
         if self._observer.position < 0:
             self._begin()
         self._observer.begin_statement(position)
-        if position == self._last:
-            self._remove_marks()
 
     def _remove_marks(self) -> None:
         _marks.pop(self._number, None)
@@ -111,9 +114,7 @@ class CellGraph:
         # Before matplotlib draws the figures of the cell, which is no time of its last line.
         events.callbacks["post_execute"].insert(0, self._observer.read_clocks)
         self._undo.callback(events.unregister, "post_execute", self._observer.read_clocks)
-        events.register("post_run_cell", self._after_cell)
-        self._undo.callback(events.unregister, "post_run_cell", self._after_cell)
-        self._undo.callback(self._remove_marks)
+        _call_on_error(result, self._observer.stop_clocks, self._undo)
         self._cell.on_loop = self._observer.note_loop
         self._undo.callback(setattr, self._cell, "on_loop", None)
         is_captured = hasattr(self._shell.display_pub, "outputs")
@@ -126,6 +127,10 @@ class CellGraph:
         self._live.start(self._observer)
 
     def _after_cell(self, result: ExecutionResult | None) -> None:
+        if self._raw_cell is None:
+            if self._observer.position in (-1, self._last):  # Otherwise, further marks may follow.
+                self._undo.close()
+            return
         if result is not None and result.info.raw_cell != self._raw_cell:  # This cell has run another one.
             return
         self._undo.close()
@@ -153,6 +158,23 @@ class CellGraph:
             self._live.show_end(run)
         elif self._is_shown:
             outlets.show(run._bundle(), raw=True)
+
+
+def _call_on_error(result: ExecutionResult, callback: Callable[[], None], undo: ExitStack) -> None:
+    """Call a function as soon as IPython notes the exception of a cell in its result.
+
+    The first event follows the traceback and `%pdb`, whose time would make `1 / 0` the slowest line. A `try` around
+    each statement would hide the value of the last one.
+    """
+    kind = type(result)
+
+    def set_attribute(self: ExecutionResult, name: str, value: object) -> None:
+        if name in ("error_in_exec", "error_before_exec"):
+            callback()
+        object.__setattr__(self, name, value)
+
+    result.__class__ = type(kind.__name__, (kind,), {"__setattr__": set_attribute})
+    undo.callback(setattr, result, "__class__", kind)
 
 
 class _LiveView:

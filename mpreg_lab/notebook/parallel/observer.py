@@ -79,6 +79,7 @@ class Observer:
         self._now_s = 0.0
         self._processor_s = 0.0
         self._earlier_processor_s = 0.0
+        self._is_stopped = False
         self.position = -1
 
     # --- on the thread of the cell ---
@@ -100,8 +101,14 @@ class Observer:
 
     def read_clocks(self) -> None:
         """Note the time at which the current statement may have ended."""
-        self._now_s = runtime.monotonic() - self._began_s
-        self._processor_s = runtime.process_time()
+        if not self._is_stopped:
+            self._now_s = runtime.monotonic() - self._began_s
+            self._processor_s = runtime.process_time()
+
+    def stop_clocks(self) -> None:
+        """Note the time at which the current statement has raised an exception."""
+        self.read_clocks()
+        self._is_stopped = True
 
     def _end_statement(self, status: StepStatus, error: BaseException | None = None) -> None:
         if self.position >= 0:
@@ -191,8 +198,9 @@ def _reason_of(execution: LoopExecution, written: WrittenLoop) -> str:
     reason = execution.reason or execution.told_reason
     if reason is None:
         return ""
-    cause = cause_of(written.line, reason)
-    return f"in {written.line.function}(), {cause}" if written.function else cause
+    if written.function is None:
+        return cause_of(written.line, reason)
+    return f"in {written.line.function}(), {cause_of(written.line, reason, 'the loop')}"
 
 
 def _uses_nodes(execution: LoopExecution | None) -> bool:

@@ -33,6 +33,7 @@ from mpreg_lab.view.reports.state import Estimate, Wanted
 from mpreg_lab.view.summaries.alerts import alerts
 from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.view.summaries.long_cells import is_long_cell
+from mpreg_lab.view.summaries.statements import ObservedRecord
 from mpreg_lab.view.summaries.step_states import MOST_LISTED, Squares, StepChanges, step_columns
 from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.model import Group, Step, Workflow
@@ -237,6 +238,8 @@ class RunView(View):
         """Whether the boxes of a cell change: a helper has failed, or the cache's reasons or the slow lines differ."""
         before = self._record
         if (record.status, record.duration_s) != (before.status, before.duration_s) and is_long_cell(record):
+            return True
+        if isinstance(record, ObservedRecord) and record.cell != before.cell:  # A loop has a new table or reason.
             return True
         names = before.table.names
         has_moved = record.table.names[: len(names)] != names

@@ -126,7 +126,7 @@ export class StepPanel {
     }
     const { cache, changes = "" } = detail;
     if (cache) sections.push({ name: "cache", facts: [cache, changes], create: () => createCache(cache, changes) });
-    if (SUCCEEDED.has(state.steps.status[step])) {
+    if (SUCCEEDED.has(state.steps.status[step]) && !detail.lacks_result) {
       if (detail.may_be_released && !result && actions.includes("compute")) this.askWhetherReleased(step);
       sections.push({
         name: "result",
@@ -309,7 +309,8 @@ export class StepPanel {
       const button = this.createAskButton("compute", step, "Compute it again", title);
       content = [element("div", { class: "mpreg-muted" }, text), button];
     } else {
-      const text = `It stays on ${state.steps.node[step] ?? "its node"} until it is asked for.`;
+      const node = state.steps.node[step] ?? "its node";
+      const text = node === "notebook" ? "It is in the notebook." : `It stays on ${node} until it is asked for.`;
       content = [element("div", { class: "mpreg-muted" }, text)];
     }
     if (fetched?.note) content.push(element("div", { class: "mpreg-muted" }, fetched.note));

@@ -13,6 +13,7 @@ import msgspec
 
 from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.view.formats.style import MARK_PATH, PALETTE, duration, function_colours, line, shorten, text_width
+from mpreg_lab.view.summaries.statements import ObservedRecord
 from mpreg_lab.view.summaries.stretches import has_dependencies, slowest, value_counts
 from mpreg_lab.workflow.record import (
     Attempt,
@@ -144,6 +145,8 @@ def critical_rows(record: RunRecord) -> list[int]:
         return max((row for row in rows if row in longest), key=longest.__getitem__, default=None)
 
     for row in topological(len(table), edges):
+        if isinstance(record, ObservedRecord) and not record.is_statement(row):
+            continue  # The time of a statement includes that of its iterations.
         if (end_s := _known_end(step := StepRecord(table, row))) is not None:
             starts_s = (*(attempt.started_s for attempt in step.earlier), step.started_s)
             start_s = next((at_s for at_s in starts_s if at_s is not None), end_s) - table.overhead(row).before_s

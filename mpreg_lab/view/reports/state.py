@@ -46,6 +46,7 @@ from mpreg_lab.view.summaries.gain import NOTABLE_START_S
 from mpreg_lab.view.summaries.incidents import incidents
 from mpreg_lab.view.summaries.reasons import cache_texts, changed_lines, reason_of, reasons_line
 from mpreg_lab.view.summaries.row_texts import alignment_warnings, warned_rows
+from mpreg_lab.view.summaries.statements import ObservedRecord
 from mpreg_lab.view.summaries.step_pages import StepPage, StepQuery, instead, step_page
 from mpreg_lab.view.summaries.step_states import MOST_LISTED, Square, StepColumns, step_columns
 from mpreg_lab.view.summaries.stretches import Stretch, has_dependencies, stretches, value_counts
@@ -239,6 +240,8 @@ class StepDetail(msgspec.Struct, frozen=True, omit_defaults=True):
     """Only for opened steps of large runs. Otherwise, the picture has them."""
     may_be_released: bool = False
     """Whether it is opened, and a middle stage of a loop. Only the kernel knows whether its result was kept."""
+    lacks_result: bool = False
+    """Whether it is a line of a parallel cell that has left no variable."""
 
 
 class Result(msgspec.Struct, frozen=True):
@@ -549,7 +552,8 @@ def _pictures(record: RunRecord, name: str, results: Mapping[str, object]) -> li
 def _step_detail(record: RunRecord, step: StepRecord, results: Mapping[str, object], limit: int) -> StepDetail | None:
     has_result, usage = step.name in results, usage_texts(step)
     facts = step.failure, step.because, step.printed, step.earlier, usage, has_result, step.cache, step.waits_for
-    if not any(facts):
+    lacks_result = isinstance(record, ObservedRecord) and record.lacks_result(step._key)
+    if not any(facts) and not lacks_result:
         return None
     text, failure = plain(step.printed), None
     if step.failure is not None:
@@ -573,6 +577,7 @@ def _step_detail(record: RunRecord, step: StepRecord, results: Mapping[str, obje
         cache=tuple([(title, clip(text, limit)) for title, text in cache_texts(step)]),
         changes=clip(changed_lines(step), limit),
         result=result_preview(results[step.name], limit, step.name) if has_result else None,
+        lacks_result=lacks_result,
     )
 
 

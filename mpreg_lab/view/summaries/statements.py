@@ -93,9 +93,13 @@ class ObservedRecord(LinesRecord):
         """Return the variables that still have the value which a statement has given them."""
         return [name for name, writer in self.writers.items() if writer == row]
 
+    def is_statement(self, row: int) -> bool:
+        """Whether a step is a statement, and no iteration."""
+        return self.table.names[row] in self._lines
+
     def lacks_result(self, row: int) -> bool:
         """Whether a step is a statement that has left no variable."""
-        return self.table.names[row] in self._lines and not self.variables_of(row)
+        return self.is_statement(row) and not self.variables_of(row)
 
     def small_results(self) -> dict[str, object]:
         """Return what the logs of the loops have of the results of their items, by fan-out."""

@@ -5,12 +5,14 @@ import gc
 import pickle
 import sys
 import textwrap
+import time
 
 import pytest
 
 from mpreg_lab import Run
 from mpreg_lab.errors import DebugError
 from mpreg_lab.notebook.parallel import observer
+from mpreg_lab.view.drawing.charts import critical_rows
 from mpreg_lab.view.reports.results_tab import ResultsQuery
 from mpreg_lab.view.summaries.loops import loops_of
 
@@ -97,6 +99,7 @@ def test_each_form_of_loop_on_nodes_is_a_table_of_its_items(notebook):
 
         (loop,) = loops_of(run.record)
         assert (loop.columns[0].code, len(loop)) == (code, 3), cell
+        assert max(critical_rows(run.record)) < min(loop.steps), cell
         frame = run.frame("scores")
         assert list(frame.iloc[:, 1]) == [0, 4 / 7, 8 / 7], cell
         assert "notebook" not in set(frame["node"]), cell
@@ -135,10 +138,31 @@ def test_the_line_that_fails_or_is_interrupted_ends_the_run(notebook):
     assert (stopped.status, statuses(stopped)) == ("cancelled", ["done", "cancelled", "cancelled"])
 
 
+def test_a_failed_line_ends_before_its_traceback_is_drawn(notebook):
+    shown_at = []
+    notebook.shell.set_custom_exc((ZeroDivisionError,), lambda *_, **__: shown_at.append(time.time()))
+    try:
+        record = observed(notebook, "1 / 0").record
+    finally:
+        notebook.shell.set_custom_exc((), None)
+
+    assert record.began_at + record.duration_s <= shown_at[0]
+
+
 def test_the_run_outlasts_an_inner_cell_and_a_reload_of_the_extension(notebook):
     run = observed(notebook, "get_ipython().run_cell('1 / 0')\n%reload_ext mpreg_lab\nx = 1")
 
     assert statuses(run) == ["done"] * 3
+
+
+def test_a_cell_that_is_repeated_or_silent_runs_all_its_lines(notebook):
+    cell = "%%mpreg_parallel --graph\nrows.append(1)\nrows.append(2)"
+    notebook.begin("rows = []")
+    notebook.shell.run_cell(cell, silent=True)
+    notebook.run(f"%%timeit -n2 -r1\n{cell}")
+
+    assert notebook.shell.user_ns["rows"] == [1, 2] * 3
+    assert not hasattr(builtins, "__mpreg_marks__")
 
 
 def test_no_old_value_stays_alive(notebook):
