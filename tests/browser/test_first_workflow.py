@@ -108,7 +108,7 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
     expect(view.get_by_role("tabpanel")).to_contain_text("neighbours")
     expect(view.locator(".mpreg-value .mpreg-head > b")).to_have_text("ranking")
     view.get_by_role("option", name=re.compile("^scores")).click()
-    expect(view.locator(".mpreg-items").first).to_contain_text("0.8")  # The last cell has stopped the cluster.
+    expect(view.locator(".mpreg-items").first).to_contain_text("0.8")
     lab.screenshot("first_results", view)
 
     expect(lab.output(CHANGED).locator(".mpreg-headline")).to_contain_text("2 done, 6 cached")
@@ -132,6 +132,8 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
     expect(panel).to_contain_text("kept 333 of 344 penguins")
     expect(panel).to_contain_text("CPU time")
     lab.screenshot("first_step", view)
+    panel.get_by_role("button", name="Show", exact=True).click()
+    expect(panel.frame_locator("iframe").locator("table")).to_contain_text("Adelie")
 
     # The panel leaves little room, but the texts behind the bars must not be cut off.
     view.get_by_role("tab", name="Latency").click()
