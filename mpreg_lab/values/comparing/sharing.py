@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Collection, Iterator
 from contextlib import nullcontext
 from enum import Enum
+from itertools import chain
 from types import FunctionType, ModuleType
 from typing import Any
 
@@ -36,12 +37,21 @@ def kinds_without_parts() -> frozenset[type]:
 def places_in(value: Any) -> Places:
     """Return a value and its parts, as far as code can change them. Tables have no parts here."""
     is_long = type(value) in CONTAINERS and len(value) >= LONG
+    if is_long and type(value) is list and _are_constant_rows(value[:_MOST_OBJECTS]):
+        return {id(value): (value, ())}
     with without_collections() if is_long else nullcontext():  # They would find nothing, and take most of the time.
         return {id(part): (part, path) for part, path in occurrences_in(value, ()) if _can_change(part)}
 
 
+def _are_constant_rows(items: list[Any]) -> bool:
+    """Whether all items are tuples of numbers and texts, as loops often collect them."""
+    return {tuple}.issuperset(map(type, items)) and LEAVES.issuperset(map(type, chain.from_iterable(items)))
+
+
 def has_parts_with_state(value: Any) -> bool:
     """Return whether `places_in` would find more than the value itself."""
+    if type(value) is list and kinds_without_parts().issuperset(map(type, value)):
+        return False
     return any(part is not value and _can_change(part) for part, _ in occurrences_in(value))
 
 
@@ -116,6 +126,9 @@ def occurrences_in(value: Any, closed: Collection[int] = ()) -> Iterator[tuple[A
 
 def _searched_parts(value: Any) -> list[tuple[Any, Any]]:
     kind = type(value)
+    is_too_long = kind is list and len(value) > _MOST_OBJECTS
+    if is_too_long and kinds_without_parts().isdisjoint(map(type, value[:_MOST_OBJECTS])):
+        return parts_of(value, most=_MOST_OBJECTS)  # The search has no room for the others.
     if kind in CONTAINERS or has_cells(value):
         return parts_of(value, skipped=kinds_without_parts())
     if kind in LEAVES or issubclass(kind, _NOT_DATA) or rules_of(kind).is_container:

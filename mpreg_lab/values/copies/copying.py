@@ -651,6 +651,8 @@ def _owns_many_parts(value: Any, depth: int) -> bool:
             if not all(map(_is_constant, shared.values())):
                 return False
             level = list(compress(level, map(operator.not_, is_shared)))
+        if kinds <= {list, tuple} and IMMUTABLE.issuperset(map(type, chain.from_iterable(level))):
+            return True  # Listing the items of the last level would touch each of them twice more.
         if not kinds <= {list, dict, tuple} and any(map(getweakrefcount, level)):
             return False
         if special := {kind for kind in kinds - _CONTAINERS if not is_plain_class(kind)}:
