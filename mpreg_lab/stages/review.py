@@ -16,7 +16,7 @@ from mpreg_lab.earlier_cells import observed_seeds
 from mpreg_lab.view.summaries.alerts import notices_of
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.record import RunRecord, StepStatus
-from mpreg_lab.workflow.steps.findings import Findings
+from mpreg_lab.workflow.steps.findings import OWNS, Findings
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, as_notices
 from mpreg_lab.workflow.steps.output_codec import find, may_have
 
@@ -24,10 +24,27 @@ from mpreg_lab.workflow.steps.output_codec import find, may_have
 def watched_lines(draft: Draft, script: Script, variables: Mapping[str, object]) -> dict[str, CellLine]:
     """Return what each step and fan-out is in its text, and what its node must watch."""
     lines = draft.captions(script, variables)
+    owned = _owned_inputs(script.outcome, lines)
     for step, watched in script.outcome.uses.watched().items():
         if step in lines and not lines[step].is_part:
-            lines[step] = replace(lines[step], watched=watched)
+            lines[step] = replace(lines[step], watched=(*watched, *[OWNS + name for name in owned.get(step, ())]))
     return lines
+
+
+def _owned_inputs(outcome: Outcome, lines: Mapping[str, CellLine]) -> dict[str, list[str]]:
+    """Return the results that only one step uses: the version that it replaces, and the values of its arguments."""
+    owned: dict[str, list[str]] = {}
+    members: dict[int, list[str]] = {}
+    for step, group in outcome.uses.groups.items():
+        line = lines.get(step)
+        if line is None or not line.is_part:
+            members.setdefault(group, []).append(step)
+        if line is not None and line.owner:
+            owned.setdefault(line.owner, []).append(step)
+    for group, version in outcome.uses.replaced().items():
+        if len(steps := members.get(group, [])) == 1:  # In `df = f(df, g(df))`, two steps have it.
+            owned.setdefault(steps[0], []).append(version)
+    return owned
 
 
 def find_notices(

@@ -60,8 +60,9 @@ class Payload:
     `move()` replaces both forms by a file, which all methods then read.
     """
 
-    __slots__ = ("__weakref__", "_fingerprint", "_moved", "_packed", "_value")
-    # These two are only set when they are needed.
+    __slots__ = ("__weakref__", "_fingerprint", "_is_complete", "_moved", "_packed", "_value")
+    # These are only set when they are needed.
+    _is_complete: bool
     _fingerprint: Fingerprint
     _moved: MovedValue
 
@@ -169,10 +170,26 @@ class Payload:
             if value is _NOT_LOADED:
                 return self._pack_moved()
             packed = pack_error(value) if isinstance(value, BaseException) else pack_value(value)
-            known = getattr(self, "_fingerprint", None)
-            trailer = b"" if known is None or type(value) in IMMUTABLE else trailer_of(known)
-            self._packed = packed = (b"".join((packed[0], trailer)), packed[1]) if trailer else packed
+            if hasattr(self, "_fingerprint") and type(value) not in IMMUTABLE:
+                packed = self._with_trailer(packed)
+            self._packed = packed
         return packed
+
+    def _with_trailer(self, packed: Packed) -> Packed:
+        trailer = trailer_of(self._fingerprint)
+        return (b"".join((packed[0], trailer)), packed[1]) if trailer else packed
+
+    def as_complete(self, packed: Packed | None = None) -> Payload:
+        """Note that the packed form can take the place of the object, so that `move` writes it. Return this payload.
+
+        Args:
+            packed: That form, if the payload does not have it yet.
+        """
+        if packed is not None:
+            has_trailer = hasattr(self, "_fingerprint") and type(self._value) not in IMMUTABLE
+            self._packed = self._with_trailer(packed) if has_trailer else packed
+        self._is_complete = True
+        return self
 
     def detached(self) -> Payload:
         """Return a payload with its own copy of an array or table. A slice keeps all of its origin in memory."""
@@ -188,8 +205,12 @@ class Payload:
     def original(self) -> Payload | None:
         """Return a payload with which a copy of the value can be compared later. None: a fingerprint costs less."""
         packed = self._packed
-        if packed is None or not self.has_many_objects or self.size_bytes > _KEPT_BYTES:
+        if packed is None or not self.has_many_objects:
             return self.mapped_original()
+        head_bytes = len(packed[0])
+        # Arrays may add to that as long as the objects still take most of the memory.
+        if head_bytes > _KEPT_BYTES or self.size_bytes > max(_KEPT_BYTES, 3 * head_bytes):
+            return None
         return Payload.packed(bytes(packed[0]), tuple(map(bytes, packed[1])))  # They may be views of a larger frame.
 
     def mapped_original(self) -> Payload | None:
@@ -256,7 +277,9 @@ class Payload:
                 self._fingerprint = known
             if only_arrays and packed is not None and not are_mainly_buffers([packed[0]], packed[1]):
                 return False
-            if moved is None and value is not _NOT_LOADED:
+            if moved is None and packed is not None and hasattr(self, "_is_complete"):
+                moved = MovedValue([packed[0]], packed[1], None, write)
+            elif moved is None and value is not _NOT_LOADED:
                 pickled = LocalPickle(value)
                 if only_arrays and not are_mainly_buffers(pickled.head, pickled.buffers):
                     return False
@@ -331,6 +354,11 @@ class Payload:
         return self._value is _NOT_LOADED and packed is not None and len(packed[0]) > _QUICK_BYTES
 
     @property
+    def has_pickle(self) -> bool:
+        """Whether `pack()` pickles nothing."""
+        return self._packed is not None or (self._value is _NOT_LOADED and self._moved.kept is None)
+
+    @property
     def is_loaded(self) -> bool:
         """Whether the value exists as an object, so that `value()` unpickles nothing."""
         return self._value is not _NOT_LOADED
@@ -403,6 +431,9 @@ class Sources(dict[StepName, Payload]):
         """Return a result of which the call takes an item or a field."""
         return self[step]
 
+    def note(self, step: StepName, received: Any) -> None:
+        """Learn which object the call receives for a whole result."""
+
 
 def _with_results(
     args: tuple[Any, ...], kwargs: dict[str, Any], results: Mapping[StepName, Payload], memo: StepMemo | None
@@ -423,6 +454,8 @@ def _with_results(
                 if ref.step not in loaded:
                     loaded[ref.step] = payload.copy()
                 taken[ref] = follow(loaded[ref.step], ref)
+            if not ref.path and isinstance(results, Sources):
+                results.note(ref.step, taken[ref])
         return taken[ref]
 
     if isinstance(results, Sources) and results.only_first:

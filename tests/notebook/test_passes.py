@@ -41,10 +41,9 @@ CHANGES = "for bird in birds:\n    bird.number = 7\ntotal = 0"
 MAKES = "total = 0\nfor _ in range(1):\n    made = flock(total)\n    total += len(made)"
 PASSES = [
     # the cell, its `total`, and the most readings and rebuildings in the notebook and on one node
-    # The steps for the variables of a statement can load its result at the same time.
     (READS, sum(range(5000)), (4, 0), (2, 1)),
-    (MAKES, 5000, (0, 1), (2, 3)),
-    (CHANGES, 0, (4, 1), (4, 1 + 2)),
+    (MAKES, 5000, (0, 1), (1, 0)),
+    (CHANGES, 0, (4, 1), (3, 1)),
     ("total = [count(birds, least) for least in range(8)]", list(range(5000, 4992, -1)), (4, 0), (2 * 8, 8)),
     ("total = [count_all(least) for least in range(8)]", list(range(5000, 4992, -1)), (4, 1), (4 + 2 * 8, 1)),
 ]

@@ -129,6 +129,24 @@ class Uses:
             for name, group in self.groups.items()
         }
 
+    def replaced(self) -> dict[int, str]:
+        """Return the step of the version that each group replaces, as `df = f(df)` does, if no other group reads it.
+
+        A group with several variables is left out, because these can share objects through that version.
+        """
+        readers: dict[str, set[int]] = {}
+        assigned: dict[int, set[str]] = {}
+        for use in self.statements:
+            assigned.setdefault(use.group, set()).update(use.outputs)
+            for kind, step in use.reads:
+                if kind == "step" and self.groups.get(step) != use.group:
+                    readers.setdefault(step, set()).add(use.group)
+        return {
+            group: step
+            for step, (group, *others) in readers.items()
+            if not others and assigned[group] == {self.variables[step]}
+        }
+
     def file_watch(self, group: int) -> tuple[str, ...]:
         """Return what a node must watch to find the files of a group."""
         members = [use for use in self.statements if use.group == group]

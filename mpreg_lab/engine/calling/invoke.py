@@ -38,6 +38,7 @@ from .foreign_clients import remedy_for
 from .guards import Copies, Guards
 from .interrupt import interruptible
 from .loop_items import note_on_item
+from .ownership import Ownership
 from .step_watch import StepWatch
 
 Arguments = tuple[Any, dict[str, Any]]
@@ -68,6 +69,7 @@ class Invocation(msgspec.Struct):
     capture: Capture | None = None
     watched: tuple[str, ...] = ()
     check: Callable[[Any], None] | None = None
+    ownership: Ownership | None = None
 
 
 def arguments_of(args: tuple[Any, ...], kwargs: Any, result_of: Callable[[StepName], Any] | None) -> Arguments:
@@ -106,7 +108,7 @@ def invoke(
         function = chunks.adapted(function, kwargs, _packed, is_sent)
     watch = None
     if how.watched:
-        watch = StepWatch(called, how.watched, how.copies)
+        watch = StepWatch(called, how.watched, how.copies, how.ownership)
         function = watch.around(function)
     if how.seed is not None:
         function = partial(call_seeded, function, how.seed, True)
@@ -173,7 +175,7 @@ async def invoke_async(
             variables.run(warn_of_locks_in, function, args, kwargs)
         compare = None
         if how.watched and variables is not None:
-            watch = StepWatch(function, how.watched, how.copies)
+            watch = StepWatch(function, how.watched, how.copies, how.ownership)
             variables.run(watch.begin, guards)
             compare = watch.note_arguments(args, kwargs)
         adapted = chunks.adapted(function, kwargs, _packed, is_async=True) if kwargs else function

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import operator
 import sys
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
@@ -26,6 +27,7 @@ from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.reached_variables import is_variable_name, variables_in
 from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.comparing.sharing import (
+    TABLE_NAMES,
     figure_of,
     has_parts_with_state,
     is_entangled,
@@ -41,10 +43,12 @@ from mpreg_lab.workflow.review import NO_LINKS, WARNS
 from mpreg_lab.workflow.steps.blocks import (
     ALIASES,
     GENERATORS,
+    LINKED_STAGES,
     STAGES,
     UNLESS_SEEDED,
     UNPACKS,
     WHOLE,
+    body_of,
     generator_states,
     set_generators,
 )
@@ -55,6 +59,7 @@ from .change_check import Change, ChangeCheck
 from .changed_variables import check_within_budget
 from .guards import Copies, Guards
 from .known_functions import known_of
+from .ownership import Ownership
 from .seed_watch import SeedWatch
 
 _OWN_KEYWORDS = (ALIASES, GENERATORS, STAGES, UNLESS_SEEDED, WHOLE)
@@ -68,9 +73,15 @@ class StepWatch:
     Args:
         called: The function of the user.
         watched: See `findings.EVERYTHING`.
+        ownership: Says which arguments need no comparison, and learns of the result.
     """
 
-    def __init__(self, called: Any, watched: Collection[str], copies: Copies) -> None:
+    def __init__(
+        self, called: Any, watched: Collection[str], copies: Copies, ownership: Ownership | None = None
+    ) -> None:
+        self._ownership = ownership or Ownership()
+        self._ownership.has_variables = body_of(called) is not None and type(called.args[1]) is tuple
+        self._ownership.is_linked = False  # Until a link is reported.
         self._called = called
         self._owner = owner_of(called)
         self._watched = watched
@@ -175,13 +186,26 @@ class StepWatch:
             # That changes nothing, and the items are often large.
             return partial(self._compare, None, arguments, {})
         watched = self._without_checked(arguments, kwargs.get(STAGES))
+        known = self._ownership.owned
+        if STAGES in kwargs or LINKED_STAGES in kwargs:
+            known = {}  # The stages of the statement have had the same inputs.
+        # No line will look at these again, but their code can change global variables.
+        unseen = {
+            slot: value for slot, value in watched.items() if ARGUMENTS not in self._watched or id(value) in known
+        }
+        values: dict[str, Any] = {}
+        for slot, value in unseen.items():
+            code = known.get(id(value))
+            if code := _code_in(value) if code is None else code:
+                values[f"<code of {slot}>"] = code
         if ARGUMENTS not in self._watched:
-            # No line will look at them again, but their code can change global variables.
-            code = [_code_in(value) for value in watched.values()]
-            values = {f"<{position}>": value for position, value in enumerate(code) if value}
             return partial(self._compare, ChangeCheck(values, process=False), {}, {}) if values else None
+        if unseen:
+            arguments = {slot: value for slot, value in arguments.items() if slot not in unseen}
+            watched = {slot: value for slot, value in watched.items() if slot not in unseen}
+        values |= {f"<{slot}>": value for slot, value in watched.items()}
         read = TableFingerprints() if is_in_step() and current_step().step.endswith("]") else None
-        check = ChangeCheck({f"<{slot}>": value for slot, value in watched.items()}, process=False, fingerprints=read)
+        check = ChangeCheck(values, process=False, fingerprints=read)
         return partial(self._compare, check, arguments, {slot: _items(value) for slot, value in watched.items()})
 
     def _without_checked(self, arguments: dict[Slot, Any], hints: Any) -> dict[Slot, Any]:
@@ -209,7 +233,8 @@ class StepWatch:
         names = {change.name for change in changes}
         changed = [_described(slot, value, items[slot]) for slot, value in arguments.items() if f"<{slot}>" in names]
         links: list[Link] = []
-        if type(result) not in kinds_without_parts() and NO_LINKS not in self._watched:
+        can_share = bool(arguments or self._variables) and type(result) not in kinds_without_parts()
+        if can_share and NO_LINKS not in self._watched:
             with suppress(Exception):  # It runs code of the values' classes.
                 # Most results are new, and then are no views, and have no objects of variables.
                 is_new = not is_held and owns_parts(result)
@@ -218,6 +243,8 @@ class StepWatch:
                 links = [link for source in sources for link in source.links(result, with_views=not is_new)]
                 unchanged = [slot for slot in arguments if f"<{slot}>" not in names]
                 links += [Link(slot, (), None) for slot in unchanged if _share_figure(result, arguments[slot])]
+        if links:
+            self._ownership.is_linked = not _is_next_version_of_table(result, links, changed)
         others = [change for change in changes if not change.name.startswith("<")]
         are_copies = check is not None and bool(others) and _has_copied_variables(check, names)
         self._report(tuple(changed), tuple(links), others, are_copies=are_copies)
@@ -287,9 +314,14 @@ def _items(value: Any) -> list[Any] | None:
 
 
 def _described(slot: Slot, value: Any, items_before: list[Any] | None) -> ChangedArgument:
-    is_inside = items_before is not None and list(map(id, items_before)) == list(map(id, _items(value) or ()))
+    is_inside = items_before is not None and _has_same_items(value, items_before)
     is_replaced = package_of(type(value)) == "sklearn" and adapter("sklearn").starts_anew(value)
     return ChangedArgument(slot, is_inside, is_replaced, is_generator_class(type(value)), _dropped(value, items_before))
+
+
+def _has_same_items(value: Any, items_before: list[Any]) -> bool:
+    items = _items(value) if type(value) is dict else value
+    return items is not None and len(items) == len(items_before) and all(map(operator.is_, items, items_before))
 
 
 def _dropped(value: Any, items_before: list[Any] | None) -> tuple[int | str, ...]:
@@ -300,6 +332,16 @@ def _dropped(value: Any, items_before: list[Any] | None) -> tuple[int | str, ...
     pairs = zip(items_before[:size], items_before[size:], strict=True)
     keys = [key for key, item in pairs if id(item) not in kept and type(item) not in CONSTANTS]
     return tuple([key for key in keys if type(key) is int or (type(key) is str and key.isprintable())][:_MOST_LINKS])
+
+
+def _is_next_version_of_table(result: Any, links: list[Link], changed: list[ChangedArgument]) -> bool:
+    """Whether a result is only linked because it is the changed table, as after `df["a"] = 1`.
+
+    The cell deals with that change, and the search for links does not enter tables. So further changes add nothing.
+    """
+    if type(result).__name__ not in TABLE_NAMES or package_of(type(result)) != "pandas":
+        return False
+    return set(links) <= {Link(argument.slot, (), ()) for argument in changed}
 
 
 def _share_figure(result: Any, argument: Any) -> bool:

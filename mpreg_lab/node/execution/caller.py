@@ -29,6 +29,7 @@ from mpreg_lab.engine.calling.invoke import (
     is_of_function,
     reportable,
 )
+from mpreg_lab.engine.calling.ownership import Ownership
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import Printed, capture_with, reclaim_streams
 from mpreg_lab.engine.program import program
@@ -42,7 +43,6 @@ from mpreg_lab.errors import (
     NodeLostError,
     NotCachedError,
     UnknownFunctionError,
-    UnserialisableResultError,
 )
 from mpreg_lab.node.cache.cache import Cache
 from mpreg_lab.node.functions import Function
@@ -59,9 +59,9 @@ from mpreg_lab.protocol.messages import (
     CallReturned,
 )
 from mpreg_lab.step_context import enter_step
-from mpreg_lab.types import ATOMS, SCALARS, NodeName, RunId, StepName
+from mpreg_lab.types import SCALARS, NodeName, RunId, StepName
 from mpreg_lab.values.deferred import Deferred
-from mpreg_lab.values.payload import CannotTravelError, Handed, Payload, check_serialisable
+from mpreg_lab.values.payload import Handed, Payload
 from mpreg_lab.workflow.chunks import WithCaught
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
 from mpreg_lab.workflow.record import MEASURED_S, Usage
@@ -76,12 +76,11 @@ from mpreg_lab.workflow.steps.text import whole
 
 from . import awaiting
 from .cached_call import CachedCall
-from .hand_over import TOO_HEAVY_BYTES, Captured, capture, weight_of
 from .jobs import Job
 from .module_copies import modules
 from .process_state import ProcessState
+from .results import TOO_HEAVY_BYTES, Captured, Inputs, capture, count, inputs_of, keep, keep_captured, weight_of
 from .step_threads import StepThreads
-from .values import Inputs
 
 INLINE_BYTES = 64 * 1024
 """Packed results up to this size are sent with their outcome. Larger ones stay on the node until they are fetched."""
@@ -184,7 +183,7 @@ class Caller:
             if call.is_job and call.seed is None:  # A seed holds only for this thread.
                 called = self._call_on_loop
             value = invoke(called, self._arguments(job, call, function, printed, cached, how), how, is_sent, attempt)
-            return self.returned(job, call, value, began_s, printed, cached)
+            return self.returned(job, call, value, began_s, printed, cached, how.ownership)
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
             return self.raised(job, call, error, began_s, printed, cached, is_ours=not is_of_function(error))
         finally:
@@ -208,7 +207,7 @@ class Caller:
             if cached is not None and (found := await cached.find()) is not None:
                 return self._cached(job, call, found, began_s, cached, printed)
             value = await invoke_async(function, self._arguments(job, call, function, printed, cached, how), how)
-            return self.returned(job, call, value, began_s, printed, cached)
+            return self.returned(job, call, value, began_s, printed, cached, how.ownership)
         except asyncio.CancelledError as error:
             if call.key in job.dropped:
                 raise
@@ -257,7 +256,9 @@ class Caller:
             if cached is not None and cached.has_key:
                 sent.discard()
         if self._captures and job.pack and cached is None:
-            how.capture = partial(capture, job, call)
+            # A cached step compares all inputs, because another cell can use its findings.
+            how.ownership = Ownership() if call.watched else None
+            how.capture = partial(capture, job, call, how.ownership)
         return function, call, cached, how, loading_s
 
     def shares(self, call: Call) -> bool:
@@ -364,15 +365,13 @@ class Caller:
             weight_bytes=weight_bytes,
         )
 
-    def _inputs(self, job: Job, call: Call) -> Mapping[StepName, Payload]:
+    def _inputs(self, job: Job, call: Call, ownership: Ownership | None) -> Mapping[StepName, Payload]:
         """Return the values that take the place of the references of a call."""
         loop = call.loop
-        if loop is None and not self.memory.has_large and job.handed is None:
+        is_of_cell = ownership is not None or call.is_part
+        if loop is None and not self.memory.has_large and job.handed is None and not is_of_cell:
             return job.values
-        previous = job.calls[job.position - 1].step if job.position and not (loop and loop.are_items) else None
-        inputs = Inputs(job.values, self.memory, previous, stay=not job.pack)
-        if previous is not None and job.handed is not None:
-            inputs[previous], job.handed = job.handed, None
+        inputs = inputs_of(job, call, self.memory, ownership)
         if loop is not None and loop.function is not None:
             inputs.only_first = loop.are_items
             sent = self.sent_function(job, call, loop.function)
@@ -383,7 +382,7 @@ class Caller:
     def _arguments(
         self, job: Job, call: Call, function: Function, printed: Printed, cached: CachedCall | None, how: Invocation
     ) -> Arguments:
-        results = self._inputs(job, call) if call.refers else None
+        results = self._inputs(job, call, how.ownership) if call.refers else None
         if call.loop is None or not call.loop.offers_sharing or results is None or self.shares(call):
             arguments = call.arguments.arguments(results, self.shares(call))
         else:
@@ -431,7 +430,14 @@ class Caller:
                     job.values.pop(step, None)
 
     def returned(
-        self, job: Job, call: Call, value: Any, began_s: float, printed: Printed, cached: CachedCall | None
+        self,
+        job: Job,
+        call: Call,
+        value: Any,
+        began_s: float,
+        printed: Printed,
+        cached: CachedCall | None,
+        ownership: Ownership | None = None,
     ) -> CallReturned:
         """Keep the result of a call, which the function can no longer modify, and return the outcome."""
         if os.getpid() != self._process:
@@ -454,20 +460,10 @@ class Caller:
             usage = usage or Usage()
             usage.failed_calls, value = value.failed_calls, list(value)
         payload: Payload | None
-        payload = result = Payload(value)
-        try:
-            needs_check = type(value) not in ATOMS and self.checks_results and not call.is_part
-            if needs_check and (cached is not None or not job.pack or not _is_packed(payload)):
-                check_serialisable(value, "its result")
-            if cached is not None:
-                payload.fingerprint()  # Now, so that it travels with the result.
-            if job.pack:
-                payload.pack()
-                if call.refers and self.memory.has_large:
-                    payload = result = payload.detached()
-        except CannotTravelError as exc:
-            raise _unserialisable(call, exc) from None
-        job.values[call.step] = payload
+        is_cached = cached is not None
+        payload = result = keep(
+            job, call, value, self.memory, ownership, checks=self.checks_results, is_cached=is_cached
+        )
         lookup = None
         if cached is not None:
             cached.keep(payload, printed)
@@ -482,7 +478,7 @@ class Caller:
                 result.release_buffers()
                 payload = None
         if ran_s > _TOO_BRIEF_S and type(value) not in SCALARS:
-            self.memory.add(result, job.run, is_kept=_stays_on_node(job, call))
+            count(job, call, result, self.memory)
         waited_s = began_s - job.arrived_s
         output = printed.take() if cached is None else cached.output + printed.take()
         weight_bytes = weight_of(value) if call.is_weighed else 0
@@ -494,16 +490,8 @@ class Caller:
         self, job: Job, call: Call, result: Captured, began_s: float, ran_s: float, usage: Usage, printed: Printed
     ) -> CallReturned:
         kept, usage.out_bytes = result.kept, result.size_bytes
-        if kept is not None:
-            job.values[call.step] = kept
-            self.memory.add(kept, job.run, is_kept=_stays_on_node(job, call))
-        else:
-            try:
-                check_serialisable(result.value, "its result")
-            except CannotTravelError as exc:
-                raise _unserialisable(call, exc) from None
-        if result.value is not None:
-            job.handed = Handed(result.value)
+        keep_captured(job, call, result, self.memory)
+        if result.handed is not None:
             usage.kept_s += result.took_s
         sent, waited_s = kept if result.size_bytes <= _inline_bytes(call) else None, began_s - job.arrived_s
         return CallReturned(
@@ -579,20 +567,6 @@ def _watch_changes(job: Job, call: Call, function: Function, args: Sequence[Any]
     return watch_changes(job.run, called(args), source, with_bound=call.key == 0)
 
 
-def _is_packed(payload: Payload) -> bool:
-    """Try to pack a result. If that succeeds, it needs no further pickle as a check."""
-    try:
-        payload.pack()
-    except CannotTravelError:
-        return False
-    return True
-
-
-def _stays_on_node(job: Job, call: Call) -> bool:
-    """Whether a node process keeps the result of a call until its run is forgotten."""
-    return job.pack and call.is_kept and call.loop is None
-
-
 def _inline_bytes(call: Call) -> int:
     """Return up to which size the result of a call is sent with its outcome."""
     return INLINE_BYTES if call.loop is None else max(INLINE_BYTES, call.loop.result_bytes)
@@ -610,15 +584,6 @@ def _with_fallbacks(function: Function, call: Call, printed: Printed) -> tuple[F
 def attempt_of(run: RunId, call: Call) -> tuple[RunId, int, int]:
     """Identify an attempt of a call. A late interrupt of one attempt must not reach the next."""
     return run, call.key, call.attempt
-
-
-def _unserialisable(call: Call, error: CannotTravelError) -> UnserialisableResultError:
-    function = "its function" if call.function == SENT_FUNCTION else call.function
-    return UnserialisableResultError(
-        f"step {call.step!r}: {function} returned a value that cannot be sent to another node: "
-        f"{error.path} is {error.culprit}. Return plain data",
-        step=call.step,
-    )
 
 
 def _continues(job: Job, call: Call, function: Function | None) -> bool:

@@ -11,14 +11,13 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.protocol.messages import Calls, RemoteResult
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.values.payload import Payload, Sources
+from mpreg_lab.values.payload import Payload
 
 _ARRIVING_SHARE = 0.1
 """Results that are being fetched take at most this share of the memory limit, unless it is a single one."""
 _WAIT_FOR_OTHERS_S = 2.0
 """How long a transfer waits for others. Their nodes may not answer."""
 _LOOK_AGAIN_S = 0.002
-_MANY_ITEMS = 8
 
 
 class SomeItems(Payload):
@@ -29,32 +28,6 @@ class SomeItems(Payload):
     def __init__(self, items: dict[int, Any]) -> None:
         super().__init__(items)
         self.positions = frozenset(items)
-
-
-class Inputs(Sources):
-    """The values of a run, for one call. It reports those that the call uses: see `Memory.use`.
-
-    Args:
-        previous: The step before it in its chain. No other step uses that result, so one copy is cheapest.
-        stay: Whether the results stay in this process.
-    """
-
-    def __init__(
-        self, values: Mapping[StepName, Payload], memory: Memory, previous: StepName | None, *, stay: bool
-    ) -> None:
-        self._values, self._memory, self._previous, self._stay = values, memory, previous, stay
-
-    def for_item(self, step: StepName) -> Payload:
-        value = self.get(step) or self._values[step]
-        # In shared memory, each use of an item would load the whole list.
-        is_list = value.is_loaded and type(items := value.value()) in (list, tuple, dict) and len(items) >= _MANY_ITEMS
-        return value if is_list else self[step]
-
-    def __missing__(self, step: StepName) -> Payload:
-        value = self[step] = self._values[step]
-        if step != self._previous:
-            self._memory.use(value, stays=self._stay)
-        return value
 
 
 class NodeValues:

@@ -13,13 +13,17 @@ from typing import Any
 
 from mpreg_lab.values.comparing.snapshots import LEAVES
 from mpreg_lab.values.copies.class_rules import Rules, package_of
-from mpreg_lab.values.copies.copying import Memo, are_constant, copy_item, copy_object, share
+from mpreg_lab.values.copies.copying import Memo, are_constant, copy_item, copy_object, owns_parts, share
+from mpreg_lab.values.copies.sizes import estimated_bytes
 
 _SMALL_BYTES = 1 << 16
 _BYTES_PER_USER = 1 << 12
 """Copying this much takes as long as checking one more frame that shares a column."""
 _MOST_CELLS = 2000
 """The labels of a longer Series take longer to compare than to pickle."""
+_SAMPLED_CELLS = 1000
+_LEAST_CELL_SHARE = 0.25
+"""If its objects are less of a table, copying its arrays into a pickle costs more memory than these take."""
 _OF_EACH_SERIES = frozenset(("_mgr", "_attrs", "_flags", "_name", "_is_copy", "_item_cache"))
 
 
@@ -39,6 +43,8 @@ def rules_for(kind: type) -> Rules | None:
         has_no_code=lambda value: is_table and _has_no_objects(value),
         is_container=hasattr(kind, "__len__"),
         is_reliable=True,
+        has_mutable_cells=lambda value: is_table and _has_mutable_cells(value),
+        take_apart=_TakenApart if is_table else None,
     )
 
 
@@ -267,6 +273,47 @@ def _copy_blocks(value: Any, memo: Memo) -> Any:
     if not is_lazy:  # Then `frame.columns.values` is writable.
         made._mgr.axes = [axis.copy(deep=True) for axis in value._mgr.axes]
     return made
+
+
+def _has_mutable_cells(table: Any) -> bool:
+    """A sample suffices, because it only chooses the faster of two ways to keep a table."""
+    arrays = _arrays_of_objects(table)
+    stride = len(table) // _SAMPLED_CELLS + 1
+    if all(are_constant(array[..., ::stride].flat) for array in arrays):
+        return False
+    return sum(map(estimated_bytes, arrays)) >= _LEAST_CELL_SHARE * estimated_bytes(table)
+
+
+def _arrays_of_objects(table: Any) -> list[Any]:
+    ndarray = sys.modules["numpy"].ndarray
+    arrays = [block.values for block in _blocks_or_columns(table)]
+    return [array for array in arrays if type(array) is ndarray and array.dtype.kind == "O"]
+
+
+class _TakenApart:
+    """A copy of a table without its objects, and these objects themselves.
+
+    Tables share arrays and cells in many ways. Once the original is gone, reference counts show all of them.
+    """
+
+    def __init__(self, table: Any) -> None:
+        self._table = None
+        self._cells: list[tuple[Any, list[Any]]] = []
+        memo: Memo = {}
+        with suppress(AttributeError, TypeError):  # The blocks of pandas are not public, and may change.
+            for array in _arrays_of_objects(table):
+                if id(array) not in memo and not are_constant(array.flat):
+                    empty = memo[id(array)] = sys.modules["numpy"].empty_like(array)
+                    self._cells.append((empty, array.ravel().tolist()))
+            self._table = _copy_blocks(table, memo)
+
+    def put_together(self) -> Any:
+        """Return the table with its original objects. None: something else may refer to one of them."""
+        if self._table is None or not all(owns_parts(cells) for _, cells in self._cells):
+            return None
+        for empty, cells in self._cells:
+            empty[...] = sys.modules["numpy"].fromiter(cells, object, len(cells)).reshape(empty.shape)
+        return self._table
 
 
 def _has_constant_labels(index: Any) -> bool:

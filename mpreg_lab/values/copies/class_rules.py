@@ -50,6 +50,8 @@ class Rules:
         is_reliable: Whether an object can be unpickled if it can be pickled.
         modifications: Returns a small value that changes when an object is modified, without reading its data.
         generator_state: Returns the state of a random generator as plain data. None: the class is not one.
+        has_mutable_cells: Whether much of a table is lists or other objects that a copy must visit. It is a guess.
+        take_apart: For a table that can have these, returns an object whose `put_together` hands it over.
     """
 
     reduce: Callable[[Any], Any] | None = None
@@ -65,6 +67,8 @@ class Rules:
     is_reliable: bool = False
     modifications: Callable[[Any], object] | None = None
     generator_state: Callable[[Any], object] | None = None
+    has_mutable_cells: Callable[[Any], bool] = _no
+    take_apart: Callable[[Any], Any] | None = None
 
 
 _NO_RULES = Rules()

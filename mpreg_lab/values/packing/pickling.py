@@ -6,7 +6,7 @@ import functools
 import io
 import pickle
 from collections.abc import Callable, Mapping, Sequence
-from types import FunctionType
+from types import FunctionType, ModuleType
 from typing import Any
 from weakref import getweakrefcount
 
@@ -61,21 +61,49 @@ def snapshot(value: Any) -> Packed | None:
         CannotTravelError: If a part of it cannot be pickled.
     """
     try:
-        try:
-            head, buffers = _dump(value, _extended(_ForSnapshot, _ByName))
-            needs_code = max(map(head.find, unimportable)) >= 0
-        except _NeedsOriginalError:
-            raise
-        except Exception:  # noqa: BLE001 - as in pack_value
-            needs_code = True
-        if needs_code:
-            head, buffers = _dump(value, _extended(_ForSnapshot, _extended(_WithTracebacks, code_pickler())))
-    except _NeedsOriginalError:
-        return None
+        found = pack_replacement(value)
     except Exception as exc:
         raise blame(value, "value") from exc
-    has_large_arrays = sum(map(len, buffers)) > _SMALL_ARRAY_BYTES * len(buffers)
-    return None if has_large_arrays and are_mainly_buffers([head], buffers) else (head, tuple(map(bytes, buffers)))
+    if found is None or has_large_arrays(found[0]):
+        return None
+    head, buffers = found[0]
+    return head, tuple(map(bytes, buffers))
+
+
+def pack_replacement(value: Any, mixin: type | None = None, *, by_value: bool = False) -> tuple[Packed, bool] | None:
+    """Return a pickle that can take the place of a value, and whether it may include code. Raises any exception.
+
+    Args:
+        mixin: Extends the pickler.
+        by_value: Whether to skip the attempt without code.
+
+    Returns:
+        None if something outside lasts only as long as the object does.
+    """
+
+    def dump(pickler: type) -> tuple[bytes, tuple[memoryview, ...]]:
+        checking = _extended(_ForSnapshot, pickler)
+        return _dump(value, checking if mixin is None else _extended(mixin, checking))
+
+    try:
+        if not by_value:
+            packed = dump(_ByName)
+            if max(map(packed[0].find, unimportable)) < 0:
+                return packed, False
+    except _NeedsOriginalError:
+        return None
+    except Exception:  # noqa: BLE001 - as in pack_value
+        pass
+    try:
+        return dump(_extended(_WithTracebacks, code_pickler())), True
+    except _NeedsOriginalError:
+        return None
+
+
+def has_large_arrays(packed: Packed) -> bool:
+    """Whether a value mainly consists of large arrays, so that pickling it again is faster than copying them."""
+    head, buffers = packed
+    return sum(map(len, buffers)) > _SMALL_ARRAY_BYTES * len(buffers) and are_mainly_buffers([head], buffers)
 
 
 def are_mainly_buffers(head: Sequence[bytes | memoryview], buffers: Sequence[bytes | memoryview]) -> bool:
@@ -93,17 +121,25 @@ class _NeedsOriginalError(Exception):
 
 
 class _ForSnapshot:
-    """Makes a pickler give up at an object that releases something when it is deleted."""
+    """Makes a pickler give up at an object that releases something when it is deleted.
+
+    Attributes:
+        definitions: The functions, classes and modules that it has met.
+    """
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._checked: set[type] = set()
+        self.definitions: list[Any] = []
 
     def reducer_override(self, obj: Any) -> Any:
         if type(obj) not in self._checked or getweakrefcount(obj):
             if reducer_of(type(obj)) is reduce_resource or has_finalizer(obj):
                 raise _NeedsOriginalError
-            self._checked.add(type(obj))
+            if issubclass(type(obj), (type, FunctionType, ModuleType)):
+                self.definitions.append(obj)
+            else:
+                self._checked.add(type(obj))
         return super().reducer_override(obj)  # type: ignore[misc]  # the next base class is a pickler
 
 

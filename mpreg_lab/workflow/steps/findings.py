@@ -22,6 +22,8 @@ STAMP = "stamp of "
 """With FILES, and followed by a path that the code gives to a library. Native code opens it without an audit event."""
 OWN_LOCKS = "own locks"
 """No other step has a lock that is inside the arguments of this one, so that their copies need no warning."""
+OWNS = "owns "
+"""Followed by the name of a step whose result no other step uses, and that no variable keeps."""
 FileUse = Literal["read", "appended", "changed"]
 
 Slot = int | str

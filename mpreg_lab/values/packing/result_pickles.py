@@ -1,0 +1,152 @@
+"""The one pickle of a large result, and how the variables of a statement are taken out of it without loading it.
+
+A statement with several variables returns a dict. Its largest variable is pickled first, and the dict then refers to
+it. So variables share their objects as before, and the beginning of the pickle is a pickle of that variable:
+
+    largest variable | POP | the dict | STOP | index
+
+Unpickling ends at STOP, so the index is optional. It says where the largest variable ends, and has the small ones.
+"""
+
+from __future__ import annotations
+
+import io
+import pickle
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from types import FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+from mpreg_lab.values.copies.sizes import estimated_bytes
+from mpreg_lab.values.inspection.libraries import is_library, is_of_library
+from mpreg_lab.values.unpickling import Packed, load_plain
+from mpreg_lab.workflow.steps.blocks import Missing
+
+from .pickling import pack_replacement
+
+_INDEXED_BYTES = 64_000
+"""A variable up to this size is pickled a second time, for the index. That takes about a millisecond."""
+_INDEX = b"variables 1"
+
+
+class ResultPickle(NamedTuple):
+    """A pickle that can take the place of its value.
+
+    Attributes:
+        packed: Its buffers are views of the value's arrays.
+        code: The user's functions, classes and modules in it.
+        is_by_value: Whether some of these are included as code.
+    """
+
+    packed: Packed
+    code: tuple[Any, ...]
+    is_by_value: bool
+
+
+def pickle_result(value: Any, *, by_value: bool = False) -> ResultPickle | None:
+    """Pickle a result. None: it cannot be pickled, or something outside lasts only as long as the object does.
+
+    Args:
+        by_value: Whether it probably has code that cannot be imported, so that pickling by name would be in vain.
+    """
+    return _pickled(_Request(value), by_value=by_value)
+
+
+def pickle_variables(variables: dict[str, Any], *, by_value: bool = False) -> ResultPickle | None:
+    """Like `pickle_result`, for the variables of a statement, which `variable_in` can then find."""
+    sizes = {name: estimated_bytes(value) for name, value in variables.items() if type(value) is not Missing}
+    if not sizes:
+        return pickle_result(variables)
+    largest = max(sizes, key=sizes.__getitem__)
+    small: dict[str, Packed | Missing] = {name: value for name, value in variables.items() if name not in sizes}
+    for name, size_bytes in sizes.items():
+        if name == largest or size_bytes > _INDEXED_BYTES:
+            continue
+        if (found := pickle_result(variables[name])) is None:
+            return None
+        by_value |= found.is_by_value
+        head, buffers = found.packed
+        if len(head) + sum(map(len, buffers)) <= _INDEXED_BYTES:  # The estimate comes from a sample.
+            small[name] = head, tuple(map(bytes, buffers))
+    request = _Request(variables, first=largest)
+    if (whole := _pickled(request, by_value=by_value)) is None:
+        return None
+    index = pickle.dumps((largest, request.first_bytes, request.first_buffers, small), 5)
+    head, buffers = whole.packed
+    return whole._replace(packed=(b"".join((head, index, len(index).to_bytes(4), _INDEX)), buffers))
+
+
+def variable_in(packed: Packed, name: str) -> Packed | Missing | None:
+    """Return the pickle of one variable of a statement, or why it has no value. None: all of them must be loaded."""
+    head = memoryview(packed[0])
+    end = len(head) - len(_INDEX) - 4
+    if end < 0 or head[end + 4 :] != _INDEX:
+        return None
+    index_bytes = int.from_bytes(head[end : end + 4])
+    small: dict[str, Packed | Missing]
+    largest, first_bytes, first_buffers, small = load_plain(head[end - index_bytes : end])
+    if name != largest:
+        return small.get(name)
+    return b"".join((head[:first_bytes], pickle.STOP)), packed[1][:first_buffers]
+
+
+@dataclass
+class _Request:
+    """What to pickle, and what the pickler has found.
+
+    Attributes:
+        first: The key of the item to begin with.
+        first_bytes: The length of the pickle of that item, without its STOP.
+        definitions: All functions, classes and modules.
+    """
+
+    value: Any
+    first: str | None = None
+    first_bytes: int = 0
+    first_buffers: int = 0
+    definitions: list[Any] = field(default_factory=list)
+
+
+class _ForRequest:
+    """Lets a pickler take a `_Request`. The next base class is the one of `pack_replacement`."""
+
+    definitions: list[Any]
+
+    def __init__(self, file: io.BytesIO, protocol: int, *, buffer_callback: Callable[[Any], object]) -> None:
+        self._output = file
+        buffers: list[object] = []
+        self._buffers = buffers
+
+        def take(buffer: pickle.PickleBuffer) -> object:  # A method would make a cycle, which keeps the value alive.
+            buffers.append(buffer)
+            return buffer_callback(buffer)
+
+        super().__init__(file, protocol, buffer_callback=take)  # type: ignore[call-arg]
+
+    def dump(self, request: _Request) -> None:
+        dump = super().dump  # type: ignore[misc]
+        request.definitions = self.definitions
+        if request.first is not None:
+            dump(request.value[request.first])
+            request.first_buffers = len(self._buffers)
+            request.first_bytes = self._output.seek(-1, io.SEEK_CUR)
+            self._output.write(pickle.POP)  # It replaces STOP, so the last frame keeps its length.
+        dump(request.value)
+
+
+def _pickled(request: _Request, *, by_value: bool) -> ResultPickle | None:
+    try:
+        found = pack_replacement(request, _ForRequest, by_value=by_value)
+    except Exception:  # noqa: BLE001  # It runs code of the value's classes. Packing it as usual names the cause.
+        return None
+    if found is None:
+        return None
+    packed, is_by_value = found
+    code = tuple(filter(_is_of_user, request.definitions))
+    return ResultPickle(packed, code, is_by_value and bool(code))
+
+
+def _is_of_user(definition: type | FunctionType | ModuleType) -> bool:
+    if isinstance(definition, ModuleType):
+        return not is_library(vars(definition).get("__name__", ""))
+    return not is_of_library(definition)
