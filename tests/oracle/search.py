@@ -3,6 +3,7 @@
 --seeds 5000               tests new seeds on all processors, and prints those that failed
 --seeds 5000 --first 100   tests the seeds from 100 on
 --seeds 5000 --cells       tests only ordinary cells
+--seeds 300 --versions     tests cells that replace a value line by line
 --seed 123                 prints the program of one seed, and the difference
 --seed 123 --shrink        keeps only the thresholds that cause the difference
 
@@ -29,6 +30,7 @@ from tests.oracle.cells import generate as cell_of
 from tests.oracle.pipelines import generate as pipeline_of
 from tests.oracle.programs import Program, on_dask
 from tests.oracle.programs import generate as program_of
+from tests.oracle.versions import generate as versions_of
 from tests.thresholds import drawing, override
 
 HERE = Path(__file__).parent
@@ -174,10 +176,12 @@ def main() -> int:
     parser.add_argument("--processes", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--dask", action="store_true", help="with DaskCluster in place of LocalCluster")
     parser.add_argument("--cells", action="store_true", help="only the seeds of ordinary cells")
+    parser.add_argument("--versions", action="store_true", help="with the programs of versions.py")
     options = parser.parse_args()
 
     def program_of(seed: int) -> Program:
-        return on_dask(generate(seed)) if options.dask else generate(seed)
+        program = versions_of(seed) if options.versions else generate(seed)
+        return on_dask(program) if options.dask else program
 
     if options.seed is not None:
         program = program_of(options.seed)
@@ -200,7 +204,7 @@ def main() -> int:
             total.differences |= findings.differences
             for seed, text in findings.failed.items():
                 shown = [f"    {line:.200}" for line in _printable(text).splitlines()[:4]]
-                print(f"seed {seed}: {generate(seed).summary}", *shown, sep="\n")
+                print(f"seed {seed}: {program_of(seed).summary}", *shown, sep="\n")
             print(f"... {len(total.differences)} seeds with {findings.package}, {len(total.failed)} failed", flush=True)
     if failed := total.failed:
         print(f"\n{len(failed)} of {options.seeds} seeds failed. For the program of one, use --seed {min(failed)}")

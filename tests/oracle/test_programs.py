@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import mpreg_lab
+from tests.oracle import versions
 from tests.oracle.programs import Program, on_dask
 from tests.oracle.search import batches, generate, is_pipeline, run_batch
 
@@ -38,6 +39,14 @@ def check(programs: list[Program]) -> None:
 def test_programs_give_the_results_of_plain_python(seeds):
     programs = [generate(seed) for seed in SEEDS if seed in seeds]
     check([program for program in programs if not starts_slowly(program)])
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("seeds", [range(8), pytest.param(range(8, 120), marks=pytest.mark.weekly)], ids=str)
+def test_each_version_of_a_replaced_value_stays_as_it_was(seeds):
+    programs = list(map(versions.generate, seeds))
+
+    assert not run_batch(programs).failed, "python -m tests.oracle.search --versions --seed N"
 
 
 @pytest.mark.weekly
