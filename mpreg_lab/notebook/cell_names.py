@@ -31,9 +31,11 @@ from mpreg_lab.workflow.steps.blocks import Missing
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
 from .cell_findings import rest_after
+from .cell_log import log_of
 from .cell_stages import kept_result
 from .earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
-from .lineage import Execution, Lineage
+from .executions import Execution
+from .lineage import Lineage
 from .remote_names import RemoteNames
 from .step_output import line_of
 
@@ -65,6 +67,12 @@ class BuiltCell:
     withheld: set[str] = field(default_factory=set)
     resumes: bool = False
     rest: Rest | None = None
+
+    def clearings(self) -> int | None:
+        """Return how often its history was cleared. None: it has none, or no longer."""
+        runs = None if self.history is None else self.history()
+        return None if runs is None else runs._clearings
+
     reported: set[str] = field(default_factory=set)
 
 
@@ -74,11 +82,13 @@ class _Source(NamedTuple):
     Attributes:
         run: None if the cell has no steps.
         variables: The ids of the notebook's variables with these names, when the run began.
+        clearings: `BuiltCell.clearings` at that time.
     """
 
     cell: BuiltCell
     run: Run | None
     variables: dict[str, int]
+    clearings: int | None
 
     def is_named_like_function(self, name: str) -> bool:
         """Whether a step is such as `clean = clean(raw)`. A later call of that name still means the function."""
@@ -118,10 +128,8 @@ class CellNames:
         self._running: list[_Source] = []
         self._unassigned: dict[str, _Source] = {}
         """The latest cell that has each name. Like a variable, it keeps the results."""
-        self._assigned: dict[str, tuple[Execution, tuple[int, int]]] = {}
-        """Where the variables come from that such cells have assigned, and what identifies their values."""
         self.places = Places()
-        self.lineage = Lineage()
+        self.lineage = Lineage(partial(log_of, variables))
 
     def add(self, cell: BuiltCell, run: Run | None) -> None:
         """Note that a cell has started."""
@@ -130,7 +138,7 @@ class CellNames:
 
     def _add(self, cell: BuiltCell, run: Run | None) -> None:
         ids = {name: id(self._variables.get(name)) for name in cell.outcome.names}
-        self._running.append(_Source(cell, run, ids))
+        self._running.append(_Source(cell, run, ids, cell.clearings()))
         if run is not None:
             self._cells[run] = cell
             run.record.add_notices(as_notices(NoticeKind.CODE, cell.doubts))
@@ -170,10 +178,8 @@ class CellNames:
                 if source.run is not None:
                     source.run.record.add_notices(as_notices(NoticeKind.CODE, source.cell.doubts))
                     source.run.record.add_notices(as_notices(NoticeKind.ASSIGNMENT, said))
-        self._assigned = {name: each for name, each in self._assigned.items() if each[1] == self._identity(name)}
         for name, source in list(self._unassigned.items()):
-            history = source.cell.history
-            if source.run is not None and history is not None and source.run not in (history() or ()):
+            if source.clearings != source.cell.clearings():
                 del self._unassigned[name]
 
     def _take(self, source: _Source) -> None:
@@ -200,21 +206,15 @@ class CellNames:
             has_failed = source.run is not None and source.run.status is not RunStatus.DONE
             for name in execution.versions.keys() & self._variables.keys():
                 if not has_failed or id(self._variables[name]) != source.variables.get(name):
-                    self.note_assigned({name: execution})
+                    self.lineage.note_assigned({name: execution})
             return
         self._unassigned |= dict.fromkeys([*outcome.values, *outcome.results], source)
         if hidden := [name for name in outcome.names if self._has_other_value(name, source)]:
             remedy = self._remedy(hidden[0], source)
-            terminal.warn(f"The notebook keeps its old {listed(map(repr, hidden), 8)}. For the new value, {remedy}")
-
-    def note_assigned(self, origins: Mapping[str, Execution]) -> None:
-        """Note where the present values of some variables come from."""
-        self._assigned |= {name: (execution, self._identity(name)) for name, execution in origins.items()}
-
-    def _identity(self, name: str) -> tuple[int, int]:
-        """Return what changes if a variable is assigned again. A reference would keep its old value in memory."""
-        value = self._variables.get(name, self)
-        return id(value), id(type(value))
+            # The variable of a loop is rarely used below it, and the results of this cell are right in any case.
+            has_only_items = all(source.cell.execution.kind_of(name) == "item" for name in hidden)
+            say = terminal.say if has_only_items else terminal.warn
+            say(f"The notebook keeps its old {listed(map(repr, hidden), 8)}. For the new value, {remedy}")
 
     def _execution_of(self, source: _Source) -> Execution:
         return (source.run is not None and self.lineage.execution_of(source.run)) or source.cell.execution
@@ -355,17 +355,18 @@ class CellNames:
         return found
 
     def origins(self, names: Iterable[str], earlier: Collection[str]) -> dict[str, Execution]:
-        """Return the executions of workflow cells from which some names have their values.
+        """Return the executions from which some names have their values.
 
         Args:
             earlier: The names that `values_for` has found. The others are variables of the notebook.
         """
+        self.lineage.read_log()
         found = {}
         for name in sorted(names):
             if name in earlier and (source := self._source_of(name)) is not None:
                 found[name] = self._execution_of(source)
-            elif name in self._assigned and self._assigned[name][1] == self._identity(name):
-                found[name] = self._assigned[name][0]
+            elif (owner := self.lineage.owner_of(name)) is not None:
+                found[name] = owner
         return {name: execution for name, execution in found.items() if not execution.is_replaced(name)}
 
     def _source_of(self, name: str) -> _Source | None:

@@ -19,7 +19,8 @@ from mpreg_lab.support import remarks
 from mpreg_lab.support.frames import importing_much
 
 from . import settings
-from .current_cell import begin_cell
+from .cell_log import CellLog
+from .current_cell import begin_cell, end_cell
 from .parallel.magic import Transformers, add_line_transformer
 from .preparation import Preparation, hurry
 
@@ -161,23 +162,30 @@ class _CellHooks:
     def __init__(self, shell: InteractiveShell) -> None:
         self._shell = shell
         self._rebinding: Rebinding | None = None
+        self._log = CellLog(shell.user_ns)
 
     def install(self, undo: ExitStack) -> None:
+        self._log.install(undo)
         for event, hook in (("pre_run_cell", self._before), ("post_run_cell", self._after)):
             self._shell.events.register(event, hook)
             undo.callback(self._shell.events.unregister, event, hook)
         undo.callback(remarks.end_cell)
 
     def _before(self, info: ExecutionInfo) -> None:
-        released = begin_cell(getattr(info, "cell_id", None))
+        text = info.raw_cell or ""
+        released = begin_cell(getattr(info, "cell_id", None), text)
         if rebinding := self._rebinding_if_needed():
             rebinding.before_cell(released)
         remarks.begin_cell()
+        self._log.begin(text)
 
     def _after(self, result: ExecutionResult | None) -> None:
+        if result is not None and result.info is not None:
+            self._log.end(result)
         if rebinding := self._rebinding_if_needed():
             rebinding.after_cell(result)
         remarks.end_cell()
+        end_cell()
 
     def _rebinding_if_needed(self) -> Rebinding | None:
         # No cluster and no run exists before this module is imported, so there is nothing to clean up.

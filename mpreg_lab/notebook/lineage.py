@@ -1,94 +1,40 @@
-"""Which workflow cell has used which names of other cells, and which cells are therefore outdated.
+"""Which cell has used which names of other cells, and which cells are therefore outdated.
 
 Each execution of a cell gives its names *versions*. A version is the digest that the cache has made anyway. Without
 one, it equals no other version. An execution is outdated if a name that it has used has another version by now, or
 comes from an outdated execution. Nothing here reads a variable or a result, or starts a run.
+
+Versions belong to a cell. So a further cell that assigns the same name outdates nothing, and a notebook that has run
+from top to bottom is current. Plain cells wait in the log until something needs them.
 """
 
 from __future__ import annotations
 
 import threading
 import weakref
-from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
+from mpreg_lab.cells.reading.passed_names import NotebookReader, PassedNames
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.runs.run import Run
-from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import line, listed
-from mpreg_lab.view.summaries.notebook_cells import CellSummary
+from mpreg_lab.view.summaries.notebook_cells import CellKind, CellSummary, Todo
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 from mpreg_lab.workflow.steps.names import line_of
 
-from . import current_cell
+from . import current_cell, plain_cells
+from .cell_log import CellLog, LoggedCell, is_brief_scalar
+from .cell_matching import earlier_cell, may_repeat, may_replace, overrides
+from .executions import Cell, Execution, Input, cells_to_run, in_order, upstream
+from .read_files import ReadFiles
 
-_MOST_CELLS = 200
+_MOST_CELLS = 500
+_MOST_IDS = 10
 _MOST_ITEMS = 300
-_MOST_CHARACTERS = 1000
-"""Longer constants are not compared."""
-
-
-@dataclass(eq=False)
-class Cell:
-    """A workflow cell of the notebook, as it has run last.
-
-    Attributes:
-        id: The id that the front end has given the cell. None: it has sent none, or the user has deleted the cell.
-        name: The name of its workflow. May be empty.
-        number: What the notebook shows beside it.
-        turn: `current_cell.turn` of its latest execution.
-        origins: The latest execution that has given each name a value.
-        record: None if it has no steps.
-        is_gone: Whether the cell was deleted, or has lost its magic.
-    """
-
-    id: str | None = None
-    name: str = ""
-    text: str = ""
-    number: int | None = None
-    turn: int = 0
-    names: tuple[str, ...] = ()
-    latest: Execution | None = None
-    origins: dict[str, Execution] = field(default_factory=dict)
-    record: RunRecord | None = None
-    run: Callable[[], Run | None] = lambda: None
-    is_gone: bool = False
-
-    @property
-    def title(self) -> str:
-        """What a message calls it."""
-        return "that cell" if self.number is None else f"cell [{self.number}]"
-
-
-@dataclass(eq=False)
-class Execution:
-    """An execution of a cell, or a rerun of it.
-
-    Attributes:
-        inputs: The names that it has used.
-        versions: The version of each name that it has assigned. Empty until it has ended.
-        steps: The last step of each name that is a result.
-        constants: The names that do not depend on inputs, such as imports.
-        changes: Why the cache has found a name outdated, such as "`clean` changed".
-    """
-
-    cell: Cell
-    inputs: tuple[Input, ...]
-    versions: dict[str, Hashable] = field(default_factory=dict)
-    steps: dict[str, str] = field(default_factory=dict)
-    constants: set[str] = field(default_factory=set)
-    changes: dict[str, str] = field(default_factory=dict)
-
-    def is_replaced(self, name: str) -> bool:
-        """Return whether its cell has another version of a name by now."""
-        return name in self.versions and self.versions[name] != self.cell.origins[name].versions[name]
-
-
-Input = tuple[str, Execution]
-"""A name, and where its value comes from."""
+"""Larger constants are not compared."""
 
 
 class _Cause(NamedTuple):
@@ -107,60 +53,238 @@ class _Running(NamedTuple):
 
 
 class Lineage:
-    """The workflow cells of one notebook. Can be used from any thread.
+    """The cells of one notebook. Can be used from any thread.
+
+    Args:
+        log: Returns its log, which is another one after the extension was loaded again.
 
     Attributes:
         listeners: Each is called after a change.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, log: Callable[[], CellLog]) -> None:
         self.listeners: list[Callable[[], object]] = []
         self._cells: list[Cell] = []
         self._running: list[_Running] = []
         self._of_runs = weakref.WeakKeyDictionary[Run, Execution]()
         self._causes: dict[Execution, _Cause] = {}
+        self._spared: dict[Execution, set[str]] = {}
+        self._log = log
+        self._reader = NotebookReader()
+        self._owners: dict[str, Execution] = {}
+        """Where the variables of the notebook come from."""
+        self._of_run_ids = weakref.WeakValueDictionary[str, Execution]()
+        self._last_rerun: tuple[int, Execution] | None = None
+        """The turn of the cell that has started a rerun, and its execution."""
         self._lock = threading.RLock()
 
-    # --- while a cell runs ---
+    # --- plain cells ---
+
+    def read_log(self) -> None:
+        """Take in the plain and parallel cells that have ended since the last call."""
+        has_changed = False
+        with self._lock:
+            unread = self._log().unread
+            while unread:
+                logged = unread.popleft()
+                has_changed |= self._remove(logged.request.deleted)
+                if plain_cells.is_plain(logged.text):
+                    has_changed |= self._add_plain(logged)
+        if has_changed:
+            self._changed()
+
+    def _add_plain(self, logged: LoggedCell) -> bool:
+        """Add an execution, and return whether it concerns the graph."""
+        request = logged.request
+        names = plain_cells.names_in(logged.text, self._reader)
+        is_opaque = plain_cells.correct(names, logged)
+        rerun = self._last_rerun[1] if self._last_rerun and self._last_rerun[0] == request.turn else None
+        # Its magics can have assigned variables, as `%mpreg wait` does.
+        for name in [name for name in names.writes if name in logged.of_workflows]:
+            del names.writes[name]
+        if request.turn and any(cell.request.turn == request.turn for cell in self._cells):
+            for name in names.writes:  # It has run a workflow, which stands for it in the graph.
+                self._owners.pop(name, None)
+            return False
+        inputs = self._inputs_of(names, logged)
+        for name in [name for name, run_id in logged.runs.items() if run_id in self._of_run_ids]:
+            names.writes.pop(name, None)  # Its results have their own versions.
+            self._owners.pop(name, None)
+        kind: CellKind = "parallel" if "%%mpreg_parallel" in logged.text else "plain"
+        if not (inputs or names.writes or kind == "parallel" or any(request.id in cell.ids for cell in self._cells)):
+            return False
+        draft = Cell(request, kind, logged.text.strip(), logged.number, tuple(names.writes))
+        execution = Execution(draft, inputs, names, files=logged.files, is_opaque=is_opaque)
+        execution.took_s = logged.took_s
+        execution.has_failed = logged.has_failed
+        self._place_plain(execution, logged)
+        if rerun is not None:
+            rerun.inputs = self._inputs_of_rerun(rerun)  # The cell may have repaired a function first.
+        return True
+
+    def _inputs_of(self, names: PassedNames, logged: LoggedCell) -> tuple[Input, ...]:
+        inputs: list[Input] = []
+        for name in sorted(names.reads):
+            if (source := self._of_run_ids.get(logged.runs.get(name, ""))) is not None:
+                # A run that was kept from an earlier execution is used on purpose.
+                keys = names.keys.get(name, set()) & source.versions.keys() or source.steps.keys()
+                inputs += [(key, source) for key in sorted(keys) if source is source.cell.latest]
+            elif name in self._owners and not self._owners[name].is_replaced(name):
+                inputs.append((name, self._owners[name]))
+        return tuple(inputs)
+
+    def _place_plain(self, execution: Execution, logged: LoggedCell) -> None:
+        draft = execution.cell
+        cell = self._earlier_cell(execution) or draft
+        earlier = cell.latest
+        is_edited = cell.text != draft.text
+        is_pasted = bool(cell.ids) and logged.request.id not in cell.ids
+        self._place(execution, cell)
+        plain_cells.give_versions(execution, logged, self._owners)
+        assigned = list(execution.versions)
+        if earlier is not None and is_pasted and earlier not in self._causes:
+            execution.versions |= earlier.versions  # It may as well be a second `df = load()` further down.
+        elif earlier is not None and is_edited and not logged.has_failed:
+            # Without the line that has changed `df`, its users would get another one.
+            for name in earlier.writes.keys() - execution.versions.keys() - earlier.constants:
+                execution.versions[name] = object()
+        cell.origins |= dict.fromkeys(execution.versions, execution)
+        self._set_latest(execution, None)
+        cell.record = logged.record
+        for name in assigned:
+            owner = self._owners.get(name)
+            if owner is not None and (owner.cell is cell or overrides(execution, name, owner)):
+                for each in self._cells:
+                    if each.origins.get(name) is owner:
+                        each.origins[name] = execution
+            self._own(name, execution)
+
+    def _earlier_cell(self, execution: Execution) -> Cell | None:
+        draft = execution.cell
+        if any(each.text == draft.text and each.ids and draft.request.id not in each.ids for each in self._cells):
+            self._find_outdated()  # The copy of an outdated cell replaces it.
+        return earlier_cell(execution, self._cells, self._causes)
+
+    def _place(self, execution: Execution, cell: Cell) -> None:
+        """Move an execution from its draft to the cell that it repeats, which can be that draft."""
+        draft = execution.cell
+        request = draft.request
+        if cell is draft:
+            self._note_rivals(execution)
+        else:
+            execution.inputs = self._without_cycles(execution, cell)
+        if cell.request.turn != request.turn:
+            # The views of the latest execution stay, because a similar cell may have been taken for an edit.
+            if cell.earlier_turn is not None:
+                current_cell.release_turn(cell.earlier_turn)
+            cell.earlier_turn = cell.request.turn
+        if request.id in cell.ids:
+            del cell.ids[cell.ids.index(request.id) + 1 :]  # It still exists, so the later ones were copies.
+        elif request.id is not None:
+            cell.ids = [*cell.ids, request.id][-_MOST_IDS:]
+        cell.request, cell.number = request, draft.number
+        cell.kind, cell.text = draft.kind, draft.text
+        cell.name, cell.names = draft.name, draft.names
+        cell.magic_line = draft.magic_line
+        cell.is_gone = False
+        execution.cell = cell
+
+    def _note_rivals(self, execution: Execution) -> None:
+        for name in execution.cell.names:
+            earlier = next((each.origins[name] for each in reversed(self._cells) if name in each.origins), None)
+            if earlier is not None and may_replace(execution, name, earlier):
+                earlier.rivals[name] = execution.cell
+
+    def _without_cycles(self, execution: Execution, cell: Cell) -> tuple[Input, ...]:
+        """Return the inputs of a cell that runs again, without what it or the cells below it have left."""
+        later = self._cells[self._cells.index(cell) :]
+        below = self._downstream(cell)
+        kept: list[Input] = []
+        for name, source in execution.inputs:
+            # In `df = clean(df)`, the name still comes from where it came before.
+            before = [each for each in cell.inputs if each[0] == name]
+            # If the cell has succeeded without a name that it mentions, that is a leftover of the last Run All.
+            was_missing = cell.latest is not None and name in cell.latest.passed.reads and not cell.has_failed
+            is_leftover = not before and source.cell in later and (was_missing or name in execution.cell.names)
+            kept += before if source.cell in below or is_leftover else [(name, source)]
+        return tuple(dict.fromkeys(kept))
+
+    def _downstream(self, cell: Cell) -> set[Cell]:
+        """Return a cell, and those that have used its names, directly or not."""
+        found = {cell}
+        for each in in_order(self._cells):
+            if any(source.cell in found for _, source in each.inputs):
+                found.add(each)
+        return found
+
+    def _set_latest(self, execution: Execution, run: Run | None) -> None:
+        cell = execution.cell
+        if cell not in self._cells:
+            if len(self._cells) >= _MOST_CELLS:
+                shown = set(self._shown())
+                self._cells.remove(next((each for each in self._cells if each not in shown), self._cells[0]))
+            self._cells.append(cell)
+        cell.latest = execution
+        cell.record = None if run is None else run.record
+        cell.run = (lambda: None) if run is None else weakref.ref(run)
+
+    def _remove(self, deleted: Collection[str]) -> bool:
+        """Note the ids of cells that were deleted, and return whether one is known. Their names can still be used."""
+        gone = [cell for cell in self._cells if cell.ids and cell.ids[-1] in deleted] if deleted else []
+        for cell in gone:
+            cell.ids = []
+            cell.is_gone = True
+        return bool(gone)
+
+    # --- variables ---
+
+    def owner_of(self, name: str) -> Execution | None:
+        """Return the execution that has assigned or changed a variable last."""
+        return self._owners.get(name)
+
+    def note_assigned(self, origins: Mapping[str, Execution]) -> None:
+        """Note that some names of workflow cells have become variables."""
+        self.read_log()
+        with self._lock:
+            for name, execution in origins.items():
+                self._own(name, execution)
+            if (current := self._log().current) is not None:
+                current.of_workflows.update(origins)
+
+    def _own(self, name: str, execution: Execution) -> None:
+        self._owners[name] = execution
+        execution.variables.add(name)
+
+    # --- while a workflow cell runs ---
+
+    def read_workflow(self, text: str, *, assigns: bool) -> PassedNames:
+        """Return the names in the current cell, and remember its functions for the cells that call them."""
+        with self._lock:
+            return plain_cells.names_in(text, self._reader, assigns=assigns)
 
     def begin(
-        self, text: str, name: str, number: int | None, names: Iterable[str], inputs: Collection[Input]
+        self,
+        text: str,
+        name: str,
+        number: int | None,
+        names: Iterable[str],
+        inputs: Iterable[Input],
+        passed: PassedNames,
     ) -> Execution:
         """Return an execution of the current cell, which replaces the previous one when `follow` is called.
 
         Args:
             text, name, number, names: See `Cell`.
+            passed: The result of `read_workflow`.
         """
         with self._lock:
-            names = tuple(names)
-            cell = self._find(text.strip(), name, names, [source for _, source in inputs]) or Cell()
-            before = () if cell.latest is None else cell.latest.inputs
-            later = self._cells[self._cells.index(cell) :] if cell in self._cells else []
-            kept: list[Input] = []
-            for used, source in inputs:
-                # A name that the cell has left itself, as in `df = clean(df)`, still comes from where it came before.
-                is_own = (used in names and source.cell in later) or _depends_on(source, cell)
-                kept += [each for each in before if each[0] == used] if is_own else [(used, source)]
-            cell.id, cell.turn, cell.number = current_cell.cell_id, current_cell.turn, number
-            cell.name, cell.text, cell.names, cell.is_gone = name, text.strip(), names, False
-            return Execution(cell, tuple(dict.fromkeys(kept)))
-
-    def _find(self, text: str, name: str, names: tuple[str, ...], sources: list[Execution]) -> Cell | None:
-        """Return the cell that is running again. Another cell that reuses its names replaces nothing."""
-        cell_id = current_cell.cell_id
-        # One cell can call the magic several times.
-        cells = [each for each in self._cells if each.turn != current_cell.turn or each.text == text]
-        own = [each for each in cells if cell_id is not None and each.id == cell_id]
-        unknown = [] if is_in_nbval() else [each for each in cells if each.id is None]
-        if same := [each for each in (*own, *unknown) if each.text == text] or own:
-            return same[0]
-        if current_cell.is_run_by_program():  # It edits no cell.
-            return None
-        for each in reversed(unknown):
-            is_like = each.name == name if name or each.name else bool(names) and set(each.names) == set(names)
-            if is_like and not any(_depends_on(source, each) for source in sources):
-                return each
-        return None
+            self._remove(current_cell.request.deleted)
+            draft = Cell(current_cell.request, "workflow", text.strip(), number, tuple(names), name)
+            if (current := self._log().current) is not None:
+                draft.magic_line = current.text.lstrip().partition("\n")[0]
+            execution = Execution(draft, tuple(inputs), passed)
+            self._place(execution, self._earlier_cell(execution) or draft)
+            return execution
 
     def follow(self, execution: Execution, run: Run | None, outcome: Outcome) -> None:
         """Note that an execution has started a run, or has needed none."""
@@ -169,20 +293,30 @@ class Lineage:
     def follow_rerun(self, first: Run, rerun: Run, outcome: Outcome) -> None:
         """Note that the run of a cell has started again. It has the same arguments, so it can stay outdated."""
         self.settle()
-        earlier = self._of_runs[first]
-        self._follow(_Running(Execution(earlier.cell, earlier.inputs), rerun, outcome, earlier))
+        self.read_log()
+        with self._lock:
+            earlier = self._of_runs[first]
+            execution = Execution(earlier.cell, self._inputs_of_rerun(earlier), earlier.passed)
+            self._last_rerun = current_cell.request.turn, execution
+        self._follow(_Running(execution, rerun, outcome, earlier))
+
+    def _inputs_of_rerun(self, earlier: Execution) -> tuple[Input, ...]:
+        """Return the same arguments, but the latest functions and their global variables."""
+        below = self._downstream(earlier.cell)
+        inputs = []
+        for name, source in earlier.inputs:
+            owner = self._owners.get(name, source)
+            is_looked_up = name in earlier.passed.late or source.kind_of(name) == "code"
+            inputs.append((name, owner if is_looked_up and owner.cell not in below else source))
+        return tuple(inputs)
 
     def _follow(self, running: _Running) -> None:
         execution, run = running.execution, running.run
-        cell = execution.cell
         with self._lock:
-            if cell not in self._cells:
-                self._cells = [*self._cells, cell][-_MOST_CELLS:]
-            cell.latest = execution
-            cell.record = None if run is None else run.record
-            cell.run = (lambda: None) if run is None else weakref.ref(run)
+            self._set_latest(execution, run)
             if run is not None:
                 self._of_runs[run] = execution
+                self._of_run_ids[run.id] = execution
             self._running.append(running)
         self._changed()
 
@@ -207,25 +341,30 @@ class Lineage:
         with self._lock:
             for (run, step), why in reasons.items():
                 execution = self._of_runs.get(run)
-                if execution is not None:
+                if execution is not None and self.can_ask_cache(execution):
                     names = [name for name, last in execution.steps.items() if last == step]
                     changes = execution.changes | dict.fromkeys(names, why)
                     execution.changes = {name: text for name, text in changes.items() if text}
         if reasons:
             self._changed()
 
-    def remove(self, deleted: Iterable[str], *, has_lost_magic: bool) -> None:
-        """Note the ids of cells that were deleted. Their names can still be used.
+    def can_ask_cache(self, execution: Execution) -> bool:
+        """Whether the variables still are those of an execution. The cache would take a reused `df` for a change."""
+        for name, source in execution.inputs:
+            owner = self._owners.get(name, source)
+            if owner.cell is source.cell or name in owner.imports:
+                continue
+            is_seen = name in execution.passed.late or owner.kind_of(name) in ("code", "change")
+            if is_seen and not (owner.is_setting(name) and may_repeat(owner.cell.request, execution.cell.request)):
+                return False
+        return True
 
-        Args:
-            has_lost_magic: Whether the current cell counts too, unless it has just run a workflow.
-        """
-        ids = {*deleted, current_cell.cell_id if has_lost_magic else None} - {None}
-        with self._lock:
-            gone = [cell for cell in self._cells if cell.id in ids and cell.turn != current_cell.turn]
-            for cell in gone:
-                cell.id, cell.is_gone = None, True
-        if gone:
+    def note_touched(self, paths: Mapping[Execution, str]) -> None:
+        """Set `Execution.touched`."""
+        changed = [execution for execution, path in paths.items() if execution.touched != path]
+        for execution in changed:
+            execution.touched = paths[execution]
+        if changed:
             self._changed()
 
     # --- what is outdated ---
@@ -234,9 +373,11 @@ class Lineage:
         """Return why a name is outdated, and which cells must run again. Empty if it is not."""
         with self._lock:
             cause = None if source.is_replaced(name) else self._cause_of_name(name, source)
-        if cause is None:
-            return ""
-        first, *others = cause.cells
+            if cause is None:
+                return ""
+            needed = upstream(source) | {source.cell}
+            ordered = cells_to_run(cause.cells, [each for each in self._cells if each in needed], self._owners)
+        first, *others = ordered or cause.cells
         then = f", then {listed([each.title.removeprefix('cell ') for each in others], 8)}" if others else ""
         return f"{cause.text}. Run {first.title} again{then if first.number else ''}"
 
@@ -244,12 +385,26 @@ class Lineage:
         latest = source.cell.origins.get(name, source) if name in source.versions else source
         if name in latest.changes:
             return _Cause(latest.changes[name], (latest.cell,))
-        return None if name in latest.constants else self._causes.get(latest)
+        if name in latest.constants or latest not in self._causes:
+            return None
+        return None if name in self._spared[latest] else self._causes[latest]
 
-    def _cause_of(self, execution: Execution) -> _Cause | None:
-        causes = []
+    def _spared_names(self, execution: Execution) -> Iterator[str]:
+        """Yield the results of an outdated, cached execution that do not use the changed settings and functions."""
+        settings = [(used, source) for used, source in execution.inputs if source.is_setting(used)]
+        for name in execution.steps if execution.files is not None and settings else ():
+            unrelated = execution.passed.unrelated_to(name)
+            if self._cause_of(execution, [each for each in settings if each[0] in unrelated]) is None:
+                yield name
+
+    def _cause_of(self, execution: Execution, ignored: Collection[Input] = ()) -> _Cause | None:
+        causes = [_Cause(f"{line(execution.touched, 200)} was modified", ())] if execution.touched else []
         for name, source in execution.inputs:
-            if source.is_replaced(name):
+            if (name, source) in ignored:
+                continue
+            if source.is_replaced(name) and source.is_setting(name):
+                causes.append(_Cause(f"`{line(name, 40)}` changed", ()))
+            elif source.is_replaced(name):
                 causes.append(_Cause(f"{source.cell.title} has computed `{line(name, 40)}` again", ()))
             elif (cause := self._cause_of_name(name, source)) is not None:
                 causes.append(cause)
@@ -271,10 +426,12 @@ class Lineage:
             # A failed execution leaves some names to an earlier one.
             every = dict.fromkeys(each for cell in self._cells for each in (*cell.origins.values(), cell.latest))
             self._causes = {}
+            self._spared = {}
             for _ in every:  # Cells have mostly run in order, so the second pass is the last.
                 before = self._causes.copy()
                 for execution in filter(None, every):
                     if (cause := self._cause_of(execution)) is not None:
+                        self._spared[execution] = set(self._spared_names(execution))
                         self._causes[execution] = cause
                 if self._causes == before:
                     break
@@ -291,30 +448,52 @@ class Lineage:
 
     # --- for the graph ---
 
+    def _shown(self) -> list[Cell]:
+        """Return the cells with a magic, and the others that pass something on. Deleted ones count while used."""
+        used = set[Cell]()
+        for cell in reversed(in_order(self._cells)):
+            if not cell.is_gone or cell in used:
+                used.update(source.cell for _, source in _arrows(cell))
+        return [cell for cell in self._cells if cell in used or (cell.kind != "plain" and not cell.is_gone)]
+
     def cells(self) -> list[tuple[Cell, CellSummary]]:
-        """Return the cells in the order of their first runs. Those that are gone only count while they are used."""
+        """Return the cells of the graph in the order of their first runs."""
         with self._lock:
-            inputs = {cell: cell.latest.inputs for cell in self._cells if cell.latest is not None}
-            used = {source.cell for cell in inputs if not cell.is_gone for _, source in inputs[cell]}
-            shown = [cell for cell in inputs if not cell.is_gone or cell in used]
-            positions = {cell: position for position, cell in enumerate(shown)}
-            found = []
-            for cell in shown:
-                uses = [(name, positions[each.cell]) for name, each in inputs[cell] if each.cell in positions]
-                found.append(
-                    (cell, CellSummary(cell.number, cell.name, cell.names, uses, cell.record, self._why(cell)))
-                )
-            return found
+            positions = {cell: position for position, cell in enumerate(self._shown())}
+            return [(cell, self._summary(cell, positions)) for cell in positions]
+
+    def _summary(self, cell: Cell, positions: Mapping[Cell, int]) -> CellSummary:
+        latest = cell.latest
+        assert latest is not None
+        # Data says more about a cell than its settings and functions do.
+        arrows = sorted(_arrows(cell), key=lambda each: each[1].is_setting(each[0]))
+        uses = [(name, positions[source.cell]) for name, source in arrows if source.cell in positions]
+        summary = CellSummary(cell.number, cell.name, cell.names, uses, cell.record, self._why(cell), cell.kind)
+        return summary._replace(took_s=latest.took_s, has_failed=latest.has_failed, unknown=_unknown(latest))
+
+    def todo(self) -> Todo:
+        """Return what the user must run to make the notebook current."""
+        with self._lock:
+            shown = set(self._shown())
+            outdated = [cell for cell in self._cells if not cell.is_gone and self._why(cell)]
+            ordered = cells_to_run(shown.intersection(outdated), self._cells, self._owners)
+            others = [cell for cell in outdated if cell not in ordered]
+            return Todo(
+                [each.number for each in ordered if each.number], [each.number for each in others if each.number]
+            )
 
 
-def _depends_on(execution: Execution, cell: Cell) -> bool:
-    """Whether an execution is one of a cell, or has used its names, directly or not."""
-    todo, seen = [execution.cell], {execution.cell}
-    for each in todo:
-        new = set() if each.latest is None else {source.cell for _, source in each.latest.inputs} - seen
-        seen |= new
-        todo += new
-    return cell in seen
+def _arrows(cell: Cell) -> list[Input]:
+    return [(name, source) for name, source in cell.inputs if name not in source.imports]
+
+
+def _unknown(execution: Execution) -> str:
+    """Return why it is not certain that an execution is current. Empty if there is no such reason."""
+    for name, source in execution.inputs:
+        rival = source.rivals.get(name)
+        if rival is not None and name in rival.origins and rival.origins[name].versions[name] != source.versions[name]:
+            return f"{rival.title} has another {line(name, 40)}"
+    return "its inputs are unknown" if execution.is_opaque else ""
 
 
 def _take_versions(ended: _Running) -> None:
@@ -325,6 +504,8 @@ def _take_versions(ended: _Running) -> None:
         is_code = issubclass(type(value), ModuleType | FunctionType | type)
         if is_code or name in outcome.imported:
             execution.constants.add(name)
+        if name in outcome.imported:
+            execution.imports.add(name)
         if name in kept:
             versions[name] = kept[name]
         elif is_code:
@@ -336,6 +517,8 @@ def _take_versions(ended: _Running) -> None:
             versions[name] = id(value) if name in outcome.imported else object()
     if run is not None:
         record = run.record
+        if record.table.cache:
+            execution.files = ReadFiles(record.table.cache.copy().values())
         # Most runs succeed without the cache, and need not look at their rows.
         is_all_new = not record.table.cache and record.count(StepStatus.DONE) == len(record.table)
         for name, places in outcome.results.items():
@@ -359,15 +542,9 @@ def _is_brief(value: object) -> bool:
             if len(parts) + len(part) > _MOST_ITEMS:
                 return False
             parts += part.items() if type(part) is dict else part
-        elif not _is_brief_scalar(part):
+        elif not is_brief_scalar(part):
             return False
     return True
-
-
-def _is_brief_scalar(value: object) -> bool:
-    if type(value) is str or type(value) is bytes:
-        return len(value) <= _MOST_CHARACTERS
-    return value.bit_length() <= _MOST_CHARACTERS if type(value) is int else type(value) in (bool, float, type(None))
 
 
 def _result_version(record: RunRecord, name: str, reused: Hashable | None) -> Hashable | None:

@@ -66,11 +66,12 @@ from .cell_identity import identities_of
 from .cell_jobs import can_use_threads, check_jobs, threads_of, with_jobs
 from .cell_names import BuiltCell, cell_names
 from .cell_stages import LoopFailures, cached_steps, nodes_of, without_stages
+from .changed_inputs import check_cells
 from .clusters import AnyCluster, Notebook, client_of, cluster_for, has_only_threads, members, running_cluster
 from .command_line import PARAMETERS, Command, Parameter, in_columns, signed, typed_line
 from .earlier_runs import UsedResults, hint_for, item_of, names_of_cell, variable_of
 from .errors import displayed_as, error_lines, interrupt_lines
-from .lineage import Execution
+from .executions import Execution, upstream
 from .parallel.magic import PARALLEL, run_as_magic
 from .remote_names import RemoteNames
 from .run_display import WorkflowPreview, importing_widgets, shown_if_slow, watch
@@ -101,7 +102,7 @@ class WorkflowCell:
         self.doubts = [] if continues is None else continues.doubts
         """See `BuiltCell.doubts`."""
         self._origins: dict[str, Execution] = {}
-        """Where the names come from that it uses from other workflow cells."""
+        """Where the names come from that it uses from other cells."""
         self._items: list[tuple[Run, str]] = []
         """The results that it uses as in `run["rows"]`."""
         self._notebook = notebook
@@ -268,22 +269,26 @@ class WorkflowCell:
 
     def _built(self, name: str, assigns: bool, history: weakref.ref[Runs] | None) -> BuiltCell:
         """Return the cell as later cells know it, and warn of the outdated names that it uses."""
-        execution = self._execution(name) if self._continues is None else self._continues.execution
+        execution = self._execution(name, assigns) if self._continues is None else self._continues.execution
         return BuiltCell(self._outcome, assigns, history, self._out_of_order, execution, self.doubts)
 
-    def _execution(self, name: str) -> Execution:
+    def _execution(self, name: str, assigns: bool) -> Execution:
         variables = self._notebook.names
         names = cell_names(variables)
         lineage = names.lineage
         in_functions = {used for use in self._outcome.uses.statements for used in use.names}
-        origins = names.origins(in_functions - self._outcome.names.keys(), ()) | self._origins
+        passed = lineage.read_workflow(self._text, assigns=assigns)
+        origins = names.origins((in_functions | passed.reads) - self._outcome.names.keys(), ()) | self._origins
         written = {(used, source): repr(used) for used, source in origins.items()}
         for run, key in self._items:
             # A run that was kept from an earlier execution is used on purpose, so it is not outdated.
             if (source := lineage.execution_of(run)) is not None and source is source.cell.latest:
                 written[key, source] = item_of(variable_of(run, variables) or "run", key)
-        execution = lineage.begin(self._text, name, current_cell.number(variables), self._outcome.names, written)
-        said = {(lineage.execution_of(run), step) for (run, step), why in self._used.reasons.items() if why}
+        number = current_cell.number(variables)
+        execution = lineage.begin(self._text, name, number, self._outcome.names, written, passed)
+        check_cells(lineage, upstream(execution), variables, only_files=True)
+        found = [(lineage.execution_of(run), step) for (run, step), why in self._used.reasons.items() if why]
+        said = {(source, step) for source, step in found if source is not None and lineage.can_ask_cache(source)}
         by_cause: dict[str, list[str]] = {}
         for used, source in filter(written.__contains__, execution.inputs):
             if (source, source.steps.get(used, used)) not in said and (why := lineage.why_outdated(used, source)):
@@ -403,7 +408,10 @@ class WorkflowCell:
         lineage.note_changes(self._used.reasons)
         for text, run in zip(texts, [run for (run, _), why in self._used.reasons.items() if why], strict=True):
             # The header has one alert for it: it calls the cell outdated if the run is that of another cell.
-            (terminal.warn if lineage.execution_of(run) is None else terminal.highlight)(text)
+            if (source := lineage.execution_of(run)) is None:
+                terminal.warn(text)
+            elif lineage.can_ask_cache(source) or current_cell.request.is_of_program:  # Saved outputs have it.
+                terminal.highlight(text)
         inputs = with_earlier_results(workflow)[1] if notes else {}
         return {name: notes[source] for name, source in inputs.items() if source in notes}
 
@@ -425,7 +433,8 @@ class WorkflowCell:
             # Functions of the cell get the global variables of the notebook, so what they use must be there too.
             scope = self._notebook.names
             scope.update(self._earlier)
-            cell_names(scope).note_assigned(self._origins)
+            taken = {used: source for used, source in self._origins.items() if used in self._earlier}
+            cell_names(scope).lineage.note_assigned(taken)
         try:
             script = draft.build(
                 self._evaluate,

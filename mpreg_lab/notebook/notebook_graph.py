@@ -1,4 +1,4 @@
-"""`%mpreg graph`: the workflow cells of the notebook as one graph, which follows them until its cell runs again."""
+"""`%mpreg graph`: the cells of the notebook as one graph, which follows them until its cell runs again."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from IPython.display import display
 
 from mpreg_lab import runtime
 from mpreg_lab.client.view_guard import ViewGuard
-from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.support.frames import importing_much
 from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.view.reports.html import graph_html, notebook_html
@@ -18,16 +17,15 @@ from mpreg_lab.view.summaries.notebook_cells import NotebookRecord
 from mpreg_lab.workflow.record import RunRecord, RunStatus
 
 from .cell_names import cell_names
+from .changed_inputs import check_cells
 from .clusters import Notebook
 from .current_cell import release_with_cell
-from .earlier_runs import UsedResults
-from .lineage import Cell, Lineage
+from .executions import Cell
+from .lineage import Lineage
 from .run_display import CellOutput, RunDisplay, show_alerts
 
 if TYPE_CHECKING:
     from .widgets.run_view import RunView
-
-_LOOK_UP_S = 5.0
 
 
 def show_notebook(notebook: Notebook) -> None:
@@ -35,30 +33,17 @@ def show_notebook(notebook: Notebook) -> None:
     names = cell_names(notebook.names)
     names.update()
     lineage = names.lineage
+    lineage.read_log()
     if not lineage.cells():
         notebook.say("No workflow cell has run yet. Begin a cell with %%mpreg_workflow")
     elif not notebook.silent:
-        _ask_cache(lineage, notebook)
+        check_cells(lineage, [cell for cell, _ in lineage.cells()], notebook.names, only_files=False)
+        show_alerts()
         if notebook.plain:
-            notebook.say(NotebookRecord([summary for _, summary in lineage.cells()], runtime.time()).text())
+            summaries = [summary for _, summary in lineage.cells()]
+            notebook.say(NotebookRecord(summaries, lineage.todo(), runtime.time()).text())
         else:
             NotebookGraph(lineage).display()
-
-
-def _ask_cache(lineage: Lineage, notebook: Notebook) -> None:
-    """Find the cached cells whose functions or files have changed. As in a dry run, no function is called."""
-    for cluster in running_clusters():
-        if any(record.status is RunStatus.RUNNING for record in cluster.runs.records):
-            continue  # The lookups would wait for its slots.
-        used = UsedResults()
-        for cell, _ in lineage.cells():
-            run = cell.run()
-            if run is not None and cell.latest is not None and run.status is RunStatus.DONE and run in cluster.runs:
-                for step in cell.latest.steps.values():
-                    used.add(run, step)
-        used.check(cluster._client, notebook.names, _LOOK_UP_S)
-        lineage.note_changes(used.reasons)
-    show_alerts()
 
 
 class NotebookGraph:
@@ -106,7 +91,7 @@ class NotebookGraph:
             if self._is_released or not cells:
                 return
             self._cells = [cell for cell, _ in cells]
-            record = NotebookRecord([summary for _, summary in cells], runtime.time())
+            record = NotebookRecord([summary for _, summary in cells], self._lineage.todo(), runtime.time())
             self._guard.draw(self._draw, record)
             if self._guard.has_failed:
                 self._saved.show({"text/plain": record.text()})
@@ -125,8 +110,9 @@ class NotebookGraph:
     def _toggle(self, row: int) -> None:
         with self._lock:
             if row in range(len(self._cells)) and not self._is_released:
+                has_steps = self._cells[row].record is not None
                 is_open = self._opened is not None and self._opened[0] is self._cells[row]
-                self._guard.draw(self._open, None if is_open else self._cells[row])
+                self._guard.draw(self._open, None if is_open or not has_steps else self._cells[row])
 
     def _open(self, cell: Cell | None) -> None:
         """Show the latest run of a cell below the graph."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import sys
 import weakref
@@ -19,7 +20,10 @@ from . import current_cell
 from .current_cell import release_with_cell
 
 if TYPE_CHECKING:
-    from IPython.core.interactiveshell import ExecutionInfo, ExecutionResult, InteractiveShell
+    from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
+
+_IDLE_S = 0.2
+"""The views learn of plain cells when the kernel has been idle for this time, so that no cell waits for them."""
 
 
 def _active_calls() -> list[CallFuture]:
@@ -53,9 +57,12 @@ class Rebinding:
         self._running: frozenset[int] = frozenset()
         self._calls = weakref.WeakSet[CallFuture]()
         self._made: dict[str, list[weakref.ref[Launched]]] = {}  # By cell.
+        self._idle: asyncio.TimerHandle | None = None
 
     def before_cell(self, released: Iterable[object]) -> None:
         """Note the state before a cell, and forget what the views of its last execution have shown."""
+        if self._idle is not None:
+            self._idle.cancel()
         self._update_names()
         for shown in released:
             self._forget_output(shown)
@@ -71,7 +78,10 @@ class Rebinding:
                     if call not in self._calls and call.thread == runtime.current_thread().ident:
                         call.cancel()
             _clear_our_frames(result.error_in_exec)
-        self._update_names(None if result is None else result.error_in_exec, getattr(result, "info", None))
+        self._update_names(None if result is None else result.error_in_exec)
+        if imported("mpreg_lab.notebook.cell_names") and not current_cell.request.is_of_program:
+            with suppress(RuntimeError):  # A terminal has no event loop, and no live views.
+                self._idle = asyncio.get_running_loop().call_later(_IDLE_S, self._follow_plain_cells)
         if result is not None and isinstance(result.result, Run):
             release_with_cell(weakref.ref(result.result))
         cell = getattr(getattr(result, "info", None), "cell_id", None)
@@ -82,15 +92,19 @@ class Rebinding:
         if cell and made:
             self._made[cell] = [weakref.ref(cluster) for cluster in made]
 
-    def _update_names(self, error: BaseException | None = None, ended: ExecutionInfo | None = None) -> None:
+    def _follow_plain_cells(self) -> None:
+        from .cell_names import cell_names
+        from .run_display import show_alerts
+
+        cell_names(self._shell.user_ns).lineage.read_log()
+        show_alerts()
+
+    def _update_names(self, error: BaseException | None = None) -> None:
         """Take the names of the workflow cells that have ended. A notebook without such cells imports nothing."""
         if module := imported("mpreg_lab.notebook.cell_names"):
             names = module.cell_names(self._shell.user_ns)
             names.explain(error)
             names.update()
-            if ended is not None:
-                is_plain = "mpreg" not in (ended.raw_cell or "")
-                names.lineage.remove(current_cell.deleted_cells(), has_lost_magic=is_plain)
         if module := imported("mpreg_lab.notebook.run_display"):
             module.show_alerts()
 

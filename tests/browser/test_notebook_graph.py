@@ -35,14 +35,16 @@ def test_the_third_cell_becomes_outdated_and_a_saved_notebook_has_graph_warnings
         assert lab.run_cell(index)
     graph = lab.output(4).locator(".mpreg-cells")
     third = graph.locator(".mpreg-node", has_text="[4] total")
-    expect(graph.locator(".mpreg-edge")).to_have_count(2)
+    expect(graph.locator(".mpreg-edge")).to_have_count(4)
     expect(third).to_have_class(re.compile("mpreg-done"))
 
     assert lab.run_cell(5)
+    expect(graph.locator(".mpreg-node", has_text="[2] raw")).to_contain_text("another")
     assert lab.run_cell(1)
 
     expect(third).to_have_class(OUTDATED)
-    expect(graph.locator(".mpreg-headline")).to_have_text("3 workflow cells: 1 done, 2 outdated")
+    expect(graph.locator(".mpreg-headline")).to_have_text("5 cells: 3 done, 2 outdated")
+    expect(graph.locator(".mpreg-alert")).to_have_text("Run in this order: [3], [4]")
     header = lab.output(3).locator(".mpreg-header")
     expect(header).to_contain_text("Outdated: cell [7] has computed raw again")
     expect(header.locator(".mpreg-head-mark svg")).to_have_class(OUTDATED)

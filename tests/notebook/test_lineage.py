@@ -42,7 +42,9 @@ class Cells:
         ]
 
     def states(self):
-        return [line.partition(": ")[2].split()[0] for line in self.plain("%mpreg graph").splitlines()[1:]]
+        """Return the state of each workflow cell."""
+        lines = [line for line in self.plain("%mpreg graph").splitlines() if line[0] == " " and "(plain)" not in line]
+        return [line.partition(": ")[2].split()[0] for line in lines]
 
 
 @pytest.fixture
@@ -188,11 +190,13 @@ def test_the_graph_asks_the_cache_and_calls_no_function(cells):
     cells.plain("def square(xs): raise SystemError")
 
     assert cells.plain("%mpreg graph").splitlines() == [
-        "4 workflow cells: 1 done, 3 outdated",
-        "  [2] raw: done",
-        "  [3] squares, uses raw: outdated (square changed)",
+        "5 cells: 2 done, 3 outdated",
+        "  [1] LIMIT, read, square (plain): done",
+        "  [2] raw, uses LIMIT, read: done",
+        "  [3] squares, uses raw, square: outdated (square changed)",
         "  [4] total, uses squares: outdated (square changed)",
         "  [5] half, uses total: outdated (square changed)",
+        "Run in this order: [3], [4], [5]",
     ]
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
 from mpreg_lab.notebook import kept_output
+from mpreg_lab.notebook.cell_log import log_of
 from mpreg_lab.parallel_loops.runtime import loop
 from mpreg_lab.support.frames import importing_much
 from mpreg_lab.support.remarks import may_advise
@@ -50,7 +51,20 @@ class Report:
             _draw(lambda: self._say_gain(cell, gain, samples, took_s))
         elif gain is None and not cell.has_slow_loop and took_s >= 2 * loop.SLOW_S:
             _draw(lambda: self._explain(cell, samples, took_s))
+        self._note_files(cell)
         cell.progresses.clear()  # The cell's loops are kept long after its end, and would keep these logs.
+
+    def _note_files(self, cell: Cell) -> None:
+        """Tell `%mpreg graph` which files the cached loops have read."""
+        logged = log_of(self._variables).current
+        if logged is None or not cell.options.cache:
+            return
+        from mpreg_lab.notebook.read_files import ReadFiles
+
+        logs = [each.loop for each in cell.progresses.values() if each.loop is not None]
+        batches = [each.batch for log in logs for each in log.iterations.values() if each.batch is not None]
+        tables = {id(batch.table): batch.table for batch in batches}
+        logged.files = ReadFiles(note for table in tables.values() for note in table.cache.copy().values())
 
     def _say_gain(self, cell: Cell, gain: Gain, samples: dict[Stack, float], took_s: float) -> None:
         from mpreg_lab.client.frontend import frontend

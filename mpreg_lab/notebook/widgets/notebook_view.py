@@ -1,12 +1,14 @@
-"""The widget that shows the workflow cells of a notebook, with the graph of a run."""
+"""The widget that shows the cells of a notebook, with the graph of a run."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
 import traitlets
 
+from mpreg_lab.view.summaries.alerts import Alert
 from mpreg_lab.view.summaries.notebook_cells import NotebookRecord
 from mpreg_lab.view.summaries.step_states import StepChanges
 
@@ -33,6 +35,7 @@ class NotebookView(RunView):
         with self._lock:
             self._changes, self._drawn, self._count = StepChanges(), None, 0
         self.update(record)
+        self.alerts = msgspec.to_builtins([Alert(text) for text in record.todo.texts()])
 
     def _handle(self, _widget: object, content: Any, _buffers: object) -> None:
         match content:

@@ -1,10 +1,10 @@
-"""The workflow cells of a notebook as the steps of a record, so that the graph of a run can draw them."""
+"""The cells of a notebook as the steps of a record, so that the graph of a run can draw them."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.view.formats.style import counted, line, listed
@@ -17,10 +17,34 @@ from .alerts import doubts_of
 from .cell_lines import LinesRecord
 
 _MOST_NAMES = 3
+_MOST_NUMBERS = 40
+
+CellKind = Literal["workflow", "parallel", "plain"]
+
+
+class Todo(NamedTuple):
+    """The numbers of the cells that must run again.
+
+    Attributes:
+        ordered: These make the graph current, in this order.
+        others: Further cells that have used old values, but pass nothing on.
+    """
+
+    ordered: Sequence[int]
+    others: Sequence[int]
+
+    def texts(self) -> list[str]:
+        """Return a line for each list that has cells."""
+        lists = {"Run in this order": self.ordered, "Old output in": self.others}
+        return [
+            f"{label}: {listed([f'[{number}]' for number in numbers], _MOST_NUMBERS)}"
+            for label, numbers in lists.items()
+            if numbers
+        ]
 
 
 class CellSummary(NamedTuple):
-    """A workflow cell.
+    """A cell of the graph.
 
     Attributes:
         number: What the notebook shows beside it.
@@ -29,6 +53,8 @@ class CellSummary(NamedTuple):
         uses: Its inputs, each with the position of the cell from which it comes.
         record: None if it has no steps.
         outdated: Why it is outdated. Empty: it is not.
+        took_s, has_failed: The outcome of a cell that is no workflow. Its time may be unknown.
+        unknown: Why it may not be current. Empty: there is no such reason.
     """
 
     number: int | None
@@ -37,12 +63,16 @@ class CellSummary(NamedTuple):
     uses: Sequence[tuple[str, int]]
     record: RunRecord | None
     outdated: str
+    kind: CellKind
+    took_s: float | None = None
+    has_failed: bool = False
+    unknown: str = ""
 
     @property
     def status(self) -> StepStatus:
         """That of its run, as if it were a step."""
         if self.record is None:
-            return StepStatus.DONE
+            return StepStatus.FAILED if self.has_failed else StepStatus.DONE
         record = self.record
         is_cached = record.count(StepStatus.CACHED) and not record.count(StepStatus.DONE)
         return StepStatus.CACHED if is_cached and record.status is RunStatus.DONE else StepStatus(record.status)
@@ -71,8 +101,10 @@ class NotebookRecord(LinesRecord):
 
     noun = "cell"
 
-    def __init__(self, cells: Sequence[CellSummary], now: float) -> None:
+    def __init__(self, cells: Sequence[CellSummary], todo: Todo, now: float) -> None:
         self.cells = cells
+        self.todo = todo
+        self.quiet_rows = {row for row, cell in enumerate(cells) if cell.kind != "workflow"}
         self.titles = [_title(cells, position) for position in range(len(cells))]
         names = [StepName(f"cell {position + 1}") for position in range(len(cells))]
         needs = [tuple(sorted({source for _, source in cell.uses})) for cell in cells]
@@ -83,7 +115,7 @@ class NotebookRecord(LinesRecord):
             for name, title, cell in zip(names, self.titles, cells, strict=True)
         }
         super().__init__(table, cell=CellLines(lines))
-        self.now_s = max([0.0, *(_took_s(cell.record, now) for cell in cells)])
+        self.now_s = max([0.0, *(_took_s(cell, now) for cell in cells)])
         for row, cell in enumerate(cells):
             self._fill(row, cell, now)
         states = [status for status in (RunStatus.RUNNING, RunStatus.FAILED) if StepStatus(status) in table.status]
@@ -92,11 +124,14 @@ class NotebookRecord(LinesRecord):
     def _fill(self, row: int, cell: CellSummary, now: float) -> None:
         table = self.table
         table.status[row] = cell.status
-        table.started_s[row] = self.now_s - _took_s(cell.record, now)
+        if cell.kind == "workflow" or cell.took_s is not None:
+            table.started_s[row] = self.now_s - _took_s(cell, now)
         if cell.status.ended:
             table.ended_s[row] = table.known_s[row] = self.now_s
         if cell.outdated:
             table.cache[row] = CacheNote(reasons=(Reason(ReasonKind.INPUT, f"outdated: {cell.outdated}"),))
+        elif cell.unknown:
+            table.cache[row] = CacheNote(reasons=(Reason(ReasonKind.INPUT, cell.unknown),))
         if cell.state == "outdated":
             table.status[row] = StepStatus.REUSED  # As for an outdated result of an earlier run.
         if cell.record is not None and (doubts := doubts_of(cell.record)):
@@ -110,15 +145,17 @@ class NotebookRecord(LinesRecord):
     def summary(self) -> str:
         counts = Counter(cell.state for cell in self.cells)
         states = ", ".join(f"{count:,} {state}" for state, count in counts.items())
-        return f"{counted(len(self.cells), 'workflow cell')}: {states}"
+        return f"{counted(len(self.cells), 'cell')}: {states}"
 
     def text(self) -> str:
         """Return the summary, and a line for each cell."""
         lines = [self.summary]
         for title, cell in zip(self.titles, self.cells, strict=True):
             uses = cell.uses_text and f", {cell.uses_text}"
-            lines.append(f"  {title}{uses}: {cell.state}{f' ({cell.outdated})' if cell.outdated else ''}")
-        return "\n".join(lines)
+            kind = "" if cell.kind == "workflow" else f" ({cell.kind})"
+            why = cell.outdated or cell.unknown
+            lines.append(f"  {title}{kind}{uses}: {cell.state}{why and f' ({why})'}")
+        return "\n".join([*lines, *self.todo.texts()])
 
 
 def _title(cells: Sequence[CellSummary], position: int) -> str:
@@ -129,11 +166,16 @@ def _title(cells: Sequence[CellSummary], position: int) -> str:
     if not names and cell.record is not None and cell.record.cell is not None:
         names = next((each.label for each in reversed(cell.record.cell.lines.values()) if not each.is_helper), "")
     number = "" if cell.number is None else f"[{cell.number}] "
-    return line(number + (": ".join(filter(None, (cell.name, names))) or "no steps"), 200)
+    return line(
+        number
+        + (": ".join(filter(None, (cell.name, names))) or ("no steps" if cell.kind == "workflow" else "no names")),
+        200,
+    )
 
 
-def _took_s(record: RunRecord | None, now: float) -> float:
+def _took_s(cell: CellSummary, now: float) -> float:
+    record = cell.record
     if record is None:
-        return 0.0
+        return cell.took_s or 0.0
     running_s = max(0.0, now - (record.began_at or now))
     return record.start_s + (running_s if record.duration_s is None else record.duration_s)

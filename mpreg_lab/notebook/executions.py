@@ -1,0 +1,174 @@
+"""The cells of a notebook and their executions, which refer to each other by the names that they pass on."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from mpreg_lab.cells.reading.passed_names import Kind, PassedNames, Write
+from mpreg_lab.client.runs.run import Run
+from mpreg_lab.view.summaries.notebook_cells import CellKind
+from mpreg_lab.workflow.record import RunRecord, RunStatus
+
+from .current_cell import Request
+from .read_files import ReadFiles
+
+
+@dataclass(eq=False)
+class Cell:
+    """A cell of the notebook, as it has run last.
+
+    Attributes:
+        number: What the notebook shows beside it.
+        name: The name of its workflow. May be empty.
+        magic_line: The first line of a workflow cell, which `text` lacks.
+        ids: The ids that the front end has given it, one more after each paste. Empty also if it was deleted.
+        earlier_turn: The turn of the execution before the latest one.
+        origins: The latest execution that has given each name a value. That of another cell can override a setting.
+        record: None if it has no steps.
+        is_gone: Whether the cell was deleted.
+    """
+
+    request: Request
+    kind: CellKind
+    text: str
+    number: int | None
+    names: tuple[str, ...]
+    name: str = ""
+    magic_line: str = ""
+    ids: list[str] = field(default_factory=list)
+    earlier_turn: int | None = None
+    latest: Execution | None = None
+    origins: dict[str, Execution] = field(default_factory=dict)
+    record: RunRecord | None = None
+    run: Callable[[], Run | None] = lambda: None
+    is_gone: bool = False
+
+    @property
+    def title(self) -> str:
+        """What a message calls it."""
+        return "that cell" if self.number is None else f"cell [{self.number}]"
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether its latest execution has failed."""
+        if self.record is not None:
+            return self.record.status is RunStatus.FAILED
+        return self.latest is not None and self.latest.has_failed
+
+    @property
+    def inputs(self) -> tuple[Input, ...]:
+        """The inputs of its latest execution."""
+        return () if self.latest is None else self.latest.inputs
+
+
+@dataclass(eq=False)
+class Execution:
+    """An execution of a cell, or a rerun of it.
+
+    Attributes:
+        inputs: The names that it has used.
+        passed: What its text says about names.
+        versions: The version of each name that it has assigned. Empty until it has ended.
+        steps: The last step of each name that is a result.
+        constants: The names that do not depend on inputs.
+        imports: The constants that the graph draws no arrows for.
+        variables: The names that have become variables of the notebook.
+        changes: Why the cache has found a name outdated, such as "`clean` changed".
+        rivals: For each name, a further cell that may be meant to replace it.
+        files: What its cached steps have read.
+        touched: One of these files that was written since, if the cache cannot be asked.
+        took_s, has_failed: The outcome of a plain cell.
+        is_opaque: Whether it has run code that its text does not show, as `%run` does.
+    """
+
+    cell: Cell
+    inputs: tuple[Input, ...]
+    passed: PassedNames
+    versions: dict[str, Hashable] = field(default_factory=dict)
+    steps: dict[str, str] = field(default_factory=dict)
+    constants: set[str] = field(default_factory=set)
+    imports: set[str] = field(default_factory=set)
+    variables: set[str] = field(default_factory=set)
+    changes: dict[str, str] = field(default_factory=dict)
+    rivals: dict[str, Cell] = field(default_factory=dict)
+    files: ReadFiles | None = None
+    touched: str = ""
+    took_s: float | None = None
+    has_failed: bool = False
+    is_opaque: bool = False
+
+    @property
+    def writes(self) -> Mapping[str, Write]:
+        """How its text assigns each name."""
+        return self.passed.writes
+
+    def is_replaced(self, name: str) -> bool:
+        """Return whether its cell has another version of a name by now."""
+        return name in self.versions and self.versions[name] != self.cell.origins[name].versions[name]
+
+    def is_setting(self, name: str) -> bool:
+        """Return whether a name is a constant or a function that the cell defines."""
+        return (name in self.constants and name not in self.imports) or self.kind_of(name) == "code"
+
+    def kind_of(self, name: str) -> Kind | None:
+        """Return how its text assigns a name. None: it does not."""
+        return self.writes[name].kind if name in self.writes else None
+
+
+Input = tuple[str, Execution]
+"""A name, and where its value comes from."""
+
+
+def upstream(execution: Execution) -> set[Cell]:
+    """Return the cells whose names an execution has used, directly or not."""
+    seen = {source.cell for _, source in execution.inputs}
+    todo = list(seen)
+    for each in todo:
+        new = {source.cell for _, source in each.inputs} - seen
+        seen |= new
+        todo += new
+    return seen
+
+
+def in_order(cells: Sequence[Cell]) -> list[Cell]:
+    """Return cells in their order, except that each follows those that it uses."""
+    unseen = set(cells)
+    found = []
+    stack = [(cell, False) for cell in reversed(cells)]
+    while stack:
+        cell, is_ready = stack.pop()
+        if is_ready:
+            found.append(cell)
+        elif cell in unseen:
+            unseen.remove(cell)
+            stack.append((cell, True))
+            stack += [(source.cell, False) for _, source in cell.inputs]
+    return found
+
+
+def cells_to_run(outdated: Collection[Cell], cells: Sequence[Cell], owners: Mapping[str, Execution]) -> list[Cell]:
+    """Return the outdated cells in order, with those that must restore their inputs first.
+
+    A cell with `df = df[df.age > LEAST]` needs the `df` of the cell above it, which it has overwritten.
+
+    Args:
+        owners: Where the variables of the notebook come from.
+    """
+    ordered = [cell for cell in in_order(cells) if not cell.is_gone]
+    chosen = set(outdated)
+    count = 0
+    while count != len(chosen):
+        count = len(chosen)
+        holders = {name: execution.cell for name, execution in owners.items()}
+        for cell in ordered:
+            if any(source.cell in chosen and name not in source.constants for name, source in cell.inputs):
+                chosen.add(cell)
+            if cell not in chosen or cell.latest is None:
+                continue
+            for name, source in cell.inputs:
+                origin = source.cell.origins.get(name, source).cell
+                if name in source.variables - source.imports and holders.get(name) is not origin:
+                    chosen.add(origin)
+            holders |= dict.fromkeys(cell.latest.variables, cell)
+    return [cell for cell in ordered if cell in chosen]
