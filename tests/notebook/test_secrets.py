@@ -176,6 +176,7 @@ def test_views_lack_passphrases_and_the_keys_of_any_service(cell, shell):  # noq
         "mailgun_key": False,
         "user_acme_key": False,
         "ShipmentKey": True,
+        "wind_turbine_key": True,
         "dim_sales_key": True,
     }.items():
         assert (HASHES[0] in cell(f"y = keys({name!r})", "").to_html()) == is_id, name

@@ -48,25 +48,34 @@ _PLACEHOLDER = re.compile(r"(?i)secret|token|passw|key")
 _CONSONANTS = re.compile(r"(?i)[b-df-hj-np-tv-xz]{5}")
 _DIGEST = re.compile(r"(?i)[\da-f]{12,}…?|[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}")
 _WITH_IDS = """
-    account activity address admission agent airport album answer appointment area article asset attribute author bank
-    basket batch bill block book booking branch brand bucket building business buyer cache calendar call campaign
-    candidate car carrier cart case category cell channel child chunk city claim class cluster cohort column comment
-    company component composite compound config contact content contract conversation country county course currency
-    cust customer dataset date day deal dedup dedupe delivery department destination device diagnosis diff dim
-    dimension district doc doctor document donor driver drug edge employee encounter entity entry episode event
-    experiment facility fact family feature file flight fold foreign game gene geo geography group guest hash hospital
-    hotel household hub id idempotency image incident index instrument inventory invoice issue item job join label
-    lead line link listing loan location lookup lot machine manager market match material measurement member merchant
-    merge message meter metric model molecule month movie natural node object observation offer office order org
-    organisation organization origin owner package page pair parcel parent part participant partition partner party
-    passenger patient payer payment period person photo place plan plant player policy post practitioner prescription
-    primary procedure product profile project promotion property protein provider purchase query question receipt
-    record ref reference region report request reseller reservation respondent response result review ride room route
-    row run sale sample scenario school segment seller sensor sequence series shard shipment shop site sku snapshot
-    song sort source specimen staff state station status step store student study subject subscriber supplier
-    surrogate survey table tag target task teacher team tenant territory ticket tile time topic track trade
-    transaction trial trip txn type unique unit user variant vehicle vendor version video visit visitor warehouse week
-    year zone
+    account activity address admission agent aircraft airline airport alarm album alert animal answer applicant
+    appointment area article artist assay asset athlete attribute author bank basket batch battery bed bike bill bin
+    bird block bond book booking borehole borrower branch brand bucket building buoy bus business buyer cable cache
+    calendar call camera campaign candidate car cargo carrier cart case category cell channel child chunk circuit city
+    claim class clinic club cluster cohort colony column comment commit community company component composite compound
+    config contact container content contract conversation country county course crew crop currency cust customer
+    dataset date day deal dealer dedup dedupe defect delivery department depot destination device diagnosis diff dim
+    dimension disease district doc doctor document donor dose driver drone drug dwelling edge employee encounter
+    engine entity entry episode equipment event exam expense experiment facility fact factory family farm fault
+    feature feeder field file film firm fleet flight floor fold food foreign forest fund galaxy game gauge gene
+    generator genome geo geography group guest harvest hash hospital hotel hour house household hub id idempotency
+    image incident index ingredient inspection institution instrument inventory inverter invoice issue item job join
+    journal journey label lake lane lead league lease lesson line link listing loan location lookup lot machine
+    manager manufacturer market match material measurement medication member merchant merge message meter metric mine
+    model molecule month motor movie municipality museum natural neighborhood neighbourhood node nurse object
+    observation offer office order org organisation organization origin outage outlet owner package page pair pallet
+    panel paper parcel parent part participant partition partner party passenger patient payer payment period person
+    photo pipe place plan plant plate player plot policy port portfolio position post practitioner prescription
+    primary probe procedure product profile project promotion property protein provider province publication pump
+    pupil purchase quarter query question race rack reactor reading receipt recipe record ref reference refund region
+    rental report request reseller reservation reservoir resident respondent response restaurant result return review
+    ride rider river road room rotor route row run sale sample satellite scan scenario school season section segment
+    seller sensor sentence sequence series shard shelf shift ship shipment shop simulation site sku snapshot song sort
+    source species specimen staff star state station status step stop store strain street student study subject
+    subscriber substation supplier surrogate survey symptom table tag tank target task taxon teacher team tenant
+    territory ticket tile time tissue topic tower town track trade train transaction transformer treatment tree trial
+    trip truck turbine txn type unique unit university user valve variant vehicle vendor version vessel video village
+    visit visitor voter voyage wafer wagon ward warehouse week well year zone
 """
 _ID = re.compile(rf"(^|_)({'|'.join(_WITH_IDS.split())})s?_key$")
 """Only its name tells `customer_key` from `mailgun_key`. Unknown names are masked, because a leak goes unnoticed."""
