@@ -14,7 +14,7 @@ from mpreg_lab.values.comparing.parts import DEFAULTS, Part, Parts
 from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.copies.step_warnings import warn_of_step
-from mpreg_lab.values.inspection.acted_on import acted_on
+from mpreg_lab.values.inspection.acted_on import acted_on, only_fitted
 from mpreg_lab.values.inspection.bytecode import mentions, written_by
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.workflow.steps.notices import NoticeKind
@@ -59,7 +59,10 @@ def watch_variables(
     variables = [part for part in variables if part.name not in warned]
     written = {name for code in codes for name in written_by(code)}
     named = [(part.name, part.value) for part in reached] + list(bound_values(called) if with_bound else ())
-    objects = objects_among(named, {name for code in codes for name in acted_on(code)})
+    used_for_effect = {name for code in codes for name in acted_on(code)}
+    if any("fit" in mentions(code).names for code in codes):
+        used_for_effect |= only_fitted(codes)
+    objects = objects_among(named, used_for_effect)
     objects = {name: value for name, value in objects.items() if name not in warned}
     # The user's objects are common, and rarely change. Without a visible write, only the thorough checks have them.
     can_change = any(

@@ -6,6 +6,7 @@ uses it for an effect: see `acted_on`. Models, sessions and tokenizers, which co
 
 from __future__ import annotations
 
+import gc
 import io
 import logging
 import sys
@@ -15,7 +16,7 @@ from types import BuiltinMethodType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 from mpreg_lab.types import RunId
-from mpreg_lab.values.comparing.fingerprint import CONSTANTS
+from mpreg_lab.values.comparing.fingerprint import CONSTANTS, fingerprint
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.comparing.sharing import figure_of
 from mpreg_lab.values.copies.class_rules import rules_of
@@ -72,13 +73,35 @@ def watch_objects(objects: dict[str, Any], run: RunId) -> Callable[[], list[str]
                 return [len(part.get_children()) for part in (figure, *figure.axes)]
             found = fingerprints(objects[name])
         except Exception:  # noqa: BLE001  # It runs code of the object's class.
-            return None
+            found = None
+        if found is None or not found.digest:  # The second is nested too deeply.
+            large.add(name)
+            return _states_of_parts(objects[name])
         if found.effort > _MOST_EFFORT:
             large.add(name)
         return found.digest, _is_writing(objects[name], _DEEPEST)
 
     noted = {name: state_of(name) for name in objects if name not in large}
     return lambda: [name for name, state in noted.items() if state_of(name) != state]
+
+
+def _states_of_parts(value: Any) -> list[object]:
+    """Describe an object that has no fingerprint. The garbage collector lists its parts without running its code."""
+    states: list[object] = []
+    seen: set[int] = set()
+    todo = [value]
+    for part in todo:
+        if id(part) in seen or issubclass(type(part), _NOT_OBJECTS):
+            continue
+        if type(part) in CONSTANTS or type(part).__name__ == "ndarray":
+            states.append(fingerprint(part).digest)
+            continue
+        seen.add(id(part))
+        _attributes_of(part)  # Its dict may only appear when it is first asked for.
+        inner = gc.get_referents(part)
+        states.append((type(part), len(inner)))
+        todo += inner
+    return states
 
 
 class _WithoutCookies(LastingFingerprints):

@@ -16,6 +16,7 @@ from __future__ import annotations
 import dis
 import functools
 import re
+from collections.abc import Iterable
 from itertools import pairwise
 from types import CodeType
 from typing import NamedTuple
@@ -49,6 +50,26 @@ class _Chain(NamedTuple):
 def acted_on(code: CodeType) -> frozenset[str]:
     """Return such variables of some code and of the code inside it, with the attributes on the way."""
     return frozenset(name for inner in with_inner(code) for name in _names_in(inner))
+
+
+def only_fitted(codes: Iterable[CodeType]) -> set[str]:
+    """Return the variables that some functions use for nothing but a statement `model.fit(...)`, which is then lost."""
+    uses = [use for code in codes for use in _uses_in(code)]
+    return {name for name, is_fit in uses if is_fit} - {name for name, is_fit in uses if not is_fit}
+
+
+@functools.lru_cache(4096)
+def _uses_in(code: CodeType) -> frozenset[tuple[str, bool]]:
+    """Return the variables that some code reads, each with whether it only calls `fit` and discards the result."""
+    uses: set[tuple[str, bool]] = set()
+    for inner in with_inner(code):
+        pairs = list(pairwise(each for each in dis.get_instructions(inner) if each.opname != "EXTENDED_ARG"))
+        discarded = {_span_of(each)[0] for each, then in pairs if each.opname in _CALLS and then.opname == "POP_TOP"}
+        for each, following in pairs:
+            if each.opname.startswith(_LOADS):
+                is_fit = following.opname in ATTRIBUTE and following.argval == "fit" and _span_of(each)[0] in discarded
+                uses.update((name, is_fit) for name in _names_of(each))
+    return frozenset(uses)
 
 
 def _names_in(code: CodeType) -> set[str]:

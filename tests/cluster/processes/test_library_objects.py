@@ -2,10 +2,12 @@
 
 import re
 import warnings
+from types import SimpleNamespace
 
 import pytest
 
 from mpreg_lab import LocalCluster
+from mpreg_lab.engine.calling.library_objects import watch_objects
 
 NOTEBOOK = """
 import difflib, functools, io, logging, types
@@ -34,12 +36,15 @@ CHANGES = {
     "root": ("ET.Element('all')", "child = ET.SubElement(root, 'one')"),
     "totals": ("types.SimpleNamespace(by_item={})", "table = totals.by_item; table[n] = 1"),
     "learner": ("SGDRegressor()", "learner.partial_fit(X, y)"),
+    "model": ("Ridge()", "model.fit(X, y)"),
     "report.text": ("Report()", "report.note(n)"),
 }
 USES = {
     "fitted": ("Ridge().fit(X, y)", "fitted.predict(X)"),
     "scratch": ("Ridge()", "scratch.set_params(alpha=n + 1); scratch.fit(X, y); return scratch.score(X, y)"),
     "refitted": ("Ridge()", "refitted.fit(X, y); rows = []; rows.append(refitted.coef_[0])"),
+    "helped": ("Ridge()\ndef rate(): return helped.score(X, y)", "helped.fit(X, y); return rate()"),
+    "returned": ("Ridge()", "return returned.fit(X, y)"),
     "session": ("requests.Session()", "session.cookies.set('visit', str(n))"),
     "log": ("logging.getLogger('study')", "log.debug('item %s', n)"),
     "stemmer": ("snowballstemmer.stemmer('english')", "out = []; out.append(stemmer.stemWord(f'{n}running'))"),
@@ -95,3 +100,14 @@ def test_an_object_that_the_function_binds_counts_too(changed_by, names):
 
 def test_an_object_that_is_only_used_gets_no_warning(changed_by, names):
     assert [name for name, code in USES.items() if changed_by(work_with(names, name, *code))] == []
+
+
+def test_an_object_without_a_fingerprint_is_compared_by_its_parts():
+    chain = last = SimpleNamespace(rows=[])
+    for _ in range(2000):
+        chain = SimpleNamespace(following=chain)
+    changed = watch_objects({"chain": chain}, "a run with a long chain")
+
+    assert changed() == []
+    last.rows.append(1)
+    assert changed() == ["chain"]
