@@ -24,6 +24,7 @@ from mpreg_lab.workflow.steps.names import normal_name
 
 from .review import find_notices, watched_lines
 from .splitter import Nodes, Splitter
+from .table_attributes import attribute_warnings
 
 _NODES = Nodes(cannot_receive=lambda _: False, places=lambda _: False, share_files=lambda: True)
 """No cluster is known yet. Like a fan-out, a loop lists its files where the text is parsed."""
@@ -46,7 +47,10 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
 
     draft = parse(text, variables, has_stages=True)
     splitter = Splitter(draft, variables, _NODES, needs_options=True) if any(_options_in_loops(draft)) else None
-    messages = draft.doubts if splitter is None else splitter.doubts
+    if splitter is None:
+        messages = [*draft.doubts, *attribute_warnings(draft.translation()[1].read_flow, variables)]
+    else:
+        messages = splitter.doubts
     for message in messages:
         warnings.warn(message, stacklevel=2)
     script = draft.build(evaluate, prepare=None if splitter is None else partial(splitter.prepare, keep="all"))

@@ -54,7 +54,7 @@ from .lifting import (
 )
 from .seeds import has_draws_beside, may_be_overtaken, seeded_in_notebook, waiting_for_draws
 from .split_cell import SplitCell
-from .table_attributes import lost_attribute
+from .table_attributes import attribute_warnings, lost_attribute
 
 IS_ENABLED = True
 """False: only loops with options get stages. The tests compare each split statement with the whole one."""
@@ -108,6 +108,7 @@ class Splitter:
         self.doubts = [doubt for doubt in draft.doubts if not doubt.startswith(divided)]
         """Those of the draft, except the reasons for which items that have stages would be one step."""
         self.doubts += [verdict.warning for verdict in verdicts if verdict.warning]
+        self.doubts += attribute_warnings(flow, namespace)
 
     def reads(self, name: str) -> bool:
         """Return whether the items of a loop, or the options of its stages, need a variable in the notebook."""

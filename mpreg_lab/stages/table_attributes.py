@@ -9,16 +9,18 @@ from __future__ import annotations
 import ast
 import gc
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from itertools import compress
 from types import FrameType, FunctionType, ModuleType
 from typing import Any
 
 from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.cells.workflows.flow import Flow
 from mpreg_lab.values.adapters.pandas import names_set_on
 from mpreg_lab.values.comparing.fingerprint import Fingerprint
 from mpreg_lab.values.comparing.object_parts import has_cells, is_of_process
 from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.comparing.sharing import TABLE_NAMES
 from mpreg_lab.values.comparing.snapshots import LEAVES, addresses_of
 from mpreg_lab.values.copies.class_rules import package_of
@@ -26,6 +28,29 @@ from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library, is_of_library
 
 _CODE = (FunctionType, type, ModuleType)
+
+
+def attribute_warnings(flow: Flow | None, variables: Mapping[str, object]) -> Iterator[str]:
+    """Warn of the lines with options that would miss an attribute without an error. Their calls must run on nodes."""
+    for statement in () if flow is None else flow.steps:
+        if not statement.written.options and not statement.written.inner_options:
+            continue
+        names = [name for name, version in statement.inputs.items() if version is None and name in variables]
+        used = {name: variables[name] for name in names}
+        if _tolerates_absence(used) and (attribute := lost_attribute(statement.node, used)):
+            yield (
+                f"line {statement.node.lineno}: the copy of a table on a node lacks its attribute {attribute!r}. "
+                f"The result may differ from that of plain Python. Use .attrs[{attribute!r}] instead"
+            )
+
+
+def _tolerates_absence(variables: Mapping[str, object]) -> bool:
+    """Whether the functions among some variables test for attributes. Unlike a search for tables, it reads no data."""
+    parts = Parts(only_code)
+    for name, value in variables.items():
+        parts.add(name, value)
+    codes = [each.__code__ for each in parts.references if type(each) is FunctionType]
+    return any(mentions(code).names & {"getattr", "hasattr", "AttributeError"} for code in codes)
 
 
 def lost_attribute(code: ast.AST, variables: Mapping[str, object]) -> str:

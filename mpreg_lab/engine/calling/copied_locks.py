@@ -53,7 +53,7 @@ has_own_locks = ContextVar("mpreg_has_own_locks", default=False)
 """Whether the caller has found that no other call shares a lock inside the arguments of the current step."""
 
 
-def watch_locks(given: Any, known: Known, run: RunId | None) -> Callable[[], None] | None:
+def watch_locks(given: Any, known: Known, run: RunId | None, *, is_item: bool) -> Callable[[], None] | None:
     """Return what warns, in the context of a step, of the locks in the copied variables of a callable."""
     function = user_function(given)
     owner = owner_of(given)
@@ -66,7 +66,8 @@ def watch_locks(given: Any, known: Known, run: RunId | None) -> Callable[[], Non
     if not found:
         return None
     # Each item gets the notice, and the first one shows it. Which of them begins first depends on timing.
-    known.without_lock.count = 0
+    if is_item:
+        known.without_lock.count = 0
     return partial(_warn, given, found)
 
 

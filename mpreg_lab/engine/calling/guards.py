@@ -64,7 +64,7 @@ class Guards:
         if copies in ("all", "announced") or (copies == "sent" and _is_copy(user_function(function))):
             self.after_each = watch_draws(function, known, run, is_announced=copies == "announced")
             self.check_imports = watch_draws_after_imports(function)
-            self._check_locks = watch_locks(function, known, equal_in)
+            self._check_locks = watch_locks(function, known, equal_in, is_item=step.endswith("]"))
             check = watch_variables(function, known, run, step, only_sent=copies == "sent", with_bound=copies == "all")
             self.check_at_end(check)
         self._seeding = None if takes_turns else seeding_of(function, known, run, step)

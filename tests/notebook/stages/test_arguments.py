@@ -187,3 +187,33 @@ def test_a_lost_change_gets_its_warning_although_the_notebook_makes_other_calls(
 
     assert run.record.steps["a"].status == "reused"
     assert sum("rows" in notice.text for notice in run.record.notices) == warnings
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "out = unit_of({}) | retry(1)",
+        "out = [unit_of({}) | retry(1) for n in months]",
+        "for n in months:\n    out = unit_of({}) | retry(1)",
+    ],
+)
+def test_a_line_with_options_warns_of_an_attribute_that_its_copy_lacks(notebook, cell):
+    notebook.begin(SETUP + ASSEMBLING + "weights, bare = named([1]), pd.Series([1])")
+
+    for table, count in {"weights": 1, "bare": 0}.items():
+        run = run_cell(notebook, cell.format(table))
+
+        assert sum("'unit'" in notice.text for notice in run.notices) == count
+
+
+@pytest.mark.parametrize("flags", ["", "--threads"])
+@pytest.mark.parametrize("notebook", ["processes"], indirect=True)
+def test_the_first_item_shows_the_warning_about_a_lock_in_each_run(notebook, flags):
+    notebook.begin(SETUP + "import asyncio\nturn = asyncio.Lock()")
+    cell = "def ask(n):\n    return turn.locked()\nout = [ask(n) for n in range(11)]"
+
+    for _ in range(3):
+        notebook.run(f"%%mpreg_workflow {flags} -o run\n{cell}")
+
+        steps = notebook.shell.user_ns["run"].record.steps.values()
+        assert [step.name for step in steps if "CopyWarning" in step.printed] == ["out[0]"]
