@@ -72,6 +72,8 @@ MIGRATIONS = {
     5: "",
     # Pickled steps have the fields of `after`, and can name the functions of stages.
     6: "",
+    # Runs have notices, and steps their processors and overhead. Pickled steps can name further functions of stages.
+    7: "",
 }
 """The statements that lead to each format from the previous one. A new one needs a fixture in tests/stored."""
 FORMAT = max(MIGRATIONS)

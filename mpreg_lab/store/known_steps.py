@@ -32,7 +32,7 @@ class KnownSteps(msgspec.Struct, frozen=True, omit_defaults=True):
         loop: See `RunRecord.items`: the line, the start and the stop. It is not among the groups.
         loop_log: The iterations of a loop of `%%mpreg_parallel`, once it has ended. Earlier releases ignore them.
         after: See `StepTable.after`. Earlier releases ignore it too.
-        notices: See `RunRecord.notices`. Earlier releases ignore them too.
+        notices: See `RunRecord.notices`.
     """
 
     name: str

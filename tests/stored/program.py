@@ -371,11 +371,23 @@ def logs(store="written/store"):
         return cluster.run(Workflow([Step("noted", "noted", (2,), cache=True)], name="logs")), log
 
 
+def hidden_change(rows):
+    return len(getattr(rows, "__iadd" + "__")([0]))
+
+
+def notices():
+    """Save and export a cached run with a lost change, from a node process. From 1.3.0 on."""
+    text = "rows = add([1], [2]) | cache()\nn = hidden_change(rows) | cache()\nm = add(rows, [n])"
+    with LocalCluster(1, processes=True, store="written/store") as cluster:
+        run = cluster.run(mpreg_lab.parse_workflow(text, globals()).workflow)
+        run.to_json("written/run.json")
+
+
 PARTS = {
     part.__name__: part
     for part in (
         *(values, errors, code, json, failure, cached, maps, ranges, applies, cached_map, loops, pickles),
-        *(iterations, logs),
+        *(iterations, logs, notices),
     )
 }
 

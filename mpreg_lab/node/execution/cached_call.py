@@ -84,7 +84,7 @@ _CERTIFICATES = Notice(
 )
 
 
-class _About(msgspec.Struct, frozen=True, tag="result 1"):
+class _About(msgspec.Struct, frozen=True, tag="result 3"):
     """What is cached with a result, as JSON in a further part after its buffers. Other formats count as missing.
 
     Attributes:
@@ -119,8 +119,8 @@ class _About(msgspec.Struct, frozen=True, tag="result 1"):
         return found
 
 
-class _AboutWithOutput(_About, frozen=True, kw_only=True, tag="result 2"):
-    """The same for a line of a cell. Loops keep the first format, because their hits are quiet.
+class _AboutWithOutput(_About, frozen=True, kw_only=True, tag="result 4"):
+    """What is cached with the result of a line. Loops keep no output, because their hits are quiet.
 
     Attributes:
         output: What the step has printed, displayed and drawn, with the marks of `workflow/steps/text.py`.
@@ -131,7 +131,15 @@ class _AboutWithOutput(_About, frozen=True, kw_only=True, tag="result 2"):
     display_key: str
 
 
-_DECODER = msgspec.json.Decoder(_About | _AboutWithOutput)
+class _EarlierAbout(_About, frozen=True, tag="result 1"):
+    """`_About` as 1.2.0 and earlier releases write it, without the fields that have defaults."""
+
+
+class _EarlierAboutWithOutput(_AboutWithOutput, frozen=True, kw_only=True, tag="result 2"):
+    """`_AboutWithOutput` as those releases write it."""
+
+
+_DECODER = msgspec.json.Decoder(_About | _AboutWithOutput | _EarlierAbout | _EarlierAboutWithOutput)
 
 
 class CachedCall:

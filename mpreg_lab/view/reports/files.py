@@ -58,7 +58,7 @@ class _Title(msgspec.Struct):
 
 
 class _File(_Title):
-    version: Literal[1]
+    version: Literal[1, 2]
     name: str
     status: RunStatus
     now_s: float
@@ -71,7 +71,7 @@ class _File(_Title):
     began_at: float | None = None
     earlier_s: float = 0.0
     notices: tuple[Notice, ...] | msgspec.UnsetType = msgspec.UNSET
-    """Left out if there are none. Earlier releases ignore them."""
+    """Left out if there are none. Format 1 has none."""
 
 
 def to_json(record: RunRecord, results: Mapping[str, object]) -> str:
@@ -80,7 +80,7 @@ def to_json(record: RunRecord, results: Mapping[str, object]) -> str:
     fields = ("name", "status", "now_s", "duration_s", "nodes", "groups", "faults", "began_at", "earlier_s")
     file = _File(
         format="mpreg_lab run",
-        version=1,
+        version=2,
         steps=[
             _Step(plan=table.plan(key), after=_awaited(table, key), **msgspec.structs.asdict(table.state(key)))
             for key in range(len(table))
@@ -138,9 +138,10 @@ def from_json(text: str | bytes) -> tuple[RunRecord, dict[str, object]]:
         ValueError: If the text does not contain a run.
     """
     try:
-        if (version := msgspec.json.decode(text, type=_Title).version) > 1:
+        if (version := msgspec.json.decode(text, type=_Title).version) > 2:
             raise ValueError(
-                f"the saved run has format {version}, and this version of mpreg_lab knows only 1. Upgrade mpreg_lab"
+                f"the saved run has format {version}, and this version of mpreg_lab knows formats up to 2. "
+                "Upgrade mpreg_lab"
             )
         file = msgspec.json.decode(text, type=_File)
     except (msgspec.MsgspecError, UnicodeError, RecursionError) as exc:
