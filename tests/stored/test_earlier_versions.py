@@ -18,6 +18,7 @@ from tests.stored.copies import FIXTURES, PYTHON, WITH_CODE, continued, copy_of_
 
 OF_THIS_PYTHON = [name for name, python in WITH_CODE.items() if python == PYTHON]
 WITH_CACHE = ["8207e20c", "3793f42e", "66c23634", "8728cc5a", "1be54e67", "ef127d35", "1.0.0", "1.1.0", "1.2.0"]
+WITH_CACHE += ["format-7"]
 WITH_VALUES = ["ede5bb9", "format-2", "format-3", "format-4", "format-5", "format-6", *WITH_CACHE]
 with_values = pytest.mark.parametrize("store", WITH_VALUES, indirect=True)
 # The functions of these tests differ from those of program.py, which a rerun notices in newer formats.
@@ -239,3 +240,13 @@ def test_a_failure_file_loads(release):
     assert call.versions["python"].startswith(f"{PYTHON}.")
     with pytest.raises(type(call.exception), match="15 is too small"):  # type: ignore[arg-type]
         call.function(5)
+
+
+def test_notices_and_processors_load_from_a_store_and_a_json_file(tmp_path):
+    exported = Run.from_json((FIXTURES / "format-7-notices" / "run.json").read_bytes())
+
+    with LocalCluster(1, store=copy_of_store("format-7-notices", tmp_path)) as cluster:
+        for run in (exported, cluster.runs[0]):
+            usage = run.record.steps["rows"].usage
+            assert [(notice.kind, notice.values) for notice in run.notices] == [("lost change", ("rows",))]
+            assert (usage.processors, usage.overhead.packing_s) == (2, 0.0238820750018931)

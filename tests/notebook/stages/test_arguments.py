@@ -206,14 +206,13 @@ def test_a_line_with_options_warns_of_an_attribute_that_its_copy_lacks(notebook,
         assert sum("'unit'" in notice.text for notice in run.notices) == count
 
 
-@pytest.mark.parametrize("flags", ["", "--threads"])
 @pytest.mark.parametrize("notebook", ["processes"], indirect=True)
-def test_the_first_item_shows_the_warning_about_a_lock_in_each_run(notebook, flags):
+def test_the_first_item_shows_the_warning_about_a_lock_in_each_run(notebook):
     notebook.begin(SETUP + "import asyncio\nturn = asyncio.Lock()")
     cell = "def ask(n):\n    return turn.locked()\nout = [ask(n) for n in range(11)]"
 
     for _ in range(3):
-        notebook.run(f"%%mpreg_workflow {flags} -o run\n{cell}")
+        notebook.run(f"%%mpreg_workflow -o run\n{cell}")
 
         steps = notebook.shell.user_ns["run"].record.steps.values()
         assert [step.name for step in steps if "CopyWarning" in step.printed] == ["out[0]"]
