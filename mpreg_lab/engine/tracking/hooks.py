@@ -498,13 +498,16 @@ class _Reporting(Replacement):
         self._handler = handler
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        if _is_reporting.get():
-            return self._original(*args, **kwargs)
-        if _open and args and self._handler in _LOOKING and "dir_fd" not in kwargs:
-            _report_reading(self._handler, sys._getframe().f_back, args[0], args, kwargs)
-        elif _open:
-            report(self._handler, sys._getframe().f_back, args, kwargs)
-        if (note := on_look.get()) is not None and args and self._handler in (_on_status, _on_test, _on_access):
+        is_look = bool(args) and self._handler in _LOOKING
+        ledgers = _open[:2]  # A copy, because other threads change the list.
+        if is_look and len(ledgers) == 1 and type(args[0]) is str and args[0] in ledgers[0].readings:
+            pass  # A shortcut: the only ledger knows all about this path.
+        elif ledgers and not _is_reporting.get():
+            if is_look and "dir_fd" not in kwargs:
+                _report_reading(self._handler, sys._getframe().f_back, args[0], args, kwargs)
+            else:
+                report(self._handler, sys._getframe().f_back, args, kwargs)
+        if is_look and (note := on_look.get()) is not None:
             note(args[0], sys._getframe().f_back)
         return self._original(*args, **kwargs)
 

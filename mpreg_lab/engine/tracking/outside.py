@@ -189,7 +189,9 @@ class OutsideLedger(Ledger):
     def _path(self, path: str, *, own: bool) -> str:
         """Return the absolute path. Empty for files that hold no data of the user."""
         # Each iteration may look at the same paths, and judging one takes ten times as long as `os.stat`.
-        key = path, own, "" if os.path.isabs(path) else working_directory()
+        key = path, own, ""
+        if key not in self._paths and not os.path.isabs(path):
+            key = path, own, working_directory() + os.sep
         found = self._paths.get(key)
         if found is None:
             if len(self._paths) >= _MOST_PATHS:

@@ -1071,9 +1071,9 @@ class RunScheduler:
         share = self.shares.get(step.name)
         return share is not None and share.is_lone
 
-    def _leaves_for_home(self, last: Step, step: Step, node: NodeName) -> bool:
-        """Whether a lone step should not follow another step, because only the load has chosen the node of that one."""
-        return self._is_lone(step) and not self._is_lone(last) and self._home(step, {}) not in (node, None)
+    def _leaves_for_home(self, step: Step, node: NodeName) -> bool:
+        """Whether a lone step should not follow another step, because the load may have chosen the node of that one."""
+        return self._is_lone(step) and self._home(step, {}) not in (node, None)
 
     def _chain_after(self, last: int, node: NodeName) -> tuple[Execute, ...]:
         """Begin the attempts of the steps that can follow this one in a chain, and return them."""
@@ -1096,7 +1096,7 @@ class RunScheduler:
                 break
             if not self._placer.can_run(step, node):
                 break
-            if self.shares and self._leaves_for_home(self._steps[last], step, node):
+            if self.shares and self._leaves_for_home(step, node):
                 break
             if self.results.lost and self.results.lost.intersection(self.rows.needs[follower]) - {last}:
                 break
