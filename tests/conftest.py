@@ -21,7 +21,7 @@ try:
 except ModuleNotFoundError:
     sys.exit(f'The tests need more libraries: {sys.executable} -m pip install -c constraints.txt -e ".[dev]"')
 
-pytest_plugins = ["tests.support.tiers", "tests.support.idle_modules", "tests.support.timing"]
+pytest_plugins = ["tests.support.tiers", "tests.support.idle_modules", "tests.support.timing", "tests.support.reports"]
 
 # The number of random inputs that a test tries: by default, and in `.ci/run all`. An input has no time limit,
 # because the machine may be busy with other tests.

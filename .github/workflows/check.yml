@@ -34,6 +34,11 @@ jobs:
           init-shell: none
       - name: The commands of the README, and the slow checks
         run: .ci/run ${{ github.event_name == 'schedule' && 'all' || '' }}
+      - uses: actions/upload-artifact@v4
+        if: ${{ !cancelled() }}
+        with:
+          name: test-reports
+          path: build/reports
 
   python:
     runs-on: ubuntu-latest
