@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from mpreg_lab.client.runs.saved_run import DRAWING, SavedRun
 from mpreg_lab.errors import DebugError, SavedRunError
+from mpreg_lab.libraries import catalog
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.excerpts import Excerpt, excerpt_of
 from mpreg_lab.view.formats.exports import Export, Target
@@ -39,16 +40,6 @@ if TYPE_CHECKING:
 _MOST_VARIABLES = 100
 _PAGE_ROWS = 10
 _FAN_OUT = "fan-out"
-_WITH_SIZES = frozenset(
-    {
-        *(f"builtins.{name}" for name in ("bool", "bytes", "dict", "float", "int", "list", "set", "str", "tuple")),
-        *(f"collections.{name}" for name in ("Counter", "OrderedDict", "defaultdict", "deque")),
-        *(f"numpy.{name}" for name in ("float32", "float64", "int64", "ndarray")),
-        *("pandas.DataFrame", "pandas.Index", "pandas.Series", "polars.DataFrame", "polars.Series"),
-        *("pyarrow.Table", "scipy.csr_array", "scipy.csr_matrix", "torch.Tensor"),
-    }
-)
-"""The list has the sizes of these types. The length of any other value can run code of the user, or a query."""
 _MISSING: Any = object()
 
 
@@ -165,7 +156,9 @@ class CellVariables:
 def _heading(value: object) -> Excerpt:
     kind = type(value)
     package = str(kind.__module__).partition(".")[0]
-    return excerpt_of(value, 0, 0) if f"{package}.{kind.__name__}" in _WITH_SIZES else Excerpt(line(kind.__name__), "")
+    if catalog.is_familiar(package) or catalog.has_plain_length(package):
+        return excerpt_of(value, 0, 0)
+    return Excerpt(line(kind.__name__), "")  # Asking for its size can run code of the user, or a query.
 
 
 def _item_table(record: ObservedRecord, name: str) -> ItemTable:
