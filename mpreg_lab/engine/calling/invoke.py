@@ -38,6 +38,7 @@ from .foreign_clients import remedy_for
 from .guards import Copies, Guards
 from .interrupt import interruptible
 from .loop_items import note_on_item
+from .notebook_needs import NO_DEBUGGER, is_end_of_debugger
 from .ownership import Ownership
 from .step_watch import StepWatch
 
@@ -251,6 +252,8 @@ def reportable(error: BaseException, files: Collection[str]) -> tuple[Exception,
     if item := note_on_item(frames):
         add_note(error, item)
     description = failure(error)
+    if is_end_of_debugger(error):  # IPython would end the cell, and show nothing.
+        return RemoteError(NO_DEBUGGER, type_name=description.type_name).with_traceback(frames), description
     return error if isinstance(error, Exception) else _replacement(error), description
 
 
