@@ -551,7 +551,14 @@ def _not_loadable(error: BaseException) -> UnserialisableResultError:
         return NotEnoughMemoryError(
             str(error) if type(error) is NotEnoughMemoryError else _NO_MEMORY.format("load a value")
         )
-    return UnserialisableResultError(f"the value cannot be loaded here: {type(error).__name__}: {error}")
+    text = f"the value cannot be loaded here: {type(error).__name__}: {error}"
+    if isinstance(error, ModuleNotFoundError) and (error.name or "").startswith("_cython_magic_"):
+        # We do not add the folder ourselves, because no check could see what the functions do to their C variables.
+        text += (
+            ". That is a %%cython cell. Give the loop threads=True, or let each node import its own copy: "
+            "import sys, IPython.paths; sys.path.append(IPython.paths.get_ipython_cache_dir() + '/cython')"
+        )
+    return UnserialisableResultError(text)
 
 
 def not_received(size_bytes: int) -> NotEnoughMemoryError:
