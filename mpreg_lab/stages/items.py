@@ -100,7 +100,10 @@ def list_items(body: FunctionType, _outputs: str, /, **inputs: Any) -> list[Any]
         is_costly = costs.budget_s is not None and (spent_s > costs.budget_s or size_bytes > _MOST_ITEM_BYTES)
         if is_costly or len(items) >= MAX_STEPS:
             is_large = spent_s > 10 * STEP_S * (len(items) + 1)
-            raise _Refused("its items would each copy large values" if is_large else "it has many items")
+            if is_large:
+                raise _Refused("its items would each copy large values")
+            limit = "for this loop without options" if is_costly else "of a workflow"
+            raise _Refused(f"it has more than {len(items):,} items, which is the limit {limit}")
         items.append(values[0] if len(values) == 1 else values)
 
     refused = NoItems()

@@ -150,8 +150,10 @@ class Growth:
         if len(self.waiting) + count > MAX_STEPS:
             # The notation stops reading items after the first one that is too many.
             many = f"more than {MAX_STEPS:,}" if count == MAX_STEPS + 1 else f"{count:,}"
+            others = f", beside {len(self.waiting):,} of other lines and stages" if count <= MAX_STEPS else ""
             raise WorkflowError(
-                f"{template.name!r} would have {many} steps. The maximum is {MAX_STEPS:,}: do more work in each",
+                f"{template.name!r} would have {many} steps{others}. "
+                f"The maximum is {MAX_STEPS:,} for all together: do more work in each",
                 step=template.name,
             )
         names = tuple([StepName(f"{template.name}[{i}]") for i in range(count)])

@@ -224,6 +224,15 @@ def test_a_list_can_be_empty_and_a_missing_item_is_an_error():
         taken(growth, 2)
 
 
+def test_the_error_about_too_many_steps_counts_those_of_other_lines(monkeypatch):
+    monkeypatch.setattr("mpreg_lab.workflow.growth.MAX_STEPS", 10)
+    growth = growth_of("a = f()\nx = [g(r) for r in a]\ny = [g(r) for r in x]")
+    taken(growth)
+
+    with pytest.raises(WorkflowError, match=r"6 steps, beside 6 of other lines.* 10 for all"):
+        taken(growth, length=6)
+
+
 def test_too_many_steps_are_an_error():
     growth = growth_of("a = f()\nx = [g(r) for r in a]")
     taken(growth)

@@ -291,6 +291,15 @@ def test_a_long_loop_of_calls_that_may_be_brief_stays_whole(notebook, first, fun
     assert fan_outs(compare(notebook, cell, f"count = {most + 1}")) == {}
 
 
+def test_a_loop_with_too_many_items_names_its_limit(notebook):
+    notebook.begin(SETUP)
+
+    said = reasons(run_cell(notebook, "out = {}\nfor n in range(2000):\n out[n] = pair(n)"))
+
+    most = round(items.BRIEF_BUDGET_S / items.STEP_S)
+    assert any(f"more than {limit} items" in said for limit in (most - 1, most)), said
+
+
 def test_a_loop_whose_items_would_each_copy_a_large_table_stays_whole(notebook):
     cell = "out = 0\nfor n in range(40):\n out += at(_ones, n)"
     notebook.begin(SETUP + "_ones = np.ones(3_000_000)\ndef at(_ones, n):\n    return _ones[n]")
