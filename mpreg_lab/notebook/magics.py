@@ -61,6 +61,7 @@ from mpreg_lab.workflow.steps.step_options import CELL_OPTIONS, signature
 from mpreg_lab.workflow.steps.text import plain as plain_text
 
 from . import current_cell, kept_output, notebook_shell, settings
+from .cell_clock import CellClock
 from .cell_findings import cannot_be_sent
 from .cell_identity import identities_of
 from .cell_jobs import can_use_threads, check_jobs, threads_of, with_jobs
@@ -231,7 +232,9 @@ class WorkflowCell:
         ):
             try:
                 with self._without_traceback(), shown_if_slow(notebook, preview, out) as shown:
+                    clock = CellClock(self._began_at)
                     run = target.submit(workflow, timeout=timeout or settings.current.timeout)
+                    clock.note_submitted(self._read, notebook.names)
                 run.record.start_s = max(0.0, (run.record.began_at or 0.0) - self._began_at)
                 mark_outdated(run, outdated)
                 run.constants = self._outcome.values
@@ -252,7 +255,8 @@ class WorkflowCell:
         if built.rest is not None:
             options: dict[str, Any] = {"cluster": cluster, "out": out, "timeout": timeout, "keep": keep, "cache": cache}
             return self._resume(built, run, name, plain=plain, jobs=jobs, threads=threads, **options)
-        if not notebook.silent and not threads:  # The remedies are clusters, which --threads would not use.
+        has_lost = not notebook.silent and clock.advise(run)
+        if not (notebook.silent or has_lost or threads):  # The remedies are clusters, which --threads would not use.
             may_use_threads = not jobs and can_use_threads(workflow, target)
             advise(run.record, may_use_threads=may_use_threads, in_magic=True)
         return watched

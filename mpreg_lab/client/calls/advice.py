@@ -8,12 +8,25 @@ from mpreg_lab import terminal
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.support.remarks import may_advise
 from mpreg_lab.system.machine import usable_processors
+from mpreg_lab.view.summaries.lost_time import CellTimes, lost_time
 from mpreg_lab.view.summaries.slowness import SHORTEST_S, mostly_waited, why_not_faster
 from mpreg_lab.workflow.record import RunRecord
 
 from .progress import is_wanted
 
 _said: set[tuple[str, str]] = set()
+
+
+def advise_on_loss(record: RunRecord, times: CellTimes) -> bool:
+    """Say so, once for each cause, if much of a workflow cell was our own work. Return whether it was."""
+    if not is_wanted() or (found := lost_time(record, times)) is None:
+        return False
+    if (found.kind, found.function) not in _said:
+        _said.add((found.kind, found.function))
+        # No advice follows. Any that came while the cell ran did not know the cause, and must not hide it.
+        may_advise()
+        terminal.advise(found.text)
+    return True
 
 
 def advise(

@@ -42,6 +42,7 @@ class Slowness(NamedTuple):
 _REMEDIES = {
     "waiting": ("the options threads=True, n_jobs=32", "%%mpreg_parallel --threads --jobs 32"),
     "blocked": ("%%mpreg_workflow --threads --jobs 32",) * 2,
+    "overhead": ("%%mpreg_parallel --graph",) * 2,
     "threads": ("cluster = LocalCluster(-1, processes=True)", "%mpreg start {processors} --processes"),
     "data": (
         "parallel_map(lambda path: summarize(read(path)), paths), or use threads: cluster = LocalCluster(2)",

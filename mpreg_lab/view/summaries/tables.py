@@ -64,7 +64,7 @@ _usage_columns = attrgetter(*USAGE)
 def usage_texts(step: StepRecord) -> tuple[tuple[str, str], ...]:
     """Return the title and the text of each field of the step's usage that was measured."""
     values = msgspec.structs.asdict(step.usage)
-    if (step.ran_s or 0.0) < MEASURED_S:
+    if (step.ran_s or 0.0) + step.usage.overhead.total_s < MEASURED_S:
         values["cpu_s"] = None  # Short calls are not measured.
     texts = [(column.title, column.format(values[name])) for name, column in USAGE.items() if values[name] is not None]
     if overhead_s := step.usage.overhead.total_s:
