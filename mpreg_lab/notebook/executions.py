@@ -75,6 +75,7 @@ class Execution:
         imports: The constants that the graph draws no arrows for.
         variables: The names that have become variables of the notebook.
         changes: Why the cache has found a name outdated, such as "`clean` changed".
+        mixed: For a rerun, why each name is outdated that it has made from outdated results.
         rivals: For each name, a further cell that may be meant to replace it.
         files: What its cached steps have read.
         touched: One of these files that was written since, if the cache cannot be asked.
@@ -91,6 +92,7 @@ class Execution:
     imports: set[str] = field(default_factory=set)
     variables: set[str] = field(default_factory=set)
     changes: dict[str, str] = field(default_factory=dict)
+    mixed: dict[str, str] = field(default_factory=dict)
     rivals: dict[str, Cell] = field(default_factory=dict)
     files: ReadFiles | None = None
     touched: str = ""

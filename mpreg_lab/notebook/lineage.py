@@ -21,6 +21,7 @@ from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import line, listed
+from mpreg_lab.view.summaries.alerts import reuse_before
 from mpreg_lab.view.summaries.notebook_cells import CellKind, CellSummary, Todo
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 from mpreg_lab.workflow.steps.names import line_of
@@ -383,6 +384,8 @@ class Lineage:
 
     def _cause_of_name(self, name: str, source: Execution) -> _Cause | None:
         latest = source.cell.origins.get(name, source) if name in source.versions else source
+        if name in latest.mixed:
+            return _Cause(latest.mixed[name], (latest.cell,))
         if name in latest.changes:
             return _Cause(latest.changes[name], (latest.cell,))
         if name in latest.constants or latest not in self._causes:
@@ -443,6 +446,8 @@ class Lineage:
 
     def _why(self, cell: Cell) -> str:
         assert cell.latest is not None
+        if cell.latest.mixed:
+            return next(iter(cell.latest.mixed.values())).replace("`", "")
         cause = self._causes.get(cell.latest)
         return (next(iter(cell.latest.changes.values()), "") if cause is None else cause.text).replace("`", "")
 
@@ -521,8 +526,11 @@ def _take_versions(ended: _Running) -> None:
             execution.files = ReadFiles(record.table.cache.copy().values())
         # Most runs succeed without the cache, and need not look at their rows.
         is_all_new = not record.table.cache and record.count(StepStatus.DONE) == len(record.table)
+        stale = run._origins.stale(record)
         for name, places in outcome.results.items():
             step = execution.steps[name] = places[-1].step
+            if step in stale:
+                execution.mixed[name] = reuse_before(stale[step])
             if (version := object() if is_all_new else _result_version(record, step, kept.get(name))) is not None:
                 versions[name] = version
     execution.versions |= versions

@@ -15,7 +15,9 @@ from mpreg_lab.workflow.cache_options import lookup_of
 from mpreg_lab.workflow.model import Group, Step, Workflow
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Plan, kept_steps, validate, with_latest_functions
 from mpreg_lab.workflow.record import RunRecord, StepStatus
+from mpreg_lab.workflow.steps.names import line_of
 
+from .changed_files import ChangedFiles
 from .code_versions import Latest, Version, Versions, functions_of, version_of, what_changed
 
 Saved = tuple[Versions, dict[StepName, tuple[Version, ...]]]
@@ -27,10 +29,12 @@ class Origin(NamedTuple):
     Attributes:
         versions: Those of `functions_of` its step, in the same order.
         note: What the cache has said about it.
+        read_at: The time from which a change of its files outdates it, in seconds since 1970. None: not known yet.
     """
 
     versions: tuple[Version, ...]
     note: CacheNote | None
+    read_at: float | None = None
 
 
 class Origins:
@@ -62,6 +66,25 @@ class Origins:
         """Take the versions that `saved` has returned."""
         self.versions, reused = saved
         self.reused = {name: Origin(reused[name], record.steps[name].cache) for name in reused.keys() & record.steps}
+
+    def stale(self, record: RunRecord) -> dict[str, str]:
+        """Return the steps and fan-outs with outdated reused results, or with results made from these, and why."""
+        if not self.outdated:
+            return {}
+        table = record.table
+        dependents: list[list[int]] = [[] for _ in table.names]
+        found: dict[int, str] = {}
+        for key, name in enumerate(table.names):
+            for need in table.needs[key]:
+                dependents[need].append(key)
+            if name in self.outdated and table.status[key] is StepStatus.REUSED:
+                found[key] = self.outdated[name]
+        todo = list(found)
+        for key in todo:
+            new = [other for other in dependents[key] if other not in found]
+            found |= dict.fromkeys(new, found[key])
+            todo += new
+        return {name: why for key, why in found.items() for name in (table.names[key], line_of(table.names[key]))}
 
     def mark(self, record: RunRecord) -> None:
         """Add to a record why reused results are outdated."""
@@ -113,13 +136,16 @@ class Reuse:
             found: The record of the lookups. None: there were none.
             runs_outdated: Whether steps without the cache do so too.
         """
-        changes, again = self._changes(), []
+        files, read_again = self._changed_files()
+        changes = files | self._changes()
+        again = []
         for name, origin in self.reused.items():
             is_current = None
             if found is not None and name in self._compared:
                 is_current = _is_current(found, name, origin.note, self._compared)
             if is_current is None and name in changes:
-                is_current = not runs_outdated and not self._then[self._plan.keys[name]].cache
+                runs_again = runs_outdated or name in read_again
+                is_current = not runs_again and not self._then[self._plan.keys[name]].cache
                 self.outdated[name] = changes[name]
             if is_current is False:
                 again.append(name)
@@ -136,6 +162,48 @@ class Reuse:
         steps = named_steps(self._record, [self._plan.keys[name] for name in self.outdated])
         why = CacheNote(reasons=tuple({Reason(ReasonKind.CODE, text): None for text in self.outdated.values()})).why
         return f"the rerun reuses outdated results of {steps}: {line(why, 300)}. To run these steps too: {remedy}"
+
+    def _changed_files(self) -> tuple[dict[StepName, str], set[StepName]]:
+        """Return which input file of each step has changed, and those of these steps that run again for that."""
+        record = self._record
+        if record.began_at is None or not self.reused:
+            return {}, set()
+        times = [origin.read_at or record.began_at for origin in self.reused.values()]
+        search = ChangedFiles(record, self._latest, min(times))
+        has_writers = any(map(search.may_write, self._now))
+        found = {}
+        for name, origin in self.reused.items():
+            read_at = origin.read_at
+            if read_at is None:
+                # What the run has written itself outdates nothing.
+                ended_s = record.now_s if has_writers else record.steps[name].known_s or 0.0
+                read_at = record.began_at + ended_s
+                self.reused[name] = origin._replace(read_at=read_at)
+            if path := search.changed_for(self._now[self._plan.keys[name]], read_at):
+                found[name] = f"`{line(path, 100)}` changed"
+        return found, self._stages_of_failed_items(search).intersection(found) if found else set()
+
+    def _stages_of_failed_items(self, search: ChangedFiles) -> set[StepName]:
+        """Return the stages that only lead to a failed item. Repeating them discards no work and overwrites no file."""
+        cell = self._record.cell
+        if cell is None:
+            return set()
+        steps = self._record.steps
+        leading = set[int]()
+        needed = set[int]()
+        found = set()
+        for key in reversed(self._plan.order):
+            step = self._now[key]
+            is_stage = bool(cell.code_of(step.name))
+            if is_stage and (steps[step.name].failure is not None or key in leading):
+                leading.update(self._plan.needs[key])
+            if step.name not in self.reused:
+                continue
+            if is_stage and key in leading and key not in needed and not search.may_write(step):
+                found.add(step.name)
+            else:
+                needed.update(self._plan.needs[key])
+        return found
 
     def _changes(self) -> dict[StepName, str]:
         """Return what has changed about the functions of the steps."""

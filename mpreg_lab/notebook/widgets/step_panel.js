@@ -350,7 +350,7 @@ export class StepPanel {
   createActions(step) {
     const { actions, index } = this.run;
     const { name } = index.plans[step];
-    const title = `Run ${name} and all steps that depend on it again; other results are reused`;
+    const title = `Run ${name} and all steps that depend on it again, as they were written; other results are reused`;
     const rerun = this.createAskButton("rerun", step, "Re-run from here", title);
     const debug = actions.includes("debug")
       ? this.createAskButton("debug", step, "Debug", `How to debug ${name}`)
@@ -365,7 +365,9 @@ export class StepPanel {
     if (!actions.includes("rerun_failed") || state.status === "running") return element("div");
     const title = "Run the failed steps and those that depend on them again; other results are reused";
     const button = this.createAskButton("rerun_failed", 0, "Re-run failed", title);
-    return element("div", { class: "mpreg-rerun-failed" }, button, createNote(this.answerTo("rerun_failed", 0)));
+    const hint = element("div", { class: "mpreg-rerun-hint" }, "Runs the cell as it was, with your latest functions");
+    const note = createNote(this.answerTo("rerun_failed", 0)) ?? hint;
+    return element("div", { class: "mpreg-rerun-failed" }, button, note);
   }
 
   // --- several steps ---

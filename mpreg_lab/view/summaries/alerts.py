@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import msgspec
 
 from mpreg_lab.view.formats.style import counted, line
-from mpreg_lab.workflow.record import RunRecord, RunStatus
+from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
 from mpreg_lab.workflow.steps.notices import Notice
 from mpreg_lab.workflow.steps.output_codec import notices_in
 
@@ -25,8 +25,23 @@ class Alert(msgspec.Struct, frozen=True):
 
 def alerts(record: RunRecord) -> list[Alert]:
     """Return whether the cell of a run is outdated, and whether its results may differ from plain Python's."""
-    outdated = [Alert(f"Outdated: {line(record.outdated, 200)}", "Run this cell again")] if record.outdated else []
+    why = record.outdated or _why_mixed(record)
+    outdated = [Alert(f"Outdated: {line(why, 200)}", "Run this cell again")] if why else []
     return outdated + doubt_alerts(doubts_of(record))
+
+
+def reuse_before(change: str) -> str:
+    """Return why the result of a rerun is outdated, given a text such as "`clean` changed"."""
+    return f"a rerun has reused results from before {change}"
+
+
+def _why_mixed(record: RunRecord) -> str:
+    """Return why a rerun has outdated results. It need not be that of a cell."""
+    table = record.table
+    for row, note in table.cache.copy().items() if record.earlier_s else ():
+        if note.is_outdated and table.status[row] is StepStatus.REUSED:
+            return reuse_before(note.why).replace("`", "")
+    return ""
 
 
 def notices_of(record: RunRecord) -> tuple[Notice, ...]:
