@@ -12,6 +12,7 @@ import traceback
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
+from importlib.machinery import ModuleSpec
 from itertools import chain
 from types import CodeType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -45,6 +46,7 @@ from mpreg_lab.support.remarks import Advice, Note, may_advise, noting_doubts
 from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.types import StepName
 from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.imported_notebooks import is_imported_notebook
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.view.formats.style import duration, line, listed
 from mpreg_lab.workflow.cache_notes import CacheNote
@@ -352,9 +354,11 @@ class WorkflowCell:
         namespace = {**names, **self._earlier} if self._earlier else names
 
         def unsendable(value: object, is_argument: bool) -> bool:
-            # Functions on threads use their global variables without copies.
-            if not cannot_be_sent(value):
+            # The reader cannot see what the functions in a notebook of import-ipynb change, because that is no module.
+            is_opaque = type(value) is ModuleSpec and is_imported_notebook(value)
+            if not is_opaque and not cannot_be_sent(value):
                 return False
+            # Functions on threads use their global variables without copies.
             return is_argument or not (self._on_threads or has_only_threads(self._running_cluster(cluster)))
 
         earlier = self._earlier.keys()
