@@ -310,7 +310,10 @@ export class StepPanel {
       content = [element("div", { class: "mpreg-muted" }, text), button];
     } else {
       const node = state.steps.node[step] ?? "its node";
-      const text = node === "notebook" ? "It is in the notebook." : `It stays on ${node} until it is asked for.`;
+      // After the end of the run, the page is not told when the cluster stops.
+      const isRunning = state.status === "running";
+      const onNode = isRunning ? `It stays on ${node} until it is asked for.` : `It was not fetched from ${node}.`;
+      const text = node === "notebook" ? "It is in the notebook." : onNode;
       content = [element("div", { class: "mpreg-muted" }, text)];
     }
     if (fetched?.note) content.push(element("div", { class: "mpreg-muted" }, fetched.note));
