@@ -81,6 +81,8 @@ opens_no_files = _fact(
     _?(hashlib|json|copy|heapq|bisect|operator|functools|dataclasses)"""
 )
 """The modules of Python that open no files, except with `open`. Nodes watch the files of all other calls."""
+keeps_arguments = _fact(r"(math|statistics)\.\w+ collections\.Counter json\.dumps")
+"""Functions that stand alone on a line only for their value. Any other may be there to change its first argument."""
 describes_model = _fact()
 """Calls that are as repeatable as `conventions.is_repeatable`, because they only keep their parameters."""
 iterates_only = _fact(r"(pathlib|glob|csv)(\..*)?")
@@ -232,6 +234,10 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
     "numpy": (
         *(*_SCIENTIFIC, has_plain_length, is_left_alone, opens_named_files),
         (may_take_long, "solve svd eig(h|vals.*)?"),
+        (keeps_arguments, r"numpy\.(nan)?(arg)?(sum|mean|median|std|var|a?min|a?max|percentile|quantile|sort|where)"),
+        (keeps_arguments, r"numpy\.(unique|bincount|histogram|count_nonzero|corrcoef|cov|average|shape|size|ndim)"),
+        (keeps_arguments, r"numpy\.(array(_equal)?|asarray|allclose|abs(olute)?|a?round|sqrt|exp|log\w*|dot|cumsum)"),
+        (keeps_arguments, r"numpy\.(concatenate|\w*stack|linalg\.[\w.]+)"),
         (writes_file, "tofile"),
         (may_write, "(open_)?memmap"),
         (extracts_items, r"numpy\..*"),
@@ -245,6 +251,7 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         *(*_SCIENTIFIC, has_plain_length, is_left_alone, iterates_only),
         (writes_file, "to_(csv|parquet|excel|json|pickle|feather|hdf|sql)"),
         (writes_given_file, "to_(html|latex|markdown|string|xml|stata|orc)"),
+        (keeps_arguments, r"pandas\.([a-z_.]+\.)?(DataFrame|Series|concat|melt|q?cut|factorize)"),
         (hints_at_write, "to_(csv|parquet).*"),
         (opens_named_files, r"pandas\.io(\..*)?"),
         (reads_unseen, "read_hdf to_hdf HDFStore"),
@@ -266,6 +273,7 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         *(*_SCIENTIFIC, is_left_alone),
         (may_take_long, "minimize.* curve_fit least_squares differential_evolution solve_ivp odeint (dbl|n)?quad eigs"),
         (may_take_long, "permutation_test.*"),
+        (keeps_arguments, r"scipy\.(stats|spatial\.distance)\.[a-z\d_.]+"),
         (exports_file, "mmwrite hb_write"),
         (reads_unseen, "mmread mmwrite"),
         (opens_named_files, r"scipy\.io(\..*)?"),
@@ -274,6 +282,8 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         *(*_SCIENTIFIC, of_estimators, forgets_fits),
         (takes_long, "fit(_transform|_predict)? cross_val.* (learning|validation)_curve"),
         (may_take_long, "permutation_importance silhouette_score"),
+        (keeps_arguments, r"sklearn\.(metrics|model_selection|inspection|feature_selection)\.[a-z\d_.]+"),
+        (keeps_arguments, r"sklearn\..*Display\.from_(predictions|estimator)"),
         (exports_file, "dump_svmlight_file"),
         (exports_to_given_file, "export_graphviz"),
         (describes_model, r"sklearn\..*\.([A-Z]\w*|make_pipeline)"),
@@ -281,7 +291,10 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
     ),
     "imblearn": (only_computes, forgets_fits, (takes_long, "fit_resample")),
     "xgboost lightgbm": (only_computes, forgets_fits, (exports_to_given_file, "dump_model")),
-    "statsmodels": (only_computes, is_familiar, is_known),
+    "statsmodels": (
+        *(only_computes, is_familiar, is_known),
+        (keeps_arguments, r"statsmodels\..*\.(adfuller|kpss|p?acf|durbin_watson|anova_lm|variance_inflation_factor)"),
+    ),
     "torch": (is_known, has_plain_length, (of_generator, r"torch\.(?!cuda\.|backends\.|use_deterministic).*")),
     "keras tensorflow": ((of_generator, r"(keras|tensorflow)\..*"),),
     "networkx": (

@@ -11,7 +11,7 @@ import nbformat
 import pytest
 from nbformat.v4 import new_code_cell, new_notebook
 
-from mpreg_lab.testing.saved_views import Row, SavedView, leave_out_stages
+from mpreg_lab.testing.saved_views import Row, SavedView, is_divided_differently, leave_out_stages
 from scripts.notebooks import SHOWS_PROGRESS, execute
 
 ROOT = Path(__file__).parents[2]
@@ -164,3 +164,11 @@ def test_a_saved_stage_is_any_expression_of_a_loop(code: str, name: str, is_stag
     leave_out_stages(new, saved, (), ["%%bash\nfor a in b; do", source], has_raised=False)
 
     assert (new.text() == saved.text()) == is_stage
+
+
+@pytest.mark.parametrize("is_call_kept", [True, False])
+def test_a_bare_call_may_have_made_a_version_of_its_argument(is_call_kept: bool):
+    saved = [Row("v = np.ones(3)", "done", "np.ones"), Row("np.cov(v)", "done", "np.cov(v)")]
+    new = [Row("v", "done", "np.ones"), Row("np.cov(v)", "done", "np.cov")][: 1 + is_call_kept]
+
+    assert is_divided_differently(SavedView("text/html", "", new), SavedView("text/html", "", saved)) == is_call_kept

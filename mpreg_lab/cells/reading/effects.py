@@ -960,7 +960,7 @@ class Reader:
         if conventions.changes_first_argument(name) and call.args and (call.is_unused or name != "shuffle"):
             self._change(call.args[0], stored)
         elif call.is_unused and call.origin and call.args and not has_purpose and not self._calls:
-            if not conventions.only_reads(name) and not call.origin.startswith("builtins."):
+            if not (conventions.only_reads(name) or call.origin.startswith("builtins.") or call.keeps_arguments()):
                 self._change(frozenset(each for each in call.args[0] if not each.code), is_hidden=True)
         elif name in IDENTITY_FUNCTIONS or name in ("shares_memory", "may_share_memory"):
             if self._calls:

@@ -154,6 +154,13 @@ class LibraryCall:
         inputs = attribute_of(function, "nin") if type(function).__name__ == "ufunc" else len(self.args)
         return union(self.args[inputs:]).union(self.keywords.get("out", ()))
 
+    def keeps_arguments(self) -> bool:
+        """Whether it is known to leave its arguments as they are, as `confusion_matrix(truth, guess)` does."""
+        may_work_in_place = any(name.startswith(("copy", "overwrite", "inplace", "*")) for name in self.keywords)
+        # NumPy also takes `out` and `overwrite_input` by position, as in `np.round(a, 2, a)`.
+        may_work_in_place |= self.origin.startswith("numpy.") and len(self.args) > 2
+        return bool(catalog.keeps_arguments(self.origin)) and not may_work_in_place
+
     def is_setting(self) -> bool:
         """Whether it changes a setting of the process."""
         origin = self.origin
