@@ -281,7 +281,7 @@ class CellNames:
             if run.status is RunStatus.DONE:
                 messages.append(f"Not assigned: {listed(missing, 8)}. {line(causes[0], 300)}")
             elif not source.cell.reported.issuperset(missing):
-                cause = "The cell stops at its first error" if failed else "The run has not finished their lines"
+                cause = "The cell stops at the failed line" if failed else "The run has not finished their lines"
                 messages.append(f"Not assigned: {listed(missing, 8)}. {cause}")
         source.cell.reported = set(missing)
         outcome.started = {}

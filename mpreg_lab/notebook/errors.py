@@ -73,7 +73,7 @@ def error_lines(
     Args:
         cell: The text of the cell. lines: The line of each step in the cell.
         run: The failed run, if there is one.
-        variable: The code by which the user gets the run.
+        variable: The code by which the user gets the run. Empty: its live view is the easier way.
     """
     lines = lines or {}
     if isinstance(error, EmptyWorkflowError):
@@ -113,7 +113,7 @@ def _failed(run: Run, cell: str, lines: Mapping[StepName, int], variable: str) -
     for group in groups[:_SHOWN]:
         shown += [*_failed_step(run, StepRecord(run.record.table, group.steps[0]), cell, lines), *group.others, ""]
     if others := sum(len(group.steps) for group in groups[_SHOWN:]):
-        shown += [f"... and {others} more: {variable}.record.failed", ""]
+        shown += [f"... and {others} more" + (f": {variable}.record.failed" if variable else ""), ""]
     shown += map(plain, run._advice_for(variable))
     # The debugger cannot show why a result was not sent, or why a reference was wrong.
     # After a timeout, it would call a function that hangs.

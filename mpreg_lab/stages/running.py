@@ -27,6 +27,7 @@ from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, fingerprint
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.inspection.libraries import is_library
+from mpreg_lab.workflow.cell_lines import LEFT_OUT
 from mpreg_lab.workflow.steps.blocks import LINKED_STAGES, PASSED_ON, STAGES, WHOLE, Missing, run_block, runs_block
 from mpreg_lab.workflow.steps.notices import REPEATED_CALLS, Notice, NoticeKind
 from mpreg_lab.workflow.steps.output_codec import Turns, encode
@@ -37,8 +38,6 @@ from .excerpts import is_excerpt
 from .items import NoItems
 from .shared_inputs import SharedInputs
 
-LEFT_OUT = "<left out>"
-"""The fallback of a stage with `on_error("skip")`. A gap in the list of results would move the later ones."""
 MOST_WAITING_BYTES = 300_000_000
 """How much the results on a machine may take that wait for the rest, although plain Python would drop each at once."""
 _SLOW_S = 2.0

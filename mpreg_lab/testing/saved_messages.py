@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, cast
 
 from mpreg_lab.terminal import is_advice, is_warning
+from mpreg_lab.workflow.warning_places import OWN_PLACE
 
 Output = Mapping[str, Any]
 
@@ -27,6 +28,8 @@ NOTES = (
     r"line \d+: the items .*, so they are one step",
     rf"{_PLACE}, so the cell runs in the notebook up to line \d",
     rf"{_PLACE}the loop runs in order, (?:because|without) ",
+    # A warning about the call of a step. Earlier releases placed it in this package, and so showed it less often.
+    rf"(?:{OWN_PLACE}|<workflow>:[^:\n]+): .*\n(?:\S.*\n)*?  ",
     # What depends on the cache, or on the cells that have run before.
     r"not cached: (?:the step appends to |.* changed while the step ran)",
     r"cached, so nothing was appended to ",

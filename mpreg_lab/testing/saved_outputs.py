@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from mpreg_lab.client.runs.nbval_hints import HINTS
-from mpreg_lab.workflow.warning_places import OWN_PLACE
 
 from .saved_messages import Output, changed, without_messages
 from .saved_views import ADDED, SavedView, is_divided_differently, leave_out_stages, read_view
@@ -32,9 +31,8 @@ PATTERNS = {
     r" *<tr>\s*<th>graph</th>\s*<td>o(?:n|ff)<(?s:.*?)</tr>\n": "",
     r"  --graph +Show the lines of the cell(?s:.*?)the cell fails\n": "",
     r'<span data-rounded="([^"]*)">[^<]*</span>': r"\1",
-    # A warning about the call of a step, which earlier releases have placed in this package.
-    rf"(?m)^(?:{OWN_PLACE}|<workflow>:[^:\n]+)(: .*\n(?:\S.*\n)*?)  .*": r"<workflow>\1",
     # Messages whose words have changed.
+    r"replaced by (?:'<left out>'|&#x27;&lt;left out&gt;&#x27;)": "left out",
     r"Node \S+ had it, but is gone\. ": "",
     r"\b(?:line \d+|lines [\d, ]+(?: are one step, which)?)(?= has (?:left a fig|a cached|changed a copy)|: in Py)": "",
     r"(belongs to a workflow cell, and is not a variable\.) To use it, .*": r"\1",

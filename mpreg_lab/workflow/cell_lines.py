@@ -137,6 +137,7 @@ class CellLines(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def worded(self, message: str) -> str:
         """Return a message with the code of stages in place of their names. Nodes know only the names."""
+        message = message.replace(" (sent function) on node ", " on node ")
         return _STAGE_IN_MESSAGE.sub(lambda found: repr(self.code_of(found[1]) or found[1]), message)
 
     def stage_of(self, variable: str) -> str | None:

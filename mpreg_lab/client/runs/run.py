@@ -427,7 +427,7 @@ class Run(SavedRun):
         return ". ".join(self._advice_for("run"))
 
     def _advice_for(self, variable: str) -> list[str]:
-        """Return the sentences of `advice`, for a user who has the run in this variable."""
+        """Return the sentences of `advice`, for a user who has the run in this variable, or else its live view."""
         record = self.record
         failed = {step.name: step._key for step in record.failed if step.fallback is None}
         for group in record.groups if failed else ():
@@ -436,8 +436,9 @@ class Run(SavedRun):
                 return [stopped]
             if first is not None and (good := sum(record.steps[step].status.succeeded for step in group.steps)):
                 name = repr(group.name if record.cell is None else record.cell.name_for_users(group.name))
+                way = f"{variable}.frame({name})" if variable else "see the tab Results"
                 return [
-                    f"{good:,} of {len(group.steps):,} steps of {name} have results: {variable}.frame({name})",
+                    f"{good:,} of {len(group.steps):,} steps of {name} have results: {way}",
                     'To go on without the others, add | on_error("skip") or | on_error(None) (in a Step: on_error=)',
                 ]
         return []

@@ -23,8 +23,9 @@ from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.view.summaries.alerts import notices_of
-from mpreg_lab.view.summaries.cell_lines import by_lines, exported, is_drawn, visible_results
+from mpreg_lab.view.summaries.cell_lines import by_lines, is_drawn, visible_results
 from mpreg_lab.view.summaries.iterations import IterationsRecord
+from mpreg_lab.view.summaries.skipped_calls import with_skipped_calls
 from mpreg_lab.view.summaries.stretches import slowest
 from mpreg_lab.view.summaries.tables import (
     events_frame,
@@ -244,8 +245,9 @@ class SavedRun:
         """
         if self.record.loop is not None:
             return IterationsRecord(self.record.loop).frame()
+        record = with_skipped_calls(self.record)
         if fan_out is None:
-            return sweep_frame(self.record, results_of_steps(self.record, self.shown_results()))
+            return sweep_frame(record, results_of_steps(self.record, self.shown_results()))
         if (staged := self._with_stage(fan_out)) is not None:
             return staged.frame(fan_out)
         if (parameters := self._joined_items(fan_out)) is not None:
@@ -256,7 +258,7 @@ class SavedRun:
         found: dict[StepName, Any] = {}
         is_temporary = self.record.cell is not None and self.record.cell.is_temporary(group.name)
         for step in group.steps:
-            if self.record.steps[step].status.succeeded:
+            if record.steps[step].status.succeeded:
                 try:
                     found[step] = known[step] if step in known else self[step]
                 except MpregError as error:
@@ -264,7 +266,7 @@ class SavedRun:
                         found[step] = Released()
                     elif not isinstance(error, SavedRunError):
                         raise
-        return fan_out_frame(self.record, group, found)
+        return fan_out_frame(record, group, found)
 
     @property
     def faults(self) -> DataFrame:
@@ -407,7 +409,7 @@ class SavedRun:
         """
         from mpreg_lab.view.drawing.graph import page_scene, svg
 
-        record = exported(self._still)
+        record = self._drawn
         return _written(svg(page_scene(record), record, title=line(record.name) or "Workflow"), path)
 
     def to_html(self, path: AnyPath = None) -> str:
@@ -437,19 +439,19 @@ class SavedRun:
         """Return the dependency graph with the status of the steps, as a Mermaid flowchart for Markdown pages."""
         from mpreg_lab.view.reports.files import mermaid
 
-        return _written(mermaid(exported(self._still)), path)
+        return _written(mermaid(self._drawn), path)
 
     def to_dot(self, path: AnyPath = None) -> str:
         """Return the dependency graph with the status of the steps, in the DOT language of Graphviz."""
         from mpreg_lab.view.reports.files import dot
 
-        return _written(dot(exported(self._still)), path)
+        return _written(dot(self._drawn), path)
 
     def to_trace(self, path: AnyPath = None) -> str:
         """Return a trace as JSON for ui.perfetto.dev, which shows nodes as processes and slots as threads."""
         from mpreg_lab.view.reports.files import trace
 
-        return _written(trace(exported(self._still)), path)
+        return _written(trace(self._drawn), path)
 
     def to_json(self, path: AnyPath = None) -> str:
         """Return the run as JSON, which `Run.from_json` loads.

@@ -713,6 +713,10 @@ def _content(record: RunRecord, box: Fold) -> _Content:
     if caption is not None:
         texts = f"{count:,} \N{MULTIPLICATION SIGN} {below}", where, reason
         return _Content(line(caption.label, 500), tuple(line(text, 500) for text in texts if text), *_grid(record, box))
+    stage = "" if record.cell is None else record.cell.code_of(table.names[box.steps[0]])
+    if stage and count == 1:
+        item = record._in_words(table.names[box.steps[0]]).removeprefix(f"{stage} for ")
+        return _Content(line(item, 500), tuple(line(text, 500) for text in (stage, where, reason) if text))
     if box.similar:
         name, below = functions[0] if len(functions) == 1 else "steps", name
     if count > 1 and record.noun != "step":

@@ -39,7 +39,7 @@ from mpreg_lab.view.formats.values import (
 )
 from mpreg_lab.view.summaries.alerts import Alert, alerts, doubts_of
 from mpreg_lab.view.summaries.cell_lines import code_of, variable_of
-from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
+from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups, name_of
 from mpreg_lab.view.summaries.incidents import incidents
 from mpreg_lab.view.summaries.iterations import IterationsRecord
 from mpreg_lab.view.summaries.loops import loops_of
@@ -505,7 +505,13 @@ def _events(record: RunRecord) -> str:
     rows = event_rows(record)
     mask = Mask()
     shown = [
-        (duration(row.at_s), row.what, line(row.step or "", 40), line(row.node or "", 40), line(mask(row.text), 120))
+        (
+            duration(row.at_s),
+            row.what,
+            line(name_of(record, row.step) if row.step else "", 40),
+            line(row.node or "", 40),
+            line(mask(row.text), 120),
+        )
         for row in rows[-_EVENTS:]
     ]
     widths = [max(map(len, column)) for column in zip(*shown, strict=True)]

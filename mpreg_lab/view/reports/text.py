@@ -114,7 +114,7 @@ def _label(record: RunRecord, box: Fold) -> tuple[str, str, str]:
         return line(record.title(table.names[box.steps[0]])), functions, line(f"@ {resources}" if resources else "")
     counts = Counter(table.status[step] for step in box.steps)
     states = ", ".join(f"{counts[status]} {status}" for status in StepStatus if counts[status])
-    return line(f"{box.name} ({len(box.steps)})"), functions, states
+    return line(f"{record._in_words(box.name) or box.name} ({len(box.steps)})"), functions, states
 
 
 def _mark(record: RunRecord, box: Fold) -> str:

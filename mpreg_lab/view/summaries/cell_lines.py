@@ -85,9 +85,6 @@ def _reword(table: StepTable, cell: CellLines) -> None:
             table.printed[row] = with_warnings_at(line, printed)
 
 
-exported = by_lines
-
-
 class _Lines(NamedTuple):
     """The graph of a cell without its helpers.
 

@@ -12,6 +12,8 @@ from mpreg_lab.workflow.cache_notes import ALWAYS_RUNS, CacheNote, ReasonKind
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord, StepStatus
 from mpreg_lab.workflow.steps.text import plain
 
+from .failures import name_of
+
 _MOST_REASONS = 4
 _MOST_LINES = 20
 _COSTLY_S = 1.0
@@ -83,7 +85,8 @@ def _outdated(record: RunRecord, notes: Mapping[StepName, CacheNote]) -> list[st
         why, *others = dict.fromkeys([notes[name].why for name in names])
         if others:
             why += f", and {len(others):,} more of this kind"
-        steps = f"`{names[0]}`" if len(names) == 1 else f"`{fan_out}` ({counted(len(names), 'step')})"
+        title = name_of(record, names[0] if len(names) == 1 else StepName(fan_out))
+        steps = f"`{title}`" if len(names) == 1 else f"`{title}` ({counted(len(names), 'step')})"
         by_cause.setdefault(why, []).append(steps)
     return [
         f"{', '.join(_first(named, 2))} {'is' if len(named) == 1 else 'are'} outdated: {why}"
@@ -143,7 +146,10 @@ def reason_on_box(record: RunRecord, rows: Sequence[int]) -> str:
     if (record.status is RunStatus.RUNNING and record.noun != "cell") or not table.cache:
         return ""
     notes = (table.cache.get(row) for row in rows if table.status[row] is not StepStatus.CACHED)
-    texts = Counter(note.reasons[0].text for note in notes if note and note.reasons and note != ALWAYS_RUNS)
+    reasons = [note.reasons[0] for note in notes if note and note.reasons and note != ALWAYS_RUNS]
+    if not record.count(StepStatus.CACHED):  # The header says once that the steps are new.
+        reasons = [reason for reason in reasons if reason.kind is not ReasonKind.NEW]
+    texts = Counter(reason.text for reason in reasons)
     return texts.most_common(1)[0][0].replace("`", "") if texts else ""
 
 

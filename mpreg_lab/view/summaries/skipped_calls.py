@@ -6,7 +6,12 @@ Their steps succeed, because they pass on `LEFT_OUT` to the rest of the loop. Bu
 from __future__ import annotations
 
 from mpreg_lab.workflow.cell_lines import LEFT_OUT
-from mpreg_lab.workflow.record import RunRecord, StepStatus
+from mpreg_lab.workflow.record import Fallback, RunRecord, StepStatus
+
+
+def leaves_out_item(fallback: Fallback) -> bool:
+    """Whether a fallback is that of a stage with `on_error("skip")`."""
+    return type(fallback.value) is str and fallback.value == LEFT_OUT
 
 
 def with_skipped_calls(record: RunRecord) -> RunRecord:
@@ -15,7 +20,7 @@ def with_skipped_calls(record: RunRecord) -> RunRecord:
     if cell is None:
         return record
     fallbacks = record.table.fallback.copy()
-    failed = [row for row, fallback in fallbacks.items() if type(fallback.value) is str and fallback.value == LEFT_OUT]
+    failed = [row for row, fallback in fallbacks.items() if leaves_out_item(fallback)]
     if not failed:
         return record
     shown = record.copy()

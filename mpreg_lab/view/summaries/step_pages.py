@@ -16,6 +16,7 @@ from mpreg_lab.workflow.columns import read
 from mpreg_lab.workflow.record import Fallback, RunRecord, StepRecord, StepTable
 
 from .reasons import reason_of
+from .skipped_calls import leaves_out_item
 from .stretches import Stretch, stretches
 
 
@@ -105,7 +106,11 @@ def instead(fallback: Fallback | None) -> str:
     """Return what later steps receive in place of a result. Empty: the result itself."""
     if fallback is None:
         return ""
-    return "left out" if fallback.is_left_out else f"replaced by {line(repr(fallback.value), 80)}"
+    return (
+        "left out"
+        if fallback.is_left_out or leaves_out_item(fallback)
+        else f"replaced by {line(repr(fallback.value), 80)}"
+    )
 
 
 def _error(step: StepRecord) -> str:

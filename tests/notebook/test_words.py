@@ -1,0 +1,218 @@
+"""Messages and views name the right line and item of a cell, in the words of its author."""
+
+import re
+
+import pytest
+
+from mpreg_lab.cells.workflows.notation import parse
+from mpreg_lab.notebook import cell_findings
+from mpreg_lab.view.summaries.reasons import reason_on_box, reasons_line
+from tests.notebook.parallel.comparing import open_notebook
+from tests.notebook.stages.cells import last_run, run_cell
+
+pytestmark = pytest.mark.slow
+SETUP = """
+import threading, time, warnings
+def parse(text):
+    return float(text)
+def half(value):
+    return value / 2
+def wait(seconds):
+    time.sleep(seconds)
+    return seconds
+def old(value):
+    warnings.warn("use new()\\nsoon", FutureWarning, stacklevel=2)
+"""
+
+
+@pytest.fixture(scope="module")
+def opened(tmp_path_factory):
+    with open_notebook(tmp_path_factory.mktemp("words"), "%mpreg start 1 --processes") as notebook:
+        yield notebook
+
+
+@pytest.fixture
+def notebook(opened):
+    opened.begin(SETUP)
+    return opened
+
+
+def error_of(notebook, cell):
+    error = notebook.run(f"%%mpreg\n{cell}").error
+    return "\n".join([str(error), *error._render_traceback_()])
+
+
+@pytest.mark.parametrize(
+    ("head", "item"),
+    [
+        ("for text in ['1', 'x', '3']:", "text='x'"),
+        ("for n, (text, *_) in enumerate(['1a', 'xb']):", "n=1, text='x'"),
+        ("for n in range(2):\n for other in 'ab': pass\n for text in '1x':", "n=0, text='x'"),
+        ("for text, part in pd.DataFrame({'k': ['1', 'x']}).groupby('k'):", "text='x', part=DataFrame"),
+        ("for n, text in ['11', 'too long']:", None),
+        ("for text in map(float, '1x'):", None),
+    ],
+)
+def test_a_loop_of_one_step_names_its_failed_item_and_never_an_earlier_one(notebook, head, item):
+    said = error_of(notebook, f"total = 0\n{head}\n  total = half(total + float(text))")
+
+    assert "ValueError" in said
+    assert re.findall("the item of the loop: (.*)", said) == ([item] if item else [])
+
+
+def test_the_failed_item_hides_a_secret(notebook):
+    notebook.run("known = ['correct-horse-7']")
+
+    said = error_of(notebook, "for password in known:\n  assert not password")
+
+    assert "the item of the loop: password=" in said
+    assert "correct-horse" not in said
+
+
+def test_each_line_has_its_own_warning(notebook):
+    cell = "%%mpreg\nn = np.arange(2)\na = np.log(n)\nb = np.log(n)\nc = [old(x) for x in range(3)]"
+    for _ in range(2):
+        said = notebook.run(cell).said
+
+        assert re.findall(r"^(.*): \w+Warning", said, re.MULTILINE) == [f"<workflow>:{n}" for n in (3, 4, 5)]
+        assert "\n  b = np.log(n)\n" in said
+        assert "*args" not in said
+    assert "step_watch" not in last_run(notebook).to_html()
+
+
+@pytest.mark.parametrize("items", ["(1, 2)", "later"])
+@pytest.mark.parametrize(
+    ("option", "cause"), [("@ 'disk'", "disk"), ("| on('nowhere')", "nowhere"), ("| timeout(0.05)", "longer than")]
+)
+def test_an_error_of_the_cluster_has_the_code_of_a_stage(notebook, items, option, cause):
+    said = error_of(notebook, f"later = sorted([1, 2])\nfor n in {items}:\n took = wait(n) {option}\n print(took)")
+
+    assert cause in said
+    assert "step 'wait(n)'" in said
+    assert not re.search("each took|sent function", said)
+
+
+def test_a_routing_error_names_the_node_that_is_gone(notebook):
+    assert notebook.run("cluster.add('reader', ['tape'])\ncluster.kill('reader')").error is None
+
+    assert "'reader' had it" in error_of(notebook, "a = half(1) @ 'tape'")
+
+
+@pytest.mark.parametrize("items", ["('1', 'x', '3')", "later"])
+def test_the_calls_of_a_skipped_item_are_skipped(notebook, items):
+    body = " a = parse(text) | on_error('skip')\n b = half(a)\n c = half(b)\n out[text] = c"
+
+    run = run_cell(notebook, f"later = list('1x3')\nout = {{}}\nfor text in {items}:\n{body}")
+
+    assert run["out"] == {"1": 0.25, "3": 0.75}
+    assert run.frame("c")["status"].tolist() == ["done", "skipped", "done"]
+    assert run.frame("c")[["result", "ran_s"]].iloc[1].isna().all()
+    assert run.frame()["status"].tolist().count("skipped") == 2
+    assert "1 failed, 2 skipped" in repr(run)
+    assert not re.search(r"each [abc]\b", run.to_svg() + run.to_dot() + run.to_mermaid() + run.to_trace())
+    assert "2 skipped" in run.to_html()
+
+
+def test_the_calls_after_a_replacement_are_done(notebook):
+    run = run_cell(notebook, "for text in '1x':\n a = parse(text) | on_error(4)\n b = half(a)\n print(b)")
+
+    assert run.frame("b")["status"].tolist() == ["done", "done"]
+
+
+def test_an_outdated_stage_is_named_by_its_code(notebook):
+    notebook.run("%%mpreg -o run\nfor text in '12x':\n a = parse(text)\n print(a)")
+    notebook.run("def parse(text): return 0\n%mpreg rerun --from-failed")
+
+    assert "`parse(text)` (2 steps) is outdated" in reasons_line(last_run(notebook).record)
+
+
+def test_unassigned_names_are_reported_once_with_the_true_cause(notebook):
+    printed = notebook.run("%%mpreg --assign\na = parse('x')\nb = half(1)").printed
+
+    assert "Not assigned: a, b. The cell stops at the failed line" in printed
+    assert "Not assigned" not in notebook.run("%mpreg rerun --from-failed").printed + notebook.run("1").printed
+
+
+def test_a_box_says_new_only_beside_steps_that_are_not(notebook):
+    first = run_cell(notebook, "a = half(71)", "--cache").record
+    second = run_cell(notebook, "a = half(71)\nb = parse('72')", "--cache").record
+
+    assert (reason_on_box(first, [0]), reason_on_box(second, [1])) == ("", "new")
+
+
+@pytest.mark.parametrize(("in_loop", "below", "is_named"), [("0", "wait(0.8)", False), ("wait(0.8)", "0", True)])
+def test_a_joined_loop_is_only_blamed_for_its_own_time(notebook, monkeypatch, in_loop, below, is_named):
+    monkeypatch.setattr(cell_findings, "SLOW_LOOP_S", 0.0)
+    cell = f"%%mpreg\nitems = (n for n in range(3))\nfor n in items:\n a = {in_loop}\n break\nb = list(items), {below}"
+
+    printed = notebook.run(cell).printed
+
+    assert len(last_run(notebook)._drawn.steps) == 1
+    assert ("line 3 is one step" in printed) == is_named
+
+
+def test_a_warning_about_a_joined_step_does_not_blame_its_first_line(notebook):
+    notebook.run("np.random.seed(1)\ndef draw(_): return getattr(getattr(np, 'ran' + 'dom'), 'rand')()")
+
+    seen = notebook.run("%%mpreg --assign\nitems = (n for n in range(3))\na = list(items)\nb = draw(list(items))")
+
+    assert "lines 2, 3, 4 are one step, which has used the global generator" in seen.printed + seen.said
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "for n in range(4):\n global rate\n rate = n\n out.append(price())",
+        "for n in range(4):\n if n:\n  global rate\n for rate in range(n):\n  out.append(price())",
+        "while len(out) < 3:\n global rate\n rate = len(out)\n out.append(price())",
+        "for n in range(2):\n def set_rate():\n  global rate\n  rate = n\n set_rate()\n out.append(price())",
+        "def fill():\n for n in range(3):\n  global rate\n  rate = n\n  out.append(price())\nfill()",
+    ],
+)
+def test_a_parallel_loop_may_declare_a_global_variable(notebook, cell):
+    assert notebook.compare("out = []\ndef price(): return slow(rate)", cell).error is None
+
+
+def test_a_declaration_that_python_refuses_stays_an_error(notebook):
+    plain, seen = notebook.both("", "for n in range(2):\n rate = slow(n)\n global rate")
+
+    assert seen.error.msg == plain.error.msg
+
+
+@pytest.mark.parametrize(
+    ("call", "changes"),
+    [
+        ("confusion_matrix(truth, guess)", False),
+        ("metrics.r2_score(truth, guess)", False),
+        ("stats.pearsonr(truth, guess)", False),
+        ("np.corrcoef(truth, guess)", False),
+        ("pd.DataFrame(truth)", False),
+        ("np.round(truth, 1, truth)", True),
+        ("np.sqrt(truth, truth)", True),
+        ("np.percentile(truth, 50, overwrite_input=True)", True),
+        ("metrics.pairwise.nan_euclidean_distances(truth, copy=False)", True),
+        ("np.put_along_axis(truth, guess, 0, 0)", True),
+    ],
+)
+def test_a_bare_call_changes_its_argument_unless_it_only_looks(notebook, call, changes):
+    notebook.run("from scipy import stats\nfrom sklearn import metrics\nfrom sklearn.metrics import confusion_matrix")
+
+    draft = parse(f"truth = np.ones(3)\nguess = half(truth)\n{call}", notebook.shell.user_ns, assigns=True)
+
+    assert draft.translation()[1].flow.steps[-1].changed == (["truth"] if changes else [])
+
+
+def test_the_lines_above_a_bare_metric_are_cached_one_by_one(notebook):
+    notebook.run("from sklearn import metrics, model_selection")
+    cell = """table = pd.DataFrame({"size": range(8), "kind": [0, 1] * 4})
+X = table.drop(columns="kind")
+y = table["kind"]
+known, new, answers, truth = model_selection.train_test_split(X, y, shuffle=False)
+halves = half(new["size"])
+guess = halves > LIMIT
+metrics.confusion_matrix(truth, guess)"""
+
+    runs = [run_cell(notebook, cell.replace("LIMIT", limit), "--assign --cache") for limit in "933"]
+
+    assert [run._drawn.summary for run in runs] == ["7 steps: 7 done", "7 steps: 2 done, 5 cached", "7 steps: 7 cached"]
+    assert runs[-1]["guess"].tolist() == [False, True]
