@@ -37,7 +37,9 @@ def show_notebook(notebook: Notebook) -> None:
     if not lineage.cells():
         notebook.say("No workflow cell has run yet. Begin a cell with %%mpreg_workflow")
     elif not notebook.silent:
-        check_cells(lineage, [cell for cell, _ in lineage.cells()], notebook.names, only_files=False)
+        # A notebook can change a file, and then repeat a cell further down. Only the last copy must be current.
+        last_copies = {cell.text: cell for cell, _ in lineage.cells()}
+        check_cells(lineage, last_copies.values(), notebook.names, only_files=False)
         show_alerts()
         if notebook.plain:
             summaries = [summary for _, summary in lineage.cells()]

@@ -202,3 +202,12 @@ def test_an_old_variable_is_a_doubt_unless_it_is_that_of_a_loop(cells, old, is_a
     cells.workflow("loop", "parts = {}\nfor i in range(2):\n    parts[i] = read(i)", "-o run")
 
     assert bool(cells.shell.user_ns["run"].record.notices) is is_amber
+
+
+def test_the_run_of_a_parallel_cell_knows_that_it_is_outdated(cells):
+    run_all(cells, ["N = 2", "%%mpreg_parallel -o run\nrows = read(N)"])
+
+    cells.plain("N = 3", "c0")
+
+    assert box(cells, "rows").endswith("(parallel), uses N, read: outdated (N changed)")
+    assert cells.shell.user_ns["run"].record.outdated == "N changed"

@@ -21,6 +21,7 @@ from mpreg_lab import runtime, terminal
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.view_guard import ViewGuard, guard_of
 from mpreg_lab.notebook import current_cell, kept_output, outlets, settings
+from mpreg_lab.notebook.cell_log import log_of
 from mpreg_lab.notebook.run_display import EVERY_S, CellOutput, in_progress
 from mpreg_lab.support.frames import without_collections
 from mpreg_lab.support.timed_output import is_in_nbval
@@ -64,6 +65,7 @@ class CellGraph:
         source = shell.input_transformer_manager.transform_cell(f"pass\n{text}")
         self._observer = Observer(read_statements(written.body, source, shell.user_ns))
         self._variables = CellVariables(shell.user_ns)
+        self._logged = log_of(shell.user_ns).current
         self._guard = ViewGuard()
         self._live: _LiveView | None = None
         self._raw_cell: str | None = None
@@ -144,6 +146,8 @@ class CellGraph:
         self._observer.end(error)
         record = self._observer.record()
         self._variables.note_end(record)
+        if self._logged is not None:
+            self._logged.record = record
         run = ObservedRun(record, self._variables, self._text)
         run.plain = self._is_plain
         run._is_folded = settings.current.finished == "folded"

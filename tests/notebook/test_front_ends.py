@@ -1,0 +1,68 @@
+"""What a real kernel learns from the requests of front ends, with and without cell ids."""
+
+import pytest
+
+from tests.notebook.real_kernel import WAIT_S, real_kernel, run_cell
+
+pytestmark = pytest.mark.slow
+
+SETUP = """%load_ext mpreg_lab
+%mpreg start 1
+import gc, time, weakref
+def read(n): return list(range(n))"""
+
+
+@pytest.fixture(scope="module")
+def kernel():
+    with real_kernel(SETUP) as client:
+        yield client
+
+
+def send(kernel, code, **metadata):
+    content = {"code": code, "silent": False, "allow_stdin": True}
+    kernel.shell_channel.send(kernel.session.msg("execute_request", content, metadata=metadata))
+
+
+def run_in_lab(kernel, code, cell, deleted=()):
+    send(kernel, code, cellId=cell, deletedCells=list(deleted))
+    reply = kernel.get_shell_msg(timeout=WAIT_S)["content"]
+    assert reply["status"] == "ok", reply
+
+
+@pytest.mark.parametrize("argument", ["3", "{n}"])
+def test_without_ids_old_runs_are_released_also_after_edits(kernel, argument):
+    run_cell(kernel, "seen = []")
+    for n in range(5):
+        run_cell(kernel, f"%%mpreg -o run\nrows = read({argument.format(n=n)})")
+        run_cell(kernel, "seen.append(weakref.ref(run))")
+
+    run_cell(kernel, "gc.collect()\nassert [each() for each in seen[:3]] == [None] * 3")
+
+
+def test_cells_that_are_sent_together_are_no_edits_of_each_other(kernel):
+    # The first cell lasts until the others have arrived, as it does after Run All.
+    notebook = [
+        "time.sleep(1)",
+        "df = read(2)",
+        "%%mpreg -o first\na = sum(df)",
+        "df = read(3)",
+        "%%mpreg\nb = sum(df)",
+    ]
+    for _ in range(2):
+        for code in notebook:
+            send(kernel, code)
+        run_cell(kernel, "assert not first.record.outdated")
+
+    run_cell(kernel, "df = read(2)")
+    run_cell(kernel, "%mpreg graph\nassert first.record.outdated")
+
+
+def test_a_copy_replaces_a_cell_only_if_jupyterlab_has_reported_its_deletion(kernel):
+    load = "%%mpreg\nraw = read(4)"
+    run_in_lab(kernel, load, "original")
+    run_in_lab(kernel, "%%mpreg -o user\ntotal = sum(raw)", "user")
+
+    run_in_lab(kernel, load, "copy")
+    run_cell(kernel, "assert not user.record.outdated")
+    run_in_lab(kernel, load, "pasted", deleted=["original"])
+    run_cell(kernel, "assert user.record.outdated")
