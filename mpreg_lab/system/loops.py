@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import signal
 import sys
-import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, TypeVar
+
+from mpreg_lab import runtime
 
 from . import clock
 
@@ -54,7 +55,7 @@ else:
                 transport.close()
                 raise
             finally:
-                threading.Thread(target=watch, name="mpreg-child", daemon=True).start()
+                runtime.Thread(target=watch, name="mpreg-child", daemon=True).start()
             return transport
 
 

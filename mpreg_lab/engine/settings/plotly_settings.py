@@ -76,8 +76,8 @@ def _with_own_files(renderer: Any) -> Any:
         def build_filename(self) -> str:
             return f"{self.html_directory}/figure_{self.digest}.html"
 
-    own = OwnFiles()
-    vars(own).update(vars(renderer))
+    own: Any = OwnFiles()
+    own.__dict__.update(vars(renderer))
     return own
 
 
