@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
 
@@ -13,10 +13,12 @@ from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.cells.workflows.overtaking import overtaking_warnings
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.earlier_cells import observed_seeds
+from mpreg_lab.engine.calling.copied_locks import are_locks_separate
 from mpreg_lab.view.summaries.alerts import notices_of
 from mpreg_lab.workflow.cell_lines import CellLine
+from mpreg_lab.workflow.model import Group, Workflow
 from mpreg_lab.workflow.record import RunRecord, StepStatus
-from mpreg_lab.workflow.steps.findings import OWNS, Findings
+from mpreg_lab.workflow.steps.findings import OWN_LOCKS, OWNS, Findings
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, as_notices
 from mpreg_lab.workflow.steps.output_codec import find, may_have
 
@@ -28,7 +30,21 @@ def watched_lines(draft: Draft, script: Script, variables: Mapping[str, object])
     for step, watched in script.outcome.uses.watched().items():
         if step in lines and not lines[step].is_part:
             lines[step] = replace(lines[step], watched=(*watched, *[OWNS + name for name in owned.get(step, ())]))
+    for name in _with_own_locks(script.workflow):
+        if name in lines:
+            lines[name] = replace(lines[name], watched=(*lines[name].watched, OWN_LOCKS))
     return lines
+
+
+def _with_own_locks(workflow: Workflow) -> list[str]:
+    """Return the fan-outs whose items have locks in their arguments, if no two of all these items share one."""
+    steps = {step.name: step for step in workflow.steps} if workflow.groups else {}
+
+    def calls_of(*groups: Group) -> Iterator[tuple[object, ...]]:
+        return ((*steps[name].args, *steps[name].kwargs.values()) for group in groups for name in group.steps)
+
+    groups = [group for group in workflow.groups if are_locks_separate(calls_of(group))]
+    return [group.name for group in groups] if are_locks_separate(calls_of(*groups)) else []
 
 
 def _owned_inputs(outcome: Outcome, lines: Mapping[str, CellLine]) -> dict[str, list[str]]:

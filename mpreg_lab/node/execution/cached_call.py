@@ -139,7 +139,9 @@ class _EarlierAboutWithOutput(_AboutWithOutput, frozen=True, kw_only=True, tag="
     """`_AboutWithOutput` as those releases write it."""
 
 
-_DECODER = msgspec.json.Decoder(_About | _AboutWithOutput | _EarlierAbout | _EarlierAboutWithOutput)
+_DECODER: msgspec.json.Decoder[_About] = msgspec.json.Decoder(
+    _About | _AboutWithOutput | _EarlierAbout | _EarlierAboutWithOutput
+)
 
 
 class CachedCall:

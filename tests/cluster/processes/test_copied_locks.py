@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from mpreg_lab import LocalCluster
+from mpreg_lab import LocalCluster, parse_workflow
 from mpreg_lab.errors import MpregError
 from mpreg_lab.values.copies.reducers import CopyWarning
 
@@ -124,3 +124,36 @@ def test_a_semaphore_that_cannot_be_sent_gets_advice_that_works(cluster):
             list(cluster.map(guarded_by(gate), [1]))
         assert other not in str(raised.value)
     assert list(cluster.options(limit=1).map(without_gate, [1])) == [1]
+
+
+SHOPS = """
+import asyncio, itertools
+class Shop:
+    def __init__(self, chain=None):
+        self.turn, self.chain = asyncio.Semaphore(2), chain
+async def visit(shop):
+    async with shop.turn, (shop.chain or shop).turn: return 1
+one = Shop()
+"""
+
+
+@pytest.mark.parametrize(
+    ("shops", "warns"),
+    [
+        ("[Shop(), Shop(), Shop()]", False),
+        ("[Shop(), one, one]", True),
+        ("[Shop(), Shop(one), Shop(one)]", True),
+        ("itertools.repeat(one, 3)", True),
+    ],
+)
+def test_items_get_a_warning_only_if_they_share_a_lock(cluster, shops, warns):
+    names = {"__name__": "__main__"}
+    exec(SHOPS, names)
+    cluster.register(names["visit"])
+    with warnings.catch_warnings(record=True, action="always") as warned:
+        assert list(cluster.map(names["visit"], eval(shops, names))) == [1, 1, 1]
+        assert any(each.category is CopyWarning for each in warned) == warns
+        names["shops"] = list(eval(shops, names))
+        run = cluster.run(parse_workflow("seen = [visit(shop) for shop in shops]", names).workflow)
+
+    assert any("semaphore" in notice.text for notice in run.notices) == warns
