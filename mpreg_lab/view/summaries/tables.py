@@ -341,7 +341,9 @@ def _end(step: StepRecord, record: RunRecord, failed_s: Mapping[StepName, float 
     elif step.status is StepStatus.SKIPPED and step.because is not None:
         cause_s = failed_s.get(step.because)
         at_s = over_s if cause_s is None else cause_s
-        yield EventRow(at_s, step.name, "skipped", text=f"{line(step.because)} failed")
+        yield EventRow(
+            at_s, step.name, "skipped", text=f"{line(record._in_words(step.because) or step.because)} failed"
+        )
     elif step.status is StepStatus.CANCELLED:
         yield EventRow(over_s if known_s is None else known_s, step.name, "cancelled", step.node)
 
