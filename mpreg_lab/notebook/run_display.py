@@ -167,10 +167,13 @@ class RunDisplay:
         self._feed = RunFeed(self._run, show, partial(self.view.shows, "Results"), self.guard)
 
     def _show(self, update: Callable[..., bool], record: RunRecord, results: dict[str, object] | None) -> bool:
+        variables = vars(self).get("_variables")  # A display that was released has none.
+        item_results = None
+        if record.cell is not None and record.status is not RunStatus.RUNNING and variables is not None:
+            item_results = variables.items.for_graph(by_lines(record))
         # The temporary objects of a large run would start full collections, which take longer than the update.
         with without_collections():
-            is_behind = update(record, results)
-        variables = vars(self).get("_variables")  # A display that was released has none.
+            is_behind = update(record, results, item_results)
         if record.cell is not None and record.status is not RunStatus.RUNNING and variables is not None:
             _settle(vars(self).get("_names", {}))
         self.show_alerts()

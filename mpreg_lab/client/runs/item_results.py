@@ -14,6 +14,7 @@ from mpreg_lab.view.formats.cells import Cell, cells_of, is_date, result_cells
 from mpreg_lab.view.formats.exports import whole_cell
 from mpreg_lab.view.formats.values import call_text
 from mpreg_lab.view.summaries.item_tables import Item, ItemTable, columns_of, is_numeric, with_numbers
+from mpreg_lab.view.summaries.loops import loops_of
 from mpreg_lab.workflow.record import RunRecord, StepRecord
 
 from .previews import NOT_LOADED, ViewedRun, is_small, small_result
@@ -24,6 +25,9 @@ _MOST_ITEMS = 10_000
 _MOST_TABLES = 12
 _FIRST_ITEMS = 5
 _AT_ONCE = 200
+_MOST_IN_GRAPH = 500
+_SHORT_BYTES = 2000
+"""The graph of a run with so many steps loads the results of this size: a few scores, and no table or model."""
 _NOT_KEPT = "(not kept)"
 _LOADING_S = 0.3
 """After this time, the page gets the results so far, and asks for the others."""
@@ -58,6 +62,20 @@ class ItemResults:
                 is_loading = runtime.monotonic() > until_s
             items.append(Item(position, step, variables, self._results.get(step_name, {})))
         return ItemTable(name, items, total, is_loading=is_loading)
+
+    def for_graph(self, record: RunRecord) -> Mapping[str, Mapping[str, Cell]]:
+        """Return `LinesRecord.item_results` for a run that has ended. Late ones are left out."""
+        if record.cell is None or not record.groups or len(record.table) > _MOST_IN_GRAPH or record.faults:
+            return {}
+        steps = [StepRecord(record.table, row) for loop in loops_of(record) for row in loop.steps]
+        short = [step for step in steps if step.status.succeeded and (step.usage.out_bytes or 0) <= _SHORT_BYTES]
+        # The result of a middle stage may have been released, and that of an unknown size may be large.
+        short = [step for step in short if step.usage.out_bytes or not record.cell.is_temporary(step.name)]
+        if self._fetch(self._remote(short), runtime.monotonic() + _LOADING_S):
+            for step in short:
+                if step.name not in self._results:
+                    self._load(step)
+        return {step.name: self._results[step.name] for step in short if step.name in self._results}
 
     def for_export(self, record: RunRecord, name: str, until_s: float) -> tuple[ItemTable, ItemTable]:
         """Return the table of a fan-out as it is shown, and with results that are not shortened."""

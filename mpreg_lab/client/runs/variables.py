@@ -36,7 +36,7 @@ from mpreg_lab.view.reports.results_tab import (
     page_of_items,
     saved_chart,
 )
-from mpreg_lab.view.summaries.cell_lines import code_of, variable_of
+from mpreg_lab.view.summaries.cell_lines import LinesRecord, code_of, variable_of
 from mpreg_lab.view.summaries.item_tables import Item, ItemTable, export_items
 from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
@@ -110,7 +110,10 @@ class RunVariables:
         return replace(page, omitted=max(0, len(names) - _MOST_VARIABLES), is_loading=page.is_loading or is_loading)
 
     def saved(self, record: RunRecord, *, is_report: bool) -> SavedVariables:
-        """Return the list and the charts for the static view of a run that has ended. See `page` for the record."""
+        """Return the list and the charts for the static view of a run that has ended. See `page` for the record.
+
+        The record receives the results for its graph.
+        """
         until_s = runtime.monotonic() + (_REPORTING_S if is_report else _SAVING_S)
         if record.cell is None or record.loop is not None:
             return self._charts(record, is_report=True) if is_report and record.loop is None else SavedVariables()
@@ -125,6 +128,8 @@ class RunVariables:
                 variables.append(
                     self._variable(record, name, replace(heading, size="") if heading.is_scalar else heading)
                 )
+        if isinstance(record, LinesRecord):
+            record.item_results = self.items.for_graph(record)
         return replace(self._charts(record, is_report=is_report), variables=variables, omitted=len(names) - len(listed))
 
     def _ask_for_headings(self, names: Sequence[str], until_s: float, most_bytes: float) -> None:

@@ -137,12 +137,13 @@ export class LoopTableView {
       transform: `translate(${x + 3} ${y + 3.6}) scale(0.8)`,
     });
     const text = loopText("mpreg-cell-text", x, y + CELL_BASELINE, "");
+    const result = loopText("mpreg-cell-result", x + width - this.table.inset_px, y + CELL_BASELINE, "");
     const share = svgElement("rect", { class: "mpreg-share", x: x + 3, y: y + height - 3, width: 0, height: 2 });
     const flags = svgElement("g");
     const ground = svgElement("rect", { class: "mpreg-cell-ground", x, y, width, height, rx: 4 });
     const open = () => this.run.openStep(cell.step);
-    const group = this.createPart({ role: "gridcell" }, open, title, ground, mark, text, share, flags);
-    const cell = { group, title, mark, text, share, flags, column, y, step: -1, look: "", key: "" };
+    const group = this.createPart({ role: "gridcell" }, open, title, ground, mark, text, result, share, flags);
+    const cell = { group, title, mark, text, result, share, flags, column, y, step: -1, look: "", key: "" };
     return cell;
   }
 
@@ -300,11 +301,12 @@ export class LoopTableView {
   updateCell(position, column, { rows, retried, warned }) {
     const cell = this.rows[position].cells[column];
     const [step, look, text, end_px, shade] = rows[position].cells[column];
+    const result = rows[position].results[column];
     const progress = this.run.state.progress[step];
     const [isRetried, hasWarned] = [retried.includes(step), warned.includes(step)];
     const facts = [look, text !== look && text, progress?.text, isRetried && "retried", hasWarned && "has warned"];
     const label = `${cell.column.code}, ${rows[position].title}: ${facts.filter(Boolean).join(", ")}`;
-    const key = `${step} ${label} ${shade} ${progress?.share}`;
+    const key = `${step} ${label} ${shade} ${progress?.share} ${result}`;
     if (cell.key === key) return;
     Object.assign(cell, { key, step, look });
     cell.group.setAttribute("class", `mpreg-cell mpreg-${look}`);
@@ -313,7 +315,8 @@ export class LoopTableView {
     cell.mark.setAttribute("d", this.run.scene.marks[look]);
     cell.share.setAttribute("width", String((progress?.share ?? 0) * (cell.column.width - 6)));
     cell.flags.replaceChildren(...cellFlags(cell.column, cell.y, isRetried, hasWarned));
-    setText(cell.title, label);
+    setText(cell.title, result ? `${label}. Result: ${result}` : label);
+    setText(cell.result, result);
     cell.text.setAttribute("x", String(cell.column.x + end_px));
     setText(cell.text, text);
   }

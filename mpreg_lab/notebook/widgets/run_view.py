@@ -24,6 +24,7 @@ from mpreg_lab.view.drawing.graph import (
     picture,
 )
 from mpreg_lab.view.drawing.legend import LOOKS, outdated_results, shown_states
+from mpreg_lab.view.formats.cells import Cell
 from mpreg_lab.view.formats.style import counted, line, view_css
 from mpreg_lab.view.formats.tracebacks import trace_parts
 from mpreg_lab.view.formats.values import encodable
@@ -31,7 +32,7 @@ from mpreg_lab.view.reports import state as summary
 from mpreg_lab.view.reports.results_tab import ResultsPage, ResultsQuery
 from mpreg_lab.view.reports.state import Estimate, Wanted
 from mpreg_lab.view.summaries.alerts import alerts
-from mpreg_lab.view.summaries.cell_lines import by_lines
+from mpreg_lab.view.summaries.cell_lines import LinesRecord, by_lines
 from mpreg_lab.view.summaries.long_cells import is_long_cell
 from mpreg_lab.view.summaries.statements import ObservedRecord
 from mpreg_lab.view.summaries.step_states import MOST_LISTED, Squares, StepChanges, step_columns
@@ -198,16 +199,26 @@ class RunView(View):
         if record is not None:
             self.update(record, results)
 
-    def update(self, record: RunRecord, results: Mapping[str, object] | None = None) -> bool:
+    def update(
+        self,
+        record: RunRecord,
+        results: Mapping[str, object] | None = None,
+        item_results: Mapping[str, Mapping[str, Cell]] | None = None,
+    ) -> bool:
         """Show the current record. Return whether another call should follow although the run does not change.
 
         Can be called from any thread, at most 10 times per second. The record must not change during the call.
+
+        Args:
+            item_results: See `LinesRecord.item_results`.
         """
         # Send all together, because a state refers to the boxes of its scene.
         with self._lock, self.hold_sync():
             if self._is_closed:
                 return False
             self._whole, record = record, by_lines(record)
+            if item_results and isinstance(record, LinesRecord):
+                record.item_results = item_results
             if record.cell is not None and self._must_begin_anew(record):
                 self._changes, self.base, self._placing = StepChanges(), None, _Pace()
                 self._drawn, self._count = None, 0

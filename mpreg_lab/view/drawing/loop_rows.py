@@ -12,11 +12,13 @@ from statistics import median
 import msgspec
 
 from mpreg_lab.view.formats.style import BOLD, duration, line, shorten_end, text_width
+from mpreg_lab.view.summaries.cell_lines import LinesRecord
 from mpreg_lab.view.summaries.loops import LoopColumn
 from mpreg_lab.view.summaries.outlook import Freshness
 from mpreg_lab.view.summaries.row_texts import warned_rows
 from mpreg_lab.workflow.columns import read
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus, StepTable
+from mpreg_lab.workflow.steps.masking import may_name_secret
 
 from .legend import LOOKS, State
 from .loop_tables import INSET_PX, SMALL_PX, LoopTable, TableContent
@@ -40,12 +42,14 @@ class TableRow(msgspec.Struct, frozen=True):
         title: Its variables in full, such as `data=wine, model=svc`.
         names: The text for each variable. Empty if an outer loop has the same value as in the row above.
         steps: The rows of all its steps in the record, also of those without a cell.
+        results: The short result at the right end of each cell. It may be empty.
     """
 
     title: str
     names: list[str]
     cells: list[TableCell]
     steps: list[int]
+    results: list[str]
 
 
 class BandCell(msgspec.Struct, frozen=True):
@@ -104,7 +108,7 @@ class TableRows:
         shown = [[_shown_step(column, item, states) for column in columns] for item in items]
         ran_s = {row: StepRecord(steps, row).ran_s or 0.0 for own in shown for row in own}
         longest_s = max(_SHADED_FROM_S, *ran_s.values())
-        rows = self._rows(steps, states, dict(zip(items, shown, strict=True)), ran_s, longest_s)
+        rows = self._rows(record, states, dict(zip(items, shown, strict=True)), ran_s, longest_s)
         flagged = [
             (cell[0], [column.steps[item], *column.brief.get(item, ())])
             for item, row in zip(items, rows, strict=True)
@@ -131,7 +135,7 @@ class TableRows:
 
     def _rows(
         self,
-        steps: StepTable,
+        record: RunRecord,
         states: Sequence[State],
         shown: Mapping[int, Sequence[int]],
         times_s: Mapping[int, float],
@@ -142,14 +146,18 @@ class TableRows:
         rows = []
         for item, own in shown.items():
             cells: list[TableCell] = []
-            for row, place in zip(own, self._table.columns, strict=True):
-                text, end_px = _cell_text(steps, row, states[row], times_s[row], place.width - INSET_PX)
+            results = []
+            for row, column, place in zip(own, columns, self._table.columns, strict=True):
+                text, end_px = _cell_text(record.table, row, states[row], times_s[row], place.width - INSET_PX)
                 cells.append((row, str(states[row]), text, int(end_px), round(times_s[row] / longest_s, 2)))
+                room_px = place.width - end_px - 3 * INSET_PX
+                texts = _result_texts(record, [row, *column.brief.get(item, ())], self._loop.variables)
+                results.append(next((each for each in texts if text_width(each, SMALL_PX) <= room_px), ""))
             every = [row for column in columns for row in (column.steps[item], *column.brief.get(item, ()))]
             title, names = self._texts_of(item)
             if len(shown) == len(self._loop):
                 names = self._without_repeats(item, names)
-            rows.append(TableRow(title, names, cells, every))
+            rows.append(TableRow(title, names, cells, every, results))
         return rows
 
     def _texts_of(self, item: int) -> tuple[str, list[str]]:
@@ -187,6 +195,46 @@ def _cell_text(steps: StepTable, row: int, state: State, ran_s: float, last_px: 
     size_px = SMALL_PX * (BOLD if failure else 1.0)
     text = shorten_end(text, last_px - _MARK_PX + 2, size_px)
     return text, min(last_px, max(_TEXT_END_PX, _MARK_PX + text_width(text, size_px)))
+
+
+def _result_texts(record: RunRecord, rows: Sequence[int], variables: Collection[str]) -> Iterator[str]:
+    """Yield texts for the result of a step and its brief steps, the best first.
+
+    Only numbers are shown, as in the chart of a sweep. A notebook is saved with them, and a text can be a secret.
+    """
+    if not isinstance(record, LinesRecord) or not record.item_results or record.cell is None:
+        return
+    numbers: dict[str, float] = {}
+    parts = 0
+    for row in rows:
+        step = record.table.names[row]
+        caption = record.cell.of(step)
+        if caption is None or may_name_secret(caption.label) or not record.table.status[row].succeeded:
+            return
+        cells = record.item_results.get(step, {})
+        parts += len(cells) if row == rows[0] else 1
+        for heading, cell in cells.items():
+            if isinstance(cell, int | float) and heading not in variables and not may_name_secret(heading):
+                numbers[_result_name(heading) if row == rows[0] else caption.below] = cell
+    # A score is more likely a float, and a count or a parameter an int.
+    names = sorted(numbers, key=lambda name: type(numbers[name]) is not float)
+    named = [f"{line(name)} {_short_number(numbers[name])}".lstrip() for name in names]
+    for count in range(len(named), 0, -1):
+        yield ", ".join(named[:count])
+    if parts == len(names) == len(rows) == 1:  # One of several parts would mislead without its name.
+        yield _short_number(numbers[names[0]])
+
+
+def _result_name(heading: str) -> str:
+    if heading.startswith("mean of "):
+        return "mean"
+    return "" if heading == "result" else heading
+
+
+def _short_number(number: float) -> str:
+    if type(number) is not float:
+        return str(number)
+    return f"{number:.0f}" if 1e3 <= abs(number) < 1e9 else f"{number:.4g}"
 
 
 def _times_s(steps: StepTable, rows: Sequence[int]) -> list[float]:

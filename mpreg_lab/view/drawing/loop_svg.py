@@ -49,8 +49,10 @@ def table_parts(table: LoopTable, state: TableState) -> Iterator[str]:
             yield f'<path d="{line}" stroke="{_LINE}" opacity=".4"/>'
         for variable, name in zip(table.variables, row.names, strict=True):
             yield _text("i", variable.x, y + _BASELINE_PX, name)
-        for column, cell in zip(table.columns, row.cells, strict=True):
+        for column, cell, result in zip(table.columns, row.cells, row.results, strict=True):
             yield from _cell(column, y, cell, state)
+            if result:
+                yield _text(f"c {cell[1]}-t", column.x + column.width - INSET_PX, y + _BASELINE_PX, result)
     y = table.top + table.rows * ROW_PX
     yield _text("n", table.variables[0].x, y + _BASELINE_PX + 4, table.more)
     for column, band in zip(table.columns, state.band, strict=False):

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from mpreg_lab.types import StepName
+from mpreg_lab.view.formats.cells import Cell
 from mpreg_lab.view.formats.values import is_picture, is_rich
 from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.model import SENT_FUNCTION, Step
@@ -26,6 +27,9 @@ _MOST_NEEDS = 50
 
 class LinesRecord(RunRecord):
     """A record for views, whose steps have the code of their lines as titles."""
+
+    item_results: Mapping[str, Mapping[str, Cell]] = {}
+    """The results that the tables of loops can show, by the names of the steps. Whoever draws them loads them."""
 
     def title(self, step: StepName) -> str:
         code = code_of(self, step)
