@@ -186,6 +186,7 @@ The agent runs on workers of Dask, which lack this package."""
 SEES_ONLY = {
     "view": (
         "view",
+        "libraries.conventions",  # Patterns of names, which tell the lines that only look at a value.
         "workflow.record",
         "workflow.columns",  # These two are the columns of a record, which views of loops read by ranges.
         "workflow.ranges",

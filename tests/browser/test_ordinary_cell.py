@@ -45,7 +45,7 @@ def test_an_ordinary_cell_shows_its_output_and_leaves_its_variables(lab: Lab):
     lab.screenshot("ordinary_cell")
     expect(lab.output(1).get_by_role("button", name=re.compile("scores.*has warned"))).to_be_visible()
     expect(lab.output(1).locator("img:visible")).to_have_count(1)
-    expect(lab.output(1).locator(".mpreg-label", has_text="fig, ax")).to_be_visible()
+    expect(lab.output(1).locator(".mpreg-label", has_text="ax.plot")).to_be_visible()
     expect(lab.output(1).get_by_text("it always runs (")).to_have_count(0)
     expect(lab.output(3)).to_contain_text("old 'df'")
     expect(lab.output(4)).to_contain_text('run["first"]')

@@ -28,6 +28,8 @@ from .rewriting import statements_of
 from .syntax import ZIP, Line, Source, without_options
 
 _LONGEST = 200
+_CHARTS = frozenset({"bar", "barh", "contourf", "heatmap", "matshow", "pie", "scatter"})
+"""Calls that draw the data of a figure, besides those of `conventions.plots`."""
 _VERSION = re.compile(r" \(\d+\)$")
 _CALLED = re.compile(r"(?<![\w.])([^\W\d]\w*)\(")
 
@@ -179,7 +181,7 @@ def _importance(statement: ast.stmt, namespace: Mapping[str, object]) -> tuple[i
     return (
         statement.lineno if is_slow else 0,
         _calls_own_function(ast.unparse(statement), namespace),
-        any(map(conventions.plots, names)),
+        any(conventions.plots(name) or name in _CHARTS for name in names),
         not is_brief([statement], namespace),
         isinstance(statement, ast.For | ast.While),
         not any(conventions.opens_figure(name) or conventions.closes_figure(name) for name in names),

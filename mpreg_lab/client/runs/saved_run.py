@@ -407,10 +407,13 @@ class SavedRun:
         Args:
             path: A file to which the text is also written. The other formats have the same parameter.
         """
-        from mpreg_lab.view.drawing.graph import page_scene, svg
+        from mpreg_lab.view.drawing.graph import file_scene, svg
 
         record = self._drawn
-        return _written(svg(page_scene(record), record, title=line(record.name) or "Workflow"), path)
+        scene = file_scene(record)
+        if scene.loops:
+            self._saved_variables(record, is_report=False)  # It loads the results that tables show.
+        return _written(svg(scene, record, title=line(record.name) or "Workflow"), path)
 
     def to_html(self, path: AnyPath = None) -> str:
         """Return a report with the date, source, results, tables and figures, as one HTML document for any browser."""

@@ -107,12 +107,12 @@ def wrapped(text: str, limit_px: float, size_px: float, *, breaks_names: bool = 
     """Break code between its words into up to three lines. What still does not fit is shortened.
 
     Args:
-        breaks_names: Whether a name that is longer than a line is broken at its underscores.
+        breaks_names: Whether a name that is longer than a line is broken between its words.
     """
     words: list[str] = []
     for word in _words(text, limit_px, size_px):
         is_too_long = breaks_names and text_width(word.rstrip(), size_px) > limit_px
-        words += re.split("(?<=_)", word) if is_too_long else [word]
+        words += _parts_of_name(word, limit_px, size_px) if is_too_long else [word]
     lines = [""]
     for word in words:
         is_full = text_width((lines[-1] + word).rstrip(), size_px) > limit_px
@@ -128,8 +128,15 @@ def _words(text: str, limit_px: float, size_px: float) -> Iterator[str]:
         yield from _OPERAND.findall(word) if text_width(word.rstrip(), size_px) > limit_px else [word]
 
 
+def _parts_of_name(name: str, limit_px: float, size_px: float) -> Iterator[str]:
+    """Divide a name after its underscores, and parts that are still too long before their capitals."""
+    for part in re.split("(?<=_)", name):
+        is_too_long = text_width(part.rstrip(), size_px) > limit_px
+        yield from re.split("(?<=[a-z])(?=[A-Z])", part) if is_too_long else [part]
+
+
 def longest_name_px(text: str, size_px: float) -> float:
-    """Return the width of the widest part of some code that `wrapped` cannot break, with an ellipsis after it."""
+    """Return the width of the widest word in the names of some code, with an ellipsis after it."""
     return max((text_width(f"{name}(…", size_px) for name in re.findall(r"[^\W_]+", text)), default=0.0)
 
 

@@ -78,7 +78,7 @@ class LineContent(msgspec.Struct, frozen=True):
 def line_content(record: RunRecord, rows: Sequence[int], subject: str, *, is_minor: bool, is_slow: bool) -> LineContent:
     """Return the content for one step, or for the brief lines with a subject."""
     reason = reason_on_box(record, rows)
-    code = line("; ".join(code_at(record, row) for row in rows), 300)
+    code = line("; ".join(code_at(record, row).removeprefix(f"{subject} = ") for row in rows), 300)
     if len(rows) > 1:
         heading = heading_of(subject, len(rows))
         return LineContent(code, heading, (line(reason, 500),) if reason and not is_minor else (), is_minor)
@@ -128,6 +128,6 @@ class SlowestLine(msgspec.Struct, frozen=True):
 def slowest_line(record: RunRecord, rows: Sequence[int], code: str, page_px: float) -> SlowestLine:
     """Return the note for the steps of a box."""
     caption = caption_at(record, rows[0])
-    place = "" if caption is None else f" in {shorten_code(line(caption.place), _LEAST_PX, CODE_PX)}"
+    place = "" if caption is None else f" in {shorten_code(line(caption.place), page_px / 3, CODE_PX)}"
     text = f"Slowest: {duration(took_s(record, rows))}{place}: {line(code, 300)}"
     return SlowestLine(shorten_code(text, page_px, CODE_PX), rows[0])

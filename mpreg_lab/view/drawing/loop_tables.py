@@ -228,8 +228,9 @@ def _facts(record: RunRecord, column: LoopColumn) -> list[str]:
 
 def _of_variable(name: str, names: ValueTexts) -> _Widths:
     heading_px = text_width(name, SMALL_PX) - INSET_PX
-    widths = (min(names.short_px, 76.0), min(names.short_px, 130.0), min(names.whole_px, 280.0))
-    return _Widths(*(math.ceil(max(width, min(heading_px, 76.0))) + _AFTER_NAME_PX + 1 for width in widths))
+    short_px = max(names.short_px, heading_px)
+    widths = (min(short_px, 76.0), min(short_px, 130.0), min(max(names.whole_px, heading_px), 280.0))
+    return _Widths(*(math.ceil(width) + _AFTER_NAME_PX + 1 for width in widths))
 
 
 def _of_line(column: LoopColumn, facts: Sequence[str]) -> _Widths:

@@ -13,9 +13,10 @@ from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.view.drawing.bars import Bar
 from mpreg_lab.view.drawing.charts import Lane, timeline
 from mpreg_lab.view.drawing.graph import EDGE
-from mpreg_lab.view.formats.style import MARK, PALETTE, line
+from mpreg_lab.view.formats.style import MARK, PALETTE, duration, line
 from mpreg_lab.view.formats.values import Preview, ShownResult, encodable, masked, rounded_preview
 from mpreg_lab.view.summaries.alerts import notices_of
+from mpreg_lab.view.summaries.long_cells import slowest_steps
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import (
     FaultNote,
@@ -262,13 +263,15 @@ def _us(seconds: float) -> float:
 
 def dot(record: RunRecord) -> str:
     """Return the dependency graph with states in the Graphviz format. Fan-outs are clusters of nodes."""
+    slow_s = slowest_steps(record)
 
     def node(key: str, step: StepRecord) -> str:
         shade = PALETTE[step.status].light
         # \n is only a line break here, because backslashes in user text are doubled.
         label = f'"{_escaped(f"{MARK[step.status]} {record.title(step.name)}")}\\n{_escaped(step.plan.function)}"'
+        stress = f'penwidth=4, xlabel="{duration(slow_s[step.name])}", ' if step.name in slow_s else ""
         return (
-            f"{key} [label={label}, tooltip={_quoted(step.status)}, "
+            f"{key} [label={label}, tooltip={_quoted(step.status)}, {stress}"
             f'fillcolor="{shade.fill}", color="{shade.stroke}", fontcolor="{shade.text}"];'
         )
 
@@ -288,9 +291,12 @@ def dot(record: RunRecord) -> str:
 
 def mermaid(record: RunRecord) -> str:
     """Return the dependency graph with states in the Mermaid format. Fan-outs are subgraphs."""
+    slow_s = slowest_steps(record)
 
     def node(key: str, step: StepRecord) -> str:
         title = f"{MARK[step.status]} {_text(record.title(step.name))}"
+        if step.name in slow_s:
+            title += f" · {duration(slow_s[step.name])}"
         return f'{key}["{title}<br/>{_text(step.plan.function)}"]'
 
     def begin(number: int, name: str) -> str:
@@ -302,6 +308,7 @@ def mermaid(record: RunRecord) -> str:
             shade = PALETTE[status].light
             lines.append(f"  classDef {status} fill:{shade.fill},stroke:{shade.stroke},color:{shade.text}")
             lines.append(f"  class {','.join(members)} {status}")
+    lines += [f"  style s{record.table.names.index(name)} stroke-width:4px" for name in slow_s]
     return "\n".join(lines) + "\n"
 
 

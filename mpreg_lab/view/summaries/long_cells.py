@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from mpreg_lab.libraries import conventions
+from mpreg_lab.types import StepName
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.columns import read
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord, StepStatus
@@ -23,7 +24,7 @@ _FEW_JOINED_STEPS = 3
 _FEW_LINES = 24
 """A cell with more lines of code is long too, unless they are joined into very few steps."""
 _NOTICED_S = 0.05
-_BRIEF_SHARE = 0.03
+_BRIEF_SHARE = 0.05
 _SLOW_SHARE = 0.1
 _MOST_SLOW = 3
 _SPAN = re.compile(r"(\d+)(?:\N{EN DASH}(\d+))?")
@@ -94,6 +95,14 @@ def slowest(times_s: Sequence[float]) -> list[int]:
     return [at for at in longest if times_s[at] >= least_s]
 
 
+def slowest_steps(record: RunRecord) -> dict[StepName, float]:
+    """Return the times of the steps that stand out in a diagram without folds. Only a long cell has any."""
+    if not is_long_cell(record):
+        return {}
+    times_s = [took_s(record, [row]) for row in range(len(record.table))]
+    return {record.table.names[row]: times_s[row] for row in slowest(times_s)}
+
+
 class BriefLines(NamedTuple):
     """Consecutive steps that can share a box.
 
@@ -139,13 +148,14 @@ class LongCell:
     def _is_brief(self, step: StepRecord, caption: CellLine) -> bool:
         if not self._has_ended:
             return caption.is_brief
-        if step.failure is not None or step.earlier or (step.cache is not None and step.cache.is_outdated):
+        is_outdated = step.status is StepStatus.REUSED and step.cache is not None and step.cache.is_outdated
+        if step.failure is not None or step.earlier or is_outdated:
             return False
         ran_s = step.ran_s if step.status is StepStatus.DONE else saved_s(step)
         return caption.is_brief if ran_s is None else ran_s < self._brief_s
 
     def _consecutive(self, subjects: dict[int, str | None]) -> Iterator[BriefLines]:
-        """Group the steps. A look between two lines of one variable, such as `df.head()`, belongs to them."""
+        """Group the steps. A look belongs to the lines of a variable if it shows that, or stands between them."""
         statuses = self._record.table.status
         work = BriefLines("", [])
         looks: list[int] = []
@@ -153,18 +163,24 @@ class LongCell:
         for row, subject in subjects.items():
             had_result = has_result
             has_result = not self._has_ended or statuses[row].succeeded
-            if has_result != had_result or subject not in ("", work.subject):
+            goes_on = subject == work.subject or (subject == "" and work.subject != _DEFINITIONS)
+            if has_result != had_result or not goes_on:
                 yield work
                 yield BriefLines("", looks)
                 work = BriefLines(subject or "", [])
                 looks = []
-            if subject:
+            if subject or (work.rows and self._shows(row, work.subject)):
                 work.rows.extend([*looks, row])
                 looks = []
             elif subject is not None:
                 looks.append(row)
         yield work
         yield BriefLines("", looks)
+
+    def _shows(self, row: int, variable: str) -> bool:
+        """Return whether a look begins with a variable, as `df.head()` and `print(df.shape)` do."""
+        caption = caption_at(self._record, row)
+        return caption is not None and bool(re.match(rf"(print\(|display\()?{variable}\b", caption.label))
 
 
 def _subject_of(caption: CellLine) -> str | None:

@@ -5,9 +5,9 @@ from itertools import combinations
 from xml.etree import ElementTree
 
 from mpreg_lab.notebook.widgets.run_view import RunView
-from mpreg_lab.view.drawing.fitting import shorten_code
+from mpreg_lab.view.drawing.fitting import shorten_code, wrapped
 from mpreg_lab.view.drawing.graph import file_scene, page_scene, svg
-from mpreg_lab.view.reports import figures
+from mpreg_lab.view.reports import figures, files
 from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.cell_lines import CellLine, CellLines
@@ -21,8 +21,8 @@ PIPELINE = [
     "df.head()",
     *(f"df['{name}'] = df['{name}'].fillna(0)" for name in "abcdef"),
     "df.dropna(inplace=True)",
-    "df.shape",
-    "print(df.describe(), sep='=')",
+    "len(df)",
+    "print('summary', df.describe(), sep='=')",
     "X_train, X_test, y_train, y_test = train_test_split(df, df.price)",
     *(
         text
@@ -89,6 +89,16 @@ def test_brief_lines_of_one_variable_share_a_box_and_so_do_looks():
     assert looks.height < split.height
 
 
+def test_a_look_at_the_same_variable_joins_its_lines():
+    assert names_of(cell([*PIPELINE[:9], "df.shape", "print(df)", "df_2.shape", "x = 1"], {}))[0] == "df: 11 lines"
+
+
+def test_imports_and_definitions_share_a_box_without_the_calls_between_them():
+    record = cell(["import os", "def show(): pass", "show()", "import re", *PIPELINE], {})
+
+    assert names_of(record)[:3] == ["imports and definitions: 2 lines", "show()", "import re"]
+
+
 def test_a_line_that_is_slow_has_failed_or_has_saved_time_is_not_folded():
     slow, failed, cached = cell(PIPELINE, {PIPELINE[4]: 0.2, FIT: 2.0}), cell(PIPELINE, {}), cell(PIPELINE, {})
     failed.table.status[4] = StepStatus.FAILED
@@ -138,7 +148,13 @@ def test_files_and_figures_name_the_slowest_line():
     assert float(root.get("width")) < 960
     assert [text.text for text in root.iterfind(".//{*}text") if "slow-t" in text.get("class")] == [code]
     assert note in root.itertext()
+    assert re.findall(r'(s\d+) .*penwidth=4, xlabel="(.*?)"', files.dot(record)) == [("s40", "2.00 s")]
+    assert re.findall(r"style (s\d+)", files.mermaid(record)) == ["s40"]
     assert note in [text.get_text() for text in figures.graph(record).axes[0].texts]
+
+
+def test_a_name_that_is_wider_than_its_column_goes_on_in_the_next_line():
+    assert wrapped("LogisticRegression(C=1)", 88, 13) == ["Logistic", "Regression(", "C=1)"]
 
 
 def test_no_label_is_cut_within_a_name_or_a_number():
