@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 import traitlets
 
+from mpreg_lab.errors import ClusterStoppedError, ConnectionLostError
 from mpreg_lab.view.drawing.graph import (
     LIVE_STATES,
     WIDE_PX,
@@ -364,6 +365,8 @@ class RunView(View):
         def answer() -> None:
             try:
                 found = find()
+            except (ClusterStoppedError, ConnectionLostError):
+                found = {"error": "The cluster has stopped, or cannot be reached. Start one, and run this cell again."}
             except Exception as exc:  # noqa: BLE001 - unpickling, a user's function: the page shows it
                 found = {"error": f"{type(exc).__name__}: {line(str(exc), 500)}"}
             self.send({"kind": "answer", "id": number, **encodable(found)})
