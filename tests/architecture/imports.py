@@ -193,6 +193,7 @@ SEES_ONLY = {
         "workflow.loop_log",
         "workflow.cache_notes",
         "workflow.cell_lines",
+        "workflow.warning_places",  # A view shows a warning at the same line as the cell does.
         "workflow.steps.keywords",
         "workflow.steps.masking",
         "workflow.steps.names",
