@@ -67,6 +67,8 @@ _MOST_VISITS_WITH_ACCESS = 40
 _MOST_FUNCTIONS = 100
 """Beyond so many for one statement, those of modules are not read. A large package would take minutes."""
 _DEEPEST = 8
+_LOOPS_READ_TWICE = 3
+"""Each level that is read twice doubles the time. The passes of the outer loops repeat the deeper ones anyway."""
 
 
 @dataclass
@@ -188,6 +190,8 @@ class Reader:
         self._missing: tuple[str, ...] = ()
         """The paths that do not exist if the code that is being read runs."""
         self._chosen: frozenset[str] = frozenset()
+        self._loops = 0
+        """How many loops are around what is being read."""
         self._choices = 0
         """How many conditions are around what is being read."""
         self._with_access: set[Code] = set()
@@ -218,6 +222,7 @@ class Reader:
         self._effects, self.carries = Effects(), None
         self._current, self._missing = statement, ()
         self._visits.clear()
+        self._loops = 0
         self._replaced.clear()
         self._shows_changes = isinstance(statement, ast.Expr)
         method = getattr(getattr(getattr(statement, "value", None), "func", None), "attr", "")
@@ -328,12 +333,14 @@ class Reader:
             case ast.For() | ast.AsyncFor() | ast.While():
                 source = self._value(node.test if isinstance(node, ast.While) else node.iter)
                 self._accesses_of_method(source, "__iter__", [], {})
+                self._loops += 1
                 with self._conditional():
                     # The second time, names have the values of the iteration before.
-                    for _ in range(1 if self._calls else 2):
+                    for _ in range(1 if self._calls or self._loops > _LOOPS_READ_TWICE else 2):
                         if not isinstance(node, ast.While):
                             self._assign(node.target, part(source))
                         self._run(node.body)
+                self._loops -= 1
                 self._branch(node.orelse)
             case ast.With() | ast.AsyncWith():
                 self._with(node)
