@@ -133,7 +133,8 @@ class CellGraph:
             if self._observer.position in (-1, self._last):  # Otherwise, further marks may follow.
                 self._undo.close()
             return
-        if result is not None and result.info.raw_cell != self._raw_cell:  # This cell has run another one.
+        info = None if result is None else result.info
+        if info is not None and info.raw_cell != self._raw_cell:  # This cell has run another one.
             return
         self._undo.close()
         error: BaseException | None = KeyboardInterrupt()
