@@ -83,8 +83,8 @@ def variable_in(packed: Packed, name: str) -> Packed | Missing | None:
     if end < 0 or head[end + 4 :] != _INDEX:
         return None
     index_bytes = int.from_bytes(head[end : end + 4])
-    small: dict[str, Packed | Missing]
-    largest, first_bytes, first_buffers, small = load_plain(head[end - index_bytes : end])
+    index: tuple[str, int, int, dict[str, Packed | Missing]] = load_plain(head[end - index_bytes : end])
+    largest, first_bytes, first_buffers, small = index
     if name != largest:
         return small.get(name)
     return b"".join((head[:first_bytes], pickle.STOP)), packed[1][:first_buffers]
