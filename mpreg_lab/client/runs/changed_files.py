@@ -161,7 +161,7 @@ def _read(function: Any) -> _Code:
 
 def _texts_in(values: Iterable[Any]) -> set[str]:
     """Return the first strings, paths and whole numbers in some values and their containers."""
-    found = set()
+    found: set[str] = set()
     todo = list(values)
     for value in islice(todo, _MOST_VALUES):
         kind = type(value)
