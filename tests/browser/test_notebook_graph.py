@@ -36,6 +36,7 @@ def test_the_third_cell_becomes_outdated_and_a_saved_notebook_has_graph_warnings
     graph = lab.output(4).locator(".mpreg-cells")
     third = graph.locator(".mpreg-node", has_text="[4] total")
     expect(graph.locator(".mpreg-edge")).to_have_count(4)
+    expect(graph.locator(".mpreg-minor-box")).to_contain_text("[1] LIMIT")
     expect(third).to_have_class(re.compile("mpreg-done"))
 
     assert lab.run_cell(5)

@@ -29,6 +29,7 @@ from mpreg_lab.view.formats.values import Argument, arguments
 from mpreg_lab.view.summaries.cell_lines import code_of, masked_step, why_it_waits
 from mpreg_lab.view.summaries.long_cells import LongCell, caption_at, is_long_cell, line_number, took_s, whole_code
 from mpreg_lab.view.summaries.loops import LoopSummary, loops_of
+from mpreg_lab.view.summaries.notebook_cells import NotebookRecord
 from mpreg_lab.view.summaries.outlook import Freshness
 from mpreg_lab.view.summaries.reasons import reason_on_box
 from mpreg_lab.view.summaries.row_texts import warned_rows
@@ -810,6 +811,7 @@ def _node(record: RunRecord, fold: Fold, content: _AnyContent, box: Box) -> Pict
         fold.steps,
         len(fold.steps),
         tiles,
+        is_minor=isinstance(record, NotebookRecord) and record.cells[fold.steps[0]].is_minor,
     )
 
 
@@ -926,7 +928,7 @@ def svg(scene: Drawing, record: RunRecord, *, title: str = "Workflow", states: S
     top = _MARGIN + _TIME_PX * is_timed + _NOTE_PX * bool(note)
     width = _number(max(scene.width, legend_px, text_width(note, CODE_PX)) + 2 * _MARGIN)
     height = _number(scene.height + _LEGEND_PX * bool(legend) + _MARGIN + top)
-    is_long = bool(note) or any(node.is_low for node in scene.nodes)
+    is_long = bool(note) or any(node.is_low or node.is_minor for node in scene.nodes)
     counts = [Counter(states[step] for step in node.steps) for node in scene.nodes]
     description = f"Dependency graph of {counted(len(states), 'step')}{f': {_states(total)}' if total else ''}"
     has_results = [all(map(_has_result, count)) for count in counts]
@@ -988,7 +990,7 @@ def _svg_node(node: PictureNode, counts: Counter[State], record: RunRecord, stat
     ink = "slow" if is_filled else str(state)
     classes = ink + " g" * bool(node.tiles) + " minor" * node.is_minor + " thick" * node.is_slow
     font = "l"
-    if node.is_low:
+    if node.is_low or node.is_minor:
         font = "s" if node.is_minor else "k" + " b" * node.is_slow
     told = "" if node.has_lines else box_tally(counts, node.width)
     lines = [*((font, text) for text in node.label), *(("s", text) for text in node.below)]

@@ -84,6 +84,11 @@ class CellSummary(NamedTuple):
         return names and f"uses {line(names, 200)}"
 
     @property
+    def is_minor(self) -> bool:
+        """Whether its box is pale. A plain cell only stands out if it needs attention."""
+        return self.kind != "workflow" and self.state == "done"
+
+    @property
     def state(self) -> str:
         """Its status, or `outdated`."""
         return "outdated" if self.outdated and self.status.succeeded else self.status.value
@@ -104,7 +109,6 @@ class NotebookRecord(LinesRecord):
     def __init__(self, cells: Sequence[CellSummary], todo: Todo, now: float) -> None:
         self.cells = cells
         self.todo = todo
-        self.quiet_rows = {row for row, cell in enumerate(cells) if cell.kind != "workflow"}
         self.titles = [_title(cells, position) for position in range(len(cells))]
         names = [StepName(f"cell {position + 1}") for position in range(len(cells))]
         needs = [tuple(sorted({source for _, source in cell.uses})) for cell in cells]
