@@ -122,8 +122,10 @@ class Rebinding:
             sys.stdout.write(f"The cluster {name!r} was stopped: no variable holds it any more.\n")
 
     def _in_variables(self) -> Iterable[Launched]:
+        # Each cell pays for this. A notebook has many variables, and addresses are the quickest to compare.
+        running = set(map(id, running_clusters()))
         names = self._shell.user_ns.copy()
-        return [value for name, value in names.items() if not name.startswith("_") and isinstance(value, Launched)]
+        return [value for name, value in names.items() if id(value) in running and not name.startswith("_")]
 
     def _forget_output(self, shown: object) -> None:
         """Remove an object from the output history, and the result of `cluster.view()` if it is a cluster."""
