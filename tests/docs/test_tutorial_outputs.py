@@ -17,6 +17,7 @@ EACH_COMMIT = ("02_loops_and_futures.ipynb", "04_only_what_is_outdated.ipynb", "
 
 def assert_passes_nbval(name, environment):
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "tests.support.kernel_ports"]
+    command += ["-p", "tests.support.green_notebooks"]
     command += ["--nbval", "--nbval-sanitize-with", FOLDER / "nbval_sanitize.cfg", FOLDER / name]
     cells = [cell for cell in nbformat.read(FOLDER / name, 4).cells if cell.cell_type == "code"]
 
