@@ -42,7 +42,9 @@ def test_programs_give_the_results_of_plain_python(seeds):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("seeds", [range(8), pytest.param(range(8, 120), marks=pytest.mark.weekly)], ids=str)
+@pytest.mark.parametrize(
+    "seeds", [(0, 1, 2, 3, 922, 923), pytest.param(range(4, 120), marks=pytest.mark.weekly)], ids=str
+)
 def test_each_version_of_a_replaced_value_stays_as_it_was(seeds):
     programs = list(map(versions.generate, seeds))
 

@@ -95,11 +95,18 @@ class Links:
 
     def _replace_everywhere(self) -> None:
         """Replace the same copies in their other places. The variables of a block share them."""
-        for name in self._final.values() if self._replaced else ():
-            for copy, path in list(shared_parts(self._values[name], self._replaced)):
-                original = self._replaced[id(copy)][1]
-                if path is not None:
-                    self._values[name] = with_part(self._values[name], path, original)
+        if not self._replaced:
+            return
+        for name in self._final.values():
+            self._values[name] = self._with_originals(self._values[name])
+        for earlier in self._others.values():  # The run has them, as in `run["rows (2)"]`.
+            self._with_originals(earlier)
+
+    def _with_originals(self, value: Any) -> Any:
+        for copy, path in list(shared_parts(value, self._replaced)):
+            if path is not None:
+                value = with_part(value, path, self._replaced[id(copy)][1])
+        return value
 
     def _repaired(self, holder: str) -> Any:
         """Return the result of a step or fan-out, with the originals in place of its copies."""
