@@ -291,11 +291,11 @@ class NotebookReader:
         if conventions.seeds(name) or SEED in changed:
             self._bind(SEED, "value")
         self._note_draw(node)
-        for each in changed - {SEED}:
-            if each in self._of(name).changes - self._of(name).late:
-                self._bind(each, "value")
+        for variable in changed - {SEED}:
+            if variable in self._of(name).changes - self._of(name).late:
+                self._bind(variable, "value")
             else:
-                self._change(each)
+                self._change(variable)
 
     def _shown_call(self, node: ast.expr) -> None:
         """Note the change of a last line such as `rows.sort()`."""
