@@ -45,7 +45,7 @@ def test_a_table_fills_in_and_its_failed_cell_is_repaired(lab: Lab, tmp_path: Pa
     (tmp_path / "gate").touch()
     assert not lab.finished()
     expect(table.get_by_role("rowheader").locator("text")).to_have_text(["oslo", "rome", "bern"])
-    expect(cell("clean(rows)", "bern").locator("text")).to_have_text(re.compile(r"[\d.]+ .?s"))
+    expect(cell("clean(rows)", "bern").locator("text")).to_have_text([re.compile(r"[\d.]+ .?s"), "4"])
     expect(view.locator(".mpreg-edge")).to_have_count(1)
 
     # The Tab key leads to the failure, and the focus comes back from its panel.

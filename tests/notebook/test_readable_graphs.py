@@ -74,3 +74,13 @@ def test_the_table_of_a_loop_has_numbers_where_they_fit_but_no_texts_or_secrets(
 
         assert [row["results"][0] for row in table["rows"]] == results, (variable, function)
         assert ("0.3333" in texts_of(graph_in(ran.to_html()))) == any(results)
+
+
+def test_the_table_of_a_parallel_loop_has_its_scores(cell, shell):  # noqa: F811
+    run(shell, "def score_of_the_fitted_model(x): return 1 / x")
+    loop = "scores = []\nfor x in range(1, 9):\n    scores.append(score_of_the_fitted_model(x))"
+
+    with capture_output():
+        shell.run_cell(f"%%mpreg_parallel --graph --always -o run\n{loop}").raise_error()
+
+    assert "0.3333</text>" in shell.user_ns["run"].to_html()

@@ -142,7 +142,7 @@ export class LoopTableView {
     const flags = svgElement("g");
     const ground = svgElement("rect", { class: "mpreg-cell-ground", x, y, width, height, rx: 4 });
     const open = () => this.run.openStep(cell.step);
-    const group = this.createPart({ role: "gridcell" }, open, title, ground, mark, text, result, share, flags);
+    const group = this.createPart({ role: "gridcell" }, open, title, ground, mark, text, share, flags);
     const cell = { group, title, mark, text, result, share, flags, column, y, step: -1, look: "", key: "" };
     return cell;
   }
@@ -317,6 +317,8 @@ export class LoopTableView {
     cell.flags.replaceChildren(...cellFlags(cell.column, cell.y, isRetried, hasWarned));
     setText(cell.title, result ? `${label}. Result: ${result}` : label);
     setText(cell.result, result);
+    if (result) cell.text.after(cell.result);
+    else cell.result.remove();
     cell.text.setAttribute("x", String(cell.column.x + end_px));
     setText(cell.text, text);
   }
