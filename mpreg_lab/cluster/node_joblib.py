@@ -11,7 +11,6 @@ import os
 import sys
 from collections.abc import Callable, Iterator
 from functools import partial
-from pickle import PicklingError
 from typing import Any
 
 from mpreg_lab.engine.calling.generators import seeded_by_running_steps
@@ -20,6 +19,7 @@ from mpreg_lab.engine.output import current_output
 from mpreg_lab.engine.settings.seeds import is_any_step_seeded
 from mpreg_lab.engine.settings.thread_pools import JOBLIB, VARIABLES, count_in
 from mpreg_lab.engine.tracking.file_uses import are_noted
+from mpreg_lab.libraries.catalog import draws_before_threads
 from mpreg_lab.node.execution.step_threads import StepThreads
 from mpreg_lab.step_context import current_step, enter_step, is_in_step
 from mpreg_lab.support.patches import after_import
@@ -109,7 +109,7 @@ class JoblibWorkers:
                     result: WithOutput = super().retrieve_result_callback(out)
                 except Exception as error:  # That of the user's function, which is raised again.
                     output = take_output_of(error)
-                    if output is None and isinstance(error, PicklingError) and "pickle the task" in str(error):
+                    if output is None and "Could not pickle the task" in str(error):
                         return _when_read(task)
                     _show(output or [])
                     raise
@@ -126,7 +126,7 @@ class JoblibWorkers:
 
             def configure(self, n_jobs: int | None = 1, parallel: Any = None, **kwargs: Any) -> Any:
                 # Threads would draw in any order. scikit-learn's forests draw their seeds before they use threads.
-                draws_before = kwargs.get("prefer") == "threads" and type(parallel).__module__.startswith("sklearn.")
+                draws_before = kwargs.get("prefer") == "threads" and draws_before_threads(type(parallel).__module__)
                 if _is_seeded() and not draws_before:
                     n_jobs = workers._within_node(n_jobs)
                 elif n_jobs is not None and n_jobs < 0 and (count := workers._threads.hidden_from_joblib()):

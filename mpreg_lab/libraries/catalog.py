@@ -112,6 +112,8 @@ moves_files = _fact(r"shutil\.move (os|posix|nt)\.(remove|renames?|replace)")
 copies_files = _fact(r"shutil\.(copy.*|unpack_archive)")
 opens_named_files = _fact()
 """The modules that open the files which their caller names."""
+draws_before_threads = _fact()
+"""The packages whose subclass of `joblib.Parallel` gets tasks with their own seeds where it prefers threads."""
 is_observed = _fact("mpreg_lab")
 """The packages whose use of files is seen, besides those of Python and except for the next calls."""
 reads_unseen = _fact()
@@ -279,7 +281,7 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         (opens_named_files, r"scipy\.io(\..*)?"),
     ),
     "sklearn": (
-        *(*_SCIENTIFIC, of_estimators, forgets_fits),
+        *(*_SCIENTIFIC, draws_before_threads, of_estimators, forgets_fits),
         (takes_long, "fit(_transform|_predict)? cross_val.* (learning|validation)_curve"),
         (may_take_long, "permutation_importance silhouette_score"),
         (keeps_arguments, r"sklearn\.(metrics|model_selection|inspection|feature_selection)\.[a-z\d_.]+"),
