@@ -139,11 +139,12 @@ def _read(function: Any) -> _Code:
         if isinstance(function, StandIn):
             function = function.code[0]
         parts = parts_without_data(function)
-        names.add(name_of(function))
         # A list among the variables usually has the files of all items.
         texts |= _texts_in([part.value for part in parts.found if type(part.value) not in (list, tuple, set)])
         texts |= _texts_in(contents_of(function))
         functions = [each for each in parts.references if type(each) is FunctionType]
+        # The user's own `load` shows by its code whether it reads.
+        names |= {name_of(function)} - {each.__name__ for each in functions}
         texts |= _texts_in([each.__defaults__ for each in functions])
         codes = [each.__code__ for each in functions]
         for code in codes:
