@@ -353,7 +353,7 @@ def _run(notebook: Notebook, run: str = "-1", *, only: str | None = None, cluste
 
 @_command("graph")
 def _graph(notebook: Notebook) -> None:
-    """Draw the workflow cells, and mark outdated ones. Arrows are the names that pass between them."""
+    """Draw the cells, and mark outdated ones. Arrows are the names that pass between them."""
     from .notebook_graph import show_notebook
 
     show_notebook(notebook)

@@ -25,7 +25,7 @@ PATTERNS = {
     # `%mpreg status` has this line only on some machines.
     r"a template process prepares the next nodes.*\n?": "",
     # Commands that the help of earlier releases lacks.
-    r"  graph +Draw the workflow cells.*\n": "",
+    r"  graph +Draw the (?:workflow )?cells.*\n": "",
     # The setting `graph` and the flags for it, which they lack too.
     r"(?m)^ *graph +(?:o(?:n|ff) +off\b|whether parallel cells ).*\n": "",
     r" *<tr>\s*<th>graph</th>\s*<td>o(?:n|ff)<(?s:.*?)</tr>\n": "",
