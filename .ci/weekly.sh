@@ -20,7 +20,8 @@ part_weekly() {
   local libraries=$PWD/build/long/site-packages
   if [[ constraints.txt -nt build/long/installed ]]; then
     .venv/bin/pip install --quiet --upgrade --target "$libraries" --constraint constraints.txt \
-      torch==2.13.0 jax pint numba mpmath statsmodels rdkit opencv-python-headless mlflow-skinny plotly rich
+      torch==2.13.0 jax pint numba mpmath statsmodels rdkit opencv-python-headless mlflow-skinny plotly rich \
+      uvloop cython setuptools import-ipynb
     touch build/long/installed
   fi
   PYTHONPATH=$libraries .venv/bin/pytest --runweekly -m "weekly or hypothesis" --hypothesis-profile thorough --durations 20
