@@ -6,7 +6,7 @@ Each worker imports this module, so it must import little.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import redirect_stderr, redirect_stdout
 from typing import Any, NamedTuple, TextIO
 
@@ -57,6 +57,10 @@ class _Stream:
             raise TypeError(f"write() argument must be str, not {type(text).__name__}")
         _written.append((text, self._is_error))
         return len(text)
+
+    def writelines(self, lines: Iterable[str]) -> None:
+        for line in lines:
+            self.write(line)
 
     def flush(self) -> None:
         self._stream.flush()

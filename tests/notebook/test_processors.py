@@ -188,6 +188,14 @@ def test_the_workers_of_joblib_call_the_notebooks_functions_divide_the_share_and
     assert "failing" in notebook.shell.user_ns["run"].record.steps["found"].printed
 
 
+def test_the_lines_that_a_worker_of_joblib_writes_at_once_are_shown(notebook):
+    notebook("import sys\ndef tell():\n    sys.stdout.writelines(['a\\n', 'b\\n'])")
+
+    notebook.workflow("found = in_workers(tell)")
+
+    assert notebook.printed.startswith("a\nb\na\nb\n")
+
+
 def test_the_workers_of_joblib_follow_the_folder_and_the_modules_of_the_notebook(notebook, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     (tmp_path / "worker_rates.py").write_text("def rate(): return 1")
