@@ -11,6 +11,7 @@ from tests.notebook.test_magics import run
 shell = test_magics.shell
 
 NOTEBOOK = """
+import shutil
 import pandas as pd
 from pathlib import Path
 rows = pd.DataFrame({"n": [1]})
@@ -51,3 +52,13 @@ def test_a_second_run_appends_its_rows_or_says_that_it_has_not(notebook, text, l
 
     assert sum(len(path.read_text().splitlines()) for path in Path().glob("out*")) == lines
     assert words in message if words else not message
+
+
+def test_a_statement_that_empties_its_folder_before_it_appends_is_cached(notebook):
+    text = LOOP + "shutil.rmtree('out', ignore_errors=True); Path('out').mkdir(); export('out/a.csv')"
+
+    messages = [line for _ in range(2) for line in said(notebook, text, "--cache -o run")]
+
+    assert not [line for line in messages if "append" in line]
+    assert notebook.user_ns["run"].record.steps["(for k in range(2): …)"].status == "cached"
+    assert Path("out/a.csv").read_text() == "0,1\n"

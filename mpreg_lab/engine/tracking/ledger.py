@@ -13,6 +13,7 @@ import traceback
 from collections.abc import Callable, Collection, Hashable, Iterable
 from contextlib import suppress
 from itertools import islice
+from pathlib import PurePath
 from types import CodeType
 from typing import Literal
 
@@ -338,7 +339,7 @@ class Ledger:
                 if not state.is_output and self.problem is None:
                     self.problem = self._disturbed(state, written)
             for name in sorted(self._exports - gone):
-                if self._outputs[name] == "log" and name not in self._removed:
+                if self._outputs[name] == "log" and not self._was_removed(name):
                     self.problem = self.problem or f"the step appends to {name}, which a cached result would not do"
             if self.asked_directory and any(os.path.isabs(each.path) for each in states):
                 states.append(FileState(self._directory, "directory", "here"))
@@ -442,9 +443,13 @@ class Ledger:
                     found[path] = self._state(path, "content", wait=False)
             if kind != OTHER:
                 # A call that removes a file before it appends to it has written all of it.
-                is_whole = what not in _EXISTS or (name in self._exports and name in self._removed)
+                is_whole = what not in _EXISTS or (name in self._exports and self._was_removed(name))
                 found[name] = self._state(name, "content" if kind == FILE and is_whole else "kind", wait=False)
         return [replace(state, is_output=True) for state in found.values()]
+
+    def _was_removed(self, name: str) -> bool:
+        """Whether the call has removed a file, or a folder above it."""
+        return not self._removed.isdisjoint((name, *map(str, PurePath(name).parents)))
 
     def _disturbed(self, state: FileState, written: set[str]) -> str | None:
         """Return how an input has changed while the call ran, unless a later check is sure to notice it."""
