@@ -103,6 +103,7 @@ class Ledger:
         self._created: set[str] = set()
         self._exports: set[str] = set()  # files to which statements append data
         self._removed: set[str | None] = set()
+        self._cleared: set[str] = set()  # paths that the call only removes, and that can exist in the next run
         self._words: list[str] = []  # arguments such as "site", which are paths only if the call creates them
         self._is_opaque = False
         self._lock = runtime.RLock()
@@ -167,6 +168,7 @@ class Ledger:
             with self._lock:
                 if name not in self._outputs and not os.path.lexists(path):
                     self._created.add(name)
+                self._cleared.discard(name)
                 if what == "tree" and name not in self._trees:
                     self._trees[name] = self._stamps_of(os.path.join(name, each) for each in files_below(path))
                 if what == "tree" or self._outputs.get(name, "kind") in (_EXISTS if what == "content" else ("kind",)):
@@ -176,8 +178,12 @@ class Ledger:
 
     def remove(self, path: str, *, own: bool = False) -> None:
         """Note that a file or a folder is about to be removed."""
+        name = self._name(path, own=own)
+        was_created = name in self._created
         self.write(path, "kind", own=own)
-        self._removed.add(self._name(path, own=own))
+        self._removed.add(name)
+        if own and name is not None and not was_created:
+            self._cleared.add(name)
 
     def run_program(self, words: list[str]) -> None:
         """Note that a program is about to start, with the words of its command."""
@@ -327,7 +333,7 @@ class Ledger:
             for text, path in self._declared.items():
                 if not os.path.lexists(self._place(path)) and not self._has_matches(path):
                     self.untracked[_matches_nothing(text)] = None
-            gone = {name for name in self._created if not os.path.lexists(self._place(name))}
+            gone = {name for name in self._created - self._cleared if not os.path.lexists(self._place(name))}
             inside = tuple(name + os.sep for name in gone)
             states = [each for each in [*self._inputs.values()] if self._is_input(each)] + self._output_states()
             states = [each for each in states if each.path not in gone and not each.path.startswith(inside)]
