@@ -113,3 +113,25 @@ def test_owning_a_value_changes_no_version_and_hides_no_change(shell):
 
     run(shell, magic + "data = marked(SIZE)\ndata['size'] = 1\ndata = with_marks(data)")
     assert shell.user_ns["data"]["is_same"].all()
+
+
+WRAPPERS = """
+class Wrapper:
+    def __init__(self, inner):
+        self.inner = inner
+    def __getattr__(self, name):
+        return getattr(self.inner, name)
+def wrappers():
+    return [[Wrapper(cell)] for cell in lists()]
+def count(data, number):
+    return sum(cell[0].count(number) for cell in data["tags"])
+"""
+
+
+def test_steps_on_its_node_can_use_a_table_whose_cells_cannot_be_unpickled(shell):
+    run(shell, f"%mpreg start 1 --processes\n{NOTEBOOK}{WRAPPERS}")
+
+    run(shell, "%%mpreg_workflow -o done\ndata = table(wrappers)\nfound = count(data, 7)\nabsent = count(data, -1)")
+
+    done = shell.user_ns["done"]
+    assert (done["found"], done["absent"]) == (1, 0)

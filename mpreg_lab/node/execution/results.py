@@ -131,6 +131,8 @@ def capture(job: Job, call: Call, ownership: Ownership | None, value: Any, is_he
     pickled = (pickle_variables if has_variables else pickle_result)(value, by_value=ownership.is_by_value)
     if pickled is None or (has_large_arrays(pickled.packed) and not has_cells):
         return None
+    if has_cells and _may_fail_to_load(pickled.code):
+        return None
     head, buffers = pickled.packed
     kept = Payload.packed(head, tuple(map(bytes, buffers))).as_complete()
     facts = _Facts(ownership.is_linked, pickled.code, pickled.is_by_value)
@@ -146,6 +148,12 @@ def capture(job: Job, call: Call, ownership: Ownership | None, value: Any, is_he
         if captured.handed is not None:
             _facts[captured.handed] = facts
     return captured
+
+
+def _may_fail_to_load(code: tuple[Any, ...]) -> bool:
+    """Whether unpickling calls a `__getattr__` before its object has attributes. A wrapper then recurses endlessly."""
+    classes = [each for each in code if isinstance(each, type)]
+    return any(hasattr(kind, "__getattr__") and not hasattr(kind, "__setstate__") for kind in classes)
 
 
 def _without_pickle(value: Any) -> Handed | None:
@@ -236,7 +244,8 @@ def _pack_for_file(payload: Payload, *, has_objects: bool) -> None:
     value = payload.value()
     if isinstance(value, BaseException) or not (has_objects or rules_of(type(value)).take_apart):
         return
-    if estimated_bytes(value) >= _LARGE_BYTES and (pickled := pickle_result(value)) is not None:
+    pickled = pickle_result(value) if estimated_bytes(value) >= _LARGE_BYTES else None
+    if pickled is not None and not _may_fail_to_load(pickled.code):
         payload.as_complete(pickled.packed)
 
 
