@@ -3,6 +3,7 @@
 import asyncio
 import subprocess
 import sys
+import threading
 
 import pytest
 
@@ -35,6 +36,21 @@ def test_a_loop_that_a_step_has_set_stays():
 
     with LocalCluster(1, slots=1, processes=True) as cluster:
         assert cluster.submit(set_own).result() == cluster.submit(close_current).result()
+
+
+def test_a_step_can_run_its_loop_on_another_thread():
+    def ask(value):
+        loop = asyncio.get_event_loop()
+        thread = threading.Thread(target=loop.run_forever, daemon=True)
+        thread.start()
+        answer = asyncio.run_coroutine_threadsafe(asyncio.sleep(0, value), loop).result(30)
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.close()
+        return answer
+
+    with LocalCluster(1, slots=1) as cluster:
+        assert [cluster.submit(ask, value).result() for value in range(100)] == list(range(100))
 
 
 WITH_UVLOOP = """

@@ -15,16 +15,16 @@ class _LazyLoop(StandardLoop):
     _is_set_up = False
 
     def __init__(self) -> None:
-        pass
+        self._set_up_lock = runtime.RLock()
 
     def __getattr__(self, name: str) -> Any:
-        if self._is_set_up:
-            raise AttributeError(name)
-        self._is_set_up = True
-        assigned = vars(self).copy()  # For example by `set_exception_handler`.
-        super().__init__()
-        vars(self).update(assigned)
-        return getattr(self, name)
+        with self._set_up_lock:  # A step may start the loop on another thread, and give it work at once.
+            if not self._is_set_up:
+                self._is_set_up = True
+                assigned = vars(self).copy()  # For example by `set_exception_handler`.
+                super().__init__()
+                vars(self).update(assigned)
+        return object.__getattribute__(self, name)
 
     def is_closed(self) -> bool:
         return self._is_set_up and super().is_closed()
