@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import re
 import sys
 import weakref
 from collections.abc import Iterable
@@ -22,6 +23,8 @@ from .current_cell import release_with_cell
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
 
+_OUTPUT = re.compile(r"_{1,3}|_\d+")
+"""The names under which IPython keeps outputs. A name such as `_first` is a variable of the user."""
 _IDLE_S = 0.2
 """The views learn of plain cells when the kernel has been idle for this time, so that no cell waits for them."""
 
@@ -139,7 +142,7 @@ class Rebinding:
         for number in [number for number, value in outputs.items() if is_it(value)]:
             del outputs[number]
         for known in (names, hidden):
-            for name in [name for name, value in known.copy().items() if name.startswith("_") and is_it(value)]:
+            for name in [name for name, value in known.copy().items() if is_it(value) and _OUTPUT.fullmatch(name)]:
                 del known[name]
                 if name in ("_", "__", "___"):
                     # The names must exist and equal the values of the hook. Otherwise they are variables of the user.

@@ -39,6 +39,15 @@ def test_without_ids_old_runs_are_released_also_after_edits(kernel, argument):
     run_cell(kernel, "gc.collect()\nassert [each() for each in seen[:3]] == [None] * 3")
 
 
+def test_a_variable_with_an_underscore_keeps_the_run_of_a_repeated_cell(kernel):
+    cell = "%%mpreg -o run\nkept = read(2)"
+    run_in_lab(kernel, cell, "repeated")
+    run_cell(kernel, "_baseline = run")
+    run_in_lab(kernel, cell, "repeated")
+
+    run_cell(kernel, "assert _baseline['kept'] == [0, 1]")
+
+
 def test_cells_that_are_sent_together_are_no_edits_of_each_other(kernel):
     # The first cell lasts until the others have arrived, as it does after Run All.
     notebook = [
