@@ -175,10 +175,10 @@ class Lineage:
         else:
             execution.inputs = self._without_cycles(execution, cell)
         if cell.request.turn != request.turn:
-            # The views of the latest execution stay, because a similar cell may have been taken for an edit.
             if cell.earlier_turn is not None:
                 current_cell.release_turn(cell.earlier_turn)
-            cell.earlier_turn = cell.request.turn
+            # A similar cell may have been taken for an edit, so only an equal text releases results.
+            cell.earlier_turn = cell.request.turn if cell.text == draft.text else None
         if request.id in cell.ids:
             del cell.ids[cell.ids.index(request.id) + 1 :]  # It still exists, so the later ones were copies.
         elif request.id is not None:

@@ -29,14 +29,14 @@ def run_in_lab(kernel, code, cell, deleted=()):
     assert reply["status"] == "ok", reply
 
 
-@pytest.mark.parametrize("argument", ["3", "{n}"])
-def test_without_ids_old_runs_are_released_also_after_edits(kernel, argument):
+@pytest.mark.parametrize(("argument", "is_released"), [("3", True), ("1{n}", False)])
+def test_without_ids_repeated_cells_release_their_runs_and_similar_ones_keep_them(kernel, argument, is_released):
     run_cell(kernel, "seen = []")
     for n in range(5):
         run_cell(kernel, f"%%mpreg -o run\nrows = read({argument.format(n=n)})")
         run_cell(kernel, "seen.append(weakref.ref(run))")
 
-    run_cell(kernel, "gc.collect()\nassert [each() for each in seen[:3]] == [None] * 3")
+    run_cell(kernel, f"gc.collect()\nassert [each() is None for each in seen[:3]] == [{is_released}] * 3")
 
 
 def test_a_variable_with_an_underscore_keeps_the_run_of_a_repeated_cell(kernel):
