@@ -84,12 +84,6 @@ class JoblibWorkers:
                     n_jobs = workers._within_node(n_jobs)
                 return super().effective_n_jobs(n_jobs)
 
-            def configure(self, *args: Any, **kwargs: Any) -> Any:
-                # With a smaller share, the tasks run in the step, where they can write to their large arrays.
-                if kwargs.get("mmap_mode") == "r":
-                    kwargs["mmap_mode"] = "c"
-                return super().configure(*args, **kwargs)
-
             def _prepare_worker_env(self, n_jobs: int) -> Any:
                 variables = super()._prepare_worker_env(n_jobs)
                 if self.inner_max_num_threads is None:

@@ -209,7 +209,7 @@ def test_the_workers_of_joblib_follow_the_folder_and_the_modules_of_the_notebook
     assert notebook.workflow("found = in_workers(os.getcwd)") == [str(tmp_path)] * 2
 
 
-def test_a_task_of_joblib_that_works_in_its_step_works_in_a_larger_share(notebook):
+def test_tasks_of_joblib_keep_their_connections_and_their_step_and_get_large_arrays_read_only(notebook):
     notebook("""import sqlite3, numpy, mpreg_lab
 def query():
     database = sqlite3.connect(":memory:")
@@ -223,7 +223,8 @@ def name():
     return mpreg_lab.current_step().step""")
 
     assert notebook.workflow("found = query()") == [7, 7]
-    assert notebook.workflow("found = shift_all()") == [2, 2]
+    with pytest.raises(ValueError, match="read-only"):  # As in plain Python. On a copy, the change would be lost.
+        notebook.workflow("found = shift_all()")
     assert notebook.workflow("found = in_workers(name)") == ["found"] * 2
 
 
