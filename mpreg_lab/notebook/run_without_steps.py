@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, Self
+from typing import Any, NoReturn, Self
 
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.runs.saved_run import SavedRun
+from mpreg_lab.errors import WorkflowError
 from mpreg_lab.workflow.record import RunRecord
 
 
@@ -23,6 +24,10 @@ class RunWithoutSteps(SavedRun):
     def wait(self, timeout: float | None = None) -> Self:
         """Return the run, which has ended."""
         return self
+
+    def rerun(self, **options: object) -> NoReturn:
+        """Raise a WorkflowError, because only the notebook can run these lines."""
+        raise WorkflowError("this cell has run in the notebook, so it has no steps to re-run. Run the cell again")
 
     def shown_results(self) -> dict[str, Any]:
         """Return no results: views leave out what a cell only assigns, because it can be a secret."""

@@ -1,8 +1,10 @@
 """The variable of `-o` has the results and the notices of its own cell."""
 
+import pytest
 from IPython.utils.capture import capture_output
 
 from mpreg_lab import LocalCluster
+from mpreg_lab.errors import WorkflowError
 from tests.notebook import test_cell_findings
 from tests.notebook.test_cell_findings import on_processes, said
 from tests.notebook.test_magics import run
@@ -74,3 +76,5 @@ def test_a_cell_without_steps_replaces_the_earlier_run(notebook):
         assert (kept.results, kept.status, len(kept.frame())) == (results, "done", 0), text
         assert kept.from_json(kept.to_json()).status == "done"
         assert "0 steps" in kept.to_html()
+        with pytest.raises(WorkflowError, match="Run the cell again"):
+            kept.rerun(from_step="n")
