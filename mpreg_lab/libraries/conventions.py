@@ -115,6 +115,10 @@ passes_over_data = _names(
     (accuracy|precision|recall|f1|r2|roc_auc)_score .*mean_.*_error confusion_matrix classification_report"""
 )
 """Calls that read their data about once, and so are brief beside a fit."""
+makes_constant = _names("Path range arange (lin|log)space array dict list tuple (frozen)?set date timedelta")
+"""Calls that give an equal value for equal constants."""
+passes_items = _names("items values zip enumerate reversed list tqdm Pipeline make_pipeline (partial_)?fit")
+"""Calls whose result has the objects that they receive, and no copies."""
 sends = _names("post patch delete request send.* upload.* download.* fetch.* create.* publish.* invoke.*")
 """Methods with which clients call a service."""
 

@@ -207,6 +207,7 @@ SEES_ONLY = {
     ),
     "notebook.widgets": (
         "notebook.widgets",
+        "errors",
         "browser",
         "system",
         "view",

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
-from mpreg_lab.libraries import conventions, name_patterns
+from mpreg_lab.libraries import conventions
 
 from .scopes import IN_QUERY, assigned_names, outer_names
 from .trees import Comprehension, all_names
@@ -19,8 +19,6 @@ from .trees import Comprehension, all_names
 SEED = "the seed"
 """Stands for the global random generators among the names."""
 
-_makes_constant = name_patterns("Path range arange (lin|log)space array dict list tuple (frozen)?set date timedelta")
-_passes_items = name_patterns("items values zip enumerate reversed list tqdm Pipeline make_pipeline (partial_)?fit")
 _SEED_KEYWORDS = ("random_state", "seed", "rng")
 
 Kind = Literal["import", "code", "value", "change", "item"]
@@ -351,7 +349,7 @@ def _held(node: ast.AST) -> Iterator[str]:
             parts = node.elts
         case ast.Dict():
             parts = node.values
-        case ast.Call() if _passes_items(_last_name(node.func)):
+        case ast.Call() if conventions.passes_items(_last_name(node.func)):
             parts = [node.func.value] if isinstance(node.func, ast.Attribute) else node.args
     for part in parts:
         yield from _held(part)
@@ -371,5 +369,5 @@ def _evaluated(statement: ast.stmt) -> Iterator[ast.AST]:
 def _is_repeatable(node: ast.stmt, calls: Iterable[str]) -> bool:
     """Whether a statement has equal effects if the names that it uses are equal."""
     if isinstance(node, ast.Assign | ast.AnnAssign | ast.Expr):
-        return all(_makes_constant(name) or conventions.seeds(name) for name in calls)
+        return all(conventions.makes_constant(name) or conventions.seeds(name) for name in calls)
     return isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import pickle
 from contextlib import closing
 from functools import lru_cache
 from pathlib import Path
@@ -42,12 +41,12 @@ def _digest(path: Path, _written_at: float, *_stamps: Stamp) -> str:
             database.execute("BEGIN")
             schema = database.execute("SELECT type, name, sql FROM sqlite_master ORDER BY type, name").fetchall()
             version = database.execute("PRAGMA user_version").fetchall()
-            digest.update(pickle.dumps((schema, version)))
+            digest.update(ascii((schema, version)).encode())
             for table in [name.replace('"', '""') for kind, name, _ in schema if kind == "table"]:
-                digest.update(pickle.dumps(table))
+                digest.update(ascii(table).encode())
                 cursor = database.execute(f'SELECT * FROM "{table}"')
                 while rows := cursor.fetchmany(_ROWS_AT_ONCE):
-                    digest.update(pickle.dumps(rows))
+                    digest.update(ascii(rows).encode())
     except sqlite3.Error:
         return ""
     return digest.hexdigest()
