@@ -183,8 +183,10 @@ def test_a_run_can_be_repeated_from_a_step_or_a_failure(cluster, tmp_path):
     assert (run["total"], reused(run)) == (9, {"parts"})
 
     path.write_text("1 2 3")
-    assert run.rerun(from_step="total")["total"] == 9
-    assert reused(run.rerun(from_step="x")) == {"n", "parts", "for size in n"}
+    with pytest.warns(UserWarning, match="sizes` changed"):
+        assert run.rerun(from_step="total")["total"] == 9
+    with pytest.warns(UserWarning, match="sizes` changed"):
+        assert reused(run.rerun(from_step="x")) == {"n", "parts", "for size in n"}
     again = run.rerun(from_step="n")
     assert (again["total"], reused(again)) == (15, {"parts"})
     assert reused(run.rerun()) == set()
