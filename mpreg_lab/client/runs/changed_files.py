@@ -154,9 +154,11 @@ def _read(function: Any) -> _Code:
             codes += [each for each in code.co_consts if type(each) is CodeType]
     names = set(filter(str.isidentifier, names))
     has_mode = any(map(conventions.opens_file, names)) and any(map(_WRITING_MODE.fullmatch, texts))
+    has_mode |= not names.isdisjoint(("O_WRONLY", "O_RDWR"))
     writes = has_mode or any(is_writer(name) for is_writer in _WRITERS for name in names)
-    # In `open(path, "a")` and in `connect(path)`, the name of a reader shows no input.
-    readers = [name for name in names - {"connect"} if not (writes and conventions.opens_file(name))]
+    # In `open(path, "a")` and in `connect(path)`, the name of a reader shows no input. Nor does `readlines` then.
+    of_own_file = {name for name in names if conventions.opens_file(name) or conventions.uses_open_file(name)}
+    readers = names - {"connect"} - (of_own_file if writes else set())
     return _Code(texts, any(map(conventions.reads_file, readers)), writes)
 
 
