@@ -44,9 +44,13 @@ class Origins:
         versions: The functions as they were when the steps were submitted.
         reused: For the results that it takes from an earlier run.
         outdated: Why some of these are outdated.
+        ended_at: When this process has seen the end of the run, in seconds since 1970. None: it has not.
+        is_restored: Whether the run was loaded from a store, and so has ended before `ended_at`.
     """
 
     def __init__(self) -> None:
+        self.ended_at: float | None = None
+        self.is_restored = False
         self.versions: Versions = {}
         self.reused: Mapping[StepName, Origin] = {}
         self.outdated: Mapping[StepName, str] = {}
@@ -64,6 +68,7 @@ class Origins:
 
     def restore(self, saved: Saved, record: RunRecord) -> None:
         """Take the versions that `saved` has returned."""
+        self.is_restored = True
         self.versions, reused = saved
         self.reused = {name: Origin(reused[name], record.steps[name].cache) for name in reused.keys() & record.steps}
 
@@ -111,6 +116,7 @@ class Reuse:
         self, plan: Plan, record: RunRecord, origins: Origins, keep: tuple[StepName, ...], latest: Latest
     ) -> None:
         self._plan, self._record, self._latest, self.keep = plan, record, latest, keep
+        self._ended_at = None if origins.is_restored else origins.ended_at
         self._then, self._now = plan.workflow.steps, with_latest_functions(plan.workflow).steps
         self.reused = {name: origins.of(self._then[plan.keys[name]], record) for name in keep}
         self.outdated: dict[StepName, str] = {}
@@ -170,6 +176,8 @@ class Reuse:
             return {}, set()
         times = [origin.read_at or record.began_at for origin in self.reused.values()]
         search = ChangedFiles(record, self._latest, min(times))
+        # The times of a record count from its arrival on the entry node, which is later than its submission.
+        began_at = record.began_at if self._ended_at is None else self._ended_at - record.now_s
         has_writers = any(map(search.may_write, self._now))
         found = {}
         for name, origin in self.reused.items():
@@ -177,7 +185,7 @@ class Reuse:
             if read_at is None:
                 # What the run has written itself outdates nothing.
                 ended_s = record.now_s if has_writers else record.steps[name].known_s or 0.0
-                read_at = record.began_at + ended_s
+                read_at = began_at + ended_s
                 self.reused[name] = origin._replace(read_at=read_at)
             if path := search.changed_for(self._now[self._plan.keys[name]], read_at):
                 found[name] = f"`{line(path, 100)}` changed"

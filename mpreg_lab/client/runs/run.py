@@ -880,6 +880,7 @@ class Run(SavedRun):
                 self.record.give_up(None, self.record.now_s)
             else:
                 self.record.end(RunStatus.FAILED, self.record.now_s)
+        self._origins.ended_at = runtime.time()
         self._origins.mark(self.record)  # Changes from another process have replaced the marks.
         if self.record.status is not RunStatus.DONE:
             note_unmodified(self._origins.versions, self._owner.function)
