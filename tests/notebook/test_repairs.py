@@ -130,3 +130,20 @@ def test_a_file_that_the_run_has_written_outdates_nothing_and_keeps_its_correcti
     edit("s03.txt", "7")
     shops.shell.run_cell(RERUN)
     assert Path("data/s03.txt").read_text() == "7"
+
+
+@pytest.mark.parametrize(("body", "reads"), [("len(path)", False), ("len(numpy.load(path))", True)])
+def test_an_own_function_named_load_counts_as_a_reader_by_its_code(shops, body, reads):
+    shops.plain("import numpy\npath = 'data/s01.npy'\nnumpy.save(path, [1])")
+    shops.plain(f"def load(shop): return {body}\ndef share(size, shop): return size / (shop - 2)")
+    loop = (
+        "shares = []\nfor shop in shops:\n    size = load(shop)\n    part = share(size, shop)\n    shares.append(part)"
+    )
+    shops.workflow("shares", loop, "-o run", fails=True)
+    shops.plain("def share(size, shop): return size")
+    edit("later.txt", "The clock of the file system has passed the run.")
+    shops.plain("numpy.save(path, [1, 2])")
+
+    shops.plain(RERUN)
+
+    assert ("s01.npy" in str(shops.shell.user_ns["run"]._origins.outdated)) == reads

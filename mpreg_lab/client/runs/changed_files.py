@@ -10,6 +10,7 @@ step has. So `pd.read_csv(f"data/{shop}.csv")` with the item "bern" leads to `da
 
 from __future__ import annotations
 
+import dis
 import os
 import re
 from collections.abc import Collection, Iterable, Iterator
@@ -40,6 +41,7 @@ _BETWEEN_PIECES = re.compile(r"[/\\]|\{[^{}]*\}|%\d*[sd]")
 _WIDTH = re.compile(r"0\d")
 """In `f"{n:02}.csv"`, the constant "02" is no part of the name."""
 _WRITING_MODE = re.compile(r"[wa][bt+]*|x[bt+]+|rb?\+b?")
+_ATTRIBUTES = ("LOAD_ATTR", "LOAD_METHOD", "IMPORT_FROM")
 _WRITERS = (catalog.writes_file, catalog.writes_given_file, catalog.exports_file, catalog.exports_to_given_file)
 
 
@@ -144,11 +146,14 @@ def _read(function: Any) -> _Code:
         texts |= _texts_in(contents_of(function))
         functions = [each for each in parts.references if type(each) is FunctionType]
         # The user's own `load` shows by its code whether it reads.
-        names |= {name_of(function)} - {each.__name__ for each in functions}
+        own = {each.__name__ for each in functions}
+        names |= {name_of(function)} - own
         texts |= _texts_in([each.__defaults__ for each in functions])
         codes = [each.__code__ for each in functions]
         for code in codes:
-            names.update(code.co_names)
+            for each in dis.get_instructions(code):
+                if each.opcode in dis.hasname and (each.argval not in own or each.opname in _ATTRIBUTES):
+                    names.add(each.argval)
             constants = _texts_in([each for each in code.co_consts if type(each) is not int])
             texts |= {text for text in constants if not _WIDTH.fullmatch(text)}
             codes += [each for each in code.co_consts if type(each) is CodeType]
