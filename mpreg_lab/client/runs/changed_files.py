@@ -24,6 +24,7 @@ from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.libraries import catalog, conventions
+from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.values.stand_in import StandIn
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.record import RunRecord
@@ -129,12 +130,15 @@ class ChangedFiles:
         found = []
         for key, function in functions_of(step):
             if key not in self._code:
-                self._code[key] = _read(self._latest(step.function) if isinstance(function, str) else function)
+                received = [each for _, each in functions_of(step) if type(each) is FunctionType]
+                given = {each.__name__ for each in received if not is_library(each.__module__)}
+                self._code[key] = _read(self._latest(step.function) if isinstance(function, str) else function, given)
             found.append(self._code[key])
         return found
 
 
-def _read(function: Any) -> _Code:
+def _read(function: Any, given: set[str]) -> _Code:
+    """Read a function of a step. `given` names the user's functions among its arguments, which are read too."""
     names: set[str] = set()
     texts: set[str] = set()
     with suppress(Exception):  # It reads objects of the user.
@@ -146,7 +150,7 @@ def _read(function: Any) -> _Code:
         texts |= _texts_in(contents_of(function))
         functions = [each for each in parts.references if type(each) is FunctionType]
         # The user's own `load` shows by its code whether it reads.
-        own = {each.__name__ for each in functions}
+        own = given | {each.__name__ for each in functions}
         names |= {name_of(function)} - own
         texts |= _texts_in([each.__defaults__ for each in functions])
         codes = [each.__code__ for each in functions]
