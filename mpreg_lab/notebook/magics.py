@@ -285,7 +285,9 @@ class WorkflowCell:
         in_functions = {used for use in self._outcome.uses.statements for used in use.names}
         passed = lineage.read_workflow(self._text, assigns=assigns)
         origins = names.origins((in_functions | passed.reads) - self._outcome.names.keys(), ()) | self._origins
-        written = {(used, source): repr(used) for used, source in origins.items()}
+        # A lambda in a loop mentions the loop's variable, but never sees its value from an earlier cell.
+        of_loops = {used for used, write in passed.writes.items() if write.kind == "item"} - passed.reads
+        written = {(used, source): repr(used) for used, source in origins.items() if used not in of_loops}
         for run, key in self._items:
             # A run that was kept from an earlier execution is used on purpose, so it is not outdated.
             if (source := lineage.execution_of(run)) is not None and source is source.cell.latest:
