@@ -169,7 +169,7 @@ def test_a_cell_names_a_cached_step_that_has_drawn_before_the_notebook_had_a_see
     _, uncached = workflow(notebook, cell)
 
     assert "generator" not in "".join([*before, uncached])
-    assert "line 2 has a cached result that does not follow the seed" in after
+    assert "lines 2, 4 are one step, which has a cached result that does not follow the seed" in after
 
 
 @pytest.mark.parametrize(
