@@ -533,7 +533,7 @@ def test_a_living_node_can_be_restarted_and_loses_no_results(cluster):
 def test_a_restarted_node_first_finishes_its_steps_and_new_ones_wait_for_it(cluster, tmp_path):
     (coordinator,) = cluster._launcher.entries
     gate = tmp_path / "gate"
-    cluster.register(lambda: until(gate.exists) or ("done", os.getpid()), name="read", resources=["b"])
+    cluster.register(lambda: until(gate.exists) and ("done", os.getpid()), name="read", resources=["b"])
     cluster.register(os.getpid, name="there", resources=["b"])
     before = cluster.call("there")
     with Client(cluster.url) as client:
