@@ -86,7 +86,7 @@ def test_the_package_is_found_at_all():
         (
             "notebook/widgets/run_view.py",
             "from mpreg_lab.client.sync import Client",
-            "notebook.widgets knows only notebook.widgets, browser, system, view, "
+            "notebook.widgets knows only notebook.widgets, errors, browser, system, view, "
             "workflow.record, workflow.steps.text, "
             "workflow.model, types; not client.sync",
         ),
