@@ -101,7 +101,7 @@ class JoblibWorkers:
                 task = vars(out).pop("mpreg_task")
                 try:
                     result: WithOutput = super().retrieve_result_callback(out)
-                except Exception as error:  # That of the user's function, which is raised again.
+                except Exception as error:  # The task's error is raised again, with its output.
                     output = take_output_of(error)
                     if output is None and "Could not pickle the task" in str(error):
                         return _when_read(task)

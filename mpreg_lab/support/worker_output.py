@@ -33,7 +33,7 @@ def call_with_output(prepare: Callable[[], None] | None, task: Callable[[], Any]
     with redirect_stdout(_Stream(sys.stdout, is_error=False)), redirect_stderr(_Stream(sys.stderr, is_error=True)):
         try:
             value = task()
-        except Exception as error:  # That of the user's function, which is raised again.
+        except Exception as error:  # The task's error is raised again, with its output.
             vars(error)[_OF_ERROR] = _written.copy()
             raise
     return WithOutput(value, _written.copy())
