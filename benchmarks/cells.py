@@ -2,7 +2,8 @@
 
 Each tool runs each cell twice in a new kernel, with its defaults, so libraries use all processors in plain Python. It
 is loaded at the top of the notebook, before the imports and the data. The first time includes the start of its workers,
-and the time by which it has delayed these first cells.
+and the time by which it has delayed these first cells. One loop also runs at several lengths, to find the shortest
+at which the first execution gains.
 """
 
 from __future__ import annotations
@@ -11,7 +12,6 @@ import argparse
 import json
 import math
 import os
-import platform
 import statistics
 import sys
 from pathlib import Path
@@ -21,11 +21,22 @@ import nbclient
 import nbformat
 import psutil
 
-from benchmarks.sections import replace_section
+from benchmarks.cell_tables import (
+    MAGICS,
+    PARALLEL,
+    WORKFLOW,
+    Length,
+    Row,
+    first_gain,
+    line_of,
+    table_of,
+    table_of_lengths,
+    write,
+)
+from benchmarks.machine import describe_machine
 
 ROOT = Path(__file__).parents[1]
 PLAIN, JOBLIB = "plain Python", "rewritten for joblib"
-PARALLEL, WORKFLOW = "%%mpreg_parallel", "%%mpreg_workflow --assign"
 
 
 class Cell(NamedTuple):
@@ -521,69 +532,81 @@ check = model.score(X, y)
         WORKFLOW,
     ),
 }
-IN_README = (
-    *("digits", "files", "images", "table", "sweep", "series", "particles", "letters"),
-    *("models", "bootstrap", "apply", "records"),
+GROWING = Cell(
+    "{} forests of equal size",
+    1,
+    CELLS["models"].setup,
+    """
+scores = {}
+for seed in range(N):
+    model = ExtraTreesRegressor(60, max_depth=10, random_state=seed)
+    scores[seed] = cross_val_score(model, X, y, cv=3).mean()
+check = sum(scores.values())
+""",
+    "",
 )
-"""The cells of the README's table. For each magic, they include cells at which it loses."""
+"""A loop that both magics make parallel. It is measured with each of `LENGTHS` as its number of items."""
+LENGTHS = (2, 4, 8, 16, 32)
 _LOADS = {PLAIN: "", JOBLIB: "from joblib import Parallel, delayed"}
 _NOW = "times.append(time.perf_counter())"
 
 
-def measure(cell: Cell, tool: str, scale: float, *, loads_first: bool = True) -> Measured:
+def measure(cell: Cell, tool: str, scale: float, *, loads_first: bool = True, repeats: bool = True) -> Measured:
     """Run a cell twice in a new kernel.
 
     Args:
         loads_first: Whether the tool is loaded at the top. Otherwise, that is part of the first execution.
+        repeats: False leaves out the second execution.
     """
     text = {PLAIN: cell.text, JOBLIB: cell.for_joblib}.get(tool, tool + cell.text)
     load = _LOADS.get(tool, "%load_ext mpreg_lab")
     setup = f"N = {math.ceil(cell.count * scale)}\n{cell.setup}"
     beginning = [load, setup, _NOW] if loads_first else [setup, _NOW, load]
     report = "print([*[end - start for start, end in zip(times, times[1:])], float(check)])"
-    sources = [f"import time\ntimes = []\n{_NOW}", *beginning, text, _NOW, text, _NOW, report]
+    second = text if repeats else ""
+    sources = [f"import time\ntimes = []\n{_NOW}", *beginning, text, _NOW, second, _NOW, report]
     notebook = nbformat.v4.new_notebook(cells=list(map(nbformat.v4.new_code_cell, sources)))
     nbclient.NotebookClient(notebook, timeout=600, extra_arguments=["--log-level=ERROR"]).execute()
     return Measured(*json.loads(notebook.cells[-1].outputs[0].text))
 
 
-def row_for(cell: Cell, rounds: int, scale: float) -> str:
-    """Let the tools take turns, and return their medians. Raises ValueError if their results differ."""
-    tools = [PLAIN, JOBLIB, cell.magic] if cell.for_joblib else [PLAIN, cell.magic]
-    measured = [{tool: measure(cell, tool, scale) for tool in tools} for _ in range(rounds)]
-    expected = measured[0][PLAIN].result
-    if not all(math.isclose(found.result, expected) for of_round in measured for found in of_round.values()):
-        raise ValueError(f"the tools have different results for {cell.title!r}")
+def compare(cell: Cell, tools: list[str], rounds: int, scale: float, *, repeats: bool = True) -> dict[str, Measured]:
+    """Let plain Python and the tools take turns, and return their medians.
+
+    The first time of a tool includes the time by which it has delayed the cells above.
+
+    Raises:
+        ValueError: If their results differ.
+    """
+    tools = [PLAIN, *tools]
+    measured = [{tool: measure(cell, tool, scale, repeats=repeats) for tool in tools} for _ in range(rounds)]
+    results = [found.result for of_round in measured for found in of_round.values()]
+    # The tools give libraries different numbers of threads, which changes their rounding.
+    if not all(math.isclose(result, results[0], rel_tol=1e-6) for result in results):
+        raise ValueError(f"the tools have different results for {cell.title!r}: {results}")
     medians = {tool: _medians([of_round[tool] for of_round in measured]) for tool in tools}
-    figures = {PLAIN: f"{medians[PLAIN].second_s:.1f}", JOBLIB: " | ", cell.magic: ""}
-    for tool in tools[1:]:
-        found = medians[tool]
-        first_s = found.first_s + max(0.0, found.setup_s - medians[PLAIN].setup_s)
-        figures[tool] = f"{first_s:.1f} | {found.second_s:.1f}"
-    return f"| {cell.title.format(f'{math.ceil(cell.count * scale):,}')} | {' | '.join(figures.values())} |"
+    for tool, found in medians.items():
+        delay_s = max(0.0, found.setup_s - medians[PLAIN].setup_s)
+        medians[tool] = found._replace(first_s=found.first_s + delay_s)
+    return medians
+
+
+def row_for(cell: Cell, rounds: int, scale: float) -> Row:
+    """Measure both executions of a cell under its magic, and with joblib if it has such a version."""
+    medians = compare(cell, [JOBLIB, cell.magic] if cell.for_joblib else [cell.magic], rounds, scale)
+    seconds = {tool: (found.first_s, found.second_s) for tool, found in medians.items()}
+    title = cell.title.format(f"{math.ceil(cell.count * scale):,}")
+    return Row(title, cell.magic, medians[PLAIN].second_s, seconds.get(JOBLIB, ()), seconds[cell.magic])
+
+
+def length_for(items: int, rounds: int) -> Length:
+    """Measure the first execution of the growing loop under both magics."""
+    medians = compare(GROWING._replace(count=items), list(MAGICS), rounds, 1, repeats=False)
+    return Length(items, medians[PLAIN].first_s, {magic: medians[magic].first_s for magic in MAGICS})
 
 
 def _medians(rounds: list[Measured]) -> Measured:
     return Measured(*map(statistics.median, zip(*rounds, strict=True)))
-
-
-def table_of(rows: dict[str, str]) -> str:
-    """Return one table with the rows of these cells, grouped by their magic."""
-    lines = [
-        f"| seconds | {PLAIN} | joblib, first | joblib, second | mpreg_lab, first | mpreg_lab, second |",
-        "| --- | ---: | ---: | ---: | ---: | ---: |",
-    ]
-    for magic in (WORKFLOW, PARALLEL):
-        if of_magic := [row for name, row in rows.items() if CELLS[name].magic == magic]:
-            lines += [f"| **`{magic}`** | | | | | |", *of_magic]
-    return "\n".join(lines)
-
-
-def write(rows: dict[str, str], text: str, footer: str, root: Path) -> None:
-    """Write the whole text into the page of measurements, and a selection of the rows into the README."""
-    replace_section(root / "docs/reference/measurements.md", "cells", text)
-    selection = table_of({name: rows[name] for name in IN_README})
-    replace_section(root / "README.md", "cells", f"{selection}\n\n{footer}")
 
 
 def directly_after_load(rounds: int) -> str:
@@ -593,27 +616,29 @@ def directly_after_load(rounds: int) -> str:
 
 
 def main() -> None:
-    """Only a measurement of all cells at their full size writes the pages."""
+    """Only a measurement of all cells at their full size also measures the start, and writes the pages."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.cells", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=3, help="each takes about twelve minutes")
+    parser.add_argument("--rounds", type=int, default=3, help="each takes about a quarter of an hour")
     parser.add_argument("--scale", type=float, default=1.0, help="a factor for the number of items")
     parser.add_argument("--only", nargs="+", choices=CELLS, help="only these cells")
     options = parser.parse_args()
     if options.rounds < 1 or options.scale <= 0:
         parser.error("--rounds and --scale must be positive")
     os.environ["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
-    footer = f"Machine: {os.cpu_count()} processors, Python {platform.python_version()}"
+    footer = f"Machine: {describe_machine()}"
     footer += ", busy with other work. " if psutil.cpu_percent(1) > 20 else ". "
     footer += "One round." if options.rounds == 1 else f"Medians of {options.rounds} rounds."
-    names = options.only or list(CELLS)
-    rows = {name: row_for(CELLS[name], options.rounds, options.scale) for name in names}
-    paragraphs = [table_of(rows)]
-    if "steps" in names:
-        paragraphs.append(directly_after_load(options.rounds))
-    text = "\n\n".join([*paragraphs, footer])
-    print(text)
-    if options.scale == 1 and not options.only:
-        write(rows, text, footer, ROOT)
+    rows = []
+    for name in options.only or CELLS:
+        rows.append(row_for(CELLS[name], options.rounds, options.scale))
+        print(line_of(rows[-1]), file=sys.stderr, flush=True)
+    print(table_of(rows), footer, sep="\n\n", flush=True)
+    if options.scale != 1 or options.only:
+        return
+    after_load = directly_after_load(options.rounds)
+    lengths = [length_for(items, options.rounds) for items in LENGTHS]
+    print(after_load, table_of_lengths(lengths), first_gain(lengths), sep="\n\n")
+    write(rows, lengths, after_load, footer, ROOT)
 
 
 if __name__ == "__main__":

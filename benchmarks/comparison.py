@@ -6,8 +6,6 @@ python -m benchmarks.comparison [ROUNDS]
 from __future__ import annotations
 
 import json
-import os
-import platform
 import re
 import statistics
 import subprocess
@@ -15,6 +13,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from benchmarks.machine import describe_machine
 from benchmarks.sections import replace_section
 from tests.docs.pages import ROOT, blocks
 
@@ -97,7 +96,7 @@ def main(rounds: int) -> None:
         lines = [line for line in code(version).splitlines() if line and not re.match("%|from |import ", line)]
         wall_s, cpu_s = statistics.median(run[0] for run in runs), statistics.median(run[1] for run in runs)
         rows.append(f"| {version} | {len(lines)} lines | {wall_s:.1f} | {cpu_s:.1f} |")
-    machine = f"Machine: {os.cpu_count()} processors, Python {platform.python_version()}. "
+    machine = f"Machine: {describe_machine()}. "
     machine += "One run." if rounds == 1 else f"Medians of {rounds} runs."
     replace_section(ROOT / "docs/reference/measurements.md", "comparison", "\n".join([machine, "", *rows]))
 

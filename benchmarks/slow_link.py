@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import platform
 import statistics
 import tempfile
 import time
@@ -20,6 +19,7 @@ from IPython.utils.capture import capture_output
 
 from mpreg_lab import DaskCluster
 
+from .machine import describe_machine
 from .remote_workers import Link, RemoteWorkers
 from .sections import replace_section
 
@@ -132,8 +132,7 @@ def measure(job: Job, run: Callable[[str], Any], link: Link) -> list[float]:
 
 
 def lines_of(rounds: list[dict[str, list[float]]]) -> Iterator[str]:
-    versions = f"Python {platform.python_version()}, distributed {distributed.__version__}"
-    yield f"Machine: {os.cpu_count()} processors, {versions}. Rounds: {len(rounds)}.\n"
+    yield f"Machine: {describe_machine()}, distributed {distributed.__version__}. Rounds: {len(rounds)}.\n"
     yield "| | mpreg_lab, MB | plain Dask, MB | mpreg_lab, seconds | plain Dask, seconds |"
     yield "| --- | ---: | ---: | ---: | ---: |"
     for name in JOBS:

@@ -9,8 +9,6 @@ from __future__ import annotations
 import argparse
 import hashlib
 import json
-import os
-import platform
 import re
 import statistics
 import subprocess
@@ -25,6 +23,7 @@ import joblib
 import numpy as np
 import pipefunc
 
+from benchmarks.machine import describe_machine
 from benchmarks.sections import replace_section
 from mpreg_lab import Group, LocalCluster, Ref, Step, Workflow
 
@@ -174,7 +173,7 @@ def main() -> None:
     text = table(measure(options.only, options.steps, options.megabytes, options.rounds))
     print(text)
     if (options.only, options.steps, options.megabytes) == (list(CONTENDERS), STEPS, MEGABYTES):
-        machine = f"Machine: {os.cpu_count()} processors, Python {platform.python_version()}. Rounds: {options.rounds}."
+        machine = f"Machine: {describe_machine()}. Rounds: {options.rounds}."
         replace_section(ROOT / "docs/reference/measurements.md", "unchanged", f"{machine}\n\n{text}")
         print("docs/reference/measurements.md is written")
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import platform
 import subprocess
 import sys
 import tempfile
@@ -21,6 +20,7 @@ import psutil
 from benchmarks.everyday.jobs import JOBS, KEEPING
 from benchmarks.everyday.page import check, tables, write
 from benchmarks.everyday.tools import DASK, LOOP, PANDARALLEL, TOOLS
+from benchmarks.machine import describe_machine
 
 ROOT = Path(__file__).parents[2]
 LIBRARIES = ROOT / "build" / "bench" / PANDARALLEL
@@ -94,7 +94,7 @@ def main() -> None:
     if options.rounds < 1 or options.scale <= 0:
         parser.error("--rounds and --scale must be positive")
     tools = [name for name in TOOLS if name in (LOOP, *(options.only or TOOLS))]
-    footer = f"Machine: {os.cpu_count()} processors, Python {platform.python_version()}"
+    footer = f"Machine: {describe_machine()}"
     footer += f"{', busy with other work' if psutil.cpu_percent(1) > 20 else ''}. "
     footer += "One round." if options.rounds == 1 else f"Medians of {options.rounds} rounds."
     if PANDARALLEL in tools and not install_pandarallel():

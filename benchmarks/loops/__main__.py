@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import argparse
 import os
-import platform
 import sys
 from pathlib import Path
 
 from benchmarks.loops import drawn, waiting
+from benchmarks.machine import describe_machine
 from benchmarks.sections import replace_section
 
 ROOT = Path(__file__).parents[2]
@@ -23,7 +23,7 @@ def main() -> None:
     options = parser.parse_args()
     if options.count < 1 or options.scale < 0.01:
         parser.error("--count must be at least 1, and --scale at least 0.01")
-    footer = f"Machine: {os.cpu_count()} processors, Python {platform.python_version()}. One round."
+    footer = f"Machine: {describe_machine()}. One round."
     with os.fdopen(os.dup(1), "w", encoding="utf-8") as report:
         os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # for what items print, also in joblib's workers
         waits = waiting.table(round(2000 * options.scale))

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import argparse
 import math
-import os
-import platform
 import sys
 from collections.abc import Sequence
 
 import psutil
 
+from benchmarks.machine import describe_machine
 from benchmarks.memory.engines import CONTENDERS, LOOP, PEER
 from benchmarks.memory.loads import LOADS, ON_THE_PAGE, Size
 from benchmarks.memory.measuring import ROOT, Figures, LoadError, measure
@@ -48,7 +47,7 @@ def main() -> int:
         parser.error(f"no load has {unknown[0]!r} in its name. Loads: {', '.join(LOADS)}")
     chosen = [name for name in LOADS if any(text in name for text in options.loads)] or ON_THE_PAGE
 
-    machine = f"{os.cpu_count()} processors, Python {platform.python_version()}"
+    machine = describe_machine()
     if psutil.cpu_percent(1) > 20:
         machine += ", busy with other work"
     results = {}

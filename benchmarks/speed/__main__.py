@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import platform
 import signal
 import statistics
 import subprocess
@@ -18,6 +17,7 @@ from typing import Any
 
 import psutil
 
+from benchmarks.machine import describe_machine
 from benchmarks.speed.contenders import CONTENDERS
 from benchmarks.speed.loads import LOADS
 from benchmarks.speed.page import Results, write
@@ -115,7 +115,7 @@ def main() -> None:
     figures = {
         name: {load: statistics.median(values) for load, values in found.items()} for name, found in measured.items()
     }
-    machine = f"{os.cpu_count()} processors, Python {platform.python_version()}"
+    machine = describe_machine()
     if busy:
         machine += ", busy with other work"
     results: Results = {"machine": machine, "rounds": rounds, "figures": figures, "missing": missing}

@@ -1,0 +1,106 @@
+"""Write the times of `benchmarks.cells` into the README and `docs/reference/measurements.md`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import takewhile
+from pathlib import Path
+from typing import NamedTuple
+
+from benchmarks.sections import replace_section
+
+PARALLEL, WORKFLOW = "%%mpreg_parallel", "%%mpreg_workflow --assign"
+MAGICS = (WORKFLOW, PARALLEL)
+_SHORTEST_S = 0.1
+"""A briefer cell measures only the fixed cost of a magic, so its ratio to plain Python means nothing."""
+_GAIN = 0.9
+"""The share of the plain time up to which an execution counts as faster. The text calls the saving "a tenth"."""
+
+
+class Row(NamedTuple):
+    """The median seconds of a cell. A tool has those of its first and second execution, and joblib may have none."""
+
+    title: str
+    magic: str
+    plain_s: float
+    joblib_s: Sequence[float]
+    magic_s: Sequence[float]
+
+
+class Length(NamedTuple):
+    """The median seconds of the first execution of a loop with this many items, without a magic and under each."""
+
+    items: int
+    plain_s: float
+    magics_s: dict[str, float]
+
+
+def table_of(rows: Sequence[Row]) -> str:
+    """Return one table with these rows, grouped by their magic."""
+    lines = [
+        "| seconds | plain Python | joblib, first | joblib, second | mpreg_lab, first | mpreg_lab, second |",
+        "| --- | ---: | ---: | ---: | ---: | ---: |",
+    ]
+    for magic in MAGICS:
+        if of_magic := [line_of(row) for row in rows if row.magic == magic]:
+            lines += [f"| **`{magic}`** | | | | | |", *of_magic]
+    return "\n".join(lines)
+
+
+def line_of(row: Row) -> str:
+    """Return a row as a line of its table."""
+    joblib = _figures(*row.joblib_s) or " | "
+    return f"| {row.title} | {row.plain_s:.1f} | {joblib} | {_figures(*row.magic_s)} |"
+
+
+def table_of_lengths(lengths: Sequence[Length]) -> str:
+    """Return the first executions of a loop, with a column for each length."""
+    lines = [
+        f"| seconds, first execution | {' | '.join(f'{length.items} forests' for length in lengths)} |",
+        "| --- |" + " ---: |" * len(lengths),
+        f"| plain Python | {_figures(*(length.plain_s for length in lengths))} |",
+    ]
+    lines += [f"| `{magic}` | {_figures(*(length.magics_s[magic] for length in lengths))} |" for magic in MAGICS]
+    return "\n".join(lines)
+
+
+def first_gain(lengths: Sequence[Length]) -> str:
+    """Say from which of these ascending lengths on each magic gains. A gain below a length that loses is chance."""
+    lines = ["In a loop of independent model fits, the first execution saves at least a tenth of the time:", ""]
+    for magic in MAGICS:
+        shortest = _shortest_gain(lengths, magic)
+        if shortest is None:
+            lines.append(f"- with `{magic}`, not even if the plain loop takes {lengths[-1].plain_s:.1f} s.")
+        else:
+            lines.append(f"- with `{magic}`, if the plain loop takes {shortest.plain_s:.1f} s or more.")
+    return "\n".join(lines)
+
+
+def for_readme(rows: Sequence[Row]) -> list[Row]:
+    """Return the best, the median and the worst cell of each magic, by their second execution."""
+    chosen = []
+    for magic in MAGICS:
+        ranked = [row for row in rows if row.magic == magic and row.plain_s >= _SHORTEST_S]
+        ranked.sort(key=lambda row: row.magic_s[1] / row.plain_s)
+        chosen += [ranked[0], ranked[len(ranked) // 2], ranked[-1]]
+    return chosen
+
+
+def write(rows: Sequence[Row], lengths: Sequence[Length], after_load: str, footer: str, root: Path) -> None:
+    """Write six rows and the lengths that gain into the README, and all else into the page of measurements."""
+    chosen = for_readme(rows)
+    others = [row for row in rows if row not in chosen]
+    in_readme = [table_of(chosen), footer, first_gain(lengths)]
+    method = "This table shows from what length a loop gains the first time. Each item cross-validates a forest:"
+    in_manual = [table_of(others), after_load, method, table_of_lengths(lengths), footer]
+    replace_section(root / "README.md", "cells", "\n\n".join(in_readme))
+    replace_section(root / "docs/reference/measurements.md", "cells", "\n\n".join(in_manual))
+
+
+def _shortest_gain(lengths: Sequence[Length], magic: str) -> Length | None:
+    gaining = list(takewhile(lambda length: length.magics_s[magic] <= _GAIN * length.plain_s, reversed(lengths)))
+    return gaining[-1] if gaining else None
+
+
+def _figures(*seconds: float) -> str:
+    return " | ".join(f"{each:.1f}" for each in seconds)
