@@ -44,6 +44,11 @@ HERE = NodeName("here")
 """The name of the only node."""
 
 
+def _is_time_virtual() -> bool:
+    """Whether a `VirtualClock` gives the times. Copies and checks take none of its time."""
+    return getattr(asyncio.get_running_loop(), "has_virtual_time", False)
+
+
 class InlineEngine:
     """Runs workflows in the calling thread.
 
@@ -174,7 +179,8 @@ class InlineRun:
             event = Returned(ended_s, piece.key, piece.attempt, started_s, ended_s, value)
         finally:
             leave_step()
-        if ended_s - started_s >= MEASURED_S and (overhead := overhead_of(stopwatch, began_s, runtime.monotonic())):
+        is_measured = ended_s - started_s >= MEASURED_S and not _is_time_virtual()
+        if is_measured and (overhead := overhead_of(stopwatch, began_s, runtime.monotonic())):
             event = replace(event, usage=Usage(overhead=overhead))
         # A sync function blocks the event loop, so its timeout may be due before the result is processed.
         driver.feed([event] if step.timeout_s is None else [Tick(ended_s), event])

@@ -125,6 +125,8 @@ class VirtualClock:
 
 
 class _VirtualLoop(asyncio.SelectorEventLoop):
+    has_virtual_time = True
+
     def __init__(self, clock: VirtualClock) -> None:
         self._virtual = clock
         super().__init__(_JumpingSelector(clock))

@@ -50,6 +50,15 @@ def test_a_sync_function_says_how_long_it_takes(virtual_clock: VirtualClock):
     assert_steps_failed(late, {"a": "StepTimeoutError"})
 
 
+def test_the_real_time_of_a_copy_is_not_taken_from_virtual_time(virtual_clock: VirtualClock):
+    rows = [[number] for number in range(100_000)]
+    steps = Step("a", "rows"), Step("b", "slow", (Ref("a"),))
+
+    ran = virtual_clock.run(Workflow(steps), {"rows": lambda: rows, "slow": lambda _: virtual_clock.advance(2.5)})
+
+    assert ran.record.steps["b"].ran_s == 2.5
+
+
 def test_a_step_that_waits_forever_is_reported_at_once(virtual_clock: VirtualClock):
     async def hang() -> None:
         await asyncio.Event().wait()
