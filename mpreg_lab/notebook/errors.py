@@ -27,6 +27,7 @@ from mpreg_lab.types import StepName
 from mpreg_lab.values.packing.error_pickling import notes_of
 from mpreg_lab.view.formats.style import counted, listed
 from mpreg_lab.view.formats.tracebacks import Frame, folded_trace, own_frame, trace_parts
+from mpreg_lab.view.summaries.alerts import note_on_reused_inputs
 from mpreg_lab.view.summaries.failures import failure_groups, name_of, title_of
 from mpreg_lab.workflow.cell_lines import EXCERPT
 from mpreg_lab.workflow.record import StepRecord
@@ -115,6 +116,8 @@ def _failed(run: Run, cell: str, lines: Mapping[StepName, int], variable: str) -
     if others := sum(len(group.steps) for group in groups[_SHOWN:]):
         shown += [f"... and {others} more" + (f": {variable}.record.failed" if variable else ""), ""]
     shown += map(plain, run._advice_for(variable))
+    if reused := note_on_reused_inputs(run.record):
+        shown.append(plain(reused))
     # The debugger cannot show why a result was not sent, or why a reference was wrong.
     # After a timeout, it would call a function that hangs.
     failure = failed[0].failure

@@ -114,6 +114,28 @@ def test_the_changed_file_of_a_finished_item_is_named_until_it_is_read_again(sho
     assert header(shops) == []
 
 
+def test_a_rerun_that_fails_on_a_file_with_a_hidden_path_names_what_it_has_reused(shops):
+    shops.plain("def fetch(shop): return Path(f'txt.{shop}0s/atad'[::-1]).read_text()")
+    assert "reused" not in shops.plain(f"%%mpreg -o run\n{TOTALS}", fails=True)
+    assert header(shops) == []
+    edit("s02.txt", "2")
+
+    said = shops.plain(RERUN, fails=True)
+
+    assert said.count("If you have corrected an input file") == 1
+    assert "the rerun has reused fetch(shop)" in said
+    assert "after correcting a file" in header(shops)[0]
+    with pytest.raises(ValueError, match="corrected an input file"):
+        shops.shell.user_ns["run"].rerun(from_failed=True).result()
+
+
+def test_a_rerun_that_fails_without_a_reused_input_blames_no_file(shops):
+    shops.workflow("c", "text = fetch(1)\nnumber = parse('x')", "-o run", fails=True)
+
+    assert "input file" not in shops.plain(RERUN, fails=True)
+    assert header(shops) == []
+
+
 def test_the_changed_file_of_a_line_is_named(shops):
     shops.workflow("c", "text = fetch(2)\nnumber = parse(text)", "-o run", fails=True)
     edit("s02.txt", "2")

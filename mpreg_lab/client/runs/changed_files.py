@@ -3,6 +3,7 @@
 Only the cache observes which files a step opens, because that costs each step time. This module runs only for a rerun,
 and guesses: a step may have read a file if its code names a reading function, and the path consists of texts that the
 step has. So `pd.read_csv(f"data/{shop}.csv")` with the item "bern" leads to `data/bern.csv`.
+If the guess misses a corrected file, its item fails again, and `note_on_reused_inputs` names the cause.
 """
 
 # Most of these texts are no paths, and `Path.expanduser` raises for some.
@@ -141,7 +142,7 @@ def _read(function: Any, given: set[str]) -> _Code:
     """Read a function of a step. `given` names the user's functions among its arguments, which are read too."""
     names: set[str] = set()
     texts: set[str] = set()
-    with suppress(Exception):  # It reads objects of the user.
+    try:
         if isinstance(function, StandIn):
             function = function.code[0]
         parts = parts_without_data(function)
@@ -161,6 +162,8 @@ def _read(function: Any, given: set[str]) -> _Code:
             constants = _texts_in([each for each in code.co_consts if type(each) is not int])
             texts |= {text for text in constants if not _WIDTH.fullmatch(text)}
             codes += [each for each in code.co_consts if type(each) is CodeType]
+    except Exception:  # noqa: BLE001  # It reads objects of the user. Unknown code may use any file that it is given.
+        return _Code(texts, reads=True, writes=True)
     names = set(filter(str.isidentifier, names))
     has_mode = any(map(conventions.opens_file, names)) and any(map(_WRITING_MODE.fullmatch, texts))
     has_mode |= not names.isdisjoint(("O_WRONLY", "O_RDWR"))

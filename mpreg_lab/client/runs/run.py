@@ -49,6 +49,7 @@ from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
 from mpreg_lab.values.copies.differences import warn_again
 from mpreg_lab.values.payload import Payload, add_note, loaded_error, message_of
 from mpreg_lab.view.formats.style import listed
+from mpreg_lab.view.summaries.alerts import note_on_reused_inputs
 from mpreg_lab.view.summaries.failures import name_of
 from mpreg_lab.view.summaries.row_texts import alignment_warnings
 from mpreg_lab.workflow.cell_lines import EXCERPT
@@ -1043,7 +1044,7 @@ class Run(SavedRun):
         if name in skipped:
             notes.append(f"skipped because of it: {listed(self._shown_names(skipped[name]), 8)}")
         if advises and self.record.steps[name].fallback is None:
-            notes += filter(None, [self.advice])
+            notes += filter(None, [self.advice, note_on_reused_inputs(self.record)])
         for note in notes:
             add_note(error, note)
         if name.endswith("]"):  # The step of an item.

@@ -1,4 +1,4 @@
-"""Why the header of a run that has succeeded is not plain green."""
+"""Why the header of a run says more than its state."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
 from mpreg_lab.workflow.steps.notices import Notice
 from mpreg_lab.workflow.steps.output_codec import notices_in
 
+from .outlook import named_steps
 from .row_texts import warned_rows
 
 _MOST_SHOWN = 5
@@ -27,7 +28,29 @@ def alerts(record: RunRecord) -> list[Alert]:
     """Return whether the cell of a run is outdated, and whether its results may differ from plain Python's."""
     why = record.outdated or _why_mixed(record)
     outdated = [Alert(f"Outdated: {line(why, 200)}", "Run this cell again")] if why else []
+    if not why and (text := note_on_reused_inputs(record)):
+        outdated = [Alert("Inputs were reused: after correcting a file, run the cell again", text)]
     return outdated + doubt_alerts(doubts_of(record))
+
+
+def note_on_reused_inputs(record: RunRecord) -> str:
+    """Name the reused results on which a rerun has failed. Empty: there are none, or a change of them is known.
+
+    Without the cache, a rerun only guesses the files of a step, and so can miss that the user has corrected one.
+    """
+    if record.status is not RunStatus.FAILED or not record.earlier_s or _why_mixed(record):
+        return ""
+    table = record.table
+    needed: set[int] = set()
+    latest = {step._key for step in record.failed if step.fallback is None}
+    while latest := {need for row in latest for need in table.needs[row]} - needed:
+        needed |= latest
+    reused = [row for row in sorted(needed) if table.status[row] is StepStatus.REUSED]
+    unchecked = [row for row in reused if row not in table.cache or not table.cache[row].key]
+    if not unchecked:
+        return ""
+    steps = named_steps(record, unchecked)
+    return f"the rerun has reused {steps}. If you have corrected an input file, run the whole workflow again"
 
 
 def reuse_before(change: str) -> str:
