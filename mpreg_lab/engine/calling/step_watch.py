@@ -53,6 +53,7 @@ from mpreg_lab.workflow.steps.blocks import (
     set_generators,
 )
 from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, OWNER, PROCESS, ChangedArgument, Findings, Link, Slot
+from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.wrappers import name_of, owner_of, user_function, wrapper
 
 from .change_check import Change, ChangeCheck
@@ -94,12 +95,12 @@ class StepWatch:
         self._seeds = SeedWatch()
         self._of_calls: set[tuple[str, Kind]] = set()
         """The changed settings that have ended with their calls, before the end of the batch."""
+        self._warnings: dict[object, object] = {}
+        self._warned_line = ""
+        self.call = StepWatch._call if WARNS in watched else _with_registry(StepWatch._call, self._warnings)
 
     def begin(self, guards: Guards) -> None:
         """Note the variables of the function, and the process. In a cell, `end` replaces the guards' check of them."""
-        # Python would take the warnings of different lines for repeats, because `call` is the place of them all.
-        if WARNS not in self._watched:
-            globals().get("__warningregistry__", {}).clear()
         if self._has_only_files:
             return
         if WARNS in self._watched and guards.after_last is not None:
@@ -142,7 +143,7 @@ class StepWatch:
             function = partial(_call_with_files, function, self._files)
         return function if self._has_only_files else partial(_call_watched, function, self)
 
-    def call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
+    def _call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
         """Call the function, and note what it does with the global generators and its settings."""
         seeds = self._seeds
         seeds.enter()
@@ -150,6 +151,8 @@ class StepWatch:
         if states := unless_seeded or kwargs.get(GENERATORS):
             set_generators(states)
             seeds.start()  # That was no draw.
+        if self._warnings and _running_line() != self._warned_line:  # A batch can have the calls of several lines.
+            self._warnings.clear()
         variables = copy_context()
         stopwatch = current_stopwatch()
         stopwatch.start()
@@ -157,6 +160,8 @@ class StepWatch:
             result = function(*args, **kwargs)
         finally:
             stopwatch.stop()
+            if self._warnings:
+                self._warned_line = _running_line()
         if self._noted is not None and self._settings.may_have_changed(variables):
             self._of_calls.update(self._noted[1].changes_of_context())
         if type(result) is dict and GENERATORS in result:
@@ -267,10 +272,23 @@ class StepWatch:
             output.add_notice(Findings(arguments, links, changes, has_copies, not program.is_here))
 
 
+def _running_line() -> str:
+    return line_of(current_step().step) if is_in_step() else ""
+
+
+def _with_registry(function: Callable[..., Any], warnings: dict[object, object]) -> Callable[..., Any]:
+    """Return a copy of a function of this module that notes its warnings in a dict of its own.
+
+    `_call` is the place of the warnings of all lines, so Python would take them for repeats. It notes them among the
+    global variables, which steps that run at the same time must therefore not share.
+    """
+    return FunctionType(function.__code__, globals() | {"__warningregistry__": warnings})
+
+
 @wrapper
 def _call_watched(function: Callable[..., Any], watch: StepWatch, /, *args: Any, **kwargs: Any) -> Any:
     compare = watch.note_arguments(args, kwargs)
-    result = watch.call(function, args, kwargs)
+    result = watch.call(watch, function, args, kwargs)
     if compare is not None:
         is_held = has_other_holders(result)
         compare(result, is_held)
