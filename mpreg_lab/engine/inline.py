@@ -156,6 +156,7 @@ class InlineRun:
                 return False
             raise
         except Exception as error:  # noqa: BLE001  # a user's function
+            left_s = runtime.monotonic()
             ended_s = driver.now_s
             event = Raised(
                 ended_s,
@@ -175,12 +176,13 @@ class InlineRun:
             if text := notice_of_delay(step, event):
                 user_line().warn(text)
         else:
+            left_s = runtime.monotonic()  # First, so that the overhead lies within the time of the step.
             ended_s = driver.now_s
             event = Returned(ended_s, piece.key, piece.attempt, started_s, ended_s, value)
         finally:
             leave_step()
         is_measured = ended_s - started_s >= MEASURED_S and not _is_time_virtual()
-        if is_measured and (overhead := overhead_of(stopwatch, began_s, runtime.monotonic())):
+        if is_measured and (overhead := overhead_of(stopwatch, began_s, left_s)):
             event = replace(event, usage=Usage(overhead=overhead))
         # A sync function blocks the event loop, so its timeout may be due before the result is processed.
         driver.feed([event] if step.timeout_s is None else [Tick(ended_s), event])
