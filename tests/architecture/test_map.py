@@ -11,6 +11,8 @@ ROOT = Path(__file__).parents[2]
 
 def test_the_architecture_page_names_what_exists():
     page = (ROOT / "docs/internals/architecture.md").read_text(encoding="utf-8")
+    contributing = (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
+    page += contributing.split("\n## Where to look\n")[1].partition("\n## ")[0]
     spans = set(re.findall(r"`([\w./]+)`", page))
     files = {span for span in spans if "/" in span}
     names = {span for span in spans if re.fullmatch(r"[A-Z]\w+(\.\w+)?", span)}
