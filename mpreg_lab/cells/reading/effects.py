@@ -167,14 +167,24 @@ class Reader:
     Args:
         mentioned: All names in the cell. Other variables that functions assign belong to the node.
         skipped: The positions of calls that the notebook makes itself, in order.
+        may_be_cached: Whether a bare call such as `confusion_matrix(truth, guess)` counts as a change of its first
+            argument. Caches have the results of the steps that follow from this, and other steps have other keys.
 
     Attributes:
         variables: The current values of the names so far.
         carries: Why the last statement may depend on its process, or leave something in it. None: it does not.
     """
 
-    def __init__(self, existing: Existing, mentioned: Collection[str], skipped: Collection[object] = ()) -> None:
+    def __init__(
+        self,
+        existing: Existing,
+        mentioned: Collection[str],
+        skipped: Collection[object] = (),
+        *,
+        may_be_cached: bool = True,
+    ) -> None:
         self._existing, self._mentioned, self._skipped = existing, mentioned, skipped
+        self._may_be_cached = may_be_cached
         self.variables: dict[str, Value] = {}
         self.carries: Reason | None = None
         self._effects, self._frame = Effects(), _Frame()
@@ -967,7 +977,8 @@ class Reader:
         if conventions.changes_first_argument(name) and call.args and (call.is_unused or name != "shuffle"):
             self._change(call.args[0], stored)
         elif call.is_unused and call.origin and call.args and not has_purpose and not self._calls:
-            if not (conventions.only_reads(name) or call.origin.startswith("builtins.") or call.keeps_arguments()):
+            only_looks = not self._may_be_cached and call.keeps_arguments()
+            if not (only_looks or conventions.only_reads(name) or call.origin.startswith("builtins.")):
                 self._change(frozenset(each for each in call.args[0] if not each.code), is_hidden=True)
         elif name in IDENTITY_FUNCTIONS or name in ("shares_memory", "may_share_memory"):
             if self._calls:

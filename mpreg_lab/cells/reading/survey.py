@@ -144,9 +144,9 @@ class _Notebook(Existing):
 class Surveyor(Reader):
     """Reads the statements of a cell, or their pieces, in order."""
 
-    def __init__(self, namespace: Mapping[str, object]) -> None:
+    def __init__(self, namespace: Mapping[str, object], *, may_be_cached: bool = True) -> None:
         self._notebook = _Notebook(namespace)
-        super().__init__(self._notebook, mentioned=())
+        super().__init__(self._notebook, mentioned=(), may_be_cached=may_be_cached)
         self._facts = Facts()
         self._logs_to_file = _has_log_file()
         self._stored: list[tuple[Object, Value]] = []

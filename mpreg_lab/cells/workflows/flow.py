@@ -139,7 +139,7 @@ class Rules:
     Attributes:
         assigns: Whether its variables become those of the notebook.
         has_only_steps: Whether it is a cell of steps only. Then only the changes that it shows to later lines count.
-        skipped: See `Reader`.
+        skipped, may_be_cached: See `Reader`.
         unsendable: Returns whether a value of the notebook cannot be sent, given whether it is an argument.
         seeded: The global generators that have a seed before the cell.
         on_nodes: The positions of definitions that cannot run in the notebook.
@@ -157,6 +157,7 @@ class Rules:
     here: int = 0
     reason: str = ""
     stated: Sequence[Stated] = ()
+    may_be_cached: bool = True
 
 
 def flow_of(written: Sequence[Written], namespace: Mapping[str, object], rules: Rules) -> Flow:
@@ -200,7 +201,7 @@ class Flow:
         self._hooked: dict[Object, int] = {}
         self._makers: dict[Object, Statement] = {}
         self._existing = Existing(namespace)
-        self._reader = Reader(self._existing, self._last_use, rules.skipped)
+        self._reader = Reader(self._existing, self._last_use, rules.skipped, may_be_cached=rules.may_be_cached)
         self._values: dict[str, Value] = {}
         """The variables that the cell has assigned before the current statement."""
         for position, each in enumerate(written):

@@ -222,6 +222,7 @@ def parse(
     defers_annotations: bool = False,
     seeded: tuple[str, ...] | None = None,
     has_stages: bool = False,
+    may_be_cached: bool = False,
 ) -> Draft:
     """Parse the text of a cell without evaluating it.
 
@@ -231,7 +232,7 @@ def parse(
         earlier: The names in `namespace` that are from earlier workflow cells, so that no cluster finds them by name.
         unsendable: See `Rules`. Lines that use such a value run in the notebook.
         stays: Why all statements must run in the notebook. Empty: they need not.
-        defers_annotations, has_stages: See `Source`.
+        defers_annotations, has_stages, may_be_cached: See `Source`.
         seeded: See `Source`. None: no magic has observed them, so the history in `namespace` is the hint.
 
     Raises:
@@ -239,6 +240,7 @@ def parse(
     """
     source = Source(text, namespace)
     source.defers_annotations, source.has_stages = defers_annotations, has_stages
+    source.may_be_cached = may_be_cached
     if seeded is None and type(history := namespace.get("In")) is list:
         seeded = seeded_in(history, namespace)
     source.seeded = seeded or ()

@@ -67,6 +67,7 @@ class Source:
         defers_annotations: Whether an earlier cell has imported `annotations` from `__future__`.
         has_stages: Whether its loops get stages, so that their lines can have options.
         seeded: The global generators that have a seed.
+        may_be_cached: Whether its steps may use the cache. See `Reader`.
     """
 
     def __init__(self, text: str, namespace: Mapping[str, object] = MappingProxyType({})) -> None:
@@ -75,6 +76,7 @@ class Source:
         self.doubts: list[str] = []
         self.defers_annotations = False
         self.has_stages = False
+        self.may_be_cached = True
         self.seeded: tuple[str, ...] = ()
         self.text = dedented(text)
         self.lines = re.split(r"\r\n?|\n", self.text)

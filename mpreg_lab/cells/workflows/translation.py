@@ -133,6 +133,7 @@ def translate(
         return cell  # Its validation names the cycle.
     has_only_steps = cell is not None and ordered is not None and not assigns and cell.lines.keys() >= {*earlier}
     rules = Rules(assigns, has_only_steps, unsendable=unsendable, seeded=source.seeded, stated=stated)
+    rules.may_be_cached = source.may_be_cached
     if stays:
         rules = dataclasses.replace(rules, here=len(written), reason=stays)
     if not has_only_steps:

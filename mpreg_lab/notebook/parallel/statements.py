@@ -90,7 +90,7 @@ def _names_of(nodes: Sequence[ast.stmt], namespace: Mapping[str, object]) -> lis
     variables = dict(namespace)
     code = _without_data(variables)
     existing = Existing(code | {"__name__": variables.get("__name__")})
-    reader = Reader(existing, ())
+    reader = Reader(existing, (), may_be_cached=False)
     reader.variables = {name: new() for name in variables.keys() - code.keys()}
     try:
         return [_read(reader, node, is_last=node is nodes[-1]) for node in nodes]

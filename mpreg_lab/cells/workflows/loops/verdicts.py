@@ -204,7 +204,7 @@ class _Finder:
     def __init__(self, flow: Flow, groups: Sequence[list[Statement]], namespace: Mapping[str, object]) -> None:
         self._flow, self._namespace = flow, namespace
         self._groups = {statement: group for group in groups for statement in group}
-        self._surveyor = Surveyor(namespace)
+        self._surveyor = Surveyor(namespace, may_be_cached=flow.rules.may_be_cached)
         self._facts: dict[Statement, Facts] = {}
         self._divided: list[Verdict] = []
         sets_seed = any(Act.SEEDS in each.effects.acts for each in (*self._flow.here, *self._flow.steps))
