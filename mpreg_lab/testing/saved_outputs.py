@@ -30,6 +30,8 @@ PATTERNS = {
     r"(?m)^ *graph +(?:o(?:n|ff) +off\b|whether parallel cells ).*\n": "",
     r" *<tr>\s*<th>graph</th>\s*<td>o(?:n|ff)<(?s:.*?)</tr>\n": "",
     r"  --graph +Show the lines of the cell(?s:.*?)the cell fails\n": "",
+    # Which node gets a step depends on which one was free.
+    r"( on node (?:'|&#x27;)node-)\d+": r"\1",
     r'<span data-rounded="([^"]*)">[^<]*</span>': r"\1",
     # Messages whose words have changed.
     r"replaced by (?:'<left out>'|&#x27;&lt;left out&gt;&#x27;)": "left out",
@@ -46,8 +48,10 @@ _PASSING = re.compile(
     r'|<div class="mpreg-run-static"><section class="mpreg-added">'  # The graph of the notebook.
 )
 _PARALLEL = re.compile(r"^\s*%%mpreg_parallel\b", re.MULTILINE)
+_ON_NOTEBOOK = '<span class="mpreg-timing">notebook</span>'
+"""The node of the lines in the graph of a parallel cell."""
 _IN_PROGRESS = re.compile(r"\d of [\d,]+ done")
-_INTERNAL_NAME = re.compile(r"\bsent function\b|step 'each |steps failed: (.*, )?each ")
+_INTERNAL_NAME = re.compile(r"\bsent function\b|step (?:'|&#x27;)each |steps failed: (.*, )?each ")
 """Names that the errors of earlier releases have in place of the user's words."""
 
 
@@ -75,10 +79,9 @@ class CellComparison:
         for (output, view), (_, earlier) in zip(new_views, saved_views, strict=False):
             metadata = output.get("metadata", {})
             self._reduce(view, earlier, metadata.get("text/html", metadata).get(HINTS), has_raised=has_raised)
+            _match_errors(view, earlier)
         if any(_INTERNAL_NAME.search(output.get("evalue", "")) for output in saved):
             new, saved = _without_error_texts(new), _without_error_texts(saved)
-            for _, view in (*new_views, *saved_views):
-                view.errors = set()
         new = _with_saved_progress(new, saved)
         # Views come last, because that of a slow run takes the place of its progress line, above other outputs.
         for outputs, views in ((new, new_views), (saved, saved_views)):
@@ -115,7 +118,10 @@ class CellComparison:
         if output["output_type"] != "display_data":
             return False
         if _PARALLEL.search(self.source):
-            return view is not None or html.startswith('<div class="mpreg-run-static">')
+            if view is None:  # The view of a loop has iterations in place of steps.
+                return html.startswith('<div class="mpreg-run-static">')
+            if not html or _ON_NOTEBOOK in html:
+                return True
         return view is not None and view.headline.startswith("joblib, ")
 
     def _reduce(self, new: SavedView, saved: SavedView, hints: Mapping[str, Any] | None, *, has_raised: bool) -> None:
@@ -125,16 +131,20 @@ class CellComparison:
             return
         if hints is None:  # The run is not that of a cell.
             return
-        new.printed = saved.printed = []  # The cell has these prints too.
         is_divided = is_divided_differently(new, saved)
         leave_out_stages(new, saved, set(hints["lines"]), self.sources, has_raised=has_raised)
         # The rows say what the counts do, unless the table is cut.
         has_stages = hints["has_stages"] or new.stages or saved.stages
         new.has_counts = saved.has_counts = new.is_cut and not has_stages and not is_divided
+        # The cell of a run has these prints too. Releases give warnings different places.
+        has_warning = any("Warning: " in text for text in (*new.printed, *saved.printed))
+        if "%%mpreg" in self.source or has_stages or is_divided or has_warning:
+            new.printed = saved.printed = []
         if is_divided:
             new.rows = saved.rows = []
             if has_raised:  # A joined step stops at its first error.
                 new.errors = saved.errors = set()
+                new.failed_items = saved.failed_items = {}
         # 1.0.0 did not show the results that a cell only assigns if one of its lines waits for another.
         has_more_results = hints["shows_results_after_wait"] and new.results.keys() > saved.results.keys()
         if is_divided or has_more_results:
@@ -143,8 +153,25 @@ class CellComparison:
                 view.results = {name: view.results[name] for name in common}
 
 
+def _match_errors(new: SavedView, saved: SavedView) -> None:
+    """Keep the failed items of the lines that both views have. Of reworded errors, keep only the types."""
+    is_reworded = any(map(_INTERNAL_NAME.search, saved.errors))
+    common = [name for name, text in saved.failed_items.items() if not _INTERNAL_NAME.search(text)]
+    common = [name for name in common if name in new.failed_items]
+    for view in (new, saved):
+        view.failed_items = {name: view.failed_items[name] for name in common}
+        if is_reworded:
+            view.errors = {error.partition(":")[0] for error in view.errors}
+
+
 def _without_error_texts(outputs: Sequence[Output]) -> list[Output]:
-    return [changed(output, evalue="") if "evalue" in output else output for output in outputs]
+    """Return the outputs without the messages of errors, except the number of failed steps."""
+    return [
+        changed(output, evalue="".join(re.findall(r"^\d+ steps failed", output["evalue"])))
+        if "evalue" in output
+        else output
+        for output in outputs
+    ]
 
 
 def _with_saved_progress(new: Sequence[Output], saved: Sequence[Output]) -> list[Output]:

@@ -53,6 +53,7 @@ class SavedView:
     Attributes:
         mime_type: The form from which it was read.
         errors: Their types and messages.
+        failed_items: For each line or stage, the steps that have failed, with their messages.
         results: Their markup, by name.
         printed: What the steps have printed.
         others: Further facts about the steps that do not depend on stages.
@@ -65,6 +66,7 @@ class SavedView:
     headline: str
     rows: list[Row] = field(default_factory=list)
     errors: set[str] = field(default_factory=set)
+    failed_items: dict[str, str] = field(default_factory=dict)
     results: dict[str, str] = field(default_factory=dict)
     others: list[str] = field(default_factory=list)
     printed: list[str] = field(default_factory=list)
@@ -72,9 +74,22 @@ class SavedView:
     is_cut: bool = False
     stages: list[Row] = field(default_factory=list)
 
+    def add_error(self, step: str, error: str, others: str) -> None:
+        """Note the error of a step, and what the view says about the further steps with that kind of error."""
+        self.errors.add(error)
+        if item := _ITEM.fullmatch(step):
+            loop = f"{item['line']}[]"
+        elif _ITEM_OF_STAGE.fullmatch(step):
+            # Whether later items still run depends on the division of their loop.
+            self.failed_items.setdefault(step.rpartition(" for ")[0], f"{step}{error}")
+            return
+        else:
+            loop = step
+        self.failed_items[loop] = f"{self.failed_items.get(loop, '')}{step}{error}{others}"
+
     def text(self, *, has_steps: bool = True) -> str:
         """Return what nbval compares."""
-        parts = [*sorted(self.errors), *self.results.values(), *self.printed]
+        parts = [*sorted(self.errors), *self.failed_items.values(), *self.results.values(), *self.printed]
         if has_steps:
             headline = self.headline if self.has_counts else _COUNTS.sub("", self.headline)
             rows = sorted(" | ".join(vars(row).values()) for row in self.rows)
@@ -91,8 +106,8 @@ def read_view(data: Mapping[str, Any]) -> SavedView | None:
 
 def is_divided_differently(new: SavedView, saved: SavedView) -> bool:
     """Return whether two views have different steps, and joined lines can be the cause."""
-    new_names = {row.name for row in new.rows}
-    saved_names = {row.name for row in saved.rows}
+    new_names = set(map(_line_of, new.rows))
+    saved_names = set(map(_line_of, saved.rows))
     unmatched = new_names ^ saved_names
     if any(name.endswith(" …") for name in unmatched):
         return True
@@ -103,6 +118,12 @@ def is_divided_differently(new: SavedView, saved: SavedView) -> bool:
         return True
     # A joined step can keep its name although it has lost a line. `for x in xs: …` is usually one statement.
     return bool(unmatched) and any(name.endswith(" …") and not name.endswith(": …") for name in saved_names)
+
+
+def _line_of(row: Row) -> str:
+    """Return the name of a step, with `[]` in place of its item. No division explains other items."""
+    item = _ITEM.fullmatch(row.name)
+    return f"{item['line']}[]" if item else row.name
 
 
 def leave_out_stages(
@@ -249,7 +270,9 @@ def _from_html(html: str) -> SavedView | None:
     for part in found["parts"].split(_PART)[1:]:
         name, _, markup = part.partition("</b>")
         if name.startswith("✕ "):
-            view.errors.add(markup.partition("</div>")[0])
+            error, _, below = markup.partition("</div>")
+            others = re.match(r'<div style="white-space:pre-wrap">.*?</div>', below)
+            view.add_error(name.removeprefix("✕ "), error, others[0] if others else "")
         else:
             view.results[name] = part
     head, *lines = (re.findall(r"<t[hd] [^>]*>(.*?)</t[hd]>", row) for row in found["table"].split("</tr>")[:-1])
@@ -279,7 +302,9 @@ def _from_text(text: str) -> SavedView | None:
         if _BOX.fullmatch(lines[0]):
             view.rows += [row for box in map(_BOX.fullmatch, lines) if box for row in _rows_of(box)]
         elif lines[0].startswith("✕ "):
-            view.errors.add(next((line for line in lines if re.match(r"  [\w.]+(: |$)", line)), ""))
+            error = next((line for line in lines if re.match(r"  [\w.]+(: |$)", line)), "")
+            step = re.sub(r"^✕ | failed(?: on .*|, after .*)?$", "", lines[0])
+            view.add_error(step, error, section.partition("\n  The same")[2])
         elif lines[0].endswith(" printed"):
             view.printed.append(section)
         elif lines[0] != "Faults" and lines[0][:1] not in _STATES:  # Faults have times, and a box may lack a function.

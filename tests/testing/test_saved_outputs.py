@@ -35,6 +35,7 @@ def test_a_note_is_ignored_on_either_side_but_a_print_is_not(line, is_ignored):
         (["a = f() …"], ["a = f() …", "c"], True),
         (["a = f() …"], ["a = f() …"], False),
         (["a", "b"], ["a"], False),
+        (["a = f() …", "b[0]"], ["a = f() …", "b[0]", "b[1]"], False),
     ],
 )
 def test_only_joined_lines_explain_other_steps(saved, new, is_divided):

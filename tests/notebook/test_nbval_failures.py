@@ -1,0 +1,54 @@
+"""Without a sanitize file, nbval fails a cell whose view has another failed item, message or print."""
+
+import os
+import re
+import subprocess
+import sys
+
+import nbformat
+import pytest
+from nbformat.v4 import new_code_cell, new_notebook
+
+from scripts.notebooks import execute
+from tests.support.environments import ROOT
+
+SETUP = """%load_ext mpreg_lab
+from mpreg_lab import LocalCluster, Step, Workflow
+cluster = LocalCluster(1)
+def check(x, wrong, message="wrong"):
+    if x in wrong:
+        raise ValueError(message)
+def twice(x):
+    return 2 * x
+cluster.register(twice)
+N = 1"""
+RAISING = [
+    "%%mpreg\na = [check(x, [N]) for x in range(3)]",
+    "%%mpreg --plain\nb = [check(x, [N]) for x in range(3)]",
+    "%%mpreg\nc = [check(x, [0, 1], x * N) for x in range(3)]",
+    "%%mpreg\nd = []\nfor n in range(3):\n    y = twice(n)\n    z = check(y, [2 * N])\n    d.append(z)",
+]
+SUCCEEDING = [
+    "%%mpreg\ne = [check(x, [0, N]) | on_error(None) for x in range(3)]",
+    "%%mpreg_parallel --graph\ndisplay(cluster.run(Workflow([Step('f', 'twice', (N,))])))",
+    "%%mpreg -o run\nprint(N)",
+    "run",
+]
+
+
+@pytest.mark.slow
+def test_each_cell_passes_until_a_setting_changes_its_view(tmp_path):
+    cells = [new_code_cell(code, metadata={"tags": ["raises-exception"]}) for code in RAISING]
+    cells += map(new_code_cell, SUCCEEDING)
+    saved = execute(new_notebook(cells=[new_code_cell(SETUP), *cells]), tmp_path)
+    nbformat.write(saved, tmp_path / "same.ipynb")
+    saved.cells[0].source = SETUP.replace("N = 1", "N = 2")
+    nbformat.write(saved, tmp_path / "edited.ipynb")
+    command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
+    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+
+    ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+
+    failed = re.findall(r"^FAILED \S*?(\w+)\.ipynb::Cell (\d+)", ran.stdout, re.MULTILINE)
+    assert failed == [("edited", str(number + 1)) for number in range(len(cells))], ran.stdout
+    assert ran.stdout.count("Cell outputs differ") >= len(cells)
