@@ -39,6 +39,13 @@ class Request(NamedTuple):
     deleted: tuple[str, ...] = ()
 
 
+class Released(NamedTuple):
+    """What a released view has shown, and whether an id proves that its cell is running again."""
+
+    shown: object
+    is_certain: bool
+
+
 class _Queue:
     """Tells whether a request was sent before the previous cell had ended. The front end has a clock of its own."""
 
@@ -73,7 +80,7 @@ _replaced: set[int] = set()
 """The turns whose cells have run again under another key."""
 
 
-def begin_cell(cell: str | None, text: str) -> list[object]:
+def begin_cell(cell: str | None, text: str) -> list[Released]:
     """Note that a cell starts. Release its views, because the page removes its outputs, and return what they showed."""
     global cell_id, _key  # A kernel runs one cell at a time.
     cell_id = cell
@@ -87,10 +94,10 @@ def begin_cell(cell: str | None, text: str) -> list[object]:
     for turn, (key, views) in tuple(_views.items()):
         is_same = key == _key and (cell or (turn < request.batch and not request.is_of_program))
         if is_same or turn in _replaced or key in request.deleted:
-            released += views
+            released += [(release, key == cell) for release in views]
             del _views[turn]
     _replaced.clear()
-    return [shown for release in released if (shown := release()) is not None]
+    return [Released(shown, is_certain) for release, is_certain in released if (shown := release()) is not None]
 
 
 def next_request(cell: str | None) -> Request:

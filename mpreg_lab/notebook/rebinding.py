@@ -16,9 +16,10 @@ from mpreg_lab.client.calls.futures import CallFuture
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.cluster.local import Launched, running_clusters
 from mpreg_lab.values.inspection.libraries import imported
+from mpreg_lab.workflow.record import StepStatus
 
 from . import current_cell
-from .current_cell import release_with_cell
+from .current_cell import Released, release_with_cell
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
@@ -27,6 +28,18 @@ _OUTPUT = re.compile(r"_{1,3}|_\d+")
 """The names under which IPython keeps outputs. A name such as `_first` is a variable of the user."""
 _IDLE_S = 0.2
 """The views learn of plain cells when the kernel has been idle for this time, so that no cell waits for them."""
+_SMALL_RUN_BYTES = 1_000_000
+"""A run with less data stays in `Out`, unless its cell has certainly run again."""
+
+
+def _may_be_large(shown: object) -> bool:
+    """Whether an object is a run whose release may free much memory. Nodes on threads do not report sizes."""
+    if not isinstance(shown, Run):
+        return False
+    usages = shown.record.table.usage.copy().values()
+    if not shown.done or (shown.record.count(StepStatus.DONE) and all(each.out_bytes is None for each in usages)):
+        return True
+    return sum((each.in_bytes or 0) + (each.out_bytes or 0) for each in usages) >= _SMALL_RUN_BYTES
 
 
 def _active_calls() -> list[CallFuture]:
@@ -62,13 +75,15 @@ class Rebinding:
         self._made: dict[str, list[weakref.ref[Launched]]] = {}  # By cell.
         self._idle: asyncio.TimerHandle | None = None
 
-    def before_cell(self, released: Iterable[object]) -> None:
+    def before_cell(self, released: Iterable[Released]) -> None:
         """Note the state before a cell, and forget what the views of its last execution have shown."""
         if self._idle is not None:
             self._idle.cancel()
         self._update_names()
-        for shown in released:
-            self._forget_output(shown)
+        for shown, is_certain in released:
+            # An equal text can be a further cell with other settings, whose user compares `Out[3]` with `Out[5]`.
+            if is_certain or _may_be_large(shown):
+                self._forget_output(shown)
         self._named = [weakref.ref(cluster) for cluster in self._in_variables()]
         self._running = frozenset(id(cluster) for cluster in running_clusters())
         self._calls = weakref.WeakSet(_active_calls())

@@ -75,3 +75,16 @@ def test_a_copy_replaces_a_cell_only_if_jupyterlab_has_reported_its_deletion(ker
     run_cell(kernel, "assert not user.record.outdated")
     run_in_lab(kernel, load, "pasted", deleted=["original"])
     run_cell(kernel, "assert user.record.outdated")
+
+
+def test_without_ids_only_large_runs_of_an_equal_text_leave_the_output_history(kernel):
+    run_cell(kernel, "from mpreg_lab import LocalCluster\napart = LocalCluster(1, processes=True)\nnumbers = []")
+    try:
+        for size in (900_000, 1_100_000, 1):
+            run_cell(kernel, f"size = {size}\ndef zeros(n): return bytes(n)")
+            run_cell(kernel, "%%mpreg --cluster apart\ndata = zeros(size)")
+            run_cell(kernel, "numbers.append(max(Out))")
+
+        run_cell(kernel, "assert [len(Out[n]['data']) for n in numbers if n in Out] == [900_000, 1]")
+    finally:
+        run_cell(kernel, "apart.stop()")
