@@ -97,7 +97,19 @@ class StepWatch:
         """The changed settings that have ended with their calls, before the end of the batch."""
         self._warnings: dict[object, object] = {}
         self._warned_line = ""
-        self.call = StepWatch._call if WARNS in watched else _with_registry(StepWatch._call, self._warnings)
+        self.call = self._with_own_warnings(StepWatch._call)
+
+    def _with_own_warnings(self, caller: Callable[..., Any]) -> Callable[..., Any]:
+        """In a cell, return a copy of a function of this module that notes its warnings in this watch.
+
+        The caller is the place of the warnings of all lines, so Python would take them for repeats. It notes them among
+        the global variables, which steps that run at the same time must therefore not share.
+        """
+        if WARNS in self._watched:
+            return caller
+        copy = FunctionType(caller.__code__, globals() | {"__warningregistry__": self._warnings})
+        vars(copy).update(vars(caller))
+        return copy
 
     def begin(self, guards: Guards) -> None:
         """Note the variables of the function, and the process. In a cell, `end` replaces the guards' check of them."""
@@ -140,7 +152,7 @@ class StepWatch:
     def around(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Return a function that also watches the arguments of each call."""
         if self._files is not None:
-            function = partial(_call_with_files, function, self._files)
+            function = partial(self._with_own_warnings(_call_with_files), function, self._files)
         return function if self._has_only_files else partial(_call_watched, function, self)
 
     def _call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
@@ -274,15 +286,6 @@ class StepWatch:
 
 def _running_line() -> str:
     return line_of(current_step().step) if is_in_step() else ""
-
-
-def _with_registry(function: Callable[..., Any], warnings: dict[object, object]) -> Callable[..., Any]:
-    """Return a copy of a function of this module that notes its warnings in a dict of its own.
-
-    `_call` is the place of the warnings of all lines, so Python would take them for repeats. It notes them among the
-    global variables, which steps that run at the same time must therefore not share.
-    """
-    return FunctionType(function.__code__, globals() | {"__warningregistry__": warnings})
 
 
 @wrapper
