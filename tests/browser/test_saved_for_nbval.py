@@ -18,7 +18,7 @@ os.environ["MPREG_STORE"] = {store!r}
 from joblib import Parallel, delayed
 from mpreg_lab import parallel_map
 FACTOR = 2
-PAUSE_S = 1.3
+PAUSE_S = 2
 def scale(x, pause_s=0):
     time.sleep(pause_s)
     return FACTOR * x
@@ -52,7 +52,7 @@ def test_a_saved_notebook_passes_until_its_results_change(lab: Lab, tmp_path: Pa
     assert "mpreg-saved-note" in str(saved.cells[4].outputs)
     assert "joblib, 2 steps" in str(saved.cells[5].outputs)
     setup = saved.cells[0]
-    setup.source = setup.source.replace("PAUSE_S = 1.3", "PAUSE_S = 0")  # A faster machine.
+    setup.source = setup.source.replace("PAUSE_S = 2", "PAUSE_S = 0")  # A faster machine.
     nbformat.write(saved, tmp_path / "same.ipynb")
     setup.source = setup.source.replace("FACTOR = 2", "FACTOR = 3")
     nbformat.write(saved, tmp_path / "edited.ipynb")

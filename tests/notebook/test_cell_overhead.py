@@ -36,6 +36,7 @@ def test_a_cell_that_has_lost_says_so_once(cells, monkeypatch):
         return lost_time.lost_time(record, times._replace(total_s=0.01))
 
     monkeypatch.setenv("MPREG_PROGRESS", "on")
+    monkeypatch.setattr(advice, "_said", set())
     monkeypatch.setattr(advice, "lost_time", in_no_time)
     monkeypatch.setattr(cell_clock, "SHORTEST_S", 0)
     monkeypatch.setattr(lost_time, "SHORTEST_S", 0)

@@ -20,6 +20,13 @@ import numpy as np, pandas as pd, pyarrow as pa, scipy.io
 from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.figure import Figure
 from sklearn import datasets
+from mpreg_lab import running_clusters
+from tests.support.waiting import until
+def behind(step, value):
+    until(lambda: any(has_finished(run, step) for run in list(running_clusters()[-1].runs)))
+    return value
+def has_finished(run, step):
+    return run.status == "running" and step in run.record.steps and run.record.steps[step].status == "done"
 def late(value):
     time.sleep(0.3)
     return value
@@ -29,12 +36,16 @@ def store(path, n):
     file.close()
     return n
 def empty(n):
+    late(n)  # Within one tick of the file system's clock, a second write would leave no trace.
     pa.output_stream("native.bin").close()
-    return late(n)
+    return n
 def size(path): return len(pathlib.Path(path).read_bytes())
 def via(path, n):
     late(store(path, n))
     return size(path)
+def overtaken(path, n):
+    time.sleep(1.5)
+    return via(path, n)
 def rows(path, n):
     datasets.dump_svmlight_file(np.eye(n), np.ones(n), f=path)
     return datasets.load_svmlight_file(late(path))[0].shape[0]
@@ -93,7 +104,7 @@ def test_a_line_that_overtakes_an_unlisted_writer_gets_a_warning(notebook):
         "a = store('new.nc', n)\nb = os.path.exists('new.nc')": "new.nc",
         STAGES.replace("n in", "k in").format("late(store(f'{k}.nc', n))") + "\nb = size('2.nc')": "2.nc",
     }.items():
-        assert repr(file) in warned(notebook, f"n = late(1)\n{lines}"), lines
+        assert repr(file) in warned(notebook, f"n = behind('b', 1)\n{lines}"), lines
 
 
 @on_both
@@ -106,7 +117,7 @@ def test_items_that_share_the_file_of_an_unlisted_writer_get_a_warning(notebook)
 def test_a_stage_that_overtakes_the_writer_of_its_own_item_gets_a_warning(notebook):
     loop = "out = {}\nfor n in (1, 2):\n    a = via(f'{n}.nc', n)\n    b = late(size(f'{n}.nc'))\n    out[n] = a, b"
 
-    assert ".nc'" in warned(notebook, loop)
+    assert ".nc'" in warned(notebook, loop.replace("via(", "overtaken("))
     assert not warned(notebook, loop.replace("size(f'{n}.nc')", "size(f'{n}.nc') + a"))
 
 
@@ -165,6 +176,7 @@ def test_a_loop_that_a_release_has_cached_without_its_files_runs_once_more(noteb
 
 def test_the_cache_of_a_library_gives_no_warning(notebook):
     run(notebook, "import joblib, statistics\ncached_mean = joblib.Memory('kept', verbose=0).cache(statistics.mean)")
+    run(notebook, "cached_mean([0])")  # First calls that overlap can clear each other's folder.
 
     assert not warned(notebook, FAN_OUT.format("late(cached_mean([1, 2]) + n)"))
     assert "out[2]" in notebook.user_ns["run"].record.steps

@@ -8,10 +8,11 @@ from pathlib import Path
 
 import psutil
 import pytest
+import threadpoolctl
 from IPython.core.interactiveshell import InteractiveShell
 from IPython.utils.capture import capture_output
 
-from mpreg_lab import LocalCluster, Step, Workflow
+from mpreg_lab import LocalCluster, Step, Workflow, earlier_cells
 from mpreg_lab.engine.settings.thread_pools import VARIABLES
 from mpreg_lab.errors import MpregError
 from mpreg_lab.system.machine import physical_cores, usable_processors
@@ -52,7 +53,9 @@ def _no_limits():
     with pytest.MonkeyPatch.context() as patch:
         for name in VARIABLES:
             patch.delenv(name, raising=False)
-        yield
+        # Fits on several threads restore each other's limits, so an earlier test can leave one in this process.
+        with threadpoolctl.threadpool_limits(ALL):
+            yield
 
 
 class Notebook:
@@ -73,6 +76,7 @@ class Notebook:
 def notebook(_no_limits):
     notebook = Notebook()
     notebook("%load_ext mpreg_lab")
+    earlier_cells.forget()  # The cells of earlier tests would count as seeds of this notebook.
     notebook(SETUP)
     notebook(f"%mpreg start {ALL} --processes")
     yield notebook
@@ -149,6 +153,17 @@ def test_the_share_is_in_the_panel_of_a_step_and_in_no_cache_key(notebook):
     assert notebook.workflow("found = limit('key')", "--cache --jobs 1") == ALL
 
 
+@pytest.fixture
+def _patient_home(notebook):
+    """Let the first node keep a step that waits. On a busy machine, it would hand it back from behind a brief line."""
+    home = notebook.shell.user_ns["cluster"].options(node="node-1")
+    code = "from mpreg_lab.node.execution import executor; executor._IDLE_TICKS += change"
+    home.submit(exec, code, {"change": 10_000}).result()
+    yield
+    home.submit(exec, code, {"change": -10_000}).result()
+
+
+@pytest.mark.usefixtures("_patient_home")
 def test_lone_steps_have_a_home_unless_their_data_is_elsewhere(notebook):
     text = "a = numbers(3)\nprint(len(a))\nb = sorted(a)\nfound = process(b)"
     homes = {notebook.workflow(text) for _ in range(4)} | {notebook("[found] = parallel_map(process, [0])")}

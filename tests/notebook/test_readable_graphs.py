@@ -31,7 +31,9 @@ def texts_of(picture):
     return [text.text for text in ElementTree.fromstring(picture).iterfind(".//{*}text")]
 
 
-def test_the_file_of_a_long_cell_is_condensed_with_either_magic(cell, shell):  # noqa: F811
+def test_the_file_of_a_long_cell_is_condensed_with_either_magic(cell, shell, monkeypatch):  # noqa: F811
+    # On a busy machine, a print can take long enough to get a box of its own.
+    monkeypatch.setattr("mpreg_lab.view.summaries.long_cells._NOTICED_S", 0.49)
     run(shell, SETUP)
     for magic in ("%%mpreg_workflow --assign", "%%mpreg_parallel --graph"):
         with capture_output():

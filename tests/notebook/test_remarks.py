@@ -72,7 +72,7 @@ def test_a_cell_that_captures_its_output_gets_the_text(outputs_of):
 
 
 def test_a_python_warning_is_in_the_header_unless_a_filter_ignores_it(outputs_of):
-    outputs_of("%env PYTHONHASHSEED=random")  # A nanny of Dask in an earlier test leaves a fixed seed, which is safe.
+    outputs_of("%env PYTHONHASHSEED=random")  # With a fixed seed, `hash` would be safe.
     outputs_of("%mpreg start 1 --processes --name other --as other")
     try:
         outputs = outputs_of("%%mpreg -c other\ncode = hashed('a')")

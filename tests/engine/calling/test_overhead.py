@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
+from mpreg_lab.engine import inline
 from mpreg_lab.engine.calling.overhead import overhead_of
 from mpreg_lab.engine.stopwatch import Stopwatch, read_counters
 from mpreg_lab.view.drawing.charts import timeline, timeline_svg
@@ -58,7 +59,7 @@ def test_the_copy_of_an_argument_lies_before_the_function(cluster, function):
     step = run.record.steps["b"]
     assert step.usage.overhead.before_s >= PAUSE_S
     assert step.ran_s >= PAUSE_S
-    assert step.started_s - run.record.steps["a"].ended_s >= PAUSE_S
+    assert step.started_s - step.sent_s >= PAUSE_S
 
 
 def test_each_item_of_a_loop_has_the_time_of_its_copies(cluster):
@@ -66,6 +67,15 @@ def test_each_item_of_a_loop_has_the_time_of_its_copies(cluster):
 
     steps = cluster.runs[-1].record.steps.values()
     assert [step.name for step in steps if min(step.usage.overhead.before_s, step.ran_s) < PAUSE_S] == []
+
+
+async def test_a_pause_after_the_end_of_an_inline_step_is_not_taken_from_its_function(monkeypatch):
+    leave_step = inline.leave_step
+    monkeypatch.setattr(inline, "leave_step", lambda: time.sleep(10 * PAUSE_S) or leave_step())
+
+    records = [record async for record in inline.InlineEngine({"use": use}).run(Workflow([Step("a", "use", (1,))]))]
+
+    assert records[-1].steps["a"].ran_s >= PAUSE_S
 
 
 def marked(started_s, stopped_s):

@@ -48,7 +48,8 @@ def statuses(run):
 
 
 @pytest.mark.parametrize("interactivity", ["last_expr", "all", "last_expr_or_assign"])
-def test_the_flag_changes_no_variable_print_error_or_value(notebook, monkeypatch, interactivity):
+def test_the_flag_changes_no_variable_print_error_or_value(notebook, monkeypatch, assume, interactivity):
+    assume("loops are brief", "loops stay on nodes")
     monkeypatch.setattr(notebook.shell, "ast_node_interactivity", interactivity)
     for cell in CELLS if interactivity == "last_expr" else CELLS[:4]:
         seen = []
