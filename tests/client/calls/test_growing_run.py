@@ -47,8 +47,7 @@ def add(x: int, y: int) -> int:
 
 
 def wait_for(path: str, _: object = None) -> str:
-    while not Path(path).exists():
-        time.sleep(0.01)
+    until(Path(path).exists)
     return path
 
 

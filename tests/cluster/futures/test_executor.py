@@ -37,8 +37,7 @@ class Model:
 
 
 def wait_for(path):
-    while not Path(path).exists():
-        time.sleep(0.005)
+    until(Path(path).exists)
     return "went"
 
 

@@ -79,8 +79,7 @@ def touch(path: str, value: Any = None) -> Any:
 
 
 def wait_for(path: str) -> str:
-    while not Path(path).exists():
-        time.sleep(0.01)
+    until(Path(path).exists)
     return path
 
 

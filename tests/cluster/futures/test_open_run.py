@@ -15,6 +15,7 @@ from joblib import Parallel, delayed, parallel_config
 from mpreg_lab import LocalCluster, OpenRun, Ref, Run, RunFailedError, RunStatus, Step, Workflow
 from mpreg_lab.errors import RunNotFinishedError, StepNotFinishedError, UnknownStepError
 from tests.cluster.launching import ON_DASK, WAYS, launched
+from tests.support.waiting import until
 
 
 def load(rows: int) -> list[int]:
@@ -30,8 +31,7 @@ def fail(text: str) -> None:
 
 
 def wait_for(path: str) -> str:
-    while not Path(path).exists():
-        time.sleep(0.01)
+    until(Path(path).exists)
     return path
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import io
 import sys
 import threading
@@ -16,18 +15,13 @@ import pytest
 from mpreg_lab import Group, LocalCluster, Run, Step, Workflow, current_step
 from mpreg_lab.workflow.record import Progress
 from tests.cluster.launching import ON_DASK, WAYS, launched
-from tests.support.waiting import until
-
-
-def is_there(path: str) -> bool:
-    return Path(path).exists()
+from tests.support.waiting import until, until_async
 
 
 def train(path: str) -> str:
     sys.stdout.write("epoch 1\n")
     current_step().progress(0.25, "epoch 1 of 4")
-    while not Path(path).exists():
-        time.sleep(0.01)
+    until(Path(path).exists)
     sys.stdout.write("epoch 2\n")
     return "trained"
 
@@ -35,8 +29,7 @@ def train(path: str) -> str:
 async def train_async(path: str) -> str:
     sys.stdout.write("epoch 1\n")
     current_step().progress(0.25, "epoch 1 of 4")
-    while not is_there(path):  # noqa: ASYNC110  # another process creates the file
-        await asyncio.sleep(0.01)
+    await until_async(Path(path).exists)
     sys.stdout.write("epoch 2\n")
     return "trained"
 
@@ -49,8 +42,7 @@ def fail() -> None:
 def download(path: str) -> None:
     for share in (10, 40):
         sys.stderr.write(f"\rrows:  {share}%|####      | {share}/100 [00:01<00:02, 2.1it/s]")
-    while not Path(path).exists():
-        time.sleep(0.01)
+    until(Path(path).exists)
 
 
 @pytest.fixture(scope="module", params=[*WAYS, ON_DASK])
