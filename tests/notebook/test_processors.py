@@ -4,6 +4,7 @@ import os
 import random
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psutil
@@ -297,9 +298,18 @@ def test_a_line_that_reads_the_file_of_a_task_too_early_gets_its_warning(noteboo
     notebook("""import numpy
 numpy.save("a.npy", 0)
 def write_all(folder):
+    wait_for(folder + "/loaded")
     return in_workers(getattr(numpy, "save"), folder + "/a", 1)""")
+    runs = notebook.shell.user_ns["cluster"].runs
+    runs.clear()
 
-    notebook.workflow("done = write_all('.')\nfound = numpy.load('a.npy')")
+    def let_it_write():  # Any earlier, the line could read half a file. A third line would take a processor.
+        until(lambda: any(run.record.steps["found"].status.ended for run in runs))
+        (tmp_path / "loaded").touch()
+
+    with ThreadPoolExecutor() as pool:
+        pool.submit(let_it_write)
+        assert notebook.workflow("done = write_all('.')\nfound = numpy.load('a.npy')") == 0
 
     assert any("a.npy" in str(notice) for notice in notebook.shell.user_ns["run"].notices)
 
