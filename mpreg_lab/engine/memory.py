@@ -36,6 +36,8 @@ SMALL_BYTES = 16 << 10
 """Smaller results always stay in memory, and are not counted."""
 _BACKLOG_BYTES = 16_000_000
 """Steps wait while more than this is due to be written."""
+_TABLE_BACKLOGS = 4
+"""So many times as much may be due while a table is written. Its versions share columns, which count for each."""
 _SPILL_SHARE = 0.6
 """Needed results leave memory above this share of the limit. The rest is for the steps that are running."""
 _WAIT_SHARE = 0.8
@@ -64,12 +66,13 @@ class MemoryUse(NamedTuple):
 
 
 class _Entry(weakref.ref[Payload]):
-    __slots__ = ("is_idle", "is_kept", "key", "moving", "run", "size_bytes", "uses_left")
+    __slots__ = ("is_idle", "is_kept", "is_table", "key", "moving", "run", "size_bytes", "uses_left")
     key: int
     run: str
     size_bytes: int
     is_idle: bool
     is_kept: bool
+    is_table: bool
     uses_left: int
     """How many further uses receive a copy before it moves to shared memory."""
     moving: AbstractContextManager[object]
@@ -276,6 +279,7 @@ class Memory:
                 entry = _Entry(payload, self._released.append)
                 entry.key, entry.size_bytes, entry.moving = id(payload), size_bytes, runtime.Lock()
                 entry.is_kept = is_kept
+                entry.is_table = payload.copies_lazily
                 entry.uses_left = -1 if size_bytes < SHARED_BYTES or not self._spills else int(size_bytes < _HUGE_BYTES)
             elif entry.is_idle or not is_idle:
                 return
@@ -324,7 +328,9 @@ class Memory:
         oldest = None
         if max(due_bytes, over_bytes) > 0 and self._spills and runtime.monotonic() >= self._paused_until_s:
             oldest = next(iter((self._idle or self._needed).values()), None)
-        self._is_behind = oldest is not None and (max(due_bytes, over_bytes) > _BACKLOG_BYTES or self._is_near_limit)
+        backlog_bytes = _BACKLOG_BYTES * (_TABLE_BACKLOGS if oldest is not None and oldest.is_table else 1)
+        has_backlog = due_bytes > backlog_bytes or over_bytes > _BACKLOG_BYTES
+        self._is_behind = oldest is not None and (has_backlog or self._is_near_limit)
         if oldest is not None and not self._is_writing:
             try:
                 runtime.Thread(target=self._write_all, name="mpreg-spills", daemon=True).start()

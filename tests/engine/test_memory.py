@@ -23,6 +23,7 @@ from mpreg_lab.engine.memory import Memory
 from mpreg_lab.system.machine import is_in_memory, usable_memory_bytes
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.payload import Payload
+from tests.support.waiting import until
 
 MB = 1_000_000
 
@@ -194,6 +195,24 @@ def test_needed_results_leave_memory_near_the_limit_with_one_message(caplog):
     (message,) = caplog.messages
     assert "5 MB" in message
     assert "memory_limit" in message
+
+
+@pytest.mark.parametrize(
+    ("kind", "size_mb", "waits"),
+    [(np.array, 15, False), (np.array, 17, True), (pd.Series, 63, False), (pd.Series, 65, True)],
+)
+def test_steps_go_on_while_a_small_backlog_is_written(monkeypatch, kind, size_mb, waits):
+    monkeypatch.setattr(module, "_BACKLOG_BYTES", 16 * MB)
+    memory, may_write, write = Memory(), threading.Event(), disk.Disk.write
+    monkeypatch.setattr(disk.Disk, "write", lambda *args: may_write.wait() and write(*args))
+    payload = Payload(kind(np.zeros(size_mb * MB // 8)))
+
+    memory.idle(payload, "run")
+    must_wait = memory.must_wait(0.0)
+    may_write.set()
+
+    assert must_wait == waits
+    until(lambda: not payload.memory_bytes)
 
 
 def test_steps_wait_for_a_slow_disk_but_not_for_ever(monkeypatch):
