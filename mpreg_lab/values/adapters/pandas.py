@@ -45,6 +45,7 @@ def rules_for(kind: type) -> Rules | None:
         is_reliable=True,
         has_mutable_cells=lambda value: is_table and _has_mutable_cells(value),
         take_apart=_TakenApart if is_table else None,
+        all_cells=lambda value: _all_cells(value) if is_table else None,
     )
 
 
@@ -282,6 +283,30 @@ def _has_mutable_cells(table: Any) -> bool:
     if all(are_constant(array[..., ::stride].flat) for array in arrays):
         return False
     return sum(map(estimated_bytes, arrays)) >= _LEAST_CELL_SHARE * estimated_bytes(table)
+
+
+def _all_cells(table: Any) -> list[Any] | None:
+    pandas = sys.modules["pandas"]
+    if type(table) not in (pandas.DataFrame, pandas.Series) or table.attrs:
+        return None
+    names = [name for axis in table.axes for name in axis.names] + ([table.name] if table.ndim == 1 else [])
+    if not are_constant(names) or not all(map(_has_constant_labels, table.axes)):
+        return None
+    numpy = sys.modules["numpy"]
+    cells: list[Any] = []
+    for block in _blocks_or_columns(table):
+        values = block.values
+        dtype = values.dtype
+        is_array = type(values) is numpy.ndarray
+        if not is_array and type(values).__module__.partition(".")[0] != "pandas":
+            return None
+        if dtype.kind not in "OV" or getattr(dtype, "storage", "").startswith("pyarrow"):
+            continue
+        if is_array or _is_text(dtype):
+            cells += numpy.asarray(values).ravel().tolist()
+        elif dtype.name != "category" or not _has_constant_labels(dtype.categories):
+            return None
+    return cells
 
 
 def _arrays_of_objects(table: Any) -> list[Any]:

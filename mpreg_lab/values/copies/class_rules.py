@@ -52,6 +52,7 @@ class Rules:
         generator_state: Returns the state of a random generator as plain data. None: the class is not one.
         has_mutable_cells: Whether much of a table is lists or other objects that a copy must visit. It is a guess.
         take_apart: For a table that can have these, returns an object whose `put_together` hands it over.
+        all_cells: Returns the Python objects in the cells of a table. None: it may have mutable objects elsewhere.
     """
 
     reduce: Callable[[Any], Any] | None = None
@@ -69,6 +70,7 @@ class Rules:
     generator_state: Callable[[Any], object] | None = None
     has_mutable_cells: Callable[[Any], bool] = _no
     take_apart: Callable[[Any], Any] | None = None
+    all_cells: Callable[[Any], list[Any] | None] = lambda _: None
 
 
 _NO_RULES = Rules()
