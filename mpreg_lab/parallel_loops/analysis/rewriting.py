@@ -52,7 +52,9 @@ NAMED = "named values"
 RETURNED = "mpreg_place_of_return"
 """The variable with which the parts of a loop in a function say which `return` they have reached."""
 _DEEPEST = 4
-"""Loops inside so many others stay as they are. Each level doubles the code, and Python allows 20 nested blocks."""
+"""Loops inside so many others stay as they are. Each level doubles the code."""
+_MOST_BLOCKS = 20
+"""How many nested blocks Python compiles. A rewritten loop has two more than its original."""
 METHODS = ("apply", "map", "applymap", "progress_apply", "progress_map", "progress_applymap")
 _USE_ALL_ITEMS = ("sum", "list", "tuple", "set", "dict", "sorted", "min", "max", "Counter")
 _METHODS_THAT_USE_ALL = ("join", "concat", "DataFrame", "Series")
@@ -177,6 +179,7 @@ class _Rewriter(ast.NodeTransformer):
         self._is_function = local_names is not None
         self._local_names = local_names or frozenset()
         self._depth = 0
+        self._deepest = min(_DEEPEST, (_MOST_BLOCKS - _nested_blocks(cell)) // 2)
 
     def with_callees(self, code: Any) -> Any:
         """Return a copy of a node or a list in which the calls outside of loops ask for their callee."""
@@ -208,7 +211,7 @@ class _Rewriter(ast.NodeTransformer):
         if isinstance(node, ast.ListComp | ast.SetComp | ast.DictComp):
             return self._comprehension(node)
         is_loop = isinstance(node, ast.For | ast.While)
-        if is_loop and (self._depth >= _DEEPEST or (self._is_function and not _may_be_slow(node))):
+        if is_loop and (self._depth >= self._deepest or (self._is_function and not _may_be_slow(node))):
             return node
         self._depth += is_loop
         rewritten = super().visit(node)
@@ -319,6 +322,18 @@ class _Rewriter(ast.NodeTransformer):
                 return items
         source: ast.expr = _at(items, _call(number, "source", items))
         return source
+
+
+def _nested_blocks(node: ast.AST) -> int:
+    """Return how deeply the blocks that Python counts are nested in some code. A definition has its own count."""
+    if isinstance(node, ast.expr | Definition | ast.ClassDef):
+        return 0
+    inner = max(map(_nested_blocks, ast.iter_child_nodes(node)), default=0)
+    if isinstance(node, ast.With | ast.AsyncWith):
+        return inner + len(node.items)
+    if isinstance(node, ast.Try | ast.TryStar):
+        return inner + bool(node.handlers) + bool(node.finalbody)
+    return inner + isinstance(node, ast.For | ast.AsyncFor | ast.While | ast.ExceptHandler)
 
 
 def _with_consumer(call: ast.Call, items: ast.IfExp) -> ast.expr:
