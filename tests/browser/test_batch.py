@@ -61,6 +61,7 @@ def test_a_batch_with_equal_errors_is_inspected_and_repaired(lab: Lab):
     expect(lab.output(1).locator(".jp-OutputArea-child").last).to_contain_text(str(sum(range(250))))
     lab.screenshot("batch_repaired", lab.cell(1))
     expect(view).to_contain_text("is outdated: broken changed")
+    expect(view.locator(".mpreg-cancel")).to_have_css("display", "none")  # Its space could be an empty row.
     view.get_by_role("button", name="Re-run outdated").click()
     expect(view.locator(".mpreg-headline")).to_have_text("252 steps: 227 done, 25 reused")
     expect(view.get_by_role("button", name="Re-run outdated")).to_be_hidden()
