@@ -44,6 +44,7 @@ NOTES = (
     # Warnings that a result may differ. The result itself is compared.
     rf"{_PLACE} follow th(?:e|at) seed as in plain Python",
     rf"{_PLACE} run the lines? in a plain cell, or use %%mpreg_parallel",
+    rf"{_PLACE} may be a view of '\w+' in Python, but is a copy here",
     rf"{_PLACE} The result may differ from that of plain Python",
     r"(?:line \d.*?: )?warning: the results (?:of the earlier iterations )?may differ from Python's, because ",
 )

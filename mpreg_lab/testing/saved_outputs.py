@@ -14,7 +14,7 @@ from typing import Any
 from mpreg_lab.client.runs.nbval_hints import HINTS
 
 from .saved_messages import Output, changed, without_messages
-from .saved_views import ADDED, SavedView, is_divided_differently, leave_out_stages, read_view
+from .saved_views import ADDED, FIRST_LINE, SavedView, is_divided_differently, leave_out_stages, read_view
 
 PATTERNS = {
     # The text of the picture has the names and states of the steps.
@@ -33,8 +33,10 @@ PATTERNS = {
     # Which node gets a step depends on which one was free.
     r"( on node (?:'|&#x27;)node-)\d+": r"\1",
     r'<span data-rounded="([^"]*)">[^<]*</span>': r"\1",
+    FIRST_LINE: r"\1",
     # Messages whose words have changed.
     r"replaced by (?:'<left out>'|&#x27;&lt;left out&gt;&#x27;)": "left out",
+    r" \(sent function\)(?= on node )": "",
     r"Node \S+ had it, but is gone\. ": "",
     r"\b(?:line \d+|lines [\d, ]+(?: are one step, which)?)(?= has (?:left a fig|a cached|changed a copy)|: in Py)": "",
     r"(belongs to a workflow cell, and is not a variable\.) To use it, .*": r"\1",

@@ -256,10 +256,12 @@ _HTML = re.compile(
     r'<div style="margin-top:12px"><b>Steps</b></div><table>(?P<table>.*?)</table>(?P<below>.*)'
 )
 ADDED = r'<section class="mpreg-added">.*?</section>'
+FIRST_LINE = r'<span data-first-line="([^"]*)">[^<]*</span>'
 _PART = '<div style="margin-top:8px"><b>'
 
 
 def _from_html(html: str) -> SavedView | None:
+    html = re.sub(FIRST_LINE, r"\1", html)
     found = _HTML.match(re.sub(ADDED, "", html)) if "mpreg-run-static" in html else None
     if found is None:
         return None

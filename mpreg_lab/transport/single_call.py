@@ -13,6 +13,7 @@ from mpreg_lab.types import NodeName, RunId
 from mpreg_lab.values.copies.differences import warn_again
 from mpreg_lab.values.payload import add_note, loaded_error
 from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.plan import function_name
 
 Answer = CallReturned | CallFailed | MpregError | None
 """The outcome, or why there is none. None: the call has not started and needs a run, for example to wait for a slot."""
@@ -72,7 +73,7 @@ class SingleCall:
             assert answer.value is not None
             return answer.value.value()
         error = loaded_error(answer.error)
-        add_note(error, f"in step {self.step.name!r} ({self.step.function}) on node {self.node!r}, attempt 1")
+        add_note(error, f"in step {self.step.name!r} ({function_name(self.step)}) on node {self.node!r}, attempt 1")
         raise error
 
     def _notify(self) -> None:

@@ -92,6 +92,15 @@ def test_an_error_of_the_cluster_has_the_code_of_a_stage(notebook, items, option
     assert not re.search("each took|sent function", said)
 
 
+def test_a_timeout_outside_of_a_cell_names_a_function_that_was_sent(notebook):
+    error = notebook.run("cluster.options(timeout=0.05).submit(lambda: wait(2)).result()").error
+
+    said = "\n".join([str(error), *error.__notes__])
+    assert "longer than" in said
+    assert "lambda" in said
+    assert "sent function" not in said
+
+
 def test_a_routing_error_names_the_node_that_is_gone(notebook):
     assert notebook.run("cluster.add('reader', ['tape'])\ncluster.kill('reader')").error is None
 
@@ -159,6 +168,22 @@ def test_a_warning_about_a_joined_step_does_not_blame_its_first_line(notebook):
     assert "lines 2, 3, 4 are one step, which has used the global generator" in seen.printed + seen.said
 
 
+def test_a_copied_view_in_a_joined_step_has_its_own_line(notebook):
+    notebook.run("grid = np.ma.array([1.0, 2.0, 3.0])\ndef head(values, _): return values[:2]")
+
+    seen = notebook.run("%%mpreg --assign\nitems = (n for n in range(3))\npart = head(grid, next(items))\ndel items")
+
+    assert "line 3: 'part' may be a view of 'grid'" in seen.printed + seen.said
+
+
+@pytest.mark.parametrize(("loops", "contexts"), [(13, 0), (20, 0), (4, 9)])
+def test_a_parallel_cell_may_nest_as_many_blocks_as_python(notebook, loops, contexts):
+    heads = ["with memoryview(b''):"] * contexts + [f"for n{level} in [1]:" for level in range(loops)]
+    cell = "\n".join(" " * level + text for level, text in enumerate([*heads, "out.append(abs(n0))"]))
+
+    assert notebook.compare("out = []", cell, "").error is None
+
+
 @pytest.mark.parametrize(
     "cell",
     [
@@ -197,7 +222,9 @@ def test_a_declaration_that_python_refuses_stays_an_error(notebook):
 def test_a_bare_call_changes_its_argument_unless_it_only_looks(notebook, call, changes):
     notebook.run("from scipy import stats\nfrom sklearn import metrics\nfrom sklearn.metrics import confusion_matrix")
 
-    draft = parse(f"truth = np.ones(3)\nguess = half(truth)\n{call}", notebook.shell.user_ns, assigns=True)
+    draft = parse(
+        f"truth = np.ones(3)\nguess = half(truth)\n{call}", notebook.shell.user_ns, assigns=True, may_be_cached=False
+    )
 
     assert draft.translation()[1].flow.steps[-1].changed == (["truth"] if changes else [])
 

@@ -170,7 +170,9 @@ class Links:
         except Exception:  # noqa: BLE001  # A result can be gone, and its class may not have kept the part.
             pass
         for name, other in self._variables_apart(step, link, place.holder[1]):
-            self._messages[name, other] = copied_view(self._observed.statements_of(step)[0].line, name, other)
+            statements = self._observed.statements_of(step)
+            with_name = [use for use in statements if name in use.mentions]
+            self._messages[name, other] = copied_view(lines_of_step(with_name or statements), name, other)
         return value
 
     def _may_stay_visible(self, holder: Holder) -> bool:

@@ -18,7 +18,7 @@ from mpreg_lab.workflow.stage_output import steps_in_turn
 from mpreg_lab.workflow.steps.findings import FileUse, Findings
 from mpreg_lab.workflow.steps.names import line_of
 
-from .uses import Use, Uses
+from .uses import Use, Uses, lines_of_step, subject_for
 
 _MOST_PATTERNS = 20
 """Each item can have a pattern of its own, and comparing all with all files would take long."""
@@ -50,7 +50,9 @@ def overtaking_warnings(
             "and another has used it. The result may differ from that of plain Python. If the items need their "
             "order, run the loop in a plain cell. Otherwise, give each its own file, or assign a list comprehension"
         )
-    lines = {use.group: use for use in uses.statements}
+    lines: dict[int, list[Use]] = {}
+    for use in uses.statements:
+        lines.setdefault(use.group, []).append(use)
     warned = set()
     for path, visits in _visits(uses, files, record).items():
         if all(visit.how == {"read"} for visit in visits.values()):
@@ -195,12 +197,14 @@ def _add_searches(uses: Uses, visits: dict[str, dict[int, _Visit]]) -> None:
                     of_file.update(visits[search] | of_file)
 
 
-def _warning(earlier: Use, later: Use, path: str) -> str:
-    name = next(filter(str.isidentifier, earlier.outputs), None)
-    remedy = f"Add | after({name}) to line {later.line}"
+def _warning(earlier: Sequence[Use], later: Sequence[Use], path: str) -> str:
+    """Return the warning about two steps, given their statements. An option of one line holds for its whole step."""
+    name = next((name for use in reversed(earlier) for name in use.outputs if name.isidentifier()), None)
+    line = later[-1].line
+    remedy = f"Add | after({name}) to line {line}"
     if name is None:
-        remedy = f"Assign a name in line {earlier.line}, as in `done = ...`, and add | after(done) to line {later.line}"
+        remedy = f"Assign a name in line {earlier[-1].line}, as in `done = ...`, and add | after(done) to line {line}"
     return (
-        f"line {later.line} has started before line {earlier.line} had ended, but both have used "
+        f"{subject_for(later)} has started before {lines_of_step(earlier)} had ended, but both have used "
         f"{PurePath(path).name!r}, which was changed. The result may differ from that of plain Python. {remedy}"
     )

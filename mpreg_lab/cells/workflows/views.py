@@ -54,7 +54,7 @@ class View:
         for name in self.names:
             if is_array(copy := values.get(name)):
                 wholes = [each for each in self.wholes if _is_apart(copy, known.get(each))]
-                messages += [copied_view(self.line, name, whole) for whole in wholes[:1]]
+                messages += [copied_view(f"line {self.line}", name, whole) for whole in wholes[:1]]
         return messages
 
     def _parts(self, known: Mapping[str, Any]) -> dict[str, Any]:
@@ -77,9 +77,9 @@ class View:
         return bool(part.shape == copy.shape and (not self.changed or part.tobytes() == copy.tobytes()))
 
 
-def copied_view(line: int, name: str, whole: str) -> str:
+def copied_view(place: str, name: str, whole: str) -> str:
     """Return the message for a variable that does not share its memory with another one."""
-    return f"line {line}: {name!r} may be a view of {whole!r} in Python, but is a copy here"
+    return f"{place}: {name!r} may be a view of {whole!r} in Python, but is a copy here"
 
 
 def _is_apart(part: Any, whole: Any) -> bool:

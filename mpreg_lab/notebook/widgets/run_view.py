@@ -34,6 +34,7 @@ from mpreg_lab.view.reports.results_tab import ResultsPage, ResultsQuery
 from mpreg_lab.view.reports.state import Estimate, Wanted
 from mpreg_lab.view.summaries.alerts import alerts
 from mpreg_lab.view.summaries.cell_lines import LinesRecord, by_lines
+from mpreg_lab.view.summaries.joined_names import with_main_lines
 from mpreg_lab.view.summaries.long_cells import is_long_cell
 from mpreg_lab.view.summaries.statements import ObservedRecord
 from mpreg_lab.view.summaries.step_states import MOST_LISTED, Squares, StepChanges, step_columns
@@ -217,7 +218,7 @@ class RunView(View):
         with self._lock, self.hold_sync():
             if self._is_closed:
                 return False
-            self._whole, record = record, by_lines(record)
+            self._whole, record = record, with_main_lines(by_lines(record))
             if item_results and isinstance(record, LinesRecord):
                 record.item_results = item_results
             if record.cell is not None and self._must_begin_anew(record):

@@ -13,6 +13,7 @@ import msgspec
 
 from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.view.formats.style import MARK_PATH, PALETTE, duration, function_colours, line, shorten, text_width
+from mpreg_lab.view.summaries.joined_names import with_main_lines
 from mpreg_lab.view.summaries.statements import ObservedRecord
 from mpreg_lab.view.summaries.stretches import has_dependencies, slowest, value_counts
 from mpreg_lab.workflow.record import (
@@ -424,6 +425,7 @@ class Chart:
 
 def timeline_svg(record: RunRecord) -> str:
     """Draw one lane per node and one bar per attempt, coloured by function, below the faults."""
+    record = with_main_lines(record)
     drawn, colours = timeline(record, WHOLE), _colours(record)
     lanes_top = fault_rows(drawn.faults) * _FAULT_ROW + 16 if drawn.faults else 4
     bottom = lanes_top + sum(_height(lane) + 8 for lane in drawn.lanes)

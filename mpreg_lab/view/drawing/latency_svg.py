@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from mpreg_lab.view.formats.style import PALETTE, function_colours, line, text_width
+from mpreg_lab.view.summaries.joined_names import with_main_lines
 from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 
@@ -33,6 +34,7 @@ def latency_svg(record: RunRecord, *, by_node: bool = False) -> str:
     Args:
         by_node: Whether all functions have a row for each node. Otherwise, only those with a slow node have.
     """
+    record = with_main_lines(record)
     drawn = latency(record)
     colours = function_colours(value_counts(record.table.functions))
     right = WIDTH - _NUMBERS_PX

@@ -38,7 +38,7 @@ import msgspec
 from mpreg_lab.errors import MpregError, NodeLostError, StepTimeoutError
 from mpreg_lab.types import POOL, NodeName, StepName
 from mpreg_lab.workflow.columns import RepeatedStep, are_all, fill, keys_where, read, write
-from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.model import SENT_FUNCTION, Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier, Plan, Reuse, reusable
 from mpreg_lab.workflow.ranges import Column, RangeValues, Same, ranges_of, within
 from mpreg_lab.workflow.record import (
@@ -1162,8 +1162,10 @@ class RunScheduler:
         assert node is not None
         started_s = self._table.started_s[key]
         state = "it was running" if started_s is not None else "it was waiting for a free slot or had just started"
+        # The entry node does not see a function that is sent. The client names it in a note.
+        function = "" if step.function == SENT_FUNCTION else f" ({step.function})"
         error = StepTimeoutError(
-            f"step {step.name!r} ({step.function}) on node {node!r} took longer than {step.timeout_s:g} s; {state}",
+            f"step {step.name!r}{function} on node {node!r} took longer than {step.timeout_s:g} s; {state}",
             step=step.name,
         )
         traceback = ""
