@@ -7,7 +7,6 @@ import contextlib
 import gc
 import sys
 import threading
-import time
 import warnings
 import weakref
 from itertools import cycle
@@ -21,6 +20,7 @@ from mpreg_lab.cluster.local import LocalCluster, running_clusters
 from mpreg_lab.engine import output
 from mpreg_lab.errors import MpregError
 from mpreg_lab.workflow.model import Ref, Step, Workflow
+from tests.support.waiting import until
 
 PATIENCE_S = 30.0
 
@@ -126,9 +126,9 @@ def test_a_failed_step_leaves_its_arguments_and_variables_to_the_garbage_collect
         cluster.runs.clear()
         cluster.call("echo", 1)
 
-        deadline_s = time.monotonic() + PATIENCE_S
-        # Each slot keeps a reference to its last call until the next one.
-        while len(alive) > 2 and time.monotonic() < deadline_s:
-            cluster.call("echo", 1)
+        def are_released() -> bool:
+            cluster.call("echo", 1)  # Each slot keeps a reference to its last call until the next one.
             gc.collect()
-        assert len(alive) <= 2
+            return len(alive) <= 2
+
+        until(are_released)

@@ -70,8 +70,7 @@ def fail_at(i: int, last: int) -> int:
 
 def touch_later(path: Path, i: int) -> None:
     (path / f"started {i}").touch()
-    while not (path / "go").exists():
-        time.sleep(0.01)
+    until((path / "go").exists)
     (path / f"ended {i}").touch()
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-import time
 import weakref
 from collections.abc import Iterator
 
@@ -12,6 +11,7 @@ import pytest
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
 from mpreg_lab.errors import StepNotFinishedError, StoreError, WorkflowError
+from tests.support.waiting import until
 
 MB = 1_000_000
 
@@ -53,10 +53,14 @@ def reduction(count: int, size_mb: int = 2, **options) -> Workflow:
 
 def wait_for_mb(cluster: LocalCluster, most: int) -> None:
     """Wait until the results in the memory of all nodes take at most so many megabytes."""
-    until_s = time.monotonic() + 30
-    while (held := sum(node.results_bytes for node in cluster.status().nodes)) > most * MB:
-        assert time.monotonic() < until_s, f"the nodes still have {held / MB} MB"
+
+    def is_released() -> bool:
+        if sum(node.results_bytes for node in cluster.status().nodes) <= most * MB:
+            return True
         cluster.call("total")
+        return False
+
+    until(is_released)
 
 
 def test_intermediate_results_move_to_disk_and_stay_readable(cluster):
