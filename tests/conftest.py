@@ -21,7 +21,13 @@ try:
 except ModuleNotFoundError:
     sys.exit(f'The tests need more libraries: {sys.executable} -m pip install -c constraints.txt -e ".[dev]"')
 
-pytest_plugins = ["tests.support.tiers", "tests.support.idle_modules", "tests.support.timing", "tests.support.reports"]
+pytest_plugins = [
+    "tests.support.tiers",
+    "tests.support.idle_modules",
+    "tests.support.timing",
+    "tests.support.reports",
+    "tests.support.surroundings",
+]
 
 # The number of random inputs that a test tries: by default, and in `.ci/run all`. An input has no time limit,
 # because the machine may be busy with other tests.
@@ -124,6 +130,17 @@ def _same_main_module() -> Iterator[None]:
     main = sys.modules["__main__"]
     yield
     sys.modules["__main__"] = main
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _no_earlier_keys_left() -> Iterator[None]:
+    """Forget that a file had cookies or lazy attributes. Later files would read their values again, for older keys."""
+    yield
+    from mpreg_lab.values.comparing import http_clients
+    from mpreg_lab.values.inspection import lazy_attributes
+
+    http_clients._left_out.clear()
+    lazy_attributes._left_out.clear()
 
 
 @pytest.fixture(autouse=True)
