@@ -4,6 +4,7 @@ import asyncio
 import subprocess
 import sys
 import threading
+from contextlib import closing
 
 import pytest
 
@@ -21,6 +22,15 @@ def test_a_step_has_a_loop_whatever_earlier_steps_have_done_to_theirs(processes)
         for harm in (lambda: asyncio.run(asyncio.sleep(0)), lambda: asyncio.get_event_loop().close()):
             cluster.submit(harm).result()
             assert cluster.submit(wait_for, 7).result() == 7
+
+
+def test_each_item_of_a_batch_can_close_its_loop():
+    def wait_and_close(value):
+        with closing(asyncio.get_event_loop()):
+            return wait_for(value)
+
+    with LocalCluster(1, slots=1) as cluster:
+        assert list(cluster.map(wait_and_close, range(300))) == list(range(300))
 
 
 def test_a_loop_that_a_step_has_set_stays():
