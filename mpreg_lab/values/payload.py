@@ -179,15 +179,13 @@ class Payload:
         trailer = trailer_of(self._fingerprint)
         return (b"".join((packed[0], trailer)), packed[1]) if trailer else packed
 
-    def as_complete(self, packed: Packed | None = None) -> Payload:
-        """Note that the packed form can take the place of the object, so that `move` writes it. Return this payload.
+    def use_pickle(self, packed: Packed) -> None:
+        """Take a pickle of the value as its packed form."""
+        has_trailer = hasattr(self, "_fingerprint") and type(self._value) not in IMMUTABLE
+        self._packed = self._with_trailer(packed) if has_trailer else packed
 
-        Args:
-            packed: That form, if the payload does not have it yet.
-        """
-        if packed is not None:
-            has_trailer = hasattr(self, "_fingerprint") and type(self._value) not in IMMUTABLE
-            self._packed = self._with_trailer(packed) if has_trailer else packed
+    def as_complete(self) -> Payload:
+        """Note that the packed form can take the place of the object, so that `move` writes it. Return this payload."""
         self._is_complete = True
         return self
 

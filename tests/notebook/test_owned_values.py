@@ -135,3 +135,34 @@ def test_steps_on_its_node_can_use_a_table_whose_cells_cannot_be_unpickled(shell
 
     done = shell.user_ns["done"]
     assert (done["found"], done["absent"]) == (1, 0)
+
+
+UNLOADABLE = """
+class Token(str):
+    def __new__(cls, text, tag):
+        return super().__new__(cls, text)
+class Stop:
+    def __init__(self):
+        self.number = 1
+        self.near = {self}
+    def __hash__(self):
+        return self.number
+def with_one(make):
+    return pd.DataFrame({"tags": [*lists(2503), [make()], *lists(2496)]})
+def odd_one(data, describe):
+    return describe(data["tags"][2503][0])
+"""
+
+
+def test_one_cell_that_a_pickle_would_not_restore_keeps_its_table_an_object(shell):
+    run(shell, f"%mpreg start 1 --processes\n{NOTEBOOK}{UNLOADABLE}")
+    cell = "data = with_one(make)\nfound = odd_one(data, is_right)\nsize = len(data)"
+
+    for made, check in {
+        "Token('cat', 'noun')": "value == 'cat'",
+        "Stop()": "value in value.near",
+    }.items():
+        run(shell, f"def make(): return {made}\ndef is_right(value): return {check}")
+        run(shell, f"%%mpreg_workflow -o done\n{cell}")
+
+        assert shell.user_ns["done"]["found"] is True, made

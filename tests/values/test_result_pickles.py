@@ -2,8 +2,10 @@
 
 import pickle
 import threading
+import tracemalloc
 
 import numpy as np
+import pandas as pd
 import pytest
 
 from mpreg_lab.values.packing.result_pickles import pickle_result, pickle_variables, variable_in
@@ -50,3 +52,35 @@ def test_the_pickle_lists_the_code_of_the_user():
         return 1
 
     assert pickle_result([np.mean, np.ones(3), {"deep": [hook]}]).code == (hook,)
+
+
+def test_a_table_of_plain_data_needs_no_trial_load():
+    table = pd.DataFrame({"tags": [["a", np.nan], {1: np.ones(2)}], "text": "a", "day": pd.Timestamp(0)})
+
+    assert pickle_result(table).is_reliable
+    assert not pickle_result(table.assign(tags=Missing())).is_reliable
+
+
+@pytest.mark.parametrize("by_value", [False, True])
+def test_the_pickler_does_not_copy_its_set_of_classes_for_each_new_one(by_value):
+    # TextBlob makes a class for each result. A copy of a set calls no hook, but shows in the peak of the memory.
+    freed_bytes = []
+
+    class Result:
+        def __reduce__(self):
+            present, peak = tracemalloc.get_traced_memory()
+            freed_bytes.append(peak - present)
+            tracemalloc.reset_peak()
+            return int, ()
+
+    results = [type("Sentiment", (Result,), {})() for _ in range(2000)]
+
+    tracemalloc.start()
+    try:
+        pickle_result(results, by_value=by_value)
+    finally:
+        tracemalloc.stop()
+
+    copies = sum(size > 16_000 for size in freed_bytes)  # A set of 1,000 classes is larger.
+    assert len(freed_bytes) == len(results)
+    assert copies < 500

@@ -8,7 +8,7 @@ PICKLED  Only in a node process. The result is pickled once. These bytes are the
          and the message. Each step loads its own copy. The step for a variable of a statement takes a part of them.
 OBJECT   Small results, arrays, tables of constants, cached results, and all results on threads. The node keeps an
          object that nothing else has, and steps receive copies, which are cheap for these. If a large one has a
-         pickle, that becomes its file.
+         pickle that is sure to load, that becomes its file. A table stays an object if its pickle does not load.
 HANDED   The next step of a chain is the only user, so it receives the object itself. That needs certainty that no
          variable or cache of the node has any part of it. In doubt, the step loads the pickle, as a retry does.
 MOVED    The bytes are in a file or in shared memory. `engine/memory.py` decides when, and `Payload` reads all forms.
@@ -131,7 +131,7 @@ def capture(job: Job, call: Call, ownership: Ownership | None, value: Any, is_he
     pickled = (pickle_variables if has_variables else pickle_result)(value, by_value=ownership.is_by_value)
     if pickled is None or (has_large_arrays(pickled.packed) and not has_cells):
         return None
-    if has_cells and _may_fail_to_load(pickled.code):
+    if has_cells and not pickled.can_load():
         return None
     head, buffers = pickled.packed
     kept = Payload.packed(head, tuple(map(bytes, buffers))).as_complete()
@@ -148,12 +148,6 @@ def capture(job: Job, call: Call, ownership: Ownership | None, value: Any, is_he
         if captured.handed is not None:
             _facts[captured.handed] = facts
     return captured
-
-
-def _may_fail_to_load(code: tuple[Any, ...]) -> bool:
-    """Whether unpickling calls a `__getattr__` before its object has attributes. A wrapper then recurses endlessly."""
-    classes = [each for each in code if isinstance(each, type)]
-    return any(hasattr(kind, "__getattr__") and not hasattr(kind, "__setstate__") for kind in classes)
 
 
 def _without_pickle(value: Any) -> Handed | None:
@@ -245,8 +239,11 @@ def _pack_for_file(payload: Payload, *, has_objects: bool) -> None:
     if isinstance(value, BaseException) or not (has_objects or rules_of(type(value)).take_apart):
         return
     pickled = pickle_result(value) if estimated_bytes(value) >= _LARGE_BYTES else None
-    if pickled is not None and not _may_fail_to_load(pickled.code):
-        payload.as_complete(pickled.packed)
+    if pickled is None:
+        return
+    payload.use_pickle(pickled.packed)
+    if pickled.is_reliable:  # Otherwise, `move` finds out whether the value can be loaded.
+        payload.as_complete()
 
 
 def _pack(payload: Payload, *, needs_check: bool) -> None:

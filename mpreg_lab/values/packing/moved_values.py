@@ -17,7 +17,7 @@ from weakref import WeakMethod, WeakValueDictionary
 from mpreg_lab.values.copies.class_rules import package_of, rules_of
 from mpreg_lab.values.copies.closures import has_own_function, reduce_function
 from mpreg_lab.values.copies.handles import has_finalizer, is_mapped, is_resource_class, is_shared_ctypes
-from mpreg_lab.values.inspection.libraries import is_of_library
+from mpreg_lab.values.inspection.libraries import is_of_library, module_of
 from mpreg_lab.values.mappings import Region, place_of
 from mpreg_lab.values.unpickling import Packed
 
@@ -204,7 +204,7 @@ class _LocalPickler(ValuePickler):
                 make, _, *rest = reduce_function(obj)
                 return operator.call, (_InMemory(make),), *rest
             return self._keep(obj)
-        if package_of(kind) not in _RELIABLE and not rules_of(kind).is_reliable:
+        if not is_reliable_class(kind):
             self.is_reliable = False
         return super().reducer_override(obj)
 
@@ -216,6 +216,14 @@ class _LocalPickler(ValuePickler):
 
 class _WithNans(KeepsNans, _LocalPickler):
     pass
+
+
+def is_reliable_class(kind: type) -> bool:
+    """Whether the objects of a class can be unpickled if they can be pickled."""
+    if package_of(kind) in _RELIABLE or rules_of(kind).is_reliable:
+        return True
+    # The pickle of each table has such helpers. A function of Cython is pickled by its name.
+    return kind.__name__ == "cython_function_or_method" or module_of(kind).startswith("mpreg_lab.values.adapters.")
 
 
 def _stands_for_something(value: Any) -> bool:

@@ -125,21 +125,22 @@ class _ForSnapshot:
 
     Attributes:
         definitions: The functions, classes and modules that it has met.
+        kinds: The classes of the other objects, except numbers, texts and built-in containers.
     """
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self._checked: set[type] = set()
+        self.kinds: set[type] = set()
         self.definitions: list[Any] = []
 
     def reducer_override(self, obj: Any) -> Any:
-        if type(obj) not in self._checked or getweakrefcount(obj):
+        if type(obj) not in self.kinds or getweakrefcount(obj):
             if reducer_of(type(obj)) is reduce_resource or has_finalizer(obj):
                 raise _NeedsOriginalError
             if issubclass(type(obj), (type, FunctionType, ModuleType)):
                 self.definitions.append(obj)
             else:
-                self._checked.add(type(obj))
+                self.kinds.add(type(obj))
         return super().reducer_override(obj)  # type: ignore[misc]  # the next base class is a pickler
 
 

@@ -19,9 +19,10 @@ from typing import Any, NamedTuple
 
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.inspection.libraries import is_library, is_of_library
-from mpreg_lab.values.unpickling import Packed, load_plain
+from mpreg_lab.values.unpickling import Packed, load_plain, loads
 from mpreg_lab.workflow.steps.blocks import Missing
 
+from .moved_values import is_reliable_class
 from .pickling import pack_replacement
 
 _INDEXED_BYTES = 64_000
@@ -36,11 +37,28 @@ class ResultPickle(NamedTuple):
         packed: Its buffers are views of the value's arrays.
         code: The user's functions, classes and modules in it.
         is_by_value: Whether some of these are included as code.
+        kinds: The classes of its objects, except numbers, texts and built-in containers.
     """
 
     packed: Packed
     code: tuple[Any, ...]
     is_by_value: bool
+    kinds: set[type]
+
+    @property
+    def is_reliable(self) -> bool:
+        """Whether the classes alone show that the pickle can be loaded."""
+        return all(map(is_reliable_class, self.kinds))
+
+    def can_load(self) -> bool:
+        """Whether the pickle can be loaded. Unless the classes show that, it is tried."""
+        if self.is_reliable:
+            return True
+        try:
+            loads(self.packed)
+        except Exception:  # noqa: BLE001  # It runs code of the value's classes.
+            return False
+        return True
 
 
 def pickle_result(value: Any, *, by_value: bool = False) -> ResultPickle | None:
@@ -98,6 +116,7 @@ class _Request:
         first: The key of the item to begin with.
         first_bytes: The length of the pickle of that item, without its STOP.
         definitions: All functions, classes and modules.
+        kinds: See `ResultPickle`.
     """
 
     value: Any
@@ -105,12 +124,14 @@ class _Request:
     first_bytes: int = 0
     first_buffers: int = 0
     definitions: list[Any] = field(default_factory=list)
+    kinds: set[type] = field(default_factory=set)
 
 
 class _ForRequest:
     """Lets a pickler take a `_Request`. The next base class is the one of `pack_replacement`."""
 
     definitions: list[Any]
+    kinds: set[type]
 
     def __init__(self, file: io.BytesIO, protocol: int, *, buffer_callback: Callable[[Any], object]) -> None:
         self._output = file
@@ -126,6 +147,7 @@ class _ForRequest:
     def dump(self, request: _Request) -> None:
         dump = super().dump  # type: ignore[misc]
         request.definitions = self.definitions
+        request.kinds = self.kinds
         if request.first is not None:
             dump(request.value[request.first])
             request.first_buffers = len(self._buffers)
@@ -143,7 +165,7 @@ def _pickled(request: _Request, *, by_value: bool) -> ResultPickle | None:
         return None
     packed, is_by_value = found
     code = tuple(filter(_is_of_user, request.definitions))
-    return ResultPickle(packed, code, is_by_value and bool(code))
+    return ResultPickle(packed, code, is_by_value and bool(code), request.kinds)
 
 
 def _is_of_user(definition: type | FunctionType | ModuleType) -> bool:
