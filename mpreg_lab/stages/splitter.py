@@ -220,7 +220,11 @@ class Splitter:
         """Whether the line of an assembled argument can still become one rest, which evaluates it once more."""
         if not self._can_continue or len(plan.verdict.loops) > 1:
             return False
-        facts = Surveyor(plan.variables).peek(at(argument, ast.Expr(ast.Tuple([argument], ast.Load()))))
+        variables = plan.variables
+        if argument is plan.loop.written:
+            # Its verdict has covered the results of other lines. A reference would count as an unknown library.
+            variables = {name: value for name, value in variables.items() if name not in plan.line.uses}
+        facts = Surveyor(variables).peek(at(argument, ast.Expr(ast.Tuple([argument], ast.Load()))))
         return not facts.side_effects and Act.PLOTS not in facts.effects.acts
 
     def _without_moved(self, line: Line, plans: list[StagePlan]) -> dict[str, object]:

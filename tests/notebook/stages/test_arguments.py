@@ -79,6 +79,16 @@ def test_a_call_whose_assembled_argument_can_be_copied_is_cached_by_its_value(no
     assert (run["out"], run.record.steps["out"].status) == (9, "cached")
 
 
+def test_a_call_around_a_comprehension_over_a_result_is_cached_by_its_value(notebook):
+    cell = "keys = ordered(months)\nout = ordered({n: rows_of(n) for n in keys})"
+    notebook.begin(SETUP + ASSEMBLING + "def rows_of(n):\n    return pd.DataFrame({'x': range(n, n + 9)})")
+    run_cell(notebook, cell, "--cache")
+
+    run = run_cell(notebook, cell.replace("{n:", "{n + 0:"), "--cache")
+
+    assert (run["out"], run.record.steps["out"].status) == (run["keys"], "cached")
+
+
 # --- seeds ---
 
 DRAWING = """
