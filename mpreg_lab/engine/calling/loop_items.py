@@ -9,6 +9,7 @@ from __future__ import annotations
 import dis
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
+from pathlib import PurePath
 from types import CodeType, TracebackType
 
 from mpreg_lab.workflow.parameters import parameters_of
@@ -34,6 +35,8 @@ def note_on_item(frames: TracebackType | None) -> str:
 
 def _described(name: str, value: object) -> Iterator[str]:
     """Yield a variable as the table of a loop shows it. A large value, such as a DataFrame, has only its class."""
+    if isinstance(value, PurePath):  # A table shortens a long path to its class, which would not name the file.
+        value = str(value)
     columns = {name: (value,)} if type(value) is str else parameters_of({name: [value]})
     for key, (short,) in columns.items():
         text = str(Mask()(short, key))
