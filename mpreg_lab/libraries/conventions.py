@@ -137,7 +137,7 @@ reads_file = _names(
     """(im|mim|mm|hb_)?read.* scan_.* load(txt|mat|_model|_weights|_npz|_svmlight_files?)? genfromtxt fromfile open.*
     connect .*File"""
 )
-names_file = _names("f buf uri fname file(name)? out_file target (file)?path(_or_buf(fer)?)?")
+names_file = _names("f fout buf uri fname file(name)? out_file target (file)?path(_or_buf(fer)?)?")
 """The keywords by which readers and writers take their file."""
 opens_file = _names(r"open(_file|_group)? \w*(File|Dataset|Store|Writer)")
 takes_mode = _names(".*(open|_file|_map) FileIO")
@@ -224,4 +224,7 @@ keeps_text = _names("str Path text SQL dedent fspath [lr]?strip resolve bindpara
 is_script = _names(r".*\.(py|sh|[Rr]|jl|js|pl|rb|sql|bat|ps1|exe|jar|ipynb|awk|bash|gp|lua|m|mjs|mk|php|tcl|[Rq]md)")
 names_other_files = _names(r".*\.(zip|tar|t?gz|bz2|xz|7z|ya?ml|toml|ini|cfg|conf|tex)")
 """Files that make a program use further ones."""
+is_log_file = _names(
+    r".*\.(txt|out) (.*[\W_])?((run)?log(s|file|book)?|runs|history|progress|audit|timings?)([._-][^/]*)?"
+)
 is_database_file = _names(r".*\.(d?db3?|sqlite3?|duckdb)")

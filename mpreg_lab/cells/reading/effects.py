@@ -27,6 +27,7 @@ from .objects import (
     Code,
     Existing,
     Object,
+    Place,
     Trait,
     Value,
     constant,
@@ -140,6 +141,12 @@ class Effects:
     is_opaque: bool = False
     given_files: dict[str, bool] = field(default_factory=dict)
 
+    def may_remove_files(self) -> bool:
+        """Whether a path that names a file before the statement may name none afterwards."""
+        runs_program = any(each.place is Place.PROGRAMS and not each.only_reports for each in self.accesses)
+        changes_folder = any(name.endswith(".chdir") for name in self.settings)
+        return Act.REMOVES_FILE in self.acts or runs_program or changes_folder
+
 
 @dataclass
 class _Frame:
@@ -193,6 +200,8 @@ class Reader:
         self._own_call: ast.Call | None = None
         """The innermost call of the statement itself that is being read."""
         self._current: ast.stmt = ast.Pass()
+        self._makers: dict[Value, ast.expr] = {}
+        """The expression that has made the value of each variable of the cell."""
         self._sites: dict[int, ast.Call] = {}
         """The latest call at each depth of `_calls`."""
         self._tested: dict[ast.expr, str] = {}
@@ -244,6 +253,9 @@ class Reader:
             self._value(statement.value)
         else:
             self._run([statement])
+        match statement:
+            case ast.Assign([ast.Name(name)], maker):
+                self._makers.setdefault(self.variable(name), maker)
         return self._effects
 
     def variable(self, name: str) -> Value:
@@ -257,7 +269,8 @@ class Reader:
     def is_of_one_item(self, path: ast.expr) -> bool:
         """Whether an argument of the call that is being read differs between the items of the statement."""
         calls = [OwnCall(self._sites.get(depth), code.node) for depth, code in enumerate(self._calls)]
-        return is_of_one_item(path, self._current, calls, self._existing.namespace)
+        made = {name: self._makers[value] for name, value in self.variables.items() if value in self._makers}
+        return is_of_one_item(path, self._current, calls, {**self._existing.namespace, **made})
 
     # --- hooks ---
     # They are called in the order of the code, also inside functions, and must not call `read`.
@@ -993,16 +1006,28 @@ class Reader:
         names: list[str] = []
         if evaluates or (is_builtin and call.name in ("globals", "locals", "vars", "dir") and not call.args):
             self._act(Act.NEEDS_FRONTEND)
-        for text in sorted(each.text for each in part(call.given) if each.text and not is_builtin):
+        texts = [each for each in part(call.given) if each.text and not is_builtin]
+        for text, is_listed in sorted((each.text, Trait.LISTED_FORMULA in each.traits) for each in texts):
             if call.name in ("query", "eval"):
                 names += IN_QUERY.findall(text)
             if _IS_CODE.match(text.strip()):
-                names += _WORD.findall(text)
+                # A column hides a variable of its name. The cache keys of other formulas have that variable anyway.
+                columns = self._columns_given_to(call) if is_listed else ()
+                names += [word for word in _WORD.findall(text) if word not in columns]
         for name in names:
             if not self._calls and (name in self.variables or name in self._existing.namespace):
                 self.on_name(self._name(name, call.node))
                 if call.name in ("query", "eval"):
                     self._act(Act.NEEDS_NAMESPACE)
+
+    def _columns_given_to(self, call: LibraryCall) -> Collection[object]:
+        """Return the columns of the data in `ols(formula, data)`, if that is a table of the notebook."""
+        for node in (*call.node.args[1:2], *(each.value for each in call.node.keywords if each.arg == "data")):
+            name = getattr(node, "id", "")
+            table: Any = self._existing.namespace.get(name)
+            if type(table).__name__ == "DataFrame" and self.variable(name) == self._existing.value(table):
+                return set(table.columns)
+        return ()
 
     def _own_method(self, owner: Value, name: str, args: list[Value], keywords: dict[str, Value]) -> list[Value]:
         """Follow the methods of this name in the classes of the user that an object may have."""

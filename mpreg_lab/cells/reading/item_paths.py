@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Mapping, Sequence
+from datetime import date
+from numbers import Number
 from pathlib import PurePath
 from typing import Any, NamedTuple
 
@@ -31,6 +33,7 @@ def is_of_one_item(
 
     Args:
         calls: The calls that lead from the statement to the expression, the outermost first.
+        namespace: The value of each variable, or its expression if the cell assigns it.
     """
     loops = [node for node in ast.walk(statement) if isinstance(node, ast.For | ast.comprehension)]
     tracer = _Tracer(statement, {name for loop in loops for name in assigned_names(loop.target)})
@@ -52,20 +55,22 @@ def _are_distinct(node: ast.expr, namespace: Mapping[str, object]) -> bool:
     match node:
         case ast.Call(ast.Name("sorted" | "list" | "reversed" | "tqdm"), [inner]):
             return _are_distinct(inner, namespace)
+        case ast.Call(ast.Attribute(inner, "tolist")):
+            return _are_distinct(inner, namespace)
         case ast.Call(args=inner_loops) if _name_of(node) in ("product", "zip"):
             return all(_are_distinct(each, namespace) for each in inner_loops)
         case ast.Call():
             return bool(conventions.has_distinct_items(_name_of(node)))
-        case ast.Name(name) if name not in namespace:
-            return True  # The cell makes them. If two share a file after all, the run warns.
+        case ast.Name(name) if isinstance(maker := namespace.get(name), ast.expr):
+            return _are_distinct(maker, {**namespace, name: None})
         case ast.Name(name):
             items = namespace.get(name)
-        case ast.List(written) | ast.Tuple(written):
+        case ast.List(written) | ast.Tuple(written) if written:  # Later lines fill an empty list.
             items = [ast.unparse(each) for each in written]
     if hasattr(type(items), "tolist") and getattr(items, "ndim", 0) == 1 and len(items) <= MAX_STEPS:
         items = items.tolist()
     if type(items) is list or type(items) is tuple:
-        plain = [each for each in items[:MAX_STEPS] if issubclass(type(each), str | int | float | PurePath)]
+        plain = [each for each in items[:MAX_STEPS] if issubclass(type(each), str | Number | date | PurePath)]
         return len(set(map(str, plain))) == len(plain)
     return type(items) in (range, set, frozenset, dict)
 

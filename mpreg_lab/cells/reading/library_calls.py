@@ -119,9 +119,10 @@ class LibraryCall:
             return False
         return not self.owner or any(each.traits.isdisjoint((Trait.CONTAINER, Trait.CONSTANT)) for each in self.owner)
 
-    def _given_files(self) -> list[str]:
+    def _given_files(self, *, any_keyword: bool = True) -> list[str]:
         """Return the arguments that are fully known, and look like the path of a file."""
-        texts = map(text_of, (*self.args, *self.keywords.values()))
+        named = [value for key, value in self.keywords.items() if any_keyword or conventions.names_file(key)]
+        texts = map(text_of, (*self.args, *named))
         return [text for text in texts if text.isprintable() and _FILE_NAME.fullmatch(text)]
 
     def files_for_native_code(self, acts: Collection[Act]) -> list[str]:
@@ -141,7 +142,8 @@ class LibraryCall:
         if not (catalog.writes_given_file(name) or catalog.exports_to_given_file(name)):
             return False
         targets = [value for key, value in self.keywords.items() if conventions.names_file(key) and self.is_on(key)]
-        return bool(self._given_files()) or any(not has(each, Trait.LOCAL) for each in targets)
+        # In `to_html(na_rep="n.a")`, the text is no file.
+        return bool(self._given_files(any_keyword=False)) or any(not has(each, Trait.LOCAL) for each in targets)
 
     def is_on(self, keyword: str) -> bool:
         """Whether a keyword argument is given, and may be something else than False or None."""

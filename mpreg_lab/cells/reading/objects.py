@@ -28,13 +28,12 @@ from mpreg_lab.values.comparing.sharing import occurrences_in
 from mpreg_lab.values.inspection.frontend import is_of_kernel
 from mpreg_lab.values.inspection.identity_tests import is_marker
 from mpreg_lab.values.inspection.moved_code import line_in_file
-from mpreg_lab.values.inspection.texts import texts_in
+from mpreg_lab.values.inspection.texts import is_formula, texts_in
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.blocks import is_local, parts_in
 
 from .scopes import Definition, global_names
 
-_FORMULA = re.compile(r"\s*\w[^~:\\]*~(?!\w*/)")
 _EMPTY = ()
 _MOST_PARTS = 100
 """Of a longer container, only the first items are described. Nodes notice the changes that this misses."""
@@ -59,6 +58,7 @@ class Trait(IntEnum):
     RANDOM = auto()  # It uses a global random generator.
     VIEW = auto()  # Variables of the notebook share it in a way that their copies would not.
     LOG = auto()  # It is a log handler or its stream, so any statement that logs changes it.
+    LISTED_FORMULA = auto()  # It is a formula in a container of the notebook.
 
 
 class Place(Enum):
@@ -349,8 +349,8 @@ class Existing:
         made.handles = _handles_in(real)
         made.outline = _outline_of(real)
         # A loop over `["y ~ x", "y ~ log(x)"]` needs the variables that these formulas name.
-        formulas = [text for text in texts_in(real) if _FORMULA.match(text)]
-        made.parts.update(Object({Trait.CONSTANT}, text=text) for text in formulas)
+        for formula in filter(is_formula, texts_in(real)):
+            made.parts.add(Object({Trait.CONSTANT, Trait.LISTED_FORMULA}, text=formula))
         if kind is functools.partial and place_of(self._origin(real.func)):
             made.parts |= self.value(real.func)
         if _is_own(kind):

@@ -85,6 +85,7 @@ class Statement:
         waits: The statements that must end before it starts, except those that follow from its other waits.
         stated: The names in its option `after`. None: it does not have that option.
         is_ordered: Whether what it does outside of Python must follow an earlier statement.
+        follows_removal: Whether a statement above it may remove files, so that those which exist now prove nothing.
         is_early: Whether the notebook makes its calls that need no result, although these should wait too.
         is_block: Whether it cannot be a line of the notation, even if it looks like one.
         seeded: The generators whose states it takes from the notebook. None: it does not return their states either.
@@ -111,6 +112,7 @@ class Statement:
     waits: dict[Statement, Wait] = field(default_factory=dict)
     stated: tuple[str, ...] | None = None
     is_ordered: bool = False
+    follows_removal: bool = False
     is_early: bool = False
     is_here: bool = False
     is_block: bool = False
@@ -204,11 +206,13 @@ class Flow:
         self._reader = Reader(self._existing, self._last_use, rules.skipped, may_be_cached=rules.may_be_cached)
         self._values: dict[str, Value] = {}
         """The variables that the cell has assigned before the current statement."""
+        follows_removal = False
         for position, each in enumerate(written):
             is_shown = each is written[-1] and each.has_value and not rules.assigns
             assigns_globals = rules.assigns and _follows_globals(each)
             effects = self._reader.read(each.node, is_shown=is_shown, assigns_globals=assigns_globals)
-            self._add(Statement(position, each, effects))
+            self._add(Statement(position, each, effects, follows_removal=follows_removal))
+            follows_removal |= effects.may_remove_files()
 
     def calls_registered(self, statement: Statement) -> bool:
         """Whether a statement calls a function that only the cluster can have."""

@@ -240,15 +240,19 @@ def file_of_all_items(statement: Statement) -> str:
 def existing_files(statement: Statement) -> set[str]:
     """Return the files that the items of a loop only need in order while they are missing, and that exist.
 
-    Such a file is written only if it is missing, or it is a log that gets a header if it is.
+    Such a file is written only if it is missing, or it is a log that gets a header if it is. The rows of a table
+    of results keep their order.
     """
     effects = statement.effects
+    if statement.follows_removal or Act.REMOVES_FILE in effects.acts:
+        return set()
     tested = {each.address for each in effects.paths if conventions.tests_file(each.verb)}
     found = set()
-    for path in () if Act.REMOVES_FILE in effects.acts else tested:
+    for path in tested:
         uses = [each for each in (*effects.paths, *effects.accesses) if each.address == path]
         uses = [each for each in uses if not each.if_missing and not conventions.tests_file(each.verb)]
-        is_harmless = all(each.appends and each.writes for each in uses) or not any(each.writes for each in uses)
+        is_log = conventions.is_log_file(path.lower()) and all(each.appends and each.writes for each in uses)
+        is_harmless = is_log or not any(each.writes for each in uses)
         if is_harmless and os.path.exists(path):  # noqa: PTH110  # Any text may come here.
             found.add(path)
     return found

@@ -13,6 +13,9 @@ _IDENTIFIER = re.compile(r"(?<![\w.])[^\W\d]\w*")
 _MARKED = re.compile(r"(?<![\w.])@([^\W\d]\w*)|(?<![\w.])([^\W\d]\w*)\(")
 """Variables in a query of pandas, `price > @LIMIT`, and functions that are called."""
 _FORMULA_OR_SQL = re.compile(r"~(?![/\w]*/)|\b(select|pivot|summarize|describe)\b.*\bfrom\b|^\s*from\s", re.I | re.S)
+_FORMULA = re.compile(r"\s*\w[^~:\\]*~(?!\w*/)")
+_ENCLOSED = re.compile(r"\(.*\)|\{.*\}|`.*`", re.S)
+_PROSE = re.compile(r"\w\s+\w|[,!?]|~\s*$")
 _OPERATOR = re.compile(r"[*+<>=\[]|\s[-/%&|]\s")
 _OF_IPYTHON = re.compile(r"In|Out|exit|quit|get_ipython|__\w+__|_+|_i+|_i?\d+|_[iod]h")
 _LONGEST, _MOST_ITEMS = 10_000, 200
@@ -29,6 +32,11 @@ def names_in(text: str) -> tuple[str, ...]:
     if _FORMULA_OR_SQL.search(text) or (_OPERATOR.search(text) and _is_expression(text)):
         return tuple(words_in(text))
     return tuple(words_in(" ".join(variable or function for variable, function in _MARKED.findall(text))))
+
+
+def is_formula(text: str) -> bool:
+    """Whether a text looks like the formula of a model. In `about ~10 rows`, no operator stands between the words."""
+    return bool(_FORMULA.match(text)) and not _PROSE.search(_ENCLOSED.sub("()", text))
 
 
 def texts_in(value: Any) -> list[str]:

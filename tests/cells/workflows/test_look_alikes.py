@@ -5,8 +5,11 @@ from pathlib import Path
 
 import pytest
 
+from mpreg_lab.cells.reading.effects import Reader
+from mpreg_lab.cells.reading.objects import Existing
 from mpreg_lab.cells.reading.scripts import has_independent_runs
 from mpreg_lab.cells.workflows.notation import parse
+from mpreg_lab.support.parsing import parse_module
 from tests.cells.workflows.test_verdicts import verdict_of
 
 IMPORTS = """
@@ -38,6 +41,11 @@ def defined(tmp_path, monkeypatch):
         return namespace
 
     return define
+
+
+def is_fan_out(text, namespace):
+    flow = parse(text, namespace).translation()[1].read_flow
+    return any(each.written.is_fan_out for each in flow.steps)
 
 
 def test_an_item_waits_for_a_whole_fan_out_only_if_it_may_read_the_files_of_other_items(defined):
@@ -135,6 +143,62 @@ def test_items_that_only_create_a_missing_file_run_in_parallel_once_it_exists(de
     Path("a.txt").touch()
 
     assert {body: verdict_of(APPENDS, defined(body)).way for body in expected} == expected
+
+
+def test_a_file_that_a_line_above_may_remove_counts_as_missing(defined):
+    namespace = defined("pd.DataFrame().to_csv('log.csv', mode='a', header=not os.path.exists('log.csv'))")
+    Path("log.csv").touch()
+    expected = {
+        "os.remove('log.csv')": False,
+        "Path('log.csv').rename('old.csv')": False,
+        "subprocess.run(['make', 'clean'])": False,
+        "os.chdir('other')": False,
+        "os.makedirs('other')": True,
+        "save(1)": True,
+    }
+
+    assert {line: is_fan_out(f"{line}\n{APPENDS}", namespace) for line in expected} == expected
+
+
+def test_items_append_to_a_table_of_results_in_order_and_to_a_log_in_parallel(defined):
+    for path, way in {
+        "scores.csv": "whole",
+        "catalog.jsonl": "whole",
+        "train_log.csv": "fan-out",
+        "a.log": "fan-out",
+    }.items():
+        Path(path).touch()
+        namespace = defined(f"pd.DataFrame().to_csv({path!r}, mode='a', header=not os.path.exists({path!r}))")
+
+        assert verdict_of(APPENDS, namespace).way == way, path
+
+
+def test_items_that_the_cell_makes_have_their_own_paths_only_if_their_code_shows_it(defined):
+    namespace = defined("return count(f'{k}/a.db')")
+    namespace["column"] = namespace["pd"].Series(list("nsn"))
+    namespace["shops"] = ["of", "an", "earlier", "execution"]
+    expected = {"column.tolist()": False, "[1, 1]": False, "column.unique().tolist()": True, "[1, 2]": True}
+    loop = APPENDS.replace("range(3)", "shops")
+
+    assert {code: is_fan_out(f"shops = {code}\n{loop}", namespace) for code in expected} == expected
+
+
+def test_the_texts_of_a_list_name_variables_only_as_formulas_and_not_for_columns(defined):
+    namespace = defined("pass")
+    namespace |= {"table": namespace["pd"].DataFrame({"y": [1]}), "y": 1, "dose": 2}
+    expected = {"y ~ I(dose if y else 0)": {"dose"}, "y ~ 1": set(), "a dose of ~5 mg": set(), "dose~": set()}
+    statement = parse_module("model = np.fit(texts[0], table)").body[0]
+    for text, names in expected.items():
+        reader = Reader(Existing(namespace | {"texts": [text]}), ())
+
+        assert reader.read(statement, is_shown=False).reads.keys() & {"y", "dose"} == names, text
+
+
+def test_a_text_with_a_dot_is_a_file_only_as_the_target_of_an_export(defined):
+    expected = {"na_rep='n.a'": "stages", "buf='n.a'": "whole"}
+    bodies = {each: f"return len(pd.DataFrame().to_html({each}))" for each in expected}
+
+    assert {each: verdict_of(SUMS, defined(body)).way for each, body in bodies.items()} == expected
 
 
 def test_a_mode_or_a_name_keeps_a_loop_whole_only_where_it_can_matter(defined):
