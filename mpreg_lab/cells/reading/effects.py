@@ -832,7 +832,18 @@ class Reader:
             return new()  # Only the cluster knows this function.
         name = origin.rpartition(".")[2] or name
         call = LibraryCall(
-            node, name, origin, owner, args, keywords, given, is_unused, function, returned, self._chosen
+            self._existing,
+            node,
+            name,
+            origin,
+            owner,
+            args,
+            keywords,
+            given,
+            is_unused,
+            function,
+            returned,
+            self._chosen,
         )
         if of_module:  # As in `shop.store.save(rows)`.
             self._accesses_of_method(of_module, name, args, keywords)

@@ -17,7 +17,7 @@ from typing import Any
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
-from .objects import NOTHING, Object, Trait, Value, constant, has, is_table, items, new, part, reach, union
+from .objects import NOTHING, Existing, Object, Trait, Value, constant, has, is_table, items, new, part, reach, union
 from .texts import files_in, text_of
 
 
@@ -75,6 +75,7 @@ class LibraryCall:
         chosen: See `places.chosen_by`. It is that of the statement's own call which has led to this one.
     """
 
+    existing: Existing
     node: ast.Call
     name: str
     origin: str
@@ -90,8 +91,7 @@ class LibraryCall:
     @cached_property
     def _function(self) -> Any:
         """The function itself. None for a method, and before its module is imported."""
-        module, _, _ = self.origin.rpartition(".")
-        return attribute_of(sys.modules.get(module), self.name)
+        return self.existing.member(self.origin)
 
     def _takes(self, *parameters: str) -> bool:
         """Whether the function is known to have one of these parameters."""

@@ -237,9 +237,14 @@ def inherit(methods: dict[str, Value], own: Mapping[str, Value]) -> None:
 
 
 class Existing:
-    """Describes the values of a notebook. Runs none of their code."""
+    """Describes the values of a notebook. Runs none of their code.
 
-    def __init__(self, namespace: Mapping[str, object]) -> None:
+    Args:
+        loads_members: Whether a lazy module may import what the cell takes from it, before the cell runs.
+    """
+
+    def __init__(self, namespace: Mapping[str, object], *, loads_members: bool = True) -> None:
+        self._loads_members = loads_members
         self.namespace = namespace
         self._named = {id(value) for name, value in list(namespace.items()) if not name.startswith("_")}
         self._known: dict[int, tuple[object, Object]] = {}
@@ -292,18 +297,23 @@ class Existing:
                 self._addresses[id(value)] = {id(part) for part in parts if part is not _EMPTY}
         return set[int]().union(*(self._addresses[id(value)] for value in values))
 
+    def member(self, origin: str) -> Any:
+        """Return something in a module, given its full name. None: it is not loaded."""
+        module, _, name = origin.rpartition(".")
+        if self._loads_members:
+            return attribute_of(sys.modules.get(module), name)
+        return inspect.getattr_static(sys.modules.get(module), name, None)
+
     def imported(self, origin: str) -> Value:
         """Return the description of something in a module, given its full name."""
-        module, _, name = origin.rpartition(".")
-        real = attribute_of(sys.modules.get(module), name)
+        real = self.member(origin)
         if type(real) in (FunctionType, type) and _is_own(real):
             return self.value(real)
         return constant(origin=origin)
 
     def in_module(self, origin: str) -> Value:
         """Return the description of a variable of a module, if it is a connection or an object of the user."""
-        module, _, name = origin.rpartition(".")
-        real = attribute_of(sys.modules.get(module), name)
+        real = self.member(origin)
         return self.value(real) if _is_own(type(real)) or _handles_in(real, 0) else NOTHING
 
     def _describe(self, real: Any, made: Object) -> None:

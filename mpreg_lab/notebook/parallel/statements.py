@@ -89,7 +89,7 @@ def _without_data(namespace: Mapping[str, object]) -> dict[str, object]:
 def _names_of(nodes: Sequence[ast.stmt], namespace: Mapping[str, object]) -> list[_Names]:
     variables = dict(namespace)
     code = _without_data(variables)
-    existing = Existing(code | {"__name__": variables.get("__name__")})
+    existing = Existing(code | {"__name__": variables.get("__name__")}, loads_members=False)
     reader = Reader(existing, (), may_be_cached=False)
     reader.variables = {name: new() for name in variables.keys() - code.keys()}
     try:
