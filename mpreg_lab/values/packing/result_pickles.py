@@ -24,6 +24,7 @@ from mpreg_lab.workflow.steps.blocks import Missing
 
 from .moved_values import is_reliable_class
 from .pickling import pack_replacement
+from .word_lists import needs_memo
 
 _INDEXED_BYTES = 64_000
 """A variable up to this size is pickled a second time, for the index. That takes about a millisecond."""
@@ -153,6 +154,7 @@ class _ForRequest:
             request.first_buffers = len(self._buffers)
             request.first_bytes = self._output.seek(-1, io.SEEK_CUR)
             self._output.write(pickle.POP)  # It replaces STOP, so the last frame keeps its length.
+        self.fast = not needs_memo(request.value)
         dump(request.value)
 
 
