@@ -52,6 +52,7 @@ class BuiltCell:
         out_of_order: Its steps that it uses above their lines. The next time, they still mean its own steps.
         execution: What the other cells know of its first run.
         doubts: The warnings that were shown while its magic ran. They become notices of its runs.
+        outdated: The warnings about its outdated inputs, which become notices too.
         withheld: Its constants below a failed line, which a rerun can still assign.
         resumes: Whether its magic is waiting, and can run the lines whose values cannot leave their nodes.
         rest: These lines and those that are left, if its run has failed in that way.
@@ -64,6 +65,7 @@ class BuiltCell:
     out_of_order: Collection[str]
     execution: Execution
     doubts: list[str]
+    outdated: list[str]
     withheld: set[str] = field(default_factory=set)
     resumes: bool = False
     rest: Rest | None = None
@@ -142,6 +144,7 @@ class CellNames:
         if run is not None:
             self._cells[run] = cell
             run.record.add_notices(as_notices(NoticeKind.CODE, cell.doubts))
+            run.record.add_notices(as_notices(NoticeKind.OUTDATED, cell.outdated))
             run._assigned_parts = cell.outcome.parts() if cell.assigns else {}
 
     def add_rerun(self, first: Run, rerun: Run) -> None:

@@ -55,7 +55,7 @@ from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.model import Keep, Ref, Workflow
 from mpreg_lab.workflow.plan import with_earlier_results
 from mpreg_lab.workflow.record import RunRecord, RunStatus
-from mpreg_lab.workflow.review import Review, with_review
+from mpreg_lab.workflow.review import Review, Watch, with_review
 from mpreg_lab.workflow.steps.containers import find
 from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
@@ -122,6 +122,8 @@ class WorkflowCell:
         self._out_of_order: set[str] = set()
         self._read: set[str] = set()
         self._outcome = Outcome()
+        self._outdated: list[str] = []
+        """See `BuiltCell.outdated`."""
         self._build_s = 0.0
         self._draws = ArgumentDraws()
         self._skipped_stages: SkippedStages | None = None
@@ -225,7 +227,9 @@ class WorkflowCell:
         run = None
         cookies = self._watching_cookies(workflow, target, waits=not detach)
         review = Review(partial(find_notices, self._outcome, notebook.names), tuple(self.doubts), is_displayed=True)
-        workflow = msgspec.structs.replace(workflow, watch=with_review(review))
+        reviewed = with_review(review)
+        reviewed.removing = self._outcome.uses.removing()
+        workflow = msgspec.structs.replace(workflow, watch=reviewed)
         with (
             program,
             cookies,
@@ -271,12 +275,13 @@ class WorkflowCell:
         record = RunRecord(name=name, began_at=self._began_at)
         record.end(RunStatus.DONE, runtime.time() - self._began_at)
         record.add_notices(as_notices(NoticeKind.CODE, self.doubts))
+        record.add_notices(as_notices(NoticeKind.OUTDATED, self._outdated))
         self._notebook.names[out] = RunWithoutSteps(record, self._outcome)
 
     def _built(self, name: str, assigns: bool, history: weakref.ref[Runs] | None) -> BuiltCell:
         """Return the cell as later cells know it, and warn of the outdated names that it uses."""
         execution = self._execution(name, assigns) if self._continues is None else self._continues.execution
-        return BuiltCell(self._outcome, assigns, history, self._out_of_order, execution, self.doubts)
+        return BuiltCell(self._outcome, assigns, history, self._out_of_order, execution, self.doubts, self._outdated)
 
     def _execution(self, name: str, assigns: bool) -> Execution:
         variables = self._notebook.names
@@ -303,8 +308,12 @@ class WorkflowCell:
                 by_cause.setdefault(why, []).append(line(written[used, source]))
         # nbval would fail the notebooks of earlier releases.
         for why, outdated in () if is_in_nbval() else by_cause.items():
-            terminal.highlight(f"{listed(outdated, 8)} {'are' if len(outdated) > 1 else 'is'} outdated: {why}")
+            self._say_outdated(f"{listed(outdated, 8)} {'are' if len(outdated) > 1 else 'is'} outdated: {why}")
         return execution
+
+    def _say_outdated(self, text: str) -> None:
+        self._outdated.append(text)
+        terminal.highlight(text)
 
     @contextlib.contextmanager
     def _watching_cookies(self, workflow: Workflow, target: AnyCluster, *, waits: bool) -> Iterator[None]:
@@ -421,7 +430,7 @@ class WorkflowCell:
             if (source := lineage.execution_of(run)) is None:
                 terminal.warn(text)
             elif lineage.can_ask_cache(source) or current_cell.request.is_of_program:  # Saved outputs have it.
-                terminal.highlight(text)
+                self._say_outdated(text)
         inputs = with_earlier_results(workflow)[1] if notes else {}
         return {name: notes[source] for name, source in inputs.items() if source in notes}
 
@@ -501,7 +510,9 @@ class WorkflowCell:
             lines[step] = msgspec.structs.replace(each, **texts)
         assert like.cell is not None
         cell = msgspec.structs.replace(like.cell, lines=lines)
-        return msgspec.structs.replace(script.workflow, name=like.name, keep=like.keep, cell=cell)
+        removing = script.outcome.uses.removing()
+        of_lookups = Watch(removing=removing) if removing else None
+        return msgspec.structs.replace(script.workflow, name=like.name, keep=like.keep, cell=cell, watch=of_lookups)
 
     def _advised(self, error: NotationError, draft: Draft, cluster: AnyCluster | None) -> NotationError:
         """Add a suggestion to the error if a function of the cluster was called in the notebook."""

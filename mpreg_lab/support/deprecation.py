@@ -85,7 +85,7 @@ def warn_at(
         is_doubt: Whether it is about results, so that the header of the cell shows it unless a filter ignores it.
     """
     warnings.warn_explicit(text, category, file, line, module, shown)
-    if is_doubt and remarks.doubts is not None and not _is_ignored(text, category, module, line):
+    if is_doubt and not _is_ignored(text, category, module, line):
         remarks.note_doubt(text)
 
 

@@ -1,13 +1,14 @@
 """What this package has told the cell that is executing: its doubts about results, and whether it has given advice.
 
 A *doubt* is a message that a result may differ from plain Python's. The header of the cell's view shows that there are
-some. *Advice* is about speed, and a cell gives one piece of it. Outside of cells, nothing is kept or limited.
+some. *Advice* is about speed, and a cell gives one piece of it. Outside of cells, advice is not limited.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 
 from .timed_output import is_in_nbval
 
@@ -16,6 +17,7 @@ _MOST_DOUBTS = 20
 doubts: list[str] | None = None
 """Receives the doubts. None: no cell is executing."""
 _has_advised: bool | None = None
+_of_submission: ContextVar[list[str] | None] = ContextVar("mpreg_doubts", default=None)
 
 
 class Advice(str):
@@ -55,11 +57,24 @@ def noting_doubts(found: list[str]) -> Iterator[None]:
             doubts = before
 
 
+@contextmanager
+def doubts_of_submission() -> Iterator[list[str]]:
+    """Collect the doubts of this thread and of the tasks that it starts, also outside of cells."""
+    found = _of_submission.get()
+    if found is None:  # A lookup before a run can be the first to send its functions.
+        found = []
+    token = _of_submission.set(found)
+    try:
+        yield found
+    finally:
+        _of_submission.reset(token)
+
+
 def note_doubt(text: str) -> None:
     """Keep a doubt that is being shown."""
-    found = doubts
-    if found is not None and text not in found and len(found) < _MOST_DOUBTS:
-        found.append(text)
+    for found in (doubts, _of_submission.get()):
+        if found is not None and text not in found and len(found) < _MOST_DOUBTS:
+            found.append(text)
 
 
 def may_advise() -> bool:

@@ -218,3 +218,17 @@ def test_the_graph_keeps_no_results(cells):
     gc.collect()
 
     assert first() is None
+
+
+@pytest.mark.parametrize("flags", ["", "--cache"])
+def test_the_warning_about_an_outdated_input_is_a_notice_of_the_run(cells, flags):
+    cells.chain(flags)
+    cells.plain("LIMIT = 3")
+    cells.workflow("c0", CHAIN[0], flags)
+
+    [warning] = cells.workflow("c3", CHAIN[3], f"{flags} -o run")
+
+    run = cells.shell.user_ns["run"]
+    loaded = run.from_json(run.to_json())
+    assert [(notice.kind, notice.text) for notice in loaded.notices] == [("outdated", warning)]
+    assert "is outdated" in loaded.to_html().partition("</header>")[0]

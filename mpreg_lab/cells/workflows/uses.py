@@ -147,6 +147,12 @@ class Uses:
             if not others and assigned[group] == {self.variables[step]}
         }
 
+    def removing(self) -> frozenset[str]:
+        """Return `Watch.removing`. A variable could tell whether there was a file to remove."""
+        groups = {use.group for use in self.statements if Act.REMOVES_FILE in use.acts}
+        groups -= {use.group for use in self.statements if use.is_assignment}
+        return frozenset(name for name, group in self.groups.items() if group in groups)
+
     def file_watch(self, group: int) -> tuple[str, ...]:
         """Return what a node must watch to find the files of a group."""
         members = [use for use in self.statements if use.group == group]

@@ -11,6 +11,7 @@ from typing import Any
 
 from mpreg_lab.client.calls.futures import CallFuture, futures_in
 from mpreg_lab.client.calls.shared_inputs import Originals
+from mpreg_lab.engine.calling.copied_locks import ItemLocks
 from mpreg_lab.values.blocks import LARGEST_BYTES, MOST_ITEMS, Block, BlockKind, Original
 from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.copies.copying import IMMUTABLE, SubmittedMemo, copied
@@ -47,6 +48,7 @@ def steady(
     is_pickled: bool,
     shares_values: bool = False,
     originals: Originals | None = None,
+    locks: ItemLocks | None = None,
 ) -> list[Iterable[Any]]:
     """Return iterables whose items do not change when later ones are read.
 
@@ -56,12 +58,17 @@ def steady(
     Args:
         is_pickled: Whether the nodes are in other processes.
         originals: Receives each copy and its original, if the calls should get the caller's own objects.
+        locks: Sees each item before it is copied for other processes.
     """
+    read = [locks.watched(items) if locks is not None and is_pickled else items for items in iterables]
     # One iterator could change the items of another.
     if shares_values and all(map(_changes_nothing, iterables)):
-        return list(iterables)
+        return read
     noting = originals if shares_values and not is_pickled else None
-    return [items if _holds_its_items(items) else _Copies(is_pickled, noting).of(iter(items)) for items in iterables]
+    return [
+        items if _holds_its_items(source) else _Copies(is_pickled, noting).of(iter(items))
+        for source, items in zip(iterables, read, strict=True)
+    ]
 
 
 def read_arguments(
@@ -71,6 +78,7 @@ def read_arguments(
     is_pickled: bool,
     keeps_first: bool,
     shares_values: bool = False,
+    locks: ItemLocks | None = None,
 ) -> tuple[FlatArguments, Exception | None]:
     """Return the arguments of all calls. Raises WorkflowError if the iterables may be endless.
 
@@ -82,7 +90,9 @@ def read_arguments(
     most = most_mapped(iterables)
     if width == 1 and type(whole := iterables[0]) is range:
         return FlatArguments(whole, 1), None  # A list would have an object for each number.
-    steady_iterables = steady(iterables, is_pickled=is_pickled, shares_values=shares_values, originals=originals)
+    steady_iterables = steady(
+        iterables, is_pickled=is_pickled, shares_values=shares_values, originals=originals, locks=locks
+    )
     if width == 1:
         found: Iterable[Any] = steady_iterables[0]
     else:

@@ -18,15 +18,18 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.support.loop_thread import LoopThread
+from mpreg_lab.support.remarks import doubts_of_submission
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.types import FunctionName
 from mpreg_lab.workflow.cache_options import with_cache
 from mpreg_lab.workflow.model import GrowingWorkflow, Step, Workflow
 from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import RunRecord
+from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
 from .call_runs import RunOfRows
 from .growing_run import GrowingRun
+from .kept_files import with_kept_files
 from .submitter import Placed, Submitter, collecting
 
 T = TypeVar("T")
@@ -64,6 +67,25 @@ class Starter(Submitter):
         context = CallerContext()
         self.loop.check_not_here(doing, waits=options.get("waits", False))
         workflow = self.cached(workflow)
+        if not isinstance(workflow, Workflow) or workflow.watch is None:
+            return self._start(workflow, timeout, started, context, doing, options)
+        with doubts_of_submission() as doubts:
+            workflow = with_kept_files(workflow, workflow.watch, partial(self.look_up, timeout=timeout))
+            run = self._start(workflow, timeout, started, context, doing, options)
+        run.record.add_notices(as_notices(NoticeKind.CODE, doubts))
+        if workflow.watch is not None and workflow.watch.kept_files:
+            run.at_end(workflow.watch.kept_files.clear)  # A rerun can have other functions.
+        return run
+
+    def _start(
+        self,
+        workflow: Workflow,
+        timeout: float | None,
+        started: list[Run],
+        context: CallerContext,
+        doing: str,
+        options: dict[str, bool],
+    ) -> Run:
         if isinstance(workflow, GrowingWorkflow):
             started.append(GrowingRun(self, workflow, timeout, context=context))
             if options.get("listed", True):

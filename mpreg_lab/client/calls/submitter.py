@@ -11,6 +11,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from functools import cache, partial
 from itertools import chain
+from types import MethodType
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from msgspec.structs import replace
@@ -23,6 +24,7 @@ from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.client.runs.run import Run, note_functions, place_on_nodes
 from mpreg_lab.client.runs.step_queue import NO_ARGUMENTS, SubmittedStep
 from mpreg_lab.client.session import call_soon
+from mpreg_lab.engine.calling.copied_locks import LockOwners, have_locks
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.engine.settings.seeds import warn_of_inner_call
 from mpreg_lab.errors import (
@@ -110,6 +112,7 @@ class Submitter:
         """Whether all steps and calls use the cache, except those with `always_run`."""
         self._calls_run: Callable[[], FuturesRun | None] = lambda: None
         self._choosing = runtime.Lock()
+        self._lock_owners = LockOwners()
         self.is_shut_down = False
         self.needs_rows: Callable[[set[type]], bool] | None = None
         """Returns whether items of these classes must stay out of blocks, because the cluster places them itself."""
@@ -185,6 +188,8 @@ class Submitter:
         options = options and with_keys(options, function)
         if has_seed() and (not options or options.get("seed") is None):
             warn_of_inner_call()
+        if type(function) is MethodType:  # A later call can have its object as an argument.
+            self._claim_locks(function.__self__)
         function = self.offered(function, waits=waits)
         if waits and (functions := self.aio._functions) is not None:
             args = tuple(map(functions.kept_argument, args))
@@ -230,6 +235,7 @@ class Submitter:
             step, kept, is_plain = with_sent_functions(_unchecked_plan(step), objects).workflow.steps[0], None, False
         if context.depends_on_libraries:
             aio.check_assigned(context, (step,))
+        has_own_locks = not is_plain and self._claim_locks(*step.args, *step.kwargs.values())
         while True:
             run = self._run_for_calls()
             inputs = {(ref.run, ref.step): run.input_for(self.row_of(ref)) for ref in refs}
@@ -243,6 +249,7 @@ class Submitter:
             if not is_plain and not aio._share_values and (waits or not aio._session.sends_bytes):
                 arguments = copied_arguments(own.args, own.kwargs, SubmittedMemo())
             row.arguments, row.context = Payload(arguments), context
+            row.has_own_locks = has_own_locks
             if not is_plain:
                 self._capture((own,), (row.arguments,))
                 if aio._session.sends_bytes and not waits:
@@ -252,6 +259,10 @@ class Submitter:
             future.follow(row)
             if run.add_row(row):
                 return
+
+    def _claim_locks(self, *arguments: Any) -> bool:
+        """Note the locks inside the arguments of a call, and return `Call.has_own_locks`."""
+        return self.pickles_arguments() and have_locks(arguments) and self._lock_owners.claim(arguments, object())
 
     def _call_ended(self, future: CallFuture) -> None:
         self.note_outcome(future)

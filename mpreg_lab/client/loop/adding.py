@@ -9,7 +9,7 @@ Only one thread at a time adds items. They are pending before their run sends th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable
 from concurrent.futures import CancelledError
 from dataclasses import dataclass
 from inspect import iscoroutinefunction
@@ -25,7 +25,7 @@ from mpreg_lab.client.calls.inputs import unpacked
 from mpreg_lab.client.calls.submitter import Submitter, with_futures_as_references
 from mpreg_lab.client.runs.items import Items
 from mpreg_lab.client.runs.rows import RowRun
-from mpreg_lab.engine.calling.copied_locks import are_locks_separate
+from mpreg_lab.engine.calling.copied_locks import ItemLocks
 from mpreg_lab.protocol.messages import OfLoop
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.blocks import BlockKind, Blocks, TableBlocks
@@ -82,6 +82,7 @@ class ItemAdder:
 
     Attributes:
         notes: The warnings that the loop has shown, so that each appears once.
+        locks: Must see the items before they are added.
     """
 
     def __init__(
@@ -96,9 +97,12 @@ class ItemAdder:
         self._batch_size = _batch_size(call)
         self._of_loop = _of_loop(self._client, call.settings, is_in_open_run=fan_out.open_run is not None)
         self.notes: set[str] = set()
+        self.locks = ItemLocks(star=call.settings.star)
 
     def add(self, calls: FlatArguments | TableBlocks) -> None:
         """Add the next items, and let them begin."""
+        if self._of_loop.has_own_locks != self.locks.are_separate:
+            self._of_loop = replace(self._of_loop, has_own_locks=self.locks.are_separate)
         if self.call.settings.star and isinstance(calls, FlatArguments):
             with checking_arguments():
                 groups = unpacked(calls.values, self.fan_out.count)
@@ -106,13 +110,6 @@ class ItemAdder:
                 self._add_calls(group)
         else:
             self._add_calls(calls)
-
-    def note_locks(self, iterables: Sequence[Iterable[Any]]) -> None:
-        """Tell the nodes if no two items share a lock. The items of an iterator are copies, which cannot show that."""
-        if self.call.settings.star or not all(type(each) in (list, tuple, range) for each in iterables):
-            return
-        if are_locks_separate(zip(*iterables, strict=False)):
-            self._of_loop = replace(self._of_loop, has_own_locks=True)
 
     def step(self, function: str | Callable[..., Any]) -> Step:
         """Return what the next steps have in common. It has the name of the first one."""

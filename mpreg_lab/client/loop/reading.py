@@ -59,18 +59,24 @@ class ItemReader:
         call = self._adder.call
         is_pickled = self._adder.fan_out.runs.client.pickles_arguments()
         shares_values = call.settings.share_values
-        if not isinstance(iterables, TableBlocks):
-            self._adder.note_locks(iterables)
+        locks = self._adder.locks
         if isinstance(iterables, TableBlocks):
             self._add_all(iterables)
         elif self._buffered is None:
             # `Executor.map` raises the exception of an iterable at once, and its callers expect that there.
             calls, self._error = read_arguments(
-                iterables, self._originals, is_pickled=is_pickled, keeps_first=call.waits, shares_values=shares_values
+                iterables,
+                self._originals,
+                is_pickled=is_pickled,
+                keeps_first=call.waits,
+                shares_values=shares_values,
+                locks=locks,
             )
             self._add_all(calls)
         else:
-            inputs = steady(iterables, is_pickled=is_pickled, shares_values=shares_values, originals=self._originals)
+            inputs = steady(
+                iterables, is_pickled=is_pickled, shares_values=shares_values, originals=self._originals, locks=locks
+            )
             self.unread = zip(*inputs, strict=False)
             self._read(self._buffered)
 

@@ -16,6 +16,7 @@ from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Plan, W, kept_steps, with_latest_functions
 from mpreg_lab.workflow.record import RunRecord
 from mpreg_lab.workflow.stage_output import with_stages
+from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
 from .code_versions import irreplaceable
 from .reuse import Origins, Reuse
@@ -82,11 +83,13 @@ class Rerun:
             # These are results of other runs, so this workflow cannot compute them.
             keep = tuple([step.name for step in plan.workflow.steps if step.function == EARLIER_RESULT])
         self.reuse = Reuse(plan, record, origins, keep, owner.function)
-        for name in irreplaceable(plan.workflow.steps):
-            warn_caller(
-                f"the rerun uses an earlier version of `{name}`, because its steps call an object or a function that "
-                "was made from that version. To use the latest one, run the code that made and submitted it again"
-            )
+        self._warnings = [
+            f"the rerun uses an earlier version of `{name}`, because its steps call an object or a function that "
+            "was made from that version. To use the latest one, run the code that made and submitted it again"
+            for name in irreplaceable(plan.workflow.steps)
+        ]
+        for text in self._warnings:
+            warn_caller(text)
 
     @property
     def earlier(self) -> dict[StepName, tuple[Any, StepName]]:
@@ -136,6 +139,7 @@ class Rerun:
         origins.reused = self.reuse.reused
         origins.outdated = self.reuse.outdated
         origins.mark(record)
+        record.add_notices(as_notices(NoticeKind.OUTDATED, self._warnings))
         if self._reuses:
             old = self._old.record
             record.earlier_s = old.earlier_s + old.start_s + (old.duration_s or old.now_s)

@@ -55,11 +55,12 @@ class SubmittedStep:
         inputs: The rows that it needs, in the same run. Empty after it has succeeded, so that they can be released.
         arguments: What is sent for the arguments. None: the row does not run. Later, only single calls keep a part.
         payload: The result, if the row holds it instead of its run.
+        has_own_locks: See `Call`.
         on_end: Called once when the row has ended, on any thread. They must not block.
     """
 
     __slots__ = (
-        *("__weakref__", "arguments", "context", "ended", "inputs", "key", "late"),
+        *("__weakref__", "arguments", "context", "ended", "has_own_locks", "inputs", "key", "late"),
         *("name", "on_end", "payload", "run", "step"),
     )
 
@@ -67,6 +68,7 @@ class SubmittedStep:
         self.run, self.name, self.step, self.inputs = run, name, step, inputs
         self.key = -1
         self.ended = False
+        self.has_own_locks = False
         self.arguments: Payload | None = None
         self.context: CallerContext | None = None
         self.late: Late | None = None
@@ -414,6 +416,7 @@ class StepQueue:
                 lazy=True,
                 settings=settings,
                 late=late or None,
+                with_own_locks=tuple([row.key for row in rows if row.has_own_locks]),
             )
         )
         if self.cancelled:

@@ -6,14 +6,16 @@ The locks of `threading` cannot be pickled, but those of asyncio can, and each n
 from __future__ import annotations
 
 import gc
+import itertools
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextvars import ContextVar
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from types import FunctionType, MappingProxyType, MemberDescriptorType, MethodType, ModuleType, SimpleNamespace
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from mpreg_lab.engine.program import program
 from mpreg_lab.types import RunId
@@ -89,23 +91,85 @@ def are_locks_separate(calls: Iterable[Sequence[Any]]) -> bool:
 
     If the first call has none, the others are not searched.
     """
-    seen: set[int] = set()
-    for arguments in calls:
-        if not seen and not any(map(_holds_lock, arguments)):
+    owners = LockOwners()
+    position = -1
+    for position, arguments in enumerate(calls):
+        if (position == 0 and not have_locks(arguments)) or not owners.claim(arguments, position):
             return False
+    return position >= 0
+
+
+def have_locks(arguments: Iterable[Any]) -> bool:
+    """Whether one of some arguments is an object of the user with a lock as an attribute."""
+    return any(map(_holds_lock, arguments))
+
+
+class LockOwners:
+    """Remembers the first call that has had each lock inside its arguments."""
+
+    def __init__(self) -> None:
+        self._owners = WeakKeyDictionary[Any, object]()
+        self._without_weak_references: dict[int, tuple[Any, object]] = {}
+
+    def claim(self, arguments: Sequence[Any], call: object) -> bool:
+        """Note the locks in the original arguments of a call. Return whether no other call has had one of them."""
         locks = _locks_inside(arguments)
-        if locks is None or not seen.isdisjoint(locks):
-            return False
-        seen |= locks
-    return bool(seen)
+        return locks is not None and {self._owner_of(lock, call) for lock in locks} <= {call}
+
+    def _owner_of(self, lock: Any, call: object) -> object:
+        try:
+            return self._owners.setdefault(lock, call)
+        except TypeError:
+            return self._without_weak_references.setdefault(id(lock), (lock, call))[1]
+
+
+class ItemLocks:
+    """Compares the locks of the items of a loop while they are read, before they are copied.
+
+    Args:
+        star: Whether an item is a tuple of arguments.
+    """
+
+    def __init__(self, *, star: bool) -> None:
+        self._star = star
+        self._owners = LockOwners()
+        self._first: list[Any] = []
+        """The arguments of the first call, while it is read."""
+        self._has_locks = False
+        self._may_share = False
+
+    @property
+    def are_separate(self) -> bool:
+        """Whether the first item has a lock, and no two items so far have had the same one."""
+        return self._has_locks and not self._may_share
+
+    def watched(self, items: Iterable[Any]) -> Iterator[Any]:
+        """Return the items of one iterable. Without a lock in the first call, no Python code runs for the others."""
+        return chain.from_iterable(self._pieces(iter(items)))
+
+    def _pieces(self, items: Iterator[Any]) -> Iterator[Iterable[Any]]:
+        yield map(self._note_first, islice(items, 1))
+        self._first.clear()
+        yield map(self._note, items, itertools.count(1)) if self.are_separate else items
+
+    def _note_first(self, item: Any) -> Any:
+        self._first += item if self._star and type(item) in (tuple, list) else [item]
+        if have_locks(self._first):
+            self._has_locks = True
+            self._note(self._first, 0)
+        return item
+
+    def _note(self, item: Any, position: int) -> Any:
+        self._may_share = self._may_share or not self._owners.claim([item], position)
+        return item
 
 
 def _holds_lock(value: Any) -> bool:
     return _is_own_object(value) and any(map(_noun, _attributes_of(value).values()))
 
 
-def _locks_inside(arguments: Sequence[Any]) -> set[int] | None:
-    """Return the addresses of the locks in some values and their classes. None: they are not all known."""
+def _locks_inside(arguments: Sequence[Any]) -> list[Any] | None:
+    """Return the locks in some values and their classes. None: they are not all known."""
     reached: dict[int, Any] = {}
     todo = list(arguments)
     for value in todo:
@@ -118,7 +182,7 @@ def _locks_inside(arguments: Sequence[Any]) -> set[int] | None:
             todo += [*vars(value).values(), *value.__bases__] if _is_own_namespace(value) else []
         elif type(value) in _CONTAINERS or _is_own_object(value):
             todo += gc.get_referents(value)
-    return {address for address, value in reached.items() if _noun(value)}
+    return list(filter(_noun, reached.values()))
 
 
 class _Search:

@@ -8,11 +8,12 @@ import traceback
 from collections.abc import Iterable
 
 from mpreg_lab.libraries import catalog
-from mpreg_lab.protocol.file_states import FileState, readable
+from mpreg_lab.protocol.file_states import FileState, readable, unescaped
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.steps.blocks import run_block
 
-from .states import FILE
+from .digests import stamp_of
+from .states import FILE, status_of
 
 _OF_DATA = frozenset(("csv", "tsv", "json", "jsonl", "ndjson", "dat", "bin", "npy", "pkl", "pickle"))
 _WRITERS = (catalog.writes_file, catalog.writes_given_file, catalog.exports_file, catalog.exports_to_given_file)
@@ -35,5 +36,12 @@ def is_export_of_statement() -> bool:
 
 def appended_data(files: Iterable[FileState]) -> list[str]:
     """Return the files of data to which a call has appended. Of such an output, only its existence is noted."""
-    paths = [each.path for each in files if each.is_output and each.aspect == "kind" and each.value == FILE]
+    logs = [each for each in files if each.is_output and each.aspect == "kind" and each.value == FILE]
+    paths = [each.path for each in logs if not _is_complete(each)]
     return [readable(path) for path in paths if _OF_DATA.intersection(os.path.basename(path).lower().split(".")[1:])]
+
+
+def _is_complete(log: FileState) -> bool:
+    """Whether the call has removed a file before its appends, and the file is as it has left it."""
+    status = None if log.stamp is None else status_of(unescaped(log.path))
+    return status is not None and stamp_of(status) == log.stamp

@@ -442,7 +442,8 @@ class Ledger:
     def _output_states(self) -> list[FileState]:
         found: dict[str, FileState] = {}
         for name, what in self._outputs.copy().items():
-            kind = kind_of(status_of(self._place(name)))
+            status = status_of(self._place(name))
+            kind = kind_of(status)
             if kind == FOLDER and what == "tree":
                 now = self._stamps_of(os.path.join(name, each) for each in files_below(self._place(name)))
                 for path in [path for path, stamp in now.items() if self._trees[name].get(path) != stamp]:
@@ -451,6 +452,9 @@ class Ledger:
                 # A call that removes a file before it appends to it has written all of it.
                 is_whole = what not in _EXISTS or (name in self._exports and self._was_removed(name))
                 found[name] = self._state(name, "content" if kind == FILE and is_whole else "kind", wait=False)
+                if status is not None and what == "log" and not is_whole and self._was_removed(name):
+                    # Other steps may add to it, so its content must not outdate the call. See `appended_data`.
+                    found[name] = replace(found[name], stamp=stamp_of(status))
         return [replace(state, is_output=True) for state in found.values()]
 
     def _was_removed(self, name: str) -> bool:

@@ -126,6 +126,7 @@ class RunCalls:
         self._added_settings = [""]
         """The settings of each of these."""
         self._loops: list[OfLoop | None] = [None]
+        self._with_own_locks: set[int] = set()
         self._large = LargeInRanges()
         self._with_items: set[int] = set()
         """The steps that were sent with their inputs in an item. Their nodes do not keep these."""
@@ -151,6 +152,7 @@ class RunCalls:
         self._late.update(new.late or ())
         self._added_settings.append(new.settings)
         self._loops.append(new.loop)
+        self._with_own_locks.update(new.with_own_locks)
         if new.cache_keys:
             self._reuse_cached(new.steps, first, new.cache_keys)
 
@@ -296,6 +298,7 @@ class RunCalls:
             is_alike = caching == first.caching and _seed_of(step) == first.seed and not (needs and caching)
             is_alike = is_alike and self._loop_of(key) == first.loop and not first.is_part
             is_alike = is_alike and self._scheduler.shares.get(step.name) == first.share
+            is_alike = is_alike and (key in self._with_own_locks) == first.has_own_locks
             is_alike = is_alike and (not self._is_watched or self._watched(step) == first.watched)
             is_alike = is_alike and (not self._has_temporary or self._is_weighed(key) == first.is_weighed)
             if is_alike and list(results.shared_with(key)) == shared and not (needs and self._fallbacks):
@@ -390,6 +393,7 @@ class RunCalls:
             self._is_weighed(key),
             share=self._scheduler.shares.get(step.name),
             is_serial=self._is_serial(step),
+            has_own_locks=key in self._with_own_locks,
         )
 
     def _is_serial(self, step: Step) -> bool:
@@ -429,6 +433,9 @@ class RunCalls:
         caching = Caching(
             resources, step.cache_ttl_s, fresh, files, step.cache_only, batch, fan_out, with_output, *last
         )
+        watch = self._watch
+        if watch is not None and (watch.kept_files or watch.ignores_removals):
+            caching = replace(caching, kept_files=watch.kept_by(step.name), ignores_removals=watch.ignores_removals)
         if self._cell is not None and self._rows.needs[key]:
             caching = replace(caching, writes=self._earlier_writes.before(key))
         line = self._cell.of(step.name) if self._cell is not None and with_output else None

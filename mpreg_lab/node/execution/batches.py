@@ -179,6 +179,7 @@ class BatchCalls(Sequence[Call]):
             share=self._first.share,
             watched=self._first.watched,
             is_serial=self._first.is_serial,
+            has_own_locks=self._first.has_own_locks,
         )
 
     def load(self, job: Job, caller: Caller) -> None:

@@ -24,6 +24,7 @@ from mpreg_lab.engine.output import Printed
 from mpreg_lab.engine.tracking import FileWatch, file_changes
 from mpreg_lab.engine.tracking.appends import appended_data
 from mpreg_lab.engine.tracking.named import Named
+from mpreg_lab.engine.tracking.removals import without_removals
 from mpreg_lab.engine.tracking.unseen import uses_files_through_library
 from mpreg_lab.errors import MpregError, NotCachedError
 from mpreg_lab.node.cache.cache import Answer, Cache
@@ -421,7 +422,7 @@ class CachedCall:
             about = _About.decoded(text)
         except (ValueError, msgspec.ValidationError):
             return None
-        if changes := file_changes(about.files):
+        if changes := file_changes(self._compared_files(about)):
             self._outputs = {unescaped(each.path) for each in about.files if each.is_output}
             self._reasons = tuple([Reason(ReasonKind.FILE, whole(str(change))) for change in changes[:_MOST_FILES]])
             return None
@@ -457,6 +458,12 @@ class CachedCall:
         if about.files and (self._caching.with_output or self._call.watched):
             self.output += encode(*map(_not_appended, appended_data(about.files)))
         return found
+
+    def _compared_files(self, about: _About) -> Collection[FileState]:
+        caching = self._caching
+        if caching.ignores_removals:
+            return without_removals(about.files, None)
+        return without_removals(about.files, caching.kept_files) if caching.kept_files else about.files
 
     def _run_since(self, about: _About) -> str:
         """Return an earlier step that has outdated a result by running again. Empty: there is none."""
@@ -589,6 +596,8 @@ class CachedCall:
         if about is not None and (about.files or about.untracked):
             seen = Observed(about.files)
             read, written = seen.read, seen.written
+            if self._caching.ignores_removals:
+                written = Observed(tuple([each for each in about.files if each.aspect == "content"])).written
             note = msgspec.structs.replace(
                 note,
                 read=tuple(map(whole, read[:_MOST_FILES])),

@@ -311,7 +311,7 @@ class Caller:
         variables.run(capture_with, printed)
         if call.is_serial:
             variables.run(is_serial.set, True)
-        if OWN_LOCKS in call.watched or (call.loop is not None and call.loop.has_own_locks):
+        if call.has_own_locks or OWN_LOCKS in call.watched or (call.loop is not None and call.loop.has_own_locks):
             variables.run(has_own_locks.set, True)
         reclaim_streams()
         return variables

@@ -37,7 +37,7 @@ from mpreg_lab.view.formats.values import (
     result_preview,
     rounded_preview,
 )
-from mpreg_lab.view.summaries.alerts import Alert, alerts, doubts_of
+from mpreg_lab.view.summaries.alerts import Alert, alerts, notices_of
 from mpreg_lab.view.summaries.cell_lines import code_of, variable_of
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups, name_of
 from mpreg_lab.view.summaries.incidents import incidents
@@ -120,7 +120,7 @@ def run_page(
         summary = "Source" if source else "Outline"
         head.append(f"<details{is_open}><summary>{summary}</summary><pre>{escape(text)}</pre></details>")
     # A cell has these sentences above its view, whose header has them only as a tooltip.
-    head += [f'<p style="{_WARNING}">{escape(Mask()(plain(doubt)))}</p>' for doubt in doubts_of(record)]
+    head += [f'<p style="{_WARNING}">{escape(Mask()(plain(notice.text)))}</p>' for notice in notices_of(record)]
     view = run_html(record, results, rich=True, has_additions=True, variables=variables, figures=figures)
     body = f"<header>{''.join(head)}</header>{view}"
     return _PAGE.format(policy=escape(POLICY), title=title, style=_STYLE, body=body)

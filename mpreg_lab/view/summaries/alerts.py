@@ -8,10 +8,11 @@ import msgspec
 
 from mpreg_lab.view.formats.style import counted, line
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
-from mpreg_lab.workflow.steps.notices import Notice
+from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, as_notices
 from mpreg_lab.workflow.steps.output_codec import notices_in
 
 from .outlook import named_steps
+from .reasons import outdated_reuses
 from .row_texts import warned_rows
 
 _MOST_SHOWN = 5
@@ -69,17 +70,24 @@ def _why_mixed(record: RunRecord) -> str:
 
 def notices_of(record: RunRecord) -> tuple[Notice, ...]:
     """Return the notices that results may differ, each once. Those of steps count from the end of the run on."""
+    found = _noted(record)
+    if record.cell is None or record.earlier_s:  # A cell has noted its outdated inputs, by its own names for them.
+        found |= {notice.text: notice for notice in as_notices(NoticeKind.OUTDATED, outdated_reuses(record))}
+    return tuple(found.values())
+
+
+def _noted(record: RunRecord) -> dict[str, Notice]:
     found = {notice.text: notice for notice in record.notices}
     if record.status is not RunStatus.RUNNING:
         printed = record.table.printed
         notices = (notice for row in warned_rows(record.table) for notice in notices_in(printed[row]))
         found |= {notice.text: notice for notice in notices if notice.is_doubt}
-    return tuple(found.values())
+    return found
 
 
 def doubts_of(record: RunRecord) -> list[str]:
-    """Return the sentences of `notices_of`."""
-    return [notice.text for notice in notices_of(record)]
+    """Return the sentences of `notices_of`, except those about outdated results, which views show separately."""
+    return [text for text, notice in _noted(record).items() if notice.kind != NoticeKind.OUTDATED]
 
 
 def doubt_alerts(doubts: Sequence[str]) -> list[Alert]:

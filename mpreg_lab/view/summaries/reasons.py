@@ -72,6 +72,13 @@ def reasons_without_time(record: RunRecord) -> str:
     return "; ".join(texts)
 
 
+def outdated_reuses(record: RunRecord) -> list[str]:
+    """Return one text for each cause for which a run has taken outdated results from an earlier one."""
+    table = record.table
+    reused = {row: note for row, note in table.cache.copy().items() if table.status[row] is StepStatus.REUSED}
+    return _outdated(record, {table.names[row]: reused[row] for row in sorted(reused) if reused[row].is_outdated})
+
+
 def _outdated(record: RunRecord, notes: Mapping[StepName, CacheNote]) -> list[str]:
     """Return one text for each cause of outdated results. The steps of a fan-out are named together."""
     if not notes:

@@ -38,6 +38,8 @@ class NoticeKind(StrEnum):
     """What was said about the text or the inputs of a workflow, or about a parallel loop."""
     ASSIGNMENT = "assignment"
     """A variable of the notebook does not have the value that plain Python would leave in it."""
+    OUTDATED = "outdated"
+    """The run has used an earlier version of a function, or a result whose code or inputs had changed."""
     WARNING = "warning"
     """A line of any warning that Python shows only once in a process. Its values identify the line."""
 

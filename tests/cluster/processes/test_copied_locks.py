@@ -157,3 +157,24 @@ def test_items_get_a_warning_only_if_they_share_a_lock(cluster, shops, warns):
         run = cluster.run(parse_workflow("seen = [visit(shop) for shop in shops]", names).workflow)
 
     assert any("semaphore" in notice.text for notice in run.notices) == warns
+
+
+@pytest.mark.parametrize(("shop", "warns"), [("Shop()", False), ("Shop(one if n else None)", True)])
+@pytest.mark.parametrize(
+    "calls",
+    [
+        "cluster.map(visit, shops)",
+        "cluster.map(visit, shops, buffersize=1)",
+        "cluster.options(star=True).map(visit, [(shop,) for shop in shops])",
+        "[future.result() for future in [cluster.submit(visit, shop) for shop in shops]]",
+    ],
+)
+def test_futures_and_iterators_get_a_warning_only_if_their_calls_share_a_lock(cluster, calls, shop, warns):
+    names = {"__name__": "__main__", "cluster": cluster}
+    exec(f"{SHOPS}\nshops = ({shop} for n in range(3))", names)
+    cluster.register(names["visit"])
+
+    with warnings.catch_warnings(record=True, action="always") as warned:
+        assert list(eval(calls, names)) == [1, 1, 1]
+
+    assert any(each.category is CopyWarning for each in warned) == warns

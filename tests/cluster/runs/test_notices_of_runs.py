@@ -154,3 +154,30 @@ def test_a_late_item_that_changes_a_shared_table_is_noticed(cluster, variables, 
     run = cluster.run(parse_workflow("out = [touch(shared, k) for k in range(10)]", variables).workflow)
 
     assert [notice.kind for notice in run.notices] == kinds
+
+
+def test_the_reuse_of_an_outdated_result_is_a_notice(cluster, variables):
+    run = cluster.run(parse_workflow("rows = load()\nm = count(rows)", variables).workflow)
+    exec("def load(): return [1]", variables)
+    cluster.register(variables["load"])
+
+    with pytest.warns(UserWarning, match="load"):
+        mixed = run.rerun(from_step="m").wait()
+
+    assert [(notice.kind, "`load` changed" in notice.text) for notice in mixed.notices] == [("outdated", True)]
+    assert Run.from_json(mixed.to_json()).notices == mixed.notices
+    assert mixed.rerun(from_outdated=True).wait().notices == ()
+
+
+def test_a_warning_at_the_submission_is_a_notice(cluster, variables):
+    import scipy.special
+
+    exec("import scipy.special\ndef gamma(k): return scipy.special.gamma(k)", variables)
+    cluster.register(variables["gamma"])
+    workflow = parse_workflow("g = gamma(3)", variables).workflow
+
+    with pytest.warns(RuntimeWarning, match="errstate") as warned, scipy.special.errstate(all="raise"):
+        run = cluster.run(workflow)
+
+    assert [notice.text for notice in run.notices] == [str(warned[0].message)]
+    assert cluster.run(workflow).notices == ()
