@@ -42,6 +42,7 @@ from mpreg_lab.view.summaries.cell_lines import code_of, variable_of
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups, name_of
 from mpreg_lab.view.summaries.incidents import incidents
 from mpreg_lab.view.summaries.iterations import IterationsRecord
+from mpreg_lab.view.summaries.joined_names import main_lines
 from mpreg_lab.view.summaries.loops import loops_of
 from mpreg_lab.view.summaries.notebook_cells import NotebookRecord
 from mpreg_lab.view.summaries.outlook import FRESHNESS_MARK, Freshness, Outlook, reason_rows
@@ -459,16 +460,25 @@ def _more(count: int, noun: str) -> str:
     return f"<div><small>and {counted(count, f'more {noun}')}</small></div>" if count > 0 else ""
 
 
+def _step_name(name: str, main_line: str | None, limit: int) -> str:
+    """Return the markup for a name. Joined lines show their main line, and nbval compares their first one."""
+    markup = escape(line(name, limit))
+    if main_line is None:
+        return markup
+    return f'<span data-first-line="{markup}">{escape(line(main_line, limit))}</span>'
+
+
 def _steps_table(record: RunRecord, shown: list[StepRecord], outlook: Outlook | None) -> str:
     if not shown:
         return ""
     states = [f"{MARK[step.status]} {step.status}" for step in shown]
     if outlook:
         states = [f"{FRESHNESS_MARK[state]} {state}" for state in outlook.states[:_STEPS]]
+    titles = main_lines(record)
     every = {
-        record.noun.title(): [escape(line(record.title(step.name), 200)) for step in shown],
+        record.noun.title(): [_step_name(record.title(step.name), titles.get(step.name), 200) for step in shown],
         "State": states,
-        "Function": [escape(line(step.plan.function)) for step in shown],
+        "Function": [_step_name(step.plan.function, titles.get(step.name), 80) for step in shown],
         "Resources": [escape(line(", ".join(step.plan.resources))) for step in shown],
         # The node can differ between runs, because it depends on which node was free.
         "Node": ["" if step.node is None else timing(line(step.node)) for step in shown],
