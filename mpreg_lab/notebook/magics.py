@@ -86,6 +86,7 @@ if TYPE_CHECKING:
 _SLOW_S = 0.5
 """If the arguments of a cell take longer than this, the calls in them are reported."""
 _FUTURE = re.compile(r"^\s*from __future__ import .*\bannotations\b", re.MULTILINE)
+_CACHE_OPTION = re.compile(r"\bcache\s*\(|\|\s*cache\b")
 _READS_KEYS = re.compile(r"\b(environ|getenv|getpass)\b")
 
 
@@ -113,6 +114,7 @@ class WorkflowCell:
         self._text = "\n" + text
         self._stays = stays
         self._on_threads = False
+        self._has_cache_flag = False
         self._began_at = runtime.time()
         self._lines: Mapping[StepName, int] = {}
         self._cluster: AnyCluster | None = None
@@ -165,6 +167,7 @@ class WorkflowCell:
         """
         check_jobs(jobs, threads=threads)
         self._on_threads = threads
+        self._has_cache_flag = cache or check
         if check and dry_run:
             raise MagicError("%%mpreg_workflow: --check runs the functions, and --dry-run does not. Use one of them")
         if sample is not None and not check:
@@ -383,9 +386,20 @@ class WorkflowCell:
             defers_annotations=_defers_annotations(names, self._text),
             seeded=seeded_generators(namespace),
             has_stages=True,
+            may_be_cached=self._may_be_cached(cluster),
         )
         self._splitter = Splitter(draft, namespace, nodes_of(lambda: self._cluster, namespace))
         return draft
+
+    def _may_be_cached(self, wanted: str | None) -> bool:
+        """Return whether a flag, an option or the cluster can turn the cache on. The steps are not known yet."""
+        if self._has_cache_flag or _CACHE_OPTION.search(self._text):
+            return True
+        try:
+            cluster = running_cluster(self._notebook, wanted)
+        except MpregError:  # A run reports that later, and a dry run needs no cluster.
+            return False
+        return cluster is not None and client_of(cluster).caches
 
     def _dry_run(
         self, draft: Draft, name: str, keep: Keep, cluster: str | None, *, cache: bool

@@ -229,17 +229,23 @@ def test_a_bare_call_changes_its_argument_unless_it_only_looks(notebook, call, c
     assert draft.translation()[1].flow.steps[-1].changed == (["truth"] if changes else [])
 
 
-def test_the_lines_above_a_bare_metric_are_cached_one_by_one(notebook):
+def test_a_bare_metric_joins_lines_only_where_a_cache_may_have_them_joined(notebook, monkeypatch):
     notebook.run("from sklearn import metrics, model_selection")
     cell = """table = pd.DataFrame({"size": range(8), "kind": [0, 1] * 4})
 X = table.drop(columns="kind")
 y = table["kind"]
 known, new, answers, truth = model_selection.train_test_split(X, y, shuffle=False)
 halves = half(new["size"])
-guess = halves > LIMIT
+guess = halves > 3
 metrics.confusion_matrix(truth, guess)"""
 
-    runs = [run_cell(notebook, cell.replace("LIMIT", limit), "--assign --cache") for limit in "933"]
+    apart = run_cell(notebook, cell, "--assign")
+    with_flag = run_cell(notebook, cell, "--assign --cache")
+    with_option = run_cell(notebook, cell.replace('["size"])', '["size"]) | cache()'), "--assign")
+    monkeypatch.setattr(notebook.shell.user_ns["cluster"].submitter, "caches", True)
+    on_caching_cluster = run_cell(notebook, cell, "--assign")
 
-    assert [run._drawn.summary for run in runs] == ["7 steps: 7 done", "7 steps: 2 done, 5 cached", "7 steps: 7 cached"]
-    assert runs[-1]["guess"].tolist() == [False, True]
+    assert len(with_flag._drawn.steps) < len(apart._drawn.steps) == 7
+    assert list(with_option._drawn.steps) == list(with_flag._drawn.steps)
+    assert set(on_caching_cluster._drawn.table.status) == {"cached"}
+    assert apart["guess"].tolist() == on_caching_cluster["guess"].tolist() == [False, True]

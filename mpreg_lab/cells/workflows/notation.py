@@ -222,7 +222,7 @@ def parse(
     defers_annotations: bool = False,
     seeded: tuple[str, ...] | None = None,
     has_stages: bool = False,
-    may_be_cached: bool = False,
+    may_be_cached: bool = True,
 ) -> Draft:
     """Parse the text of a cell without evaluating it.
 
