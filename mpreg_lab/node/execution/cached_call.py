@@ -338,13 +338,13 @@ class CachedCall:
                 return self._key_of(self._job.run, self._call, read).key
         if were_cookies_left_out():
             with counting_all_cookies(), suppress(NotComparableError):
-                key = self._key_of(RunId(f"{self._job.run}/0.5.0"), self._call, self._read_with_cookies()).key
+                key = self._key_of_release("0.5.0")
                 if key != self._cache_key:
                     return key
         if not were_left_out():
             return ""
         with keeping_lazy_attributes(), suppress(NotComparableError):
-            key = self._key_of(RunId(f"{self._job.run}/0.2.0"), self._call).key
+            key = self._key_of_release("0.2.0")
             return "" if key == self._cache_key else key
         return ""
 
@@ -370,10 +370,12 @@ class CachedCall:
         inner = [layer.func if isinstance(layer, functools.partial) else layer for layer in layers_of(function)]
         return any(type(each) is FunctionType and each.__code__ in WRAPPER_CODE for each in inner)
 
-    def _read_with_cookies(self) -> ReadArguments:
-        run = RunId(f"{self._job.run}/0.5.0")
+    def _key_of_release(self, release: str) -> str:
+        """Return the key by the rules of a release, which the caller has set. Shared values are read once for it."""
+        run = RunId(f"{self._job.run}/{release}")
         of_loop = None if self._of_loop is None else shared_arguments_of(run, self._caching.batch)
-        return read_arguments(self._call, self._function, self._values, shared=self._shared, of_loop=of_loop)
+        read = read_arguments(self._call, self._function, self._values, shared=self._shared, of_loop=of_loop)
+        return self._key_of(run, self._call, read).key
 
     def _draws(self) -> bool:
         return bool(self._caching.fan_out) and self._key is not None and not self._key.is_pending

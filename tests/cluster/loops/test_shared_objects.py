@@ -4,7 +4,7 @@ import queue
 import threading
 from concurrent.futures import Future
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cached_property, partial
 from itertools import islice
 
 import numpy as np
@@ -12,7 +12,9 @@ import pandas as pd
 import pytest
 
 from mpreg_lab import LocalCluster, parallel_map
+from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.copies.reducers import CopyWarning
+from mpreg_lab.values.inspection.lazy_attributes import were_left_out
 from mpreg_lab.values.shared_memory import SHARED_BYTES
 
 SHARING = {"threads": True, "share_values": True}
@@ -64,6 +66,15 @@ class Catalogue:
     def __reduce__(self):
         reads.append(1)
         return Catalogue, (), vars(self)
+
+
+@dataclass
+class Basket:
+    prices: list
+
+    @cached_property
+    def total(self):
+        return sum(self.prices)
 
 
 def price(catalogue, number):
@@ -150,7 +161,15 @@ def test_changes_that_are_not_lost_cause_no_warning(cluster, copying):
     assert answers.qsize() == 3
 
 
-def test_a_shared_value_is_not_read_for_each_item(cluster, sharing):
+@pytest.mark.parametrize("has_earlier_keys", [False, True])
+def test_a_shared_value_is_not_read_for_each_item(cluster, sharing, has_earlier_keys):
+    cluster.clear_cache()
+    if has_earlier_keys:  # After any value with a filled lazy attribute, each miss also asks for its key of 0.2.0.
+        basket = Basket([1, 2])
+        assert basket.total == 3
+        fingerprint(basket)
+        assert were_left_out()
+
     def count_reads(loop, count):
         reads.clear()
         assert list(loop(Catalogue(), range(count))) == list(range(count))
