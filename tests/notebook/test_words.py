@@ -60,6 +60,14 @@ def test_a_loop_of_one_step_names_its_failed_item_and_never_an_earlier_one(noteb
     assert re.findall("the item of the loop: (.*)", said) == ([item] if item else [])
 
 
+def test_the_failed_item_shows_a_long_path(notebook):
+    notebook.run("from pathlib import Path\npaths = [Path('measurements/' * 4, 'north.csv')]")
+
+    said = error_of(notebook, "for path in paths:\n  assert not path")
+
+    assert re.search("the item of the loop: path=.*north.csv", said)
+
+
 def test_the_failed_item_hides_a_secret(notebook):
     notebook.run("known = ['correct-horse-7']")
 
