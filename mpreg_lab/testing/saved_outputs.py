@@ -111,7 +111,7 @@ class CellComparison:
 
     def _is_for_watching(self, output: Output, view: SavedView | None) -> bool:
         data = output.get("data", {})
-        html = data.get("text/html", "")
+        html: str = data.get("text/html", "")
         is_live_view = data.get("text/plain") == "" and data.keys() <= {"text/plain", _WIDGET}
         if is_live_view or _PASSING.match(html):
             return True

@@ -52,6 +52,8 @@ MAY_NAME = {
     *("values.inspection.lazy_attributes", "values.copies.reducers", "engine.settings.seeds"),
     *("engine.tracking.hooks", "engine.tracking.watch"),
     *("engine.settings.thread_pools", "node.execution.step_threads"),
+    # It sorts with NumPy if the user has imported it.
+    "values.packing.word_lists",
     # They recognize a public class, usually the array of NumPy.
     *("client.cache.cache_check", "client.calls.kept_arguments", "cluster.joblib_backend"),
     *(

@@ -275,14 +275,3 @@ def use_settings(wanted: Mapping[str, Mapping[str, Any]]) -> None:
 @cache
 def _defaults(read: Callable[[], Mapping[str, Any]]) -> Mapping[str, Any]:
     return Context().run(read)
-
-
-def positions_of_repeats(addresses: memoryview) -> Any:
-    """Return where an address occurs again, ten times faster than a set finds it. None: NumPy is not imported."""
-    numpy = sys.modules.get("numpy")
-    if numpy is None or not hasattr(numpy, "argsort"):  # Another thread may be importing it.
-        return None
-    numbers = numpy.frombuffer(addresses.cast("B"), numpy.uintp)
-    order = numbers.argsort(kind="stable")
-    numbers = numbers[order]
-    return order[1:][numbers[1:] == numbers[:-1]]

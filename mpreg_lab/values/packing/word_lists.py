@@ -6,10 +6,10 @@ Without a memo, an object that occurs twice becomes two. That must not happen to
 
 from __future__ import annotations
 
+import sys
 from itertools import chain
 from typing import Any
 
-from mpreg_lab.values.adapters.numpy import positions_of_repeats
 from mpreg_lab.values.comparing.snapshots import addresses_of
 from mpreg_lab.values.copies.class_rules import rules_of
 
@@ -37,7 +37,18 @@ def needs_memo(value: Any) -> bool:
 
 def _would_grow(words: tuple[str, ...]) -> bool:
     """Whether many words are one object, as those from a vocabulary are, or some long texts."""
-    repeats = positions_of_repeats(addresses_of(words))
+    repeats = _positions_of_repeats(addresses_of(words))
     if repeats is None or len(repeats) > _REPEATED_SHARE * len(words):
         return True
     return sum([len(words[position]) for position in repeats]) > len(words)
+
+
+def _positions_of_repeats(addresses: memoryview) -> Any:
+    """Return where an address occurs again, ten times faster than a set finds it. None: NumPy is not imported."""
+    numpy = sys.modules.get("numpy")
+    if numpy is None or not hasattr(numpy, "argsort"):  # Another thread may be importing it.
+        return None
+    numbers = numpy.frombuffer(addresses.cast("B"), numpy.uintp)
+    order = numbers.argsort(kind="stable")
+    numbers = numbers[order]
+    return order[1:][numbers[1:] == numbers[:-1]]
