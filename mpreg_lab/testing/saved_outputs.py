@@ -14,6 +14,7 @@ from typing import Any
 from mpreg_lab.client.runs.nbval_hints import HINTS
 
 from .saved_messages import Output, changed, without_messages
+from .saved_prints import with_cut_tables, with_overwritten_lines
 from .saved_views import ADDED, FIRST_LINE, SavedView, is_divided_differently, leave_out_stages, read_view
 
 PATTERNS = {
@@ -79,11 +80,11 @@ class CellComparison:
         saved, saved_views = self._split(saved)
         has_raised = any(output["output_type"] == "error" for output in new)
         for (output, view), (_, earlier) in zip(new_views, saved_views, strict=False):
-            metadata = output.get("metadata", {})
-            self._reduce(view, earlier, metadata.get("text/html", metadata).get(HINTS), has_raised=has_raised)
+            self._reduce(view, earlier, _hints_of(output), has_raised=has_raised)
             _match_errors(view, earlier)
         if any(_INTERNAL_NAME.search(output.get("evalue", "")) for output in saved):
             new, saved = _without_error_texts(new), _without_error_texts(saved)
+        new = self._with_saved_prints(new, saved, [_hints_of(output) for output, _ in new_views])
         new = _with_saved_progress(new, saved)
         # Views come last, because that of a slow run takes the place of its progress line, above other outputs.
         for outputs, views in ((new, new_views), (saved, saved_views)):
@@ -95,6 +96,23 @@ class CellComparison:
     @property
     def _compares_steps(self) -> bool:
         return any("mpreg-timing" in pattern and pattern not in PATTERNS for pattern in self.patterns)
+
+    def _with_saved_prints(
+        self, new: Sequence[Output], saved: Sequence[Output], hints: Sequence[Mapping[str, Any] | None]
+    ) -> list[Output]:
+        """Return the new outputs with the tables and progress lines of steps as earlier releases have saved them."""
+        progress = {line for each in hints if each for line in each.get("progress", ())}
+        # nbval has already applied the carriage returns. Without a view, only the code shows that there were any.
+        is_unknown = not any(hints) and any("\\r" in source for source in self.sources)
+        texts = {output.get("name"): output["text"] for output in saved if "text" in output}
+        outputs = list(new)
+        for position, output in enumerate(new):
+            if "text" in output:
+                earlier = texts.get(output.get("name"), "")
+                text = with_cut_tables(output["text"], earlier)
+                text = with_overwritten_lines(text, earlier, None if is_unknown else progress)
+                outputs[position] = changed(output, text=text)
+        return outputs
 
     def _split(self, outputs: Sequence[Output]) -> tuple[list[Output], list[tuple[Output, SavedView]]]:
         """Return the ordinary outputs, and the views of runs. Leave out what only lets the user watch."""
@@ -153,6 +171,12 @@ class CellComparison:
             common = [name for name in saved.results if name in new.results]
             for view in (new, saved):
                 view.results = {name: view.results[name] for name in common}
+
+
+def _hints_of(output: Output) -> Mapping[str, Any] | None:
+    metadata = output.get("metadata", {})
+    hints: Mapping[str, Any] | None = metadata.get("text/html", metadata).get(HINTS)
+    return hints
 
 
 def _match_errors(new: SavedView, saved: SavedView) -> None:

@@ -1,0 +1,87 @@
+"""Recognizes the prints of steps in the forms that 1.2.0 and earlier have saved.
+
+Their node processes left out the middle columns of a wide table, and progress lines lost their carriage returns.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Sequence
+
+_CUT_TABLE = re.compile(r"^(?P<rows>(?:(?=.* \.\.\. ).*\n)+)\n(?P<size>\[\d+ rows x \d+ columns\].*)", re.MULTILINE)
+_REPEATED_LABEL = re.compile(r"(.*?(?:[^\W\d]|[%/]).*?)\1+")
+
+
+def with_cut_tables(new: str, saved: str) -> str:
+    """Replace each table in a new text by its saved form, if it has all the columns and values of that form."""
+    if " columns]" not in saved or new == saved:
+        return new
+    lines = new.split("\n")
+    start = 0
+    for table in _CUT_TABLE.finditer(saved):
+        rows = table["rows"].splitlines()
+        for position in range(start, len(lines)):
+            if end := _end_of_table(lines, position, rows, table["size"]):
+                replacement = [*rows, "", table["size"]]
+                lines[position:end] = replacement
+                start = position + len(replacement)
+                break
+    return "\n".join(lines)
+
+
+def _end_of_table(lines: list[str], start: int, rows: Sequence[str], size: str) -> int:
+    """Return the end of the table that begins at a line, and of which saved rows show a part. 0: there is none."""
+    end = start + len(rows)
+    blocks = [lines[start:end]]
+    while end < len(lines) and not lines[end] and blocks[-1][0].endswith("\\"):  # pandas continues the table below.
+        blocks.append(lines[end + 1 : end + 1 + len(rows)])
+        end += 1 + len(rows)
+    if end > len(lines) or not all(map(_is_cut_from, rows, zip(*blocks, strict=True))):
+        return 0
+    return end + 2 if lines[end : end + 2] == ["", size] else end
+
+
+def _is_cut_from(row: str, pieces: Sequence[str]) -> bool:
+    """Whether a saved row has the first and last words of a wrapped row, whose pieces each repeat its label."""
+    saved = row.split()
+    first, *others = [piece.removesuffix("\\").split() for piece in pieces]
+    cuts = [(saved[:place], saved[place + 1 :]) for place, word in enumerate(saved) if word == "..."]
+    for label_length in range(len(first) + 1):
+        if any(other[:label_length] != first[:label_length] for other in others):
+            break
+        words = first + [word for other in others for word in other[label_length:]]
+        if "..." in words and not others:  # The user's own limit has cut it, as it did in each release.
+            return words == saved or set("".join(words + saved)) == {"."}
+        if any(words[: len(left)] == left and words[len(words) - len(right) :] == right for left, right in cuts):
+            return True
+    return False
+
+
+def with_overwritten_lines(new: str, saved: str, progress: Collection[str] | None) -> str:
+    """Put the progress lines that nbval has removed from a new text back where the saved text has them.
+
+    Args:
+        progress: The lines that steps have printed with a carriage return. None: they are unknown.
+    """
+    lines = new.split("\n")
+    for position, (line, earlier) in enumerate(zip(lines, saved.split("\n"), strict=False)):
+        shown = line.rstrip("\r ")
+        joined = earlier.rstrip("\r ")
+        if not shown or line == earlier or not joined.endswith(shown):
+            continue
+        for part in (joined, joined.removesuffix(shown)):  # A later print can overwrite the last progress line.
+            if _is_progress(part, progress):
+                lines[position] = earlier
+    return "\n".join(lines)
+
+
+def _is_progress(text: str, progress: Collection[str] | None) -> bool:
+    """Whether a text consists of progress lines. Unknown ones must have a label, and differ only in numbers."""
+    if progress is None:
+        return bool(_REPEATED_LABEL.fullmatch(re.sub(r"[\d ]", "", text)))
+    lengths = set(map(len, progress))
+    ends = {0}
+    for start in range(len(text)):
+        if start in ends:
+            ends.update(start + length for length in lengths if text[start : start + length] in progress)
+    return bool(text) and len(text) in ends

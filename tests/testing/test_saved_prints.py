@@ -1,0 +1,61 @@
+"""Tables and progress lines that 1.2.0 has saved pass nbval, unless a value has changed."""
+
+import numpy as np
+import pandas as pd
+import pytest
+from nbformat.v4 import new_output
+from nbval.plugin import coalesce_streams
+
+from mpreg_lab.testing.saved_outputs import CellComparison
+from mpreg_lab.testing.saved_prints import with_overwritten_lines
+
+
+def passes(new, saved, source=""):
+    compare = CellComparison(lambda new, saved: new == saved, source, [source])
+    return compare(*(coalesce_streams([new_output("stream", text=text)]) for text in (new, saved)))
+
+
+def printed(table, max_columns):
+    with pd.option_context("display.max_columns", max_columns, "display.width", 80):
+        return f"Loading ...\n{table}\nagain {table}\nend\n"
+
+
+@pytest.mark.parametrize("shape", [(2, 9), (2, 15), (100, 15), (3, 40)])
+@pytest.mark.parametrize("has_labels", [False, True])
+def test_a_wide_table_is_compared_by_its_saved_columns(shape, has_labels, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    table = pd.DataFrame(np.random.default_rng(0).random(shape))
+    if has_labels:
+        table = table.add_prefix("day ").rename(index="shop {}".format).rename_axis("place")
+    saved = printed(table, 0)
+
+    assert printed(table, 20) != saved
+    assert passes(printed(table, 20), saved)
+    assert not passes(printed(table.iloc[:-1], 20), saved)
+    assert not passes(printed(table.add_suffix("x"), 20), saved)
+    for column in (0, -2, -1):
+        other = table.copy()
+        other.iloc[1, column] += 1
+        assert not passes(printed(other, 20), saved)
+        assert not passes(printed(other, 20), printed(table, 20))
+
+
+@pytest.mark.parametrize(
+    ("new", "saved", "is_same"),
+    [
+        ("\rfile 1\rfile 2\rfile 3\n", "file 1file 2file 3\n", True),
+        ("1/2\r2/2\rsum 7\n", "1/22/2sum 7\n", True),
+        ("1/2\r2/2\rsum 8\n", "1/22/2sum 7\n", False),
+        ("\rfile 1\rfile 2", "file 1file 2file 3", False),
+        ("2\n", "112\n", False),
+        ("3\n", "1, 2, 3\n", False),
+    ],
+)
+def test_progress_lines_may_be_joined_only_if_the_code_has_a_carriage_return(new, saved, is_same):
+    assert passes(new, saved, r"print(text, end='\r')") == is_same
+    assert not passes(new, saved)
+
+
+def test_the_known_progress_lines_of_a_cell_need_no_label():
+    assert with_overwritten_lines("2", "012", {"0", "1", "2"}) == "012"
+    assert with_overwritten_lines("2", "072", {"0", "1", "2"}) == "2"
