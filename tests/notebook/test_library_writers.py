@@ -188,3 +188,30 @@ def test_a_parallel_cell_names_the_file_that_its_iterations_share(notebook, caps
         notebook.run_cell(f"%%mpreg_parallel --always\n{STAGES.format(call)}", store_history=True)
 
         assert file in "".join(capsys.readouterr()), call
+
+
+def test_a_result_of_a_release_stays_a_hit_only_if_it_has_noted_all_its_files(notebook, monkeypatch):
+    def as_released(about):
+        fields = msgspec.to_builtins(about)
+        fields["files"] = [each for each in fields["files"] if each[0] == "a.nc"]
+        del fields["has_library_files"]
+        return msgspec.json.encode(fields)
+
+    def status_of(call):
+        said(notebook, f"n = 0\nwhile n < 1:\n    n += len([{call}])", "--cache -o run")
+        return notebook.user_ns["run"].record.steps["n"].status
+
+    run(notebook, "TABLE = pd.DataFrame([1])\nPATH = 'a.nc'\ndef load(): return pd.read_csv(PATH)")
+    expected = {
+        "pd.read_csv('a.nc', sep=';')": "cached",
+        "load()": "cached",
+        "TABLE.to_csv(), TABLE.to_numpy(float)": "cached",
+        "load(), pd.read_csv(f'{n + 1}.nc')": "done",
+        "pd.read_csv('a.nc'.replace('a', '1'))": "done",
+        "TABLE.to_csv('out.csv')": "done",
+    }
+    with monkeypatch.context() as patch:
+        patch.setattr(_About, "encoded", as_released)
+        assert set(map(status_of, expected)) == {"done"}
+
+    assert {call: status_of(call) for call in expected} == expected

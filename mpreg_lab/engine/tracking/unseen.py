@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Collection, Iterable
 
-from mpreg_lab.libraries import catalog, conventions
-from mpreg_lab.values.comparing.library_names import Use, library_names
+from mpreg_lab.libraries import catalog
+from mpreg_lab.values.comparing.library_names import Use
 from mpreg_lab.values.comparing.parts import Parts
 
 from .ledger import NETWORK
@@ -25,13 +24,6 @@ def native_readers(uses: Iterable[Use]) -> list[str]:
     """Return the libraries with which a call seems to open files unseen."""
     readers = (name for name, _ in uses if catalog.opens_files_natively(name) and _READER.fullmatch(name))
     return sorted({name.partition(".")[0] for name in readers})
-
-
-def uses_files_through_library(parts: Parts) -> bool:
-    """Whether the code of a call names a reader or writer of an installed library, such as `pandas.read_csv`."""
-    names = [name.split(".") for name, _ in library_names(parts)]
-    tests = conventions.reads_file, catalog.writes_file, catalog.exports_file
-    return any(matches(name[-1]) for name in names if name[0] not in sys.stdlib_module_names for matches in tests)
 
 
 def unseen_inputs(parts: Parts, uses: Collection[Use], texts: Iterable[str]) -> list[str]:

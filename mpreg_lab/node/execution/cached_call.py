@@ -23,9 +23,9 @@ from mpreg_lab.engine.figures import painter
 from mpreg_lab.engine.output import Printed
 from mpreg_lab.engine.tracking import FileWatch, file_changes
 from mpreg_lab.engine.tracking.appends import appended_data
+from mpreg_lab.engine.tracking.library_files import may_use_other_files
 from mpreg_lab.engine.tracking.named import Named
 from mpreg_lab.engine.tracking.removals import without_removals
-from mpreg_lab.engine.tracking.unseen import uses_files_through_library
 from mpreg_lab.errors import MpregError, NotCachedError
 from mpreg_lab.node.cache.cache import Answer, Cache
 from mpreg_lab.node.cache.cached_results import loading_for, pack_result, unpack_result
@@ -360,7 +360,10 @@ class CachedCall:
 
     def _lacks_files_of_libraries(self, about: _About) -> bool:
         """Whether 1.2.0 or earlier has cached a call below one of our wrappers, where it missed such files."""
-        if about.has_library_files or self._key is None or not uses_files_through_library(self._key.parts):
+        if about.has_library_files or self._key is None:
+            return False
+        noted = {os.path.realpath(unescaped(each.path)) for each in about.files}
+        if not may_use_other_files(self._key.parts, noted):
             return False
         function: Any = self._function
         if self._call.function == SENT_FUNCTION:
