@@ -166,3 +166,14 @@ def test_one_cell_that_a_pickle_would_not_restore_keeps_its_table_an_object(shel
         run(shell, f"%%mpreg_workflow -o done\n{cell}")
 
         assert shell.user_ns["done"]["found"] is True, made
+
+
+def test_a_set_in_one_cell_of_a_large_table_keeps_its_order(shell):
+    run(shell, f"%mpreg start 1 --processes\n{NOTEBOOK}")
+    run(shell, "def odd(): return set(range(1, 901, 64)) - set(range(1, 301, 64))")
+    run(shell, "def make(): return [*lists(2503), odd(), *lists(2496)]")
+    run(shell, "def order(data): return [*data['tags'][2503]]")
+
+    run(shell, "%%mpreg_workflow -o done\ndata = table(make)\nfound = order(data)\nsize = len(data)")
+
+    assert shell.user_ns["done"]["found"] == list(shell.user_ns["odd"]())

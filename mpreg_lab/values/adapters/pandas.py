@@ -277,12 +277,15 @@ def _copy_blocks(value: Any, memo: Memo) -> Any:
 
 
 def _has_mutable_cells(table: Any) -> bool:
-    """A sample suffices, because it only chooses the faster of two ways to keep a table."""
+    """Whether a table is better kept as a pickle. A sample suffices to tell which way is faster."""
     arrays = _arrays_of_objects(table)
     stride = len(table) // _SAMPLED_CELLS + 1
     if all(are_constant(array[..., ::stride].flat) for array in arrays):
         return False
-    return sum(map(estimated_bytes, arrays)) >= _LEAST_CELL_SHARE * estimated_bytes(table)
+    if sum(map(estimated_bytes, arrays)) < _LEAST_CELL_SHARE * estimated_bytes(table):
+        return False
+    # A set that is loaded from a pickle can iterate in another order, so all cells are asked.
+    return all({set, frozenset}.isdisjoint(map(type, array.flat)) for array in arrays)
 
 
 def _all_cells(table: Any) -> list[Any] | None:
