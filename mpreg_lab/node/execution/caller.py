@@ -80,6 +80,7 @@ from .jobs import Job
 from .module_copies import modules
 from .process_state import ProcessState
 from .results import TOO_HEAVY_BYTES, Captured, Inputs, capture, count, inputs_of, keep, keep_captured, weight_of
+from .seed_lineage import SeedLineage
 from .step_threads import StepThreads
 
 INLINE_BYTES = 64 * 1024
@@ -146,6 +147,7 @@ class Caller:
         """Returns why an async call cannot have a seed at all. None: it can."""
         self._process = os.getpid()  # A function can fork it.
         self._sent: WeakKeyDictionary[Payload, dict[object, SentFunction]] = WeakKeyDictionary()
+        self._lineage = SeedLineage()
         self.blocks = LoadedBlocks()
         self.latest_loop = LatestLoop()
         self.repeated = RepeatedOnNode()
@@ -303,7 +305,10 @@ class Caller:
         if self.threads is not None and not call.is_part:
             self.threads.begin(step, call.share)
         if not program.is_here:
-            begin_work(job, continues=job.position > 0 and _continues(job, call, function))
+            is_in_chain = job.position > 0 and _continues(job, call, function)
+            continues = self._lineage.begin(job.run, call, is_in_chain=is_in_chain, is_in_batch=function is None)
+            job.may_inherit_seed = continues and not is_in_chain
+            begin_work(job, continues=continues)
         variables = context.enter()
         for variable, value in self.variables:
             variables.run(variable.set, value)
@@ -315,6 +320,12 @@ class Caller:
             variables.run(has_own_locks.set, True)
         reclaim_streams()
         return variables
+
+    def _confirm_seeds(self, job: Job, call: Call, inputs: Sequence[StepName]) -> None:
+        """Renew the generators after all, unless a call depends only on the steps that have left them."""
+        if not self._lineage.confirm(call, inputs):
+            end_work(job)
+            begin_work(job, continues=False)
 
     def leave(self, job: Job, call: Call) -> None:
         """Undo what a step has changed in the process."""
@@ -341,6 +352,8 @@ class Caller:
     def _cached(
         self, job: Job, call: Call, found: Payload, began_s: float, cached: CachedCall, printed: Printed
     ) -> CallReturned:
+        if job.may_inherit_seed:
+            self._confirm_seeds(job, call, ())
         self._discard_inputs(job, call)
         job.handed = None
         job.values[call.step] = found
@@ -368,8 +381,8 @@ class Caller:
     def _inputs(self, job: Job, call: Call, ownership: Ownership | None) -> Mapping[StepName, Payload]:
         """Return the values that take the place of the references of a call."""
         loop = call.loop
-        is_of_cell = ownership is not None or call.is_part
-        if loop is None and not self.memory.has_large and job.handed is None and not is_of_cell:
+        notes_uses = ownership is not None or call.is_part or job.may_inherit_seed
+        if loop is None and not self.memory.has_large and job.handed is None and not notes_uses:
             return job.values
         inputs = inputs_of(job, call, self.memory, ownership)
         if loop is not None and loop.function is not None:
@@ -400,6 +413,8 @@ class Caller:
                 if type(call.arguments) is WithRepeats:
                     args = call.arguments.repeated.values
                 printed.add_notice(notice_of_copies(called, args))
+        if job.may_inherit_seed and isinstance(results, Inputs):
+            self._confirm_seeds(job, call, [*results, *results.lists])
         if call.loop is not None and call.key < call.loop.watched and not self.shares(call):
             how.check = _watch_changes(job, call, function, arguments[0])
         if call.discards:

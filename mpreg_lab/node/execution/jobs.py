@@ -85,6 +85,7 @@ class Job(msgspec.Struct, eq=False):
     executor: Slots = _SET_LATER
     work: SlotUser = _SET_LATER
     printed: Printed = _SET_LATER
+    may_inherit_seed: bool = False  # whether the inputs of the current call decide that: see `SeedLineage`
 
     @property
     def current(self) -> tuple[Call, float] | None:

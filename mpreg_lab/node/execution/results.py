@@ -292,6 +292,9 @@ class Inputs(Sources):
         stay: Whether the results stay in this process.
     """
 
+    lists: frozenset[StepName] = frozenset()
+    """The results of which the call has taken an item without their becoming keys."""
+
     def __init__(
         self, values: Mapping[StepName, Payload], memory: Memory, previous: StepName | None, *, stay: bool
     ) -> None:
@@ -301,7 +304,10 @@ class Inputs(Sources):
         value = self.get(step) or self._values[step]
         # In shared memory, each use of an item would load the whole list.
         is_list = value.is_loaded and type(items := value.value()) in (list, tuple, dict) and len(items) >= _MANY_ITEMS
-        return value if is_list else self[step]
+        if not is_list:
+            return self[step]
+        self.lists |= {step}
+        return value
 
     def __missing__(self, step: StepName) -> Payload:
         value = self[step] = self._values[step]

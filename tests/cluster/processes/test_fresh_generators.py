@@ -5,7 +5,7 @@ import random
 import numpy as np
 import pytest
 
-from mpreg_lab import LocalCluster, parse_workflow
+from mpreg_lab import LocalCluster, Ref, Step, Workflow, parse_workflow
 
 CODE = """
 import random, time
@@ -183,3 +183,22 @@ def test_a_seed_of_pytorch_stays_only_if_a_set_up_has_set_it(node):
     assert call(node, draw_torch) != seeded
     call(node, node.per_node(seed_torch))
     assert call(node, draw_torch) == seeded
+
+
+def test_a_seed_reaches_the_steps_of_its_run_that_depend_on_it(node):
+    first = Step("first", "seed_unseen", (4,))
+    second = Step("second", "draw", (Ref("first"),))
+    third = Step("third", "draw", ([Ref("first"), Ref("second")],))
+
+    done = node.run(Workflow([first, second, third]))
+
+    assert [done["second"], done["third"]] == draws_after(4, 2)
+    assert are_independent([call(node, draw), *draws_after(4, 3)])
+
+
+def test_a_step_does_not_get_the_seed_of_one_of_its_independent_inputs(node):
+    seeding = [Step(name, "seed_unseen", (4,)) for name in "ab"]
+
+    done = node.run(Workflow([*seeding, Step("both", "draw", ([Ref("a"), Ref("b")],))]))
+
+    assert are_independent([done["both"], *draws_after(4, 1)])
