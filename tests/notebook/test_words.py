@@ -257,3 +257,10 @@ metrics.confusion_matrix(truth, guess)"""
     assert list(with_option._drawn.steps) == list(with_flag._drawn.steps)
     assert set(on_caching_cluster._drawn.table.status) == {"cached"}
     assert apart["guess"].tolist() == on_caching_cluster["guess"].tolist() == [False, True]
+
+
+def test_an_error_after_a_break_names_no_item(notebook):
+    said = error_of(notebook, "if half(2):\n for text in 'ab':\n  if text: break\n raise KeyError")
+
+    assert "KeyError" in said
+    assert "the item of the loop" not in said

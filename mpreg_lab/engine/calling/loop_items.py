@@ -17,6 +17,7 @@ from mpreg_lab.workflow.plan import is_expression
 from mpreg_lab.workflow.steps.masking import Mask
 
 _LONGEST = 200
+_NEVER_CONTINUES = ("RETURN_", "RAISE_", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD")
 
 
 def note_on_item(frames: TracebackType | None) -> str:
@@ -56,9 +57,35 @@ def _variables_at(code: CodeType, offset: int) -> tuple[str, ...]:
         if loop.opname == "FOR_ITER" and loop.offset < offset < loop.argval:
             stores = _stores_of_item(instructions[position + 1 :])
             # If the item could not be unpacked, the variables still have the one before it.
-            if stores and stores[-1].offset < offset:
+            if stores and stores[-1].offset < offset and not _follows_break(instructions, position, offset):
                 names += [name for store in stores for name in _assigned_by(store) if name not in restored]
     return tuple(dict.fromkeys(names))
+
+
+def _follows_break(instructions: Sequence[dis.Instruction], loop: int, offset: int) -> bool:
+    """Whether the loop at a position has dropped its iterator from the stack before an instruction.
+
+    Since Python 3.12, a brief end of the code is copied to the place of a `break`, in the middle of the loop.
+    """
+    positions = {each.offset: position for position, each in enumerate(instructions)}
+    seen = {loop}
+    pending = [(loop + 1, 1, False)]  # The item is on top of the iterator.
+    while pending:
+        position, depth, has_left = pending.pop()
+        if position in seen or position == len(instructions):
+            continue
+        seen.add(position)
+        each = instructions[position]
+        has_left |= depth < 0
+        if each.offset == offset:
+            return has_left
+        if each.opcode in dis.hasjrel and each.argval in positions:
+            effect = dis.stack_effect(each.opcode, each.arg, jump=True)
+            pending.append((positions[each.argval], depth + effect, has_left))
+        if not each.opname.startswith(_NEVER_CONTINUES):
+            effect = dis.stack_effect(each.opcode, each.arg, jump=False)
+            pending.append((position + 1, depth + effect, has_left))
+    return False
 
 
 def _stores_of_item(body: Sequence[dis.Instruction]) -> list[dis.Instruction]:
