@@ -121,3 +121,13 @@ def test_a_database_that_is_too_large_to_compare_outdates_the_program(notebook, 
     text = "done = store(N, 'delete')\nfound = row(done)"
 
     assert [outcome(notebook, text, 1) for _ in range(2)] == [(1, "done")] * 2
+
+
+@pytest.mark.parametrize("body", ["store(n, 'delete')", "store(n * size('7.in'), 'wal')"])
+def test_a_program_runs_again_only_if_the_writer_of_a_new_database_leaves_other_rows(notebook, body):
+    run(notebook, f"save(7)\ndef write(n): {body}")
+    text = "done = write(N)\nfound = row(done)"
+
+    assert [outcome(notebook, text, n) for n in (1, 1, 2)] == [(1, "done"), (1, "cached"), (2, "done")]
+    run(notebook, "Path('n.db').unlink()")
+    assert outcome(notebook, text, 3) == (3, "done")

@@ -42,6 +42,8 @@ from .states import (
 )
 
 NETWORK, SUBPROCESS = "the network", "a subprocess"
+CHANGED = " changed while the step ran"
+"""It follows a path in `Observed.problem`."""
 Inputs = dict[tuple[str, Aspect], FileState]
 Writing = Literal["content", "kind", "log", "tree"]
 """What counts of an output: its content; only that it exists, also for a log that grows; or the new files below it."""
@@ -545,4 +547,4 @@ def _matches_nothing(text: str) -> str:
 
 
 def _changed(path: str) -> str:
-    return f"{path} changed while the step ran"
+    return path + CHANGED

@@ -9,8 +9,8 @@ from pathlib import Path
 
 from mpreg_lab.protocol.file_states import Stamp
 
-from .digests import stamp_of
-from .states import status_of
+from .digests import content_of, stamp_of
+from .states import FILE, kind_of, status_of
 
 _MOST_BYTES = 32 << 20
 """Writers wait while a database is read, and by default give up after 5 s."""
@@ -20,14 +20,20 @@ _ROWS_AT_ONCE = 1000
 def digest_of_rows(path: str, written_at: float) -> str:
     """Return a digest of the tables of a database, as a step has left them at some time.
 
-    Empty: the file has changed since, is too large or locked, or is no such database.
+    For a file whose rows cannot be read, its bytes count. Empty: it has changed since, or is too large.
     """
     found = [status for status in map(status_of, (path, f"{path}-wal")) if status is not None and status.st_size]
     if not found or sum(status.st_size for status in found) > _MOST_BYTES:
         return ""
     if any(status.st_mtime > written_at for status in found):
         return ""
-    return _digest(Path(path).absolute(), written_at, *map(stamp_of, found))
+    if kind_of(status_of(path)) != FILE:
+        return ""
+    # SQLite takes any file of one byte for an empty database.
+    rows = _digest(Path(path).absolute(), written_at, *map(stamp_of, found)) if found[0].st_size > 1 else ""
+    if rows or any(status_of(path + log) for log in ("-wal", ".wal")):
+        return rows
+    return content_of(path, found[0], wait=True)[0]
 
 
 @lru_cache(64)  # All items of a fan-out ask.

@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace
 
-from mpreg_lab.engine.tracking.ledger import NETWORK, SUBPROCESS
+from mpreg_lab.engine.tracking.ledger import CHANGED, NETWORK, SUBPROCESS
 from mpreg_lab.engine.tracking.sqlite_rows import digest_of_rows
 from mpreg_lab.engine.tracking.unseen import CLOCK
 from mpreg_lab.protocol.file_states import Observed
@@ -36,6 +36,8 @@ def write_of(step: str, note: CacheNote) -> EarlierWrite | None:
     """Return what a step has written when its result was computed. None: nothing, or it was not observed."""
     # SQLite writes in native code. Its file only shows as an input that has changed during the call.
     changed = [path for path in note.read if path in note.problem] if note.problem else []
+    if note.problem.endswith(CHANGED):  # `read` lacks a database that the call has created.
+        changed = [*dict.fromkeys([*changed, note.problem.removesuffix(CHANGED)])]
     written = [*note.written, *changed]
     if note.computed_at is None or (not written and _NO_FILES.issuperset(note.untracked)):
         return None
@@ -47,7 +49,7 @@ def write_of(step: str, note: CacheNote) -> EarlierWrite | None:
         return EarlierWrite(note.computed_at, line_of(step), (_MANY_FILES,))
     is_observed = not note.written and _NO_FILES.issuperset(note.untracked)
     # The problem names only the first input that has changed, so any other can be a database too.
-    inputs = tuple([path for path in note.read if not path.endswith(_NO_DATABASES)])
+    inputs = tuple([path for path in dict.fromkeys((*note.read, *changed)) if not path.endswith(_NO_DATABASES)])
     is_observed = is_observed and all(path.removesuffix("-wal") in inputs for path in changed)
     return EarlierWrite(note.computed_at, line_of(step), files, inputs if is_observed else ())
 
