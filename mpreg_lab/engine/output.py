@@ -662,10 +662,14 @@ _CELL_FILE = re.compile(r'File "[^"\n]*[\\/]ipykernel_\d+[\\/]\d+\.py"|File "<ip
 _LINE_FILE = re.compile(r'File "<workflow \w+>"')
 TRACEBACK_LIMIT = 32 * 1024
 MESSAGE_LIMIT = 4 * 1024
+KNOWN_FAILURE = "_mpreg_failure"
+"""The attribute in which an exception has the `Failure` of the earlier one that it stands for."""
 
 
 def failure(error: BaseException) -> Failure:
     """Convert an exception to text. The traceback includes causes and groups. Long texts are shortened."""
+    if isinstance(known := vars(error).get(KNOWN_FAILURE), Failure):
+        return known
     return Failure(type(error).__name__, _cut(_message(error), MESSAGE_LIMIT), _cut(_traceback(error), TRACEBACK_LIMIT))
 
 

@@ -6,16 +6,24 @@ import contextvars
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 
 from msgspec.structs import replace
 
 from mpreg_lab import terminal
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.cluster.local import LocalCluster
-from mpreg_lab.errors import MpregError
-from mpreg_lab.stages.failures import computed_in_notebook, is_computed, rest_until_failure, with_joined_lines
+from mpreg_lab.errors import MpregError, RunFailedError
+from mpreg_lab.stages.failures import (
+    computed_in_notebook,
+    is_computed,
+    moved_steps,
+    rest_until_failure,
+    with_joined_lines,
+)
+from mpreg_lab.stages.kept_failures import KeptFailures, can_keep
 from mpreg_lab.stages.parsing import parse_workflow
-from mpreg_lab.stages.running import NeedsOriginalError, NeedsSeedError
+from mpreg_lab.stages.running import NeedsNotebookError, NeedsOriginalError, NeedsSeedError
 from mpreg_lab.stages.split_cell import Rests
 from mpreg_lab.stages.splitter import Nodes
 from mpreg_lab.stages.trials import on_trial, sets_generators
@@ -99,6 +107,7 @@ class LoopFailures:
 
     def __init__(self, rests: Rests = Rests()) -> None:  # noqa: B008  # It is a tuple.
         self._rests = rests
+        self._kept: KeptFailures | None = None
         self.earlier: Run | None = None
 
     @contextmanager
@@ -152,12 +161,16 @@ class LoopFailures:
         return shown.record.table.printed.get(shown.record.steps[name]._key, "")
 
     def may_repeat(self, step: StepName) -> bool:
-        """Return whether `continued` may run the code of a failed step again, which then has its output."""
+        """Return whether `continued` may give a failed step other output, for example by running its code again."""
+        if self._kept is not None and step in self._kept.steps:
+            return True
         return step in self._rests.joined or step in self._rests.moved or line_of(step) in self._rests.moved
 
     def continued(self, run: Run) -> Run | None:
         """Return the run that goes on with the cell, if steps have only failed because their lines were split."""
         rests = self._rests
+        if self._kept is not None:
+            self._kept.restore(run)  # The wait for a run can end before its callbacks do.
         if run.status is not RunStatus.FAILED or not (rests.moved or rests.joined):
             return None
         failures = {step.name: run.errors[step.name] for step in run.record.failed if step.fallback is None}
@@ -165,14 +178,24 @@ class LoopFailures:
         lines = {rests.joined[name].name for name in apart}
         joined = {argument: rest for argument, rest in rests.joined.items() if rest.name in lines}
         failed = failures.keys() - apart
+        others = failed.difference(*(moved_steps(run, name) for name in rests.moved))
+        if not can_keep(run, others):
+            return None
+        failed -= others
         with_result = self._computed_here(run, failed) if failed else None
         if with_result is None and (failed or not joined):
             return None
+        kept = self._kept = KeptFailures(run, others) if others else None
 
         def changed(workflow: Workflow) -> Workflow:
+            if kept is not None:
+                workflow = map_steps(workflow, kept.stand_in)
             return with_joined_lines(workflow if with_result is None else map_steps(workflow, with_result), joined)
 
-        return start_rerun(run, True, None, False, None, changed)[0]
+        rerun, _ = start_rerun(run, True, None, False, None, changed)
+        if kept is not None:
+            rerun.at_end(partial(kept.restore, rerun))  # After an interrupt, the cell does not come back here.
+        return rerun
 
     def _computed_here(self, run: Run, failed: set[StepName]) -> Callable[[Step], Step] | None:
         """Call `computed_in_notebook`, and tell the user."""
@@ -199,6 +222,14 @@ class LoopFailures:
                 f"one after another, because they have failed on a node: {cause}"
             )
         return with_result
+
+
+def error_of_user(error: Exception) -> Exception:
+    """Return what a cell raises for the exception of its run. Calls that only needed the notebook do not count."""
+    if not isinstance(error, RunFailedError):
+        return error
+    own = [each for each in error.exceptions if not isinstance(each, NeedsNotebookError)]
+    return own[0] if len(own) == 1 else error
 
 
 def _has_first_item(record: RunRecord, rest: StepName) -> bool:

@@ -748,7 +748,7 @@ def watch(
 
     from .cell_findings import naming_slow_loops
     from .cell_names import cell_names
-    from .cell_stages import LoopFailures
+    from .cell_stages import LoopFailures, error_of_user
     from .earlier_runs import is_refused, line_for, variable_of
     from .errors import displayed_as, earlier_error_lines, error_lines
     from .step_output import StepOutput
@@ -809,7 +809,7 @@ def watch(
         if loops.earlier is not None and (earlier := loops.earlier.exception):
             raise displayed_as(earlier, earlier_error_lines(loops.earlier, run)) from None
         variable = variable_of(run, notebook.names) if live else line_for(run, notebook.names)
-        raise displayed_as(error, error_lines(error, *cell, run, variable)) from None
+        raise displayed_as(error_of_user(error), error_lines(error, *cell, run, variable)) from None
     if run.done and live:
         live.wait(LAST_LOOK_S)
     return None if settings.current.view == "none" else run

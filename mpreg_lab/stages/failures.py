@@ -104,6 +104,17 @@ def with_joined_lines(workflow: W, joined: Mapping[str, Step]) -> W:
     return replace(map_steps(workflow, changed), cell=replace(workflow.cell, lines=lines))
 
 
+def moved_steps(run: Run, name: str) -> list[StepName]:
+    """Return the steps whose calls the notebook would make for one of `Rests.moved`, in the order of plain Python."""
+    record = run.record
+    assert record.cell is not None
+    loops = record.cell.lines[name].stages or ((name,),)
+    steps = [step for stages in loops for step in steps_in_turn(record, stages)]
+    if record.cell.is_helper(name):  # The notebook would also evaluate what an argument has around the calls.
+        steps.append(StepName(name))
+    return steps
+
+
 def computed_in_notebook(
     run: Run, failed: set[StepName], moved: Collection[str], states: Mapping[str, Any]
 ) -> Callable[[Step], Step] | None:
@@ -121,10 +132,7 @@ def computed_in_notebook(
     record = run.record
     assert record.cell is not None
     loops = {name: record.cell.lines[name].stages or ((name,),) for name in moved}
-    steps = {name: [step for stages in loops[name] for step in steps_in_turn(record, stages)] for name in moved}
-    for name in moved:
-        if record.cell.is_helper(name):  # The notebook would also evaluate what an argument has around the calls.
-            steps[name].append(StepName(name))
+    steps = {name: moved_steps(run, name) for name in moved}
     # In `[f(g(n), h(n)) for n in ns]`, the draws of `g` and `h` take turns.
     for name, earlier in _fan_outs_of_one_line(run, moved, failed):
         loops[earlier] = ((*loops[earlier][0], name),)

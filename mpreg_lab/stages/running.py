@@ -15,19 +15,21 @@ from contextvars import copy_context
 from dataclasses import dataclass, field
 from functools import lru_cache
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, NoReturn
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.seed_watch import SeedWatch
-from mpreg_lab.engine.output import current_output, current_stopwatch
+from mpreg_lab.engine.output import KNOWN_FAILURE, current_output, current_stopwatch
 from mpreg_lab.errors import MpregError
+from mpreg_lab.protocol.mpreg import raised
 from mpreg_lab.step_context import current_step, is_in_step
 from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, fingerprint
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.cell_lines import LEFT_OUT
+from mpreg_lab.workflow.record import Failure
 from mpreg_lab.workflow.steps.blocks import LINKED_STAGES, PASSED_ON, STAGES, WHOLE, Missing, run_block, runs_block
 from mpreg_lab.workflow.steps.notices import REPEATED_CALLS, Notice, NoticeKind
 from mpreg_lab.workflow.steps.output_codec import Turns, encode
@@ -241,6 +243,13 @@ def can_change(value: object) -> bool:
 def computed(value: object, /, *_args: object, **_inputs: object) -> object:
     """Return a value that the notebook has computed in place of a step."""
     return value
+
+
+def failed_again(failure: Failure, /, *_args: object, **_inputs: object) -> NoReturn:
+    """Raise in place of a step that has already failed. See `kept_failures`."""
+    error = raised(failure.type_name, failure.message)
+    vars(error)[KNOWN_FAILURE] = failure
+    raise error
 
 
 def replay_name(number: int) -> str:
