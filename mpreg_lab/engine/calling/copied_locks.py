@@ -145,7 +145,8 @@ class ItemLocks:
 
     def watched(self, items: Iterable[Any]) -> Iterator[Any]:
         """Return the items of one iterable. Without a lock in the first call, no Python code runs for the others."""
-        return chain.from_iterable(self._pieces(iter(items)))
+        # Each piece calls `iter`, which must not reach the user's iterator: its `__iter__` may start it again.
+        return chain.from_iterable(self._pieces(islice(items, None)))
 
     def _pieces(self, items: Iterator[Any]) -> Iterator[Iterable[Any]]:
         yield map(self._note_first, islice(items, 1))

@@ -178,3 +178,16 @@ def test_futures_and_iterators_get_a_warning_only_if_their_calls_share_a_lock(cl
         assert list(eval(calls, names)) == [1, 1, 1]
 
     assert any(each.category is CopyWarning for each in warned) == warns
+
+
+@pytest.mark.parametrize("buffersize", [None, 2])
+def test_the_search_for_locks_does_not_restart_an_iterator(cluster, buffersize):
+    class Pages:
+        def __iter__(self):
+            self.left = iter([-1, -2, -3])
+            return self
+
+        def __next__(self):
+            return next(self.left)
+
+    assert list(cluster.map(abs, Pages(), buffersize=buffersize)) == [1, 2, 3]
