@@ -141,16 +141,24 @@ def is_expression(code: CodeType) -> bool:
 
 def with_sent_functions(plan: Plan, functions: Mapping[FunctionName, Callable[..., Any]]) -> Plan:
     """Return a plan whose steps contain these functions, so that the nodes do not need them."""
-    named = {name: partial(function) for name, function in functions.items()}
-    for name, function in named.items():
-        vars(function)["__name__"] = name
+    named = {name: named_function(name, function) for name, function in functions.items()}
     steps = [
-        replace(step, function=SENT_FUNCTION, args=(named[step.function], *step.args), **_keys_of_throttles(step))
-        if step.function in named
-        else step
+        with_sent_function(step, named[step.function]) if step.function in named else step
         for step in plan.workflow.steps
     ]
     return replace(plan, workflow=replace(plan.workflow, steps=tuple(steps)))
+
+
+def named_function(name: str, function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a function that records and views show under this name."""
+    named = partial(function)
+    vars(named)["__name__"] = name
+    return named
+
+
+def with_sent_function(step: Step, function: Callable[..., Any]) -> Step:
+    """Return a step that contains its function in place of the name."""
+    return replace(step, function=SENT_FUNCTION, args=(function, *step.args), **_keys_of_throttles(step))
 
 
 def _keys_of_throttles(step: Step) -> dict[str, Any]:

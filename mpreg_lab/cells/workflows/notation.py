@@ -13,7 +13,7 @@ import operator
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import partial
+from functools import cached_property, partial
 from itertools import chain, islice
 from types import CodeType, MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -39,7 +39,7 @@ from mpreg_lab.workflow.model import (
     wrong_field,
 )
 from mpreg_lab.workflow.parameters import parameters_of, step_with
-from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
+from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression, named_function, with_sent_function
 from mpreg_lab.workflow.steps.blocks import VALUE, Missing, body_of, with_globals
 from mpreg_lab.workflow.steps.containers import TemporaryList, find
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
@@ -63,6 +63,7 @@ from .views import views_of
 MAX_FAN_OUT = MAX_STEPS
 """The maximum number of steps of a fan-out. An infinite iterable causes an error instead of an endless loop."""
 
+_BUILT_INTO_NODES = ("echo", "echos")
 _ALL_VARIABLES = compile("(lambda: 0).__globals__", "<variables>", "eval")
 
 Evaluate = Callable[[CodeType, Mapping[str, object]], object]
@@ -572,6 +573,12 @@ class _Evaluation:
             kwargs |= mapping
         return kwargs
 
+    @cached_property
+    def _namesakes(self) -> dict[str, Callable[..., Any]]:
+        """The user's functions that steps cannot call by name, because each node has a function of that name."""
+        names: Any = self._evaluate(_ALL_VARIABLES, self._values)
+        return {name: named_function(name, names[name]) for name in _BUILT_INTO_NODES if callable(names.get(name))}
+
     def _add(
         self,
         made: _LineSteps,
@@ -603,6 +610,8 @@ class _Evaluation:
             if field in line.options:
                 message = f"step {name!r}: {line.written.get(field, field)} takes {demand}"
             raise self._source.error(line.options.get(field, line.statement.value), message, step=name) from exc
+        if function in _BUILT_INTO_NODES and function in self._namesakes:
+            step = with_sent_function(step, self._namesakes[function])
         if made.items is None:
             made.steps.append(step)
             return Ref(name)
