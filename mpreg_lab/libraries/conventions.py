@@ -224,7 +224,5 @@ keeps_text = _names("str Path text SQL dedent fspath [lr]?strip resolve bindpara
 is_script = _names(r".*\.(py|sh|[Rr]|jl|js|pl|rb|sql|bat|ps1|exe|jar|ipynb|awk|bash|gp|lua|m|mjs|mk|php|tcl|[Rq]md)")
 names_other_files = _names(r".*\.(zip|tar|t?gz|bz2|xz|7z|ya?ml|toml|ini|cfg|conf|tex)")
 """Files that make a program use further ones."""
-is_log_file = _names(
-    r".*\.(txt|out) (.*[\W_])?((run)?log(s|file|book)?|runs|history|progress|audit|timings?)([._-][^/]*)?"
-)
+is_log_file = _names(r"(.*[\W_])?((run)?log(s|file|book)?|runs|progress|audit|timings?)[\d_-]*(\.\w+)?")
 is_database_file = _names(r".*\.(d?db3?|sqlite3?|duckdb)")

@@ -132,15 +132,15 @@ def test_the_items_of_a_column_have_their_own_paths_only_if_none_is_repeated(def
 
 def test_items_that_only_create_a_missing_file_run_in_parallel_once_it_exists(defined):
     expected = {
-        "if not os.path.exists('a.txt'):\n Path('a.txt').write_text('')\nreturn open('a.txt').read()": "fan-out",
-        "p = Path('a.txt')\nif p.is_file():\n return p.read_text()\np.write_text('')": "fan-out",
-        "pd.DataFrame().to_csv('a.txt', mode='a', header=not os.path.exists('a.txt'))": "fan-out",
-        "p = Path('a.txt')\nif not p.exists():\n p.write_text('')\np.write_text(p.read_text() + 'x')": "whole",
-        "p = Path('a.txt')\nif p.exists():\n k = p.read_text()\np.open('a').write(k)": "whole",
+        "if not os.path.exists('a.log'):\n Path('a.log').write_text('')\nreturn open('a.log').read()": "fan-out",
+        "p = Path('a.log')\nif p.is_file():\n return p.read_text()\np.write_text('')": "fan-out",
+        "pd.DataFrame().to_csv('a.log', mode='a', header=not os.path.exists('a.log'))": "fan-out",
+        "p = Path('a.log')\nif not p.exists():\n p.write_text('')\np.write_text(p.read_text() + 'x')": "whole",
+        "p = Path('a.log')\nif p.exists():\n k = p.read_text()\np.open('a').write(k)": "whole",
     }
     assert {verdict_of(APPENDS, defined(body)).way for body in expected} == {"whole"}
 
-    Path("a.txt").touch()
+    Path("a.log").touch()
 
     assert {body: verdict_of(APPENDS, defined(body)).way for body in expected} == expected
 
@@ -163,6 +163,10 @@ def test_a_file_that_a_line_above_may_remove_counts_as_missing(defined):
 def test_items_append_to_a_table_of_results_in_order_and_to_a_log_in_parallel(defined):
     for path, way in {
         "scores.csv": "whole",
+        "results.txt": "whole",
+        "price_history.csv": "whole",
+        "log_returns.csv": "whole",
+        "log_2024-01.txt": "fan-out",
         "catalog.jsonl": "whole",
         "train_log.csv": "fan-out",
         "a.log": "fan-out",
