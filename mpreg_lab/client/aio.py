@@ -44,6 +44,7 @@ from mpreg_lab.protocol.messages import (
 from mpreg_lab.protocol.mpreg import RPCCommand, workflow_of
 from mpreg_lab.support.deprecation import warn_caller, warn_deprecated
 from mpreg_lab.support.public import public_dir
+from mpreg_lab.support.remarks import doubts_of_submission
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.auth import token_for
 from mpreg_lab.transport.base import OPEN_TIMEOUT_S, Connection
@@ -57,6 +58,7 @@ from mpreg_lab.workflow.model import Keep, Step, Workflow, references
 from mpreg_lab.workflow.plan import Plan, shape_of, validate, with_sent_functions
 from mpreg_lab.workflow.ranges import RangeValues
 from mpreg_lab.workflow.scheduling.rows import NO_STEPS
+from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
 from .arguments import argument_payloads, check_arguments, check_wholly, have_plain_arguments, keeping
 from .history import Runs
@@ -491,6 +493,9 @@ class AsyncClient:
         context = context or CallerContext()
         if context.depends_on_libraries:
             self.check_assigned(context, plan.workflow.steps)
+        if plan.workflow.watch is not None:  # A brief run can be in the store before its submission has returned.
+            with doubts_of_submission() as doubts:
+                run.record.add_notices(as_notices(NoticeKind.CODE, doubts))
         contexts[run_id] = context
         run.at_end(partial(contexts.pop, run_id, None))
         functions = self._functions

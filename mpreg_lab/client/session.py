@@ -143,6 +143,11 @@ class Session:
         )
 
     @property
+    def is_busy(self) -> bool:
+        """Whether a run or a call has not ended. Can be read on any thread."""
+        return bool(self._calls) or not all(active.run.done for active in list(self._active.values()))
+
+    @property
     def peer(self) -> Peer | None:
         """The latest connection, which may be closed. None if there is none."""
         return None if self._contact is None else self._contact.peer

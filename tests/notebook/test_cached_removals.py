@@ -1,12 +1,15 @@
 """A cached line that removes a file runs again, unless the lines below it would only write the same file."""
 
+import threading
 from pathlib import Path
 
 import pytest
 
+from mpreg_lab import LocalCluster
 from tests.notebook import test_cached_appends
 from tests.notebook.test_cell_findings import said
 from tests.notebook.test_magics import run
+from tests.support.waiting import PATIENCE_S, wait_for
 
 shell = test_cached_appends.shell
 notebook = test_cached_appends.notebook
@@ -80,3 +83,56 @@ def test_a_hit_that_removes_its_file_before_it_appends_only_names_a_file_that_ha
     messages = [" ".join(said(notebook, f"done = renew({k})", "--cache")) for k in (1, 1, 100, 1)]
 
     assert ["nothing was appended" in message for message in messages] == [False, False, False, True]
+
+
+@pytest.mark.parametrize(
+    "look", ["len(glob.glob('*.csv'))", "os.listdir().count('out.csv')", "int(os.path.exists('out.csv'))"]
+)
+def test_a_line_between_the_removal_and_the_writer_finds_no_file(notebook, look):
+    run(notebook, f"import glob, os\n{SAVE.format('w')}\ndef look(): return {look}")
+    statuses(notebook, UNLINK + "save(2)")
+    statuses(notebook, "found = look()\nsave(2)")
+
+    statuses(notebook, UNLINK + "found = look()\nsave(2)")
+
+    assert notebook.user_ns["run"]["found"] == 0
+
+
+def test_a_writer_that_merges_with_its_file_finds_none(notebook):
+    old = "Path('out.csv').read_text() if Path('out.csv').exists() else ''"
+    run(notebook, f"def merge(new): Path('out.csv').write_text(''.join(sorted(set({old}) | set(new))))")
+
+    for text in (UNLINK + "merge('a')", "merge('b')", "merge('b')", UNLINK + "merge('b')"):
+        statuses(notebook, text)
+
+    assert Path("out.csv").read_text() == "b"
+
+
+def test_a_reader_below_the_writer_leaves_the_removal_a_hit(notebook):
+    run(notebook, SAVE.format("w"))
+    text = UNLINK + "save(2)\nback = pd.read_csv('out.csv')"
+    statuses(notebook, text)
+
+    assert statuses(notebook, text) == {"cached"}
+
+
+def test_a_detached_cell_with_a_removal_does_not_wait_for_a_slot(notebook):
+    began, gate = threading.Event(), threading.Event()
+
+    def hold():
+        began.set()
+        return gate.wait(PATIENCE_S)
+
+    run(notebook, SAVE.format("w"))
+    with LocalCluster(1, slots=1) as narrow:
+        notebook.user_ns["narrow"] = narrow
+        narrow.register(hold)
+        busy = narrow.submit("hold")
+        wait_for(began.is_set)
+
+        said(notebook, UNLINK + "save(2)", "--cache --detach --cluster narrow -o run")
+        gate.set()
+
+        assert busy.result()
+        notebook.user_ns["run"].wait()
+    assert Path("out.csv").read_text() == "0,2\n"

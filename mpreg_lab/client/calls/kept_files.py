@@ -7,9 +7,16 @@ Both lines are hits if the second one is. If it has changed, or appends, the fir
 that when it reaches the first line, so the client looks up the workflow before its run.
 """
 
+# A normal form must not follow links, as `Path.resolve` does.
+# ruff: noqa: PTH100
+
 from __future__ import annotations
 
-from collections.abc import Callable
+import glob
+import os
+from collections.abc import Callable, Iterable
+from fnmatch import fnmatch
+from pathlib import PurePath
 
 from msgspec.structs import replace
 
@@ -39,16 +46,44 @@ def with_kept_files(workflow: Workflow, watch: Watch, look_up: Callable[[Workflo
 
 
 def _written_after(line: str, table: StepTable) -> tuple[str, ...]:
-    """Return the outputs of the hits that wait for a line, directly or not."""
+    """Return the outputs of the hits that wait for a line, directly or not, unless one reads them too early."""
     dependents: dict[int, list[int]] = {}
     for key, needs in enumerate(table.needs):
         for need in needs:
             dependents.setdefault(need, []).append(key)
-    todo = [key for key, name in enumerate(table.names) if line in (name, line_of(name))]
-    later: set[int] = set()
+    own = [key for key, name in enumerate(table.names) if line in (name, line_of(name))]
+    later = _reached(own, lambda key: dependents.get(key, ()))
+    hits = {key: table.cache[key] for key in later if table.status[key] is StepStatus.CACHED and key in table.cache}
+    written = {key: {os.path.abspath(path): path for path in note.written} for key, note in hits.items()}
+    outputs = {place: path for paths in written.values() for place, path in paths.items()}
+    kept = set(outputs)
+    for key, note in hits.items():
+        # A result that has seen a file is only right if a step before it would have written that file again.
+        if seen := set(kept) if note.more_files else _seen_among(kept, note.read):
+            earlier = _reached([key], table.needs.__getitem__)
+            kept -= seen.difference(*(written.get(each, ()) for each in earlier))
+    return tuple(sorted(outputs[place] for place in kept))
+
+
+def _reached(first: list[int], neighbours: Callable[[int], Iterable[int]]) -> set[int]:
+    """Return the steps that one or more edges lead to."""
+    todo = list(first)
+    found: set[int] = set()
     for key in todo:
-        new = set(dependents.get(key, ())) - later
-        later |= new
+        new = set(neighbours(key)) - found
+        found |= new
         todo += new
-    hits = [key for key in later if table.status[key] is StepStatus.CACHED and key in table.cache]
-    return tuple(sorted({path for key in hits for path in table.cache[key].written}))
+    return found
+
+
+def _seen_among(files: set[str], read: Iterable[str]) -> set[str]:
+    """Return the files that a step has read, or may have found in a folder or by a pattern."""
+    places = set(map(os.path.abspath, read))
+    seen = files & places
+    for place in places - seen:
+        if os.path.isdir(place):  # noqa: PTH112  # It raises for no text.
+            seen |= {file for file in files if PurePath(file).is_relative_to(place)}
+        elif glob.has_magic(place):
+            pattern = place.replace(f"**{os.sep}", "*")
+            seen |= {file for file in files if fnmatch(file, pattern) or fnmatch(file, f"{pattern}{os.sep}*")}
+    return seen

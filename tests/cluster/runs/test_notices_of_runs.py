@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from mpreg_lab import LocalCluster, Run, parse_workflow
+from mpreg_lab.client.calls.starter import Starter
 
 # The reader of cells cannot see what `operator` does.
 FUNCTIONS = """
@@ -181,3 +182,22 @@ def test_a_warning_at_the_submission_is_a_notice(cluster, variables):
 
     assert [notice.text for notice in run.notices] == [str(warned[0].message)]
     assert cluster.run(workflow).notices == ()
+
+
+def test_a_run_that_ends_during_its_submission_has_the_notice_by_then(cluster, variables, monkeypatch):
+    import scipy.special
+
+    exec("import scipy.special\ndef beta(k): return scipy.special.beta(k, k)", variables)
+    cluster.register(variables["beta"])
+    start, at_end = Starter._start, []
+
+    def start_slowly(*args):
+        run = start(*args).wait()
+        at_end.extend(notice.text for notice in run.notices)
+        return run
+
+    monkeypatch.setattr(Starter, "_start", start_slowly)
+    with pytest.warns(RuntimeWarning, match="errstate") as warned, scipy.special.errstate(all="raise"):
+        cluster.submit(parse_workflow("b = beta(3)", variables).workflow)
+
+    assert at_end == [str(warned[0].message)]
