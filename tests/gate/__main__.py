@@ -78,7 +78,7 @@ def check(programs: list[Program], options: argparse.Namespace) -> int:
         if 0 < len(failed) <= _MOST_REPEATS < len(programs):
             _say("Running the programs above again, each in new kernels.")
             _for_each(failed, check_alone, package, options.jobs)
-    if options.weekly and not (options.names or options.release):
+    if options.weekly and not (options.names or options.release or options.parallel):
         for reason in set(reasons).difference(*(verdict.reasons for verdict in verdicts.values())):
             _say(f"No program needs this reason: {reason.reason}")
     for name, verdict in sorted(verdicts.items()):

@@ -20,6 +20,7 @@ WHOLE = "whole"
 DRAWN = ("first/", "graph/")
 """The programs whose parallel cells also run with `--graph` in the check of each commit."""
 _PARALLEL = re.compile(r"^%%mpreg_parallel\b", re.MULTILINE)
+_RACE = "which another iteration uses too"
 
 
 @dataclass
@@ -93,11 +94,15 @@ class Checker:
         """Return the differences in both directions, because the flag only observes."""
         cells = [replace(cell, code=cell.code and _PARALLEL.sub(r"\g<0> --graph", cell.code)) for cell in program.cells]
         drawn = self._outcomes(replace(program, cells=tuple(cells)), Way.PRODUCT, plain_runs)
-        return [
+        findings = [
             *faults_in(program, drawn),
             *findings_in(program, drawn, "itself without --graph", [outcome.facts for outcome in now]),
             *findings_in(program, now, "itself with --graph", [outcome.facts for outcome in drawn]),
         ]
+        # Iterations that race for a file give other values each time. Both runs must have warned of that.
+        pairs = enumerate(zip(now, drawn, strict=False), 1)
+        racing = {cell for cell, both in pairs if all(_RACE in each.seen.messages for each in both)}
+        return [each for each in findings if each.aspect != "result" or each.cell not in racing]
 
     def observe(self, program: Program) -> list[Outcome]:
         """Return what each cell of a program does."""

@@ -64,6 +64,9 @@ def begin(folder: str) -> None:
     shell.user_ns["In"][:] = [""] * len(shell.user_ns["In"])
     shell.user_ns["Out"].clear()
     _forget_settings()
+    # A loop that must run in order says so only the first time, and a program runs again with `--graph`.
+    if history := sys.modules.get("mpreg_lab.parallel_loops.runtime.planning.history"):
+        history.forget_loops()
     _forget_modules(os.getcwd())  # noqa: PTH109
     os.chdir(folder)
     if has_extension:
