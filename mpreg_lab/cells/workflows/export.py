@@ -538,8 +538,9 @@ def _literal(value: Any, step: Step, argument: str, depth: int = 0) -> str:
         texts = [_literal(part, step, argument, depth + 1) for part in parts]
         return _container(kind, texts)
     what = "a circular reference" if depth > MAX_DEPTH else f"a value of type {kind.__name__}"
+    function = "its function" if step.function == SENT_FUNCTION else step.function
     raise WorkflowError(
-        f"step {step.name!r}: {argument} of {step.function} contains {what}, for which Python has no literal. "
+        f"step {step.name!r}: {argument} of {function} contains {what}, for which Python has no literal. "
         "Load the value in a separate step",
         step=step.name,
     )

@@ -118,5 +118,5 @@ def test_expressions_and_calls_in_arguments_are_written_as_in_the_notation(text:
 def test_a_fan_out_over_a_result_with_a_function_of_the_notebook_cannot_be_written():
     workflow = parse_workflow("a = f()\nb = [g(x) for x in a if keep(x)]", {"keep": bool.__call__}).workflow
 
-    with pytest.raises(WorkflowError, match="'keep' of sent function contains a value of type"):
+    with pytest.raises(WorkflowError, match="'keep' of its function contains a value of type"):
         python_script(workflow)
