@@ -11,7 +11,7 @@ import glob
 import os
 import re
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from pathlib import PurePath
@@ -108,6 +108,8 @@ class Origin(NamedTuple):
         return self.frame.f_code if self.own and self.frame is not None else None
 
 
+_OF_NOTEBOOK = Origin(frozenset(), None, own=True)
+
 Handler = Callable[..., object]
 """Receives a ledger, an origin and the arguments of an operation."""
 
@@ -181,6 +183,11 @@ def _report_reading(handler: Handler, frame: FrameType | None, file: Any, *args:
         report(handler, frame, *args)
         return
     place = path if os.path.isabs(path) else (_unreported_directory(), path)
+    if ledgers == (_also.get(),) and _is_test_of_notebook(frame):
+        # A shortcut, because each iteration notes its paths again. Finding the origin takes most of that time.
+        if place not in ledgers[0].readings:
+            _deliver(ledgers, _on_test_of_notebook, _OF_NOTEBOOK, path, place)
+        return
     ledgers = tuple([ledger for ledger in ledgers if place not in ledger.readings])
     if not ledgers or (origin := _origin(frame)) is None:
         return
@@ -194,6 +201,20 @@ def _report_reading(handler: Handler, frame: FrameType | None, file: Any, *args:
                 readings.add(place if ledger.knows_all_about(path) else reading)
 
     _deliver(ledgers, note, origin)
+
+
+def _is_test_of_notebook(frame: FrameType | None) -> bool:
+    """Whether a frame is a test such as `os.path.exists`, which code of the notebook has called directly."""
+    if frame is None or frame.f_globals.get("__name__") != "genericpath" or frame.f_code.co_name not in _TESTS:
+        return False
+    return frame.f_back is not None and frame.f_back.f_globals.get("__name__") == "__main__"
+
+
+def _on_test_of_notebook(ledger: Ledger, _: Origin, path: str, place: Hashable) -> None:
+    readings = ledger.readings  # First, as in `_report_reading`.
+    ledger.look(path, "kind", own=True)
+    if not ledger.memoized and ledger.knows_all_about(path):
+        readings.add(place)
 
 
 def _unreported_directory() -> str:

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 from mpreg_lab.protocol.file_states import Aspect
+from mpreg_lab.support.replacements import original_of
 
 from . import hooks
 from .ledger import NETWORK, SUBPROCESS, Ledger, Writing
@@ -20,6 +21,7 @@ Stamp = tuple[int, int] | None
 OPENED_DATABASE = "opened the database"
 USED_SUBPROCESS = f"used {SUBPROCESS}"
 _MOST_PATHS = 10_000
+_access = original_of(os.access)
 
 
 class Outside(NamedTuple):
@@ -141,7 +143,7 @@ class OutsideLedger(Ledger):
     def _test(self, path: str) -> None:
         """Note that the user's code has asked about a path, which counts as reading unless it is a folder."""
         name = self._path(path, own=True)
-        if name and name not in self._written and "\0" not in name and not os.access(name, os.F_OK):
+        if name and name not in self._written and "\0" not in name and not _access(name, os.F_OK):
             self._read.setdefault(name, None)  # A shortcut: it saves two calls of `os.stat` with their exceptions.
         elif os.path.isdir(path):
             self.name(path, own=True)

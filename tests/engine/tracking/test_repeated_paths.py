@@ -80,3 +80,26 @@ def test_a_reading_after_a_write_or_in_another_folder_counts_again(words, tmp_pa
 
     assert taken.rereads
     assert str(tmp_path / "other" / "words.txt") in taken.read
+
+
+@pytest.mark.parametrize("module", ["__main__", "helpers"])
+@pytest.mark.parametrize("is_absolute", [True, False])
+def test_each_iteration_notes_the_tests_of_a_notebook_as_those_of_a_module(tmp_path, monkeypatch, module, is_absolute):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "old").touch()
+    (tmp_path / "folder").mkdir()
+    names = {"__name__": module, "os": os, "root": str(tmp_path) * is_absolute}
+    exec("def look(): return [os.path.exists(os.path.join(root, n)) for n in ('old', 'new', 'folder') * 2]", names)
+    ledger = OutsideLedger()
+
+    with ledger.watching():
+        names["look"]()
+        first = ledger.take()
+        names["look"]()
+        (tmp_path / "new").write_text("x")
+        names["look"]()
+        second = ledger.take()
+
+    assert {Path(path).name: stamp is not None for path, stamp in first.read.items()} == {"old": True, "new": False}
+    assert second.read == first.read
+    assert (first.rereads, second.rereads) == (False, True)
