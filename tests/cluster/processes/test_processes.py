@@ -768,6 +768,8 @@ def test_the_next_node_that_is_replaced_has_already_imported_the_libraries(monke
         run = cluster.submit(on("node-1", "stuck"))
         until((tmp_path / "called").exists)
         run.cancel()
+        # `pid` registers a function, which could order a newer spare process before this one is used.
+        until(lambda: launcher._spare is not spare)
 
         assert pid(cluster, "node-1") == spare.pid
         assert cluster.submit(os.getenv, "SET_LATER").result() == "yes"
