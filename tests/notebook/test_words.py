@@ -37,11 +37,6 @@ def notebook(opened):
     return opened
 
 
-def end_stuck_step(notebook):
-    """After a timeout, the node would restart by itself in the middle of a later test."""
-    assert notebook.run("cluster.restart('node-1')").error is None
-
-
 def error_of(notebook, cell):
     error = notebook.run(f"%%mpreg\n{cell}").error
     return "\n".join([str(error), *error._render_traceback_()])
@@ -103,8 +98,6 @@ def test_an_error_of_the_cluster_has_the_code_of_a_stage(notebook, items, option
     assert cause in said
     assert "step 'wait(n)'" in said
     assert not re.search("each took|sent function", said)
-    if "timeout" in option:
-        end_stuck_step(notebook)
 
 
 def test_a_timeout_outside_of_a_cell_names_a_function_that_was_sent(notebook):
@@ -114,7 +107,6 @@ def test_a_timeout_outside_of_a_cell_names_a_function_that_was_sent(notebook):
     assert "longer than" in said
     assert "lambda" in said
     assert "sent function" not in said
-    end_stuck_step(notebook)
 
 
 def test_a_routing_error_names_the_node_that_is_gone(notebook):

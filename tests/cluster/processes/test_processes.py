@@ -975,6 +975,33 @@ def test_a_function_can_be_registered_at_the_moment_in_which_a_process_is_replac
             run.cancel()
 
 
+def test_a_new_function_stays_known_if_its_restarted_node_is_announced_before_it_has_it(monkeypatch):
+    reached, allowed = threading.Semaphore(0), threading.Semaphore(0)
+    register = ProcessHandle.register
+
+    async def register_when_allowed(handle, sent):
+        if handle.alive and {"old", "new"} & sent.registrations.keys():
+            reached.release()
+            await asyncio.to_thread(allowed.acquire, timeout=60)
+        await register(handle, sent)
+
+    with LocalCluster(1, processes=True) as cluster:
+        cluster.register(abs, name="old")
+        monkeypatch.setattr(ProcessHandle, "register", register_when_allowed)
+        try:
+            assert cluster.submit(os._exit, 3).exception()
+            assert reached.acquire(timeout=60)
+            cluster.register(pow, name="new")
+            allowed.release()
+            assert reached.acquire(timeout=60)
+            cluster.register(min, name="other")  # This announces the functions that the node has so far.
+            run = cluster.submit(Workflow([Step("x", "new", (2, 3))]))
+        finally:
+            allowed.release(2)
+
+        assert run.wait()["x"] == 8
+
+
 def test_a_process_that_is_still_being_prepared_replaces_no_node(tmp_path, monkeypatch, assume):
     assume("imports are slow")
     monkeypatch.setattr(processes, "_SPARE_AFTER_S", 0.0)
