@@ -177,3 +177,9 @@ def test_a_set_in_one_cell_of_a_large_table_keeps_its_order(shell):
     run(shell, "%%mpreg_workflow -o done\ndata = table(make)\nfound = order(data)\nsize = len(data)")
 
     assert shell.user_ns["done"]["found"] == list(shell.user_ns["odd"]())
+
+    run(shell, "def make(): return [*lists(2503), {'a': [odd()]}, *lists(2496)]")
+    run(shell, "def order(data): return [*data['tags'][2503]['a'][0]]")
+    run(shell, "%%mpreg_workflow -o done\ndata = table(make)\nfound = order(data)\nsize = len(data)")
+
+    assert shell.user_ns["done"]["found"] == list(shell.user_ns["odd"]())

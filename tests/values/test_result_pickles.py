@@ -3,12 +3,13 @@
 import pickle
 import threading
 import tracemalloc
+from types import SimpleNamespace
 
 import numpy as np
 import pandas as pd
 import pytest
 
-from mpreg_lab.values.packing.result_pickles import pickle_result, pickle_variables, variable_in
+from mpreg_lab.values.packing.result_pickles import pickle_result, pickle_table, pickle_variables, variable_in
 from mpreg_lab.values.unpickling import loads
 from mpreg_lab.workflow.steps.blocks import Missing
 
@@ -84,3 +85,13 @@ def test_the_pickler_does_not_copy_its_set_of_classes_for_each_new_one(by_value)
     copies = sum(size > 16_000 for size in freed_bytes)  # A set of 1,000 classes is larger.
     assert len(freed_bytes) == len(results)
     assert copies < 500
+
+
+def test_only_real_sets_keep_a_table_from_being_pickled():
+    class Tags(set):
+        pass
+
+    for cell in ([{1, 9}], {"a": frozenset((1, 9))}, SimpleNamespace(tags={1, 9}), [Tags((1, 9))], [{1, 9}, np.nan]):
+        assert pickle_table(pd.DataFrame({"a": [[0], cell]})) is None, cell
+    for cell in ([1], [pickle.dumps(({1, 9}, frozenset((1, 9))), 5)]):
+        assert pickle_table(pd.DataFrame({"a": [[0], cell]})) is not None, cell

@@ -41,7 +41,7 @@ from mpreg_lab.values.copies.differences import warn_of_uncopied
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.packing.blame import CannotTravelError, check_serialisable, is_table
 from mpreg_lab.values.packing.pickling import has_large_arrays
-from mpreg_lab.values.packing.result_pickles import pickle_result, pickle_variables, variable_in
+from mpreg_lab.values.packing.result_pickles import pickle_result, pickle_table, pickle_variables, variable_in
 from mpreg_lab.values.payload import Handed, Payload, Sources
 from mpreg_lab.workflow.chunks import WithCaught
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref
@@ -128,10 +128,9 @@ def capture(job: Job, call: Call, ownership: Ownership | None, value: Any, is_he
         return None
     began_s = runtime.monotonic()
     has_variables = ownership.has_variables and type(value) is dict
-    pickled = (pickle_variables if has_variables else pickle_result)(value, by_value=ownership.is_by_value)
+    pickle_value = pickle_table if has_cells else pickle_result
+    pickled = (pickle_variables if has_variables else pickle_value)(value, by_value=ownership.is_by_value)
     if pickled is None or (has_large_arrays(pickled.packed) and not has_cells):
-        return None
-    if has_cells and not pickled.can_load():
         return None
     head, buffers = pickled.packed
     kept = Payload.packed(head, tuple(map(bytes, buffers))).as_complete()

@@ -282,10 +282,9 @@ def _has_mutable_cells(table: Any) -> bool:
     stride = len(table) // _SAMPLED_CELLS + 1
     if all(are_constant(array[..., ::stride].flat) for array in arrays):
         return False
-    if sum(map(estimated_bytes, arrays)) < _LEAST_CELL_SHARE * estimated_bytes(table):
-        return False
-    # A set that is loaded from a pickle can iterate in another order, so all cells are asked.
-    return all({set, frozenset}.isdisjoint(map(type, array.flat)) for array in arrays)
+    if any(isinstance(cell, set | frozenset) for array in arrays for cell in array[..., ::stride].flat):
+        return False  # The pickle would be made in vain: see `pickle_table`.
+    return sum(map(estimated_bytes, arrays)) >= _LEAST_CELL_SHARE * estimated_bytes(table)
 
 
 def _all_cells(table: Any) -> list[Any] | None:

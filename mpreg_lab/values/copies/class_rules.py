@@ -50,7 +50,7 @@ class Rules:
         is_reliable: Whether an object can be unpickled if it can be pickled.
         modifications: Returns a small value that changes when an object is modified, without reading its data.
         generator_state: Returns the state of a random generator as plain data. None: the class is not one.
-        has_mutable_cells: Whether much of a table seems to be objects that a copy must visit, and no cell is a set.
+        has_mutable_cells: Whether much of a table seems to be objects that a copy must visit, other than sets.
         take_apart: For a table that can have these, returns an object whose `put_together` hands it over.
         all_cells: Returns the Python objects in the cells of a table. None: it may have mutable objects elsewhere.
     """

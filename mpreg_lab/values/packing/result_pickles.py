@@ -12,11 +12,13 @@ from __future__ import annotations
 
 import io
 import pickle
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
+from mpreg_lab.support.frames import without_collections
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.inspection.libraries import is_library, is_of_library
 from mpreg_lab.values.unpickling import Packed, load_plain, loads
@@ -29,6 +31,11 @@ from .word_lists import needs_memo
 _INDEXED_BYTES = 64_000
 """A variable up to this size is pickled a second time, for the index. That takes about a millisecond."""
 _INDEX = b"variables 1"
+_SET_OPCODES = (
+    re.compile(re.escape(pickle.EMPTY_SET + pickle.MEMOIZE + pickle.MARK)),
+    re.compile(pickle.FROZENSET + pickle.MEMOIZE),
+)
+"""A pickle without these has no set with items. Numbers and texts can have the same bytes."""
 
 
 class ResultPickle(NamedTuple):
@@ -69,6 +76,13 @@ def pickle_result(value: Any, *, by_value: bool = False) -> ResultPickle | None:
         by_value: Whether it probably has code that cannot be imported, so that pickling by name would be in vain.
     """
     return _pickled(_Request(value), by_value=by_value)
+
+
+def pickle_table(table: Any, *, by_value: bool = False) -> ResultPickle | None:
+    """Like `pickle_result`. Also None if it would not load, or has a set, which could come back in another order."""
+    request = _Request(table, looks_for_sets=True)
+    pickled = _pickled(request, by_value=by_value)
+    return None if pickled is None or request.has_sets or not pickled.can_load() else pickled
 
 
 def pickle_variables(variables: dict[str, Any], *, by_value: bool = False) -> ResultPickle | None:
@@ -122,6 +136,8 @@ class _Request:
 
     value: Any
     first: str | None = None
+    looks_for_sets: bool = False
+    has_sets: bool = False
     first_bytes: int = 0
     first_buffers: int = 0
     definitions: list[Any] = field(default_factory=list)
@@ -133,6 +149,7 @@ class _ForRequest:
 
     definitions: list[Any]
     kinds: set[type]
+    memo: Any
 
     def __init__(self, file: io.BytesIO, protocol: int, *, buffer_callback: Callable[[Any], object]) -> None:
         self._output = file
@@ -156,6 +173,18 @@ class _ForRequest:
             self._output.write(pickle.POP)  # It replaces STOP, so the last frame keeps its length.
         self.fast = not needs_memo(request.value)
         dump(request.value)
+        if request.looks_for_sets and not self.fast:  # Without a memo, there are only lists of words.
+            request.has_sets = self._has_met_sets()
+
+    def _has_met_sets(self) -> bool:
+        """Whether a set has been pickled. No hook is called for one, and the memo is slower to read than the bytes."""
+        if any(issubclass(kind, set | frozenset) for kind in self.kinds):
+            return True
+        head = self._output.getvalue()
+        if not any(opcodes.search(head) for opcodes in _SET_OPCODES):
+            return False
+        with without_collections():
+            return any(type(each) in (set, frozenset) and len(each) > 1 for _, each in self.memo.copy().values())
 
 
 def _pickled(request: _Request, *, by_value: bool) -> ResultPickle | None:
