@@ -9,12 +9,13 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from html import unescape
 from typing import Any
 
 from mpreg_lab.client.runs.nbval_hints import HINTS
 
 from .saved_messages import Output, changed, without_messages
-from .saved_prints import with_cut_tables, with_overwritten_lines
+from .saved_prints import is_same_in_view, with_cut_tables, with_overwritten_lines
 from .saved_views import ADDED, FIRST_LINE, SavedView, is_divided_differently, leave_out_stages, read_view
 
 PATTERNS = {
@@ -82,6 +83,7 @@ class CellComparison:
         for (output, view), (_, earlier) in zip(new_views, saved_views, strict=False):
             self._reduce(view, earlier, _hints_of(output), has_raised=has_raised)
             _match_errors(view, earlier)
+            _match_tables(view, earlier)
         if any(_INTERNAL_NAME.search(output.get("evalue", "")) for output in saved):
             new, saved = _without_error_texts(new), _without_error_texts(saved)
         new = self._with_saved_prints(new, saved, [_hints_of(output) for output, _ in new_views])
@@ -188,6 +190,22 @@ def _match_errors(new: SavedView, saved: SavedView) -> None:
         view.failed_items = {name: view.failed_items[name] for name in common}
         if is_reworded:
             view.errors = {error.partition(":")[0] for error in view.errors}
+
+
+def _match_tables(new: SavedView, saved: SavedView) -> None:
+    """Give the prints in a new view their saved form, if they differ only in the columns that it has left out."""
+    for position, (text, earlier) in enumerate(zip(new.printed, saved.printed, strict=False)):
+        shown = _prints_in(text, new.mime_type)
+        wanted = _prints_in(earlier, saved.mime_type)
+        if len(shown) == len(wanted) and all(map(is_same_in_view, shown, wanted)):
+            new.printed[position] = earlier
+
+
+def _prints_in(text: str, mime_type: str) -> list[str]:
+    """Return the prints of a view without its markup, or without its indentation."""
+    if mime_type == "text/html":
+        return [unescape(part) for part in re.split(r"<[^>]*>", text)]
+    return [re.sub(r"(?m)^  ", "", text)]
 
 
 def _without_error_texts(outputs: Sequence[Output]) -> list[Output]:

@@ -9,6 +9,7 @@ import re
 from collections.abc import Collection, Sequence
 
 _CUT_TABLE = re.compile(r"^(?P<rows>(?:(?=.* \.\.\. ).*\n)+)\n(?P<size>\[\d+ rows x \d+ columns\].*)", re.MULTILINE)
+_MOST_DIGITS = 10
 _REPEATED_LABEL = re.compile(r"(.*?(?:[^\W\d]|[%/]).*?)\1+")
 
 
@@ -27,6 +28,24 @@ def with_cut_tables(new: str, saved: str) -> str:
                 start = position + len(replacement)
                 break
     return "\n".join(lines)
+
+
+def is_same_in_view(new: str, saved: str) -> bool:
+    """Whether two prints of a step in a view differ only in the columns that the saved one has left out."""
+    new = with_cut_tables(new, saved)
+    if new == saved or not new.endswith("…"):
+        return new == saved
+    # The view has clipped the text, perhaps inside a table. Its first columns are then the last that both have.
+    has_table = False
+    for line, earlier in zip(new.split("\n")[:-1], saved.removesuffix("…").split("\n")[:-1], strict=False):
+        if has_table and not earlier:
+            break
+        if line != earlier:
+            left, dots, _ = earlier.partition(" ... ")
+            if not dots or line.split()[: len(left.split())] != left.split():
+                return False
+            has_table = True
+    return has_table or " ... " in saved
 
 
 def _end_of_table(lines: list[str], start: int, rows: Sequence[str], size: str) -> int:
@@ -76,12 +95,29 @@ def with_overwritten_lines(new: str, saved: str, progress: Collection[str] | Non
 
 
 def _is_progress(text: str, progress: Collection[str] | None) -> bool:
-    """Whether a text consists of progress lines. Unknown ones must have a label, and differ only in numbers."""
+    """Whether a text consists of progress lines. Unknown ones have a label and differ only in numbers, or count."""
     if progress is None:
-        return bool(_REPEATED_LABEL.fullmatch(re.sub(r"[\d ]", "", text)))
+        return bool(_REPEATED_LABEL.fullmatch(re.sub(r"[\d ]", "", text))) or _is_count(text.replace(" ", ""))
     lengths = set(map(len, progress))
     ends = {0}
     for start in range(len(text)):
         if start in ends:
             ends.update(start + length for length in lengths if text[start : start + length] in progress)
     return bool(text) and len(text) in ends
+
+
+def _is_count(text: str) -> bool:
+    """Whether a text joins numbers at equal distances, as "8910" does. Any two numbers would, so it takes three."""
+    if not (text.isascii() and text.isdigit()):
+        return False
+    for first in range(1, min(len(text), _MOST_DIGITS)):
+        for second in range(first + 1, min(len(text), first + _MOST_DIGITS) + 1):
+            number = int(text[:first])
+            distance = int(text[first:second]) - number
+            end = 0
+            while distance and text.startswith(str(number), end):
+                end += len(str(number))
+                number += distance
+            if end == len(text) > second:
+                return True
+    return text == "01"

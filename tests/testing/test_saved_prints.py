@@ -1,11 +1,14 @@
 """Tables and progress lines that 1.2.0 has saved pass nbval, unless a value has changed."""
 
+import sys
+
 import numpy as np
 import pandas as pd
 import pytest
 from nbformat.v4 import new_output
 from nbval.plugin import coalesce_streams
 
+from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.testing.saved_outputs import CellComparison
 from mpreg_lab.testing.saved_prints import with_overwritten_lines
 
@@ -47,6 +50,9 @@ def test_a_wide_table_is_compared_by_its_saved_columns(shape, has_labels, monkey
         ("1/2\r2/2\rsum 7\n", "1/22/2sum 7\n", True),
         ("1/2\r2/2\rsum 8\n", "1/22/2sum 7\n", False),
         ("\rfile 1\rfile 2", "file 1file 2file 3", False),
+        ("8\r9\r10\rsum 7\n", "8910sum 7\n", True),
+        ("\r0\r50\r100\n", "050100\n", True),
+        ("\r0\r50\n", "050100\n", False),
         ("2\n", "112\n", False),
         ("3\n", "1, 2, 3\n", False),
     ],
@@ -59,3 +65,25 @@ def test_progress_lines_may_be_joined_only_if_the_code_has_a_carriage_return(new
 def test_the_known_progress_lines_of_a_cell_need_no_label():
     assert with_overwritten_lines("2", "012", {"0", "1", "2"}) == "012"
     assert with_overwritten_lines("2", "072", {"0", "1", "2"}) == "2"
+
+
+@pytest.mark.parametrize("rows", [2, 10, 50])
+def test_a_wide_table_in_the_view_of_a_run_is_compared_by_its_saved_columns(rows, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    table = pd.DataFrame(np.random.default_rng(0).random((rows, 15)))
+    compare = CellComparison(lambda new, saved: new == saved, "run")
+
+    def show(text):
+        sys.stdout.write(text)
+
+    def view_of(text):
+        run = cluster.submit(Workflow([Step("a", "show", (text,))]))
+        run.wait()
+        return [new_output("display_data", data={"text/html": run._bundle()["text/html"]})]
+
+    with LocalCluster(1) as cluster:
+        cluster.register(show)
+        saved = view_of(printed(table, 0))
+
+        assert compare(view_of(printed(table, 20)), saved)
+        assert not compare(view_of(printed(table + 1, 20)), saved)
