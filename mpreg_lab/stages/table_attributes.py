@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import ast
 import gc
+import re
 import sys
 from collections.abc import Iterator, Mapping
-from itertools import compress
+from itertools import chain, compress
 from types import FrameType, FunctionType, ModuleType
 from typing import Any
 
@@ -24,10 +25,13 @@ from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.comparing.sharing import TABLE_NAMES
 from mpreg_lab.values.comparing.snapshots import LEAVES, addresses_of
 from mpreg_lab.values.copies.class_rules import package_of
-from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.bytecode import instructions, mentions, with_inner
 from mpreg_lab.values.inspection.libraries import is_library, is_of_library
 
 _CODE = (FunctionType, type, ModuleType)
+_TESTS = frozenset(("getattr", "hasattr", "AttributeError"))
+_LITERAL_TEST = re.compile(r"LOAD_(FAST|DEREF|GLOBAL) LOAD_CONST (LOAD_(CONST|FAST|DEREF|GLOBAL) )?CALL\b")
+"""The arguments of `hasattr(table, "unit")` or `getattr(table, "unit", None)`."""
 
 
 def attribute_warnings(flow: Flow | None, variables: Mapping[str, object]) -> Iterator[str]:
@@ -37,24 +41,44 @@ def attribute_warnings(flow: Flow | None, variables: Mapping[str, object]) -> It
             continue
         names = [name for name, version in statement.inputs.items() if version is None and name in variables]
         used = {name: variables[name] for name in names}
-        if _tolerates_absence(used) and (attribute := lost_attribute(statement.node, used)):
+        tested = _tested_attributes(used)
+        if tested != set() and (attribute := lost_attribute(statement.node, used, among=tested)):
             yield (
                 f"line {statement.node.lineno}: the copy of a table on a node lacks its attribute {attribute!r}. "
                 f"The result may differ from that of plain Python. Use .attrs[{attribute!r}] instead"
             )
 
 
-def _tolerates_absence(variables: Mapping[str, object]) -> bool:
-    """Whether the functions among some variables test for attributes. Unlike a search for tables, it reads no data."""
+def _tested_attributes(variables: Mapping[str, object]) -> set[str] | None:
+    """Return the attributes for which the functions among some variables test. None: any. It reads no data."""
     parts = Parts(only_code)
     for name, value in variables.items():
         parts.add(name, value)
     codes = [each.__code__ for each in parts.references if type(each) is FunctionType]
-    return any(mentions(code).names & {"getattr", "hasattr", "AttributeError"} for code in codes)
+    tested = set()
+    for code in chain.from_iterable(map(with_inner, codes)):
+        if _TESTS.isdisjoint(code.co_names):
+            continue
+        found = instructions(code)
+        for position, each in enumerate(found):
+            if type(each.argval) is not str or each.argval not in _TESTS:
+                continue
+            arguments = found[position + 1 : position + 5]
+            if each.argval == "AttributeError" or not _LITERAL_TEST.match(" ".join(one.opname for one in arguments)):
+                return None
+            count = [one.opname for one in arguments].index("CALL")
+            if arguments[count].argval != count:
+                return None  # hasattr(load("a"), name)
+            tested.add(arguments[1].argval)
+    return tested
 
 
-def lost_attribute(code: ast.AST, variables: Mapping[str, object]) -> str:
-    """Return an attribute of a table that some code may read, and that a copy lacks. Empty: there is none."""
+def lost_attribute(code: ast.AST, variables: Mapping[str, object], among: set[str] | None = None) -> str:
+    """Return an attribute of a table that some code may read, and that a copy lacks. Empty: there is none.
+
+    Args:
+        among: The attributes that count. None: all.
+    """
     if "pandas" not in sys.modules:
         return ""
     search = _Search()
@@ -70,6 +94,8 @@ def lost_attribute(code: ast.AST, variables: Mapping[str, object]) -> str:
         if type(function) is FunctionType and not is_library(function.__globals__.get("__name__")):
             mentioned = mentions(function.__code__)
             named.update(mentioned.names, mentioned.texts)
+    if among is not None:
+        named &= among
     return min(attached & named, default="")
 
 

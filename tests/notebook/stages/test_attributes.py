@@ -1,7 +1,9 @@
 """Attributes that a program sets on a table or a sparse matrix, as in `table.weight = 10`."""
 
+import pandas as pd
 import pytest
 
+from mpreg_lab import parse_workflow
 from tests.notebook.stages.cells import SETUP, compare, fan_outs, reasons
 from tests.notebook.stages.cells import notebook as notebook
 
@@ -189,3 +191,23 @@ def test_the_items_of_a_parallel_loop_keep_an_attribute_that_a_call_has_set(note
     if "threads" not in seen.said:  # Iterations on threads are never repeated, so the loop only warns.
         after = notebook.run("print(out, [value.latest for value in values])")
         assert after.printed == "[6, 6, 6, 6] [6, 6, 6, 6]\n"
+
+
+@pytest.mark.parametrize(
+    ("test", "warns"),
+    [
+        ("hasattr(data, 'x')", False),
+        ("getattr(data, 'x', None)", False),
+        ("hasattr(data, 'name')", True),
+        ("getattr(data, 'name', None)", True),
+        ("hasattr(data, 'NAME'.lower())", True),
+    ],
+)
+def test_a_line_with_options_warns_only_of_an_attribute_that_it_may_test_for(test, warns, recwarn):
+    data = pd.DataFrame({"x": [1]})
+    data.name = "sales"
+    variables = {"data": data, "label": eval(f"lambda data: ({test}, data.x.name)", {"__name__": "__main__"})}
+
+    parse_workflow("found = label(data) | retry(1)", variables)
+
+    assert ("attribute 'name'" in "".join(str(each.message) for each in recwarn)) == warns
