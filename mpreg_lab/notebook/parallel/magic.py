@@ -269,6 +269,8 @@ class Transformers(ast.NodeTransformer):
             from .report import Report
             from .shown_values import lines_with_values, reason_for
 
+        if not cell.body and flags is not None:  # `-o` would keep the run of another cell.
+            cell = ast.fix_missing_locations(ast.Module([ast.Pass()], []))
         written, cell = cell, copied_tree(cell)
         shown_lines = []
         graph = None

@@ -249,3 +249,9 @@ def test_the_setting_makes_the_graph_the_default(notebook):
         assert [views(""), views("--no-graph")] == [1, 0]
     finally:
         notebook.run("%mpreg config graph off")
+
+
+def test_a_cell_of_comments_assigns_its_own_run(notebook):
+    earlier = observed(notebook, "a = 1")
+
+    assert observed(notebook, "# a = 1") is not earlier
