@@ -74,6 +74,7 @@ class Rebinding:
         self._calls = weakref.WeakSet[CallFuture]()
         self._made: dict[str, list[weakref.ref[Launched]]] = {}  # By cell.
         self._idle: asyncio.TimerHandle | None = None
+        self._dropped: list[int] = []  # The numbers that have left `Out` although no id has proved a repeat.
 
     def before_cell(self, released: Iterable[Released]) -> None:
         """Note the state before a cell, and forget what the views of its last execution have shown."""
@@ -82,7 +83,11 @@ class Rebinding:
         self._update_names()
         for shown, is_certain in released:
             # An equal text can be a further cell with other settings, whose user compares `Out[3]` with `Out[5]`.
-            if is_certain or _may_be_large(shown):
+            if is_certain:
+                self._forget_output(shown)
+            elif _may_be_large(shown):
+                outputs = self._shell.user_ns.get("_oh", {})
+                self._dropped += [number for number, value in outputs.items() if value is shown]
                 self._forget_output(shown)
         self._named = [weakref.ref(cluster) for cluster in self._in_variables()]
         self._running = frozenset(id(cluster) for cluster in running_clusters())
@@ -96,6 +101,7 @@ class Rebinding:
                     if call not in self._calls and call.thread == runtime.current_thread().ident:
                         call.cancel()
             _clear_our_frames(result.error_in_exec)
+            self._explain_dropped(result.error_in_exec, getattr(result.info, "raw_cell", None) or "")
         self._update_names(None if result is None else result.error_in_exec)
         if imported("mpreg_lab.notebook.cell_names") and not current_cell.request.is_of_program:
             with suppress(RuntimeError):  # A terminal has no event loop, and no live views.
@@ -109,6 +115,16 @@ class Rebinding:
             self._let_go(held, {id(cluster) for cluster in (*self._in_variables(), *made)})
         if cell and made:
             self._made[cell] = [weakref.ref(cluster) for cluster in made]
+
+    def _explain_dropped(self, error: BaseException, cell: str) -> None:
+        """Name the cause if a cell has failed because it reads a run that has left the output history."""
+        for number in self._dropped:
+            is_key = type(error) is KeyError and "Out[" in cell and str(error) == str(number)
+            if is_key or (isinstance(error, NameError) and error.name == f"_{number}"):
+                sys.stderr.write(
+                    f"The run in Out[{number}] was released, because its cell was repeated or deleted. "
+                    "To keep a run, give it a variable of its own with -o.\n"
+                )
 
     def _follow_plain_cells(self) -> None:
         from .cell_names import cell_names

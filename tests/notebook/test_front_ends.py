@@ -86,5 +86,8 @@ def test_without_ids_only_large_runs_of_an_equal_text_leave_the_output_history(k
             run_cell(kernel, "numbers.append(max(Out))")
 
         run_cell(kernel, "assert [len(Out[n]['data']) for n in numbers if n in Out] == [900_000, 1]")
+        heard = []
+        kernel.execute_interactive("Out[numbers[1]]", output_hook=heard.append, stop_on_error=False, timeout=WAIT_S)
+        assert "was released" in "".join(message["content"].get("text", "") for message in heard)
     finally:
         run_cell(kernel, "apart.stop()")
