@@ -21,7 +21,7 @@ from mpreg_lab.stages.failures import (
     rest_until_failure,
     with_joined_lines,
 )
-from mpreg_lab.stages.kept_failures import KeptFailures, can_keep
+from mpreg_lab.stages.kept_failures import KeptFailures
 from mpreg_lab.stages.parsing import parse_workflow
 from mpreg_lab.stages.running import NeedsNotebookError, NeedsOriginalError, NeedsSeedError
 from mpreg_lab.stages.split_cell import Rests
@@ -179,20 +179,17 @@ class LoopFailures:
         joined = {argument: rest for argument, rest in rests.joined.items() if rest.name in lines}
         failed = failures.keys() - apart
         others = failed.difference(*(moved_steps(run, name) for name in rests.moved))
-        if not can_keep(run, others):
-            return None
         failed -= others
         with_result = self._computed_here(run, failed) if failed else None
         if with_result is None and (failed or not joined):
             return None
+        others.update(step.name for step in run.record.failed if step.fallback is not None)
         kept = self._kept = KeptFailures(run, others) if others else None
 
         def changed(workflow: Workflow) -> Workflow:
-            if kept is not None:
-                workflow = map_steps(workflow, kept.stand_in)
             return with_joined_lines(workflow if with_result is None else map_steps(workflow, with_result), joined)
 
-        rerun, _ = start_rerun(run, True, None, False, None, changed)
+        rerun, _ = start_rerun(run, True, None, False, None, changed, None if kept is None else kept.stand_in)
         if kept is not None:
             rerun.at_end(partial(kept.restore, rerun))  # After an interrupt, the cell does not come back here.
         return rerun

@@ -521,13 +521,19 @@ class Reuse(msgspec.Struct, frozen=True):
     results: Mapping[int, Earlier]
 
 
-def kept_steps(plan: Plan, steps: Mapping[StepName, StepRecord], again: Collection[StepName]) -> tuple[StepName, ...]:
+def kept_steps(
+    plan: Plan, steps: Mapping[StepName, StepRecord], again: Collection[StepName], *, keeps_fallbacks: bool = False
+) -> tuple[StepName, ...]:
     """Return the steps that succeeded in an earlier run, except those in `again` and all steps that depend on them.
 
     Steps that have used the fallback of a failed step are not kept either, nor are chunks with failed calls.
+
+    Args:
+        keeps_fallbacks: Whether they are kept all the same, because the failed steps get no second try.
     """
     below = {plan.keys[name] for name in again}
-    below.update([key for name, key in plan.keys.items() if steps[name].fallback or steps[name].usage.failed_calls])
+    if not keeps_fallbacks:
+        below.update([key for name, key in plan.keys.items() if steps[name].fallback or steps[name].usage.failed_calls])
     for key in plan.order:
         if not below.isdisjoint(plan.needs[key]):
             below.add(key)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
 from functools import partial
 
@@ -41,6 +41,7 @@ class GrowingRun(OpenRun):
         earlier: Steps whose results are reused, if the workflow runs again. None: it is a new run.
         context: The settings for the steps. None: those of the current thread.
         fresh: See `Plan.fresh`.
+        stand_in: See `Rerun`.
 
     Raises:
         MpregError: If the first steps cannot start.
@@ -54,6 +55,7 @@ class GrowingRun(OpenRun):
         earlier: Earlier | None = None,
         context: CallerContext | None = None,
         fresh: tuple[StepName, ...] = (),
+        stand_in: Callable[[Step], Step] | None = None,
     ) -> None:
         super().__init__(client, workflow.name, timeout=timeout)
         self._record.cell = workflow.cell
@@ -65,6 +67,7 @@ class GrowingRun(OpenRun):
         self.inputs = {here: (run.id, there) for here, (run, there) in inputs.items()}
         self._earlier = {**inputs, **(earlier or {})}
         self._uncached = frozenset(fresh)
+        self._stand_in = stand_in
         self._growth = Growth(self._whole)
         self._later_shares = None
         if client.aio._processors is not None:
@@ -105,7 +108,12 @@ class GrowingRun(OpenRun):
 
     def _rerun(self, rerun: Rerun) -> Future[Run]:
         workflow = rerun.workflow_from(self._whole)
-        return start_growing(self._submitter, workflow, rerun.timeout, rerun.earlier, rerun.fresh)
+        return start_growing(self._submitter, workflow, rerun.timeout, rerun.earlier, rerun.fresh, rerun.stand_in)
+
+    def _restore_steps(self, steps: Mapping[StepName, Step]) -> None:
+        for name, step in steps.items():
+            if name in self.queue.keys:
+                self.queue.steps[self.queue.keys[name]] = step
 
     def _refuse(self, key: int, error: Exception) -> None:
         super()._refuse(key, error)
@@ -153,6 +161,8 @@ class GrowingRun(OpenRun):
                 self.queue.keep_no_results(keys, {key: rooms[names[key]] for key in keys if names[key] in rooms})
 
     def _add(self, steps: list[Step]) -> None:
+        if self._stand_in is not None:
+            steps = list(map(self._stand_in, steps))
         here = {step.name for step in steps}
 
         def resolve(ref: Ref) -> Ref:
@@ -197,18 +207,19 @@ def start_growing(
     timeout: float | None,
     earlier: Earlier | None = None,
     fresh: tuple[StepName, ...] = (),
+    stand_in: Callable[[Step], Step] | None = None,
 ) -> Future[Run]:
     """Start a workflow in a thread, because this waits for the cluster. The caller can be on any event loop.
 
     Args:
-        earlier, fresh: See GrowingRun.
+        earlier, fresh, stand_in: See GrowingRun.
     """
     started: Future[Run] = Future()
     context = CallerContext()
 
     def start() -> None:
         try:
-            run = GrowingRun(client, workflow, timeout, earlier, context, fresh)
+            run = GrowingRun(client, workflow, timeout, earlier, context, fresh, stand_in)
             client.aio.runs.add(run)
             started.set_result(run)
         except Exception as error:  # noqa: BLE001  # raised where the result is requested

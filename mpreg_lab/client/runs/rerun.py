@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from mpreg_lab.errors import MpregError
 from mpreg_lab.support.deprecation import warn_caller
 from mpreg_lab.types import FunctionName, StepName
+from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Plan, W, kept_steps, with_latest_functions
 from mpreg_lab.workflow.record import RunRecord
 from mpreg_lab.workflow.stage_output import with_stages
@@ -53,6 +54,7 @@ class Rerun:
         fresh: The steps that run even if they are cached.
         timeout: That of the new run.
         change: Returns a workflow with other steps of the same names. None: they all stay.
+        stand_in: Returns what runs in place of a step, also of one that a growing run adds. None: the step itself.
     """
 
     def __init__(
@@ -66,12 +68,14 @@ class Rerun:
         timeout: float | None,
     ) -> None:
         self._old = old
+        self._origins = origins
         self._owner = owner
         self._runs_outdated = from_outdated
         self._reuses = from_failed or from_outdated or from_step is not None
         self.timeout = old.timeout if timeout is None else timeout
         self.fresh: tuple[StepName, ...] = ()
         self.change: Callable[[Any], Any] | None = None
+        self.stand_in: Callable[[Step], Step] | None = None
         plan = old.plan
         record = old.record
         if from_step is not None:
@@ -90,6 +94,14 @@ class Rerun:
         ]
         for text in self._warnings:
             warn_caller(text)
+
+    def keep_failures(self, stand_in: Callable[[Step], Step]) -> None:
+        """Let the failed steps fail again through stand-ins, and reuse what was computed from their fallbacks."""
+        self.stand_in = stand_in
+        plan = self._old.plan
+        record = self._old.record
+        keep = kept_steps(plan, record.steps, (), keeps_fallbacks=True)
+        self.reuse = Reuse(plan, record, self._origins, keep, self._owner.function)
 
     @property
     def earlier(self) -> dict[StepName, tuple[Any, StepName]]:

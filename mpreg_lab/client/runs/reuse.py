@@ -121,6 +121,8 @@ class Reuse:
         self.reused = {name: origins.of(self._then[plan.keys[name]], record) for name in keep}
         self.outdated: dict[StepName, str] = {}
         self._compared = {name for name in keep if _is_cached(self._then[plan.keys[name]], self.reused[name].note)}
+        if record.table.fallback:  # A lookup needs the results of all inputs.
+            self._compared.intersection_update(kept_steps(plan, record.steps, ()))
 
     def lookups(self) -> tuple[Plan, Collection[StepName]] | None:
         """Return a plan that looks for the cached steps, and its steps that are results of the run. None: no need."""
@@ -156,7 +158,7 @@ class Reuse:
             if is_current is False:
                 again.append(name)
         if again:
-            left = set(kept_steps(self._plan, self._record.steps, again))
+            left = set(kept_steps(self._plan, self._record.steps, again, keeps_fallbacks=True))
             self.keep = tuple([name for name in self.keep if name in left])
         self.reused = {name: self.reused[name] for name in self.keep}
         self.outdated = {name: why for name, why in self.outdated.items() if name in self.reused}

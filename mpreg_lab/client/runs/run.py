@@ -61,6 +61,7 @@ from mpreg_lab.workflow.plan import (
     SENT_FUNCTION,
     Plan,
     did_you_mean,
+    map_steps,
     named_groups,
     unknown_function,
     with_further_needs,
@@ -703,9 +704,15 @@ class Run(SavedRun):
 
     def _rerun(self, rerun: Rerun) -> Future[Run]:
         workflow = rerun.workflow_from(self._workflow_to_repeat())
+        if rerun.stand_in is not None:
+            workflow = map_steps(workflow, rerun.stand_in)
         plan = self.plan if rerun.change is None else with_further_needs(self.plan, workflow)
         plan = replace(plan, workflow=workflow, earlier=rerun.earlier, fresh=rerun.fresh)
         return self._owner.rerun(plan, rerun.timeout)
+
+    def _restore_steps(self, steps: Mapping[StepName, Step]) -> None:
+        """Put steps in the place of their stand-ins, after the end of the run."""
+        self._plan = replace(self._plan, workflow=map_steps(self.workflow, lambda step: steps.get(step.name, step)))
 
     def _take_over(self, rerun: Rerun, old: Run) -> None:
         """Take the text of the workflow from the run that this one repeats, and the origins of reused results."""
@@ -1114,14 +1121,17 @@ def start_rerun(
     from_outdated: bool,
     timeout: float | None,
     change: Callable[[Workflow], Workflow] | None = None,
+    stand_in: Callable[[Step], Step] | None = None,
 ) -> tuple[Run, Reuse]:
     """Same as `old.rerun(wait=False)`, but leave the message about outdated results to the caller.
 
     Args:
-        change: See `Rerun`.
+        change, stand_in: See `Rerun`.
     """
     rerun = old._new_rerun(from_failed, from_step, from_outdated, timeout)
     rerun.change = change
+    if stand_in is not None:
+        rerun.keep_failures(stand_in)
     if old._owner.here:
         raise WrongThreadError("rerun() on the event loop of the cluster would deadlock. Use `await run.rerun_async()`")
     with program:
