@@ -16,6 +16,7 @@ class GlobalGenerator(NamedTuple):
         getter_options: The keywords with which `getter` works for any kind of generator.
         seed_from: Turns 32 random bytes into an argument for `seeder`. The numbers of `seed=` depend on it.
         shows_seed: Receives the module, and returns whether the generator itself shows that it was seeded.
+        is_undrawn: Receives the module, and returns whether the generator is as a seed leaves it.
         place: The module and the variable with the object whose methods the functions are. None: there is none.
         seeders: A pattern for the full names of all functions that seed it.
         replacement: The code with which a user makes a separate generator.
@@ -28,6 +29,7 @@ class GlobalGenerator(NamedTuple):
     getter_options: Mapping[str, Any]
     seed_from: Callable[[bytes], Any]
     shows_seed: Callable[[Any], bool]
+    is_undrawn: Callable[[Any], bool]
     place: tuple[str, str] | None
     seeders: str
     replacement: str
@@ -60,6 +62,28 @@ def _numpy_shows_seed(module: Any) -> bool:
     return getattr(bits, "seed_seq", True) is None
 
 
+def _is_twister_undrawn(words: Any, position: int) -> bool:
+    """Recognize the two ways in which a Mersenne Twister is seeded. Its first draw replaces all words."""
+    first = int(words[0])
+    is_from_array = first == 0x80000000
+    is_from_number = int(words[1]) == (1812433253 * (first ^ first >> 30) + 1) & 0xFFFFFFFF
+    return position >= len(words) - 1 and (is_from_array or is_from_number)
+
+
+def _is_python_undrawn(module: Any) -> bool:
+    *words, position = module.getstate()[1]
+    return _is_twister_undrawn(words, position)
+
+
+def _is_numpy_undrawn(module: Any) -> bool:
+    state = module.get_state(legacy=False)
+    return state["bit_generator"] == "MT19937" and _is_twister_undrawn(state["state"]["key"], state["state"]["pos"])
+
+
+def _is_torch_undrawn(module: Any) -> bool:
+    return bool(module.get_rng_state().equal(module.Generator().manual_seed(module.initial_seed()).get_state()))
+
+
 GLOBAL_GENERATORS = {
     "random": GlobalGenerator(
         seeder="seed",
@@ -68,6 +92,7 @@ GLOBAL_GENERATORS = {
         getter_options={},
         seed_from=lambda bits: int.from_bytes(bits, "little"),
         shows_seed=lambda _: False,
+        is_undrawn=_is_python_undrawn,
         place=("random", "_inst"),
         seeders=r"random\.seed",
         replacement="random.Random(seed)",
@@ -79,6 +104,7 @@ GLOBAL_GENERATORS = {
         getter_options={"legacy": False},
         seed_from=lambda bits: struct.unpack("<8I", bits),
         shows_seed=_numpy_shows_seed,
+        is_undrawn=_is_numpy_undrawn,
         place=("numpy.random.mtrand", "_rand"),
         seeders=r"(numpy|np)\.random\.(mtrand\.)?seed",
         replacement="np.random.default_rng(seed)",
@@ -91,6 +117,7 @@ GLOBAL_GENERATORS = {
         seed_from=lambda bits: int.from_bytes(bits[:8], "little"),
         # Its own first seed has over 40 bits.
         shows_seed=lambda module: module.initial_seed().bit_length() <= 40,
+        is_undrawn=_is_torch_undrawn,
         place=None,
         seeders=r"torch\.(cuda\.)?(random\.)?manual_seed(_all)?",
         replacement="torch.Generator().manual_seed(seed)",
@@ -99,6 +126,8 @@ GLOBAL_GENERATORS = {
     ),
 }
 """By the names of their modules."""
+POLARS = "polars"
+"""A further module with a global generator. It has no row, because its state cannot be read."""
 
 
 def seeded_by_name(function: str) -> tuple[str, ...]:

@@ -11,18 +11,16 @@ from __future__ import annotations
 
 import os
 import struct
+from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Iterator
 from contextlib import contextmanager
 from typing import Any, Protocol
 
 from mpreg_lab.engine.settings.seeds import Seed, is_any_step_seeded, seed_generator
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
-from mpreg_lab.values.comparing.library_names import library_names
-from mpreg_lab.values.comparing.parts import Parts
-from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.inspection.libraries import imported
 
-from . import seed_watch
+from . import polars_seeds, seed_watch
 from .generators import seeded_by, seeded_by_running_steps
 from .seeded_imports import has_seed_of_import, mark_after_setting, mark_of, seeding_lock
 
@@ -94,13 +92,11 @@ class _OfTorch:
 class _OfPolars:
     """The generator of polars, whose state cannot be read. To set it takes a microsecond."""
 
-    has_seed_of_set_up = False
-
     def __init__(self, module: Any) -> None:
         self._module = module
 
     def is_fresh(self) -> bool:
-        return _OfPolars.has_seed_of_set_up
+        return has_lasting_seed("polars")
 
     def renew(self) -> None:
         self._module.set_random_seed(int.from_bytes(os.urandom(8)))
@@ -117,6 +113,8 @@ _generators: dict[str, _Generator] = {}
 _running: set[Hashable] = set()
 _of_set_ups: dict[str, object] = {}
 """The generators that a set-up has seeded. While work has its own seed in one, the value is the state that it found."""
+renewals = Counter[str]()
+"""How often each generator has got a fresh state."""
 
 
 def begin_work(work: Hashable, *, continues: bool) -> None:
@@ -143,6 +141,15 @@ def end_seeds(names: Collection[str]) -> None:
             _renew(set(names) - seeded_by_running_steps() - seed_watch.set_under_open_watches())
 
 
+def has_lasting_seed(name: str) -> bool:
+    """Whether a generator has the seed of a set-up or of an import."""
+    if name == "polars":
+        return polars_seeds.state.is_of_set_up or bool(polars_seeds.state.module)
+    if name == "torch" and _torch_seed() == _OfTorch.lasting_seed:
+        return GLOBAL_GENERATORS[name].shows_seed(imported(name))
+    return (name in _of_set_ups and _of_set_ups.get(name) is None) or has_seed_of_import(name)
+
+
 @contextmanager
 def keeping_seeds(set_up: Any = None) -> Iterator[None]:
     """Let the seeds that a set-up leaves hold for later work, until that sets a seed of its own."""
@@ -167,9 +174,8 @@ def keeping_seeds(set_up: Any = None) -> Iterator[None]:
             seed_watch.patches[name].hold(_of_set_ups, waits=False)
         if _torch_seed() != torch_seed:
             _OfTorch.lasting_seed = _torch_seed()
-        if set_up is not None and imported("polars") is not None:
-            names = library_names(Parts(only_code).follow(set_up))
-            _OfPolars.has_seed_of_set_up |= any(use.name.endswith(".set_random_seed") for use in names)
+        if set_up is not None:
+            polars_seeds.note_set_up(set_up)
     finally:
         seed_watch.listeners.discard(note)
         for name in _WITH_COPY:
@@ -190,6 +196,7 @@ def _renew(names: Collection[str]) -> None:
             seed_watch.patches[name].release(_of_set_ups)
         is_of_import = name in GLOBAL_GENERATORS and has_seed_of_import(name)
         if not is_of_import and not generator.is_fresh():
+            renewals[name] += 1
             generator.renew()
 
 

@@ -14,6 +14,7 @@ from mpreg_lab.workflow.steps.wrappers import user_function
 from .changed_variables import is_of_module, watch_variables
 from .copied_generators import watch_draws
 from .copied_locks import watch_locks
+from .ended_seeds import EndedSeeds, SeedsOfWork, watch_ended_seeds
 from .fresh_generators import end_seeds
 from .generators import begin_seeding, end_seeding, seeding_of
 from .known_functions import known_of
@@ -38,6 +39,7 @@ class Guards:
     Args:
         takes_turns: Whether the calls have the global generators to themselves, as with `seed=`.
         is_async: Whether all calls share one thread, so that they can share a connection too.
+        seeds: None: seeds do not end with their work in this process.
 
     Attributes:
         after_each: The check after each call that has returned.
@@ -45,14 +47,31 @@ class Guards:
         check_imports: The part of `after_last` that finds draws after the seed of an import.
     """
 
-    __slots__ = ("_check_locks", "_release", "_seeding", "_seeds", "after_each", "after_last", "check_imports")
+    __slots__ = (
+        "_check_locks",
+        "_ended",
+        "_release",
+        "_seeding",
+        "_seeds",
+        "after_each",
+        "after_last",
+        "check_imports",
+    )
 
     def __init__(
-        self, function: Any, run: RunId, step: StepName, copies: Copies, takes_turns: bool, is_async: bool = False
+        self,
+        function: Any,
+        run: RunId,
+        step: StepName,
+        copies: Copies,
+        takes_turns: bool,
+        is_async: bool = False,
+        seeds: SeedsOfWork | None = None,
     ) -> None:
         known = known_of(function)
         equal_in = None if body_of(function) is None else run
         self._seeds: SeedWatch | None = None
+        self._ended: EndedSeeds | None = None
         self.after_each: Callable[[], None] | None = None
         self.after_last: Callable[[], None] | None = None
         self.check_imports: Callable[[], None] | None = None
@@ -68,15 +87,23 @@ class Guards:
             check = watch_variables(function, known, run, step, only_sent=copies == "sent", with_bound=copies == "all")
             self.check_at_end(check)
         self._seeding = None if takes_turns else seeding_of(function, known, run, step)
+        if seeds is not None and not takes_turns:
+            named = frozenset() if self._seeding is None else self._seeding.generators
+            self._ended = watch_ended_seeds(seeds, function, known, run, named)
+            if self._ended is not None:
+                self.after_last = partial(_call_each, self._ended.warn, self.after_last)
         # Last, because nothing would release the connections if one of the others raised.
         self._release = None if is_async else use_connections(function, known, equal_in)
 
     def check_at_end(self, check: Callable[[], None] | None) -> None:
         """Set the part of `after_last` that checks the variables."""
-        self.after_last = partial(_call_each, check, self.check_imports, self._check_locks)
+        warn = None if self._ended is None else self._ended.warn
+        self.after_last = partial(_call_each, warn, check, self.check_imports, self._check_locks)
 
     def begin(self) -> None:
         """Note that the function runs."""
+        if self._ended is not None:
+            self._ended.start()
         if self._seeding is not None:
             begin_seeding(self._seeding)
 
@@ -87,6 +114,8 @@ class Guards:
 
     def end(self) -> None:
         """Note that the function no longer runs."""
+        if self._ended is not None:
+            self._ended.stop()
         if self._seeds is not None:
             self._seeds.stop()
         if self._seeding is not None:

@@ -34,6 +34,7 @@ from mpreg_lab.workflow.steps.blocks import AFTER, without_waits
 from mpreg_lab.workflow.steps.wrappers import WRAPPER_CODE, user_function
 
 from .copied_locks import warn_of_locks_in
+from .ended_seeds import SeedsOfWork
 from .foreign_clients import remedy_for
 from .guards import Copies, Guards
 from .interrupt import interruptible
@@ -71,6 +72,7 @@ class Invocation(msgspec.Struct):
     watched: tuple[str, ...] = ()
     check: Callable[[Any], None] | None = None
     ownership: Ownership | None = None
+    seeds: SeedsOfWork | None = None
 
 
 def arguments_of(args: tuple[Any, ...], kwargs: Any, result_of: Callable[[StepName], Any] | None) -> Arguments:
@@ -113,7 +115,7 @@ def invoke(
         function = watch.around(function)
     if how.seed is not None:
         function = partial(call_seeded, function, how.seed, True)
-    guards = Guards(called, how.run, how.step, how.copies, how.seed is not None)
+    guards = Guards(called, how.run, how.step, how.copies, how.seed is not None, seeds=how.seeds)
     stopwatch = variables.run(current_stopwatch)
     stopwatch.takes_turns = how.seed is not None
     try:
@@ -159,7 +161,7 @@ async def invoke_async(
     if kwargs and AFTER in kwargs:
         kwargs = without_waits(kwargs)
     variables = how.variables
-    guards = Guards(function, how.run, how.step, how.copies, takes_turns=False, is_async=True)
+    guards = Guards(function, how.run, how.step, how.copies, takes_turns=False, is_async=True, seeds=how.seeds)
     stopwatch = stopwatch or current_stopwatch()
     if (seed := how.seed) is not None:
         if variables is not None:

@@ -46,6 +46,13 @@ class Known:
     seeded_s: float = -math.inf
     seeded_modules: tuple[Any, ...] = ()
 
+    # Whether its last single call has left a seed, and the last run with a warning that it has missed one.
+    may_hide_seed: bool = True
+    missed_seed_in: RunId | None = None
+    # Its `polars_seeds.Use`, and in which run that was found.
+    sampling: tuple[bool, bool] = False, False
+    sampling_run: RunId | None = None
+
     without_connection: Calls = field(default_factory=Calls)
     without_lock: Calls = field(default_factory=Calls)
 

@@ -25,7 +25,7 @@ from mpreg_lab.support.replacements import original_of
 from mpreg_lab.values.copies.differences import warn_of_draws
 from mpreg_lab.values.inspection.libraries import imported, is_library
 
-from . import seed_watch
+from . import polars_seeds, seed_watch
 
 _REPORTED = [name for name, generator in GLOBAL_GENERATORS.items() if generator.place is not None]
 
@@ -65,6 +65,7 @@ def watching_import(module: str) -> Iterator[None]:
         return
     found: dict[str, _Seeded] = {}
     before = {name: _seeds_of(name) for name in GLOBAL_GENERATORS}
+    known_modules = len(sys.modules)
     seed_watch.listeners.add(_note_call)
     token = _of_import.set(found)
     try:
@@ -82,6 +83,7 @@ def watching_import(module: str) -> Iterator[None]:
         _running.pop(id(found), None)
         for name in _REPORTED:
             seed_watch.patches[name].release(found)
+        polars_seeds.note_imports(list(sys.modules)[known_modules:])
 
 
 def has_seed_of_import(name: str) -> bool:

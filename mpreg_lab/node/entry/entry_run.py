@@ -160,6 +160,8 @@ class EntryRun:
             rooms = submit.workflow.cell.rooms(plan.keys)
             self._results.release_unless_failed(temporary, {plan.keys[StepName(name)]: rooms[name] for name in rooms})
         self._calls = RunCalls(submit, self._scheduler, self.values, sender, history, is_local=is_local)
+        if reuse is not None:
+            self._borrow_seeds(submit, sources)
         self.report = RunReport(submit.u, self._scheduler.record, kept=kept, shared=is_local)
         self.appends = AppendQueue()
         self._driver = Driver(
@@ -241,6 +243,7 @@ class EntryRun:
             keys = {step.name: key for key, step in enumerate(new.steps, first)}
             if (reuse := _reuse(keys, new.steps, first, self._results.wanted, new, sources)) is not None:
                 self._borrow(keys, new, sources, reuse)
+                self._borrow_seeds(new, sources)
         needed = {*new.wanted, *new.needed} if reuse else ()
         now_s = self._driver.now_s
         added = Added(
@@ -269,6 +272,7 @@ class EntryRun:
             result = source.values.earlier(supply.source[1], can_run=False)
             if result is not None:
                 self.values.borrow(supply.key, source.values, supply.source[1])
+                self._calls.seeds.borrow(self._rows.steps[supply.key].name, source._calls.seeds, supply.source[1])
         elif supply.value is not None and supply.failure is None:
             result = Earlier(supply.value)
         if result is not None:
@@ -330,6 +334,10 @@ class EntryRun:
                 self.values.borrow(keys[here], source.values, there)
                 if (copy := source.values.copy(there)) is not None:
                     self._results.copies[keys[here]] = copy
+
+    def _borrow_seeds(self, new: Submit | NewSteps, sources: Mapping[RunId, EntryRun]) -> None:
+        for here, there, source in _earlier_steps(new, sources):
+            self._calls.seeds.borrow(here, source._calls.seeds, there)
 
     def _measure(self, reuse: Reuse | None) -> None:
         for key in () if reuse is None else reuse.results.keys() & self._results.values.keys():

@@ -71,6 +71,7 @@ from mpreg_lab.workflow.steps.findings import EVERYTHING, PROCESS
 from mpreg_lab.workflow.steps.names import line_of
 
 from .run_batches import ItemArguments, LargeInRanges, item_for, returned_many
+from .run_seeds import RunSeeds
 from .run_values import RunValues
 from .sender import Sender
 
@@ -127,6 +128,7 @@ class RunCalls:
         """The settings of each of these."""
         self._loops: list[OfLoop | None] = [None]
         self._with_own_locks: set[int] = set()
+        self.seeds = RunSeeds(self._rows, is_open=submit.open)
         self._large = LargeInRanges()
         self._with_items: set[int] = set()
         """The steps that were sent with their inputs in an item. Their nodes do not keep these."""
@@ -394,7 +396,14 @@ class RunCalls:
             share=self._scheduler.shares.get(step.name),
             is_serial=self._is_serial(step),
             has_own_locks=key in self._with_own_locks,
+            awaited=self._only_awaited(key) if key in self._rows.awaited else (),
+            earlier_seeds=self.seeds.pass_to(key) if self.seeds.by_step else None,
         )
+
+    def _only_awaited(self, key: int) -> tuple[StepName, ...]:
+        if self._is_watched or self._name(key).endswith("]") or self._rows.inputs(key):
+            return ()
+        return tuple(map(self._name, self._rows.needs[key]))
 
     def _is_serial(self, step: Step) -> bool:
         return (step.limit == 1 and not step.limit_per_node) or self._scheduler.attempts.jobs_of(step) == 1
@@ -533,6 +542,8 @@ class RunCalls:
         if self._notes is not None:
             self._notes.take(outcome, self._rows.steps)
         key, usage = outcome.key, outcome.usage
+        if (outcome.seeds or self.seeds.by_step) and self._scheduler.attempts.is_current(key, outcome.attempt):
+            self.seeds.returned(key, outcome.seeds)
         value: Payload | RemoteResult | None = outcome.value
         if value is None:
             value = RemoteResult(node, self.id, self._name(key), 0 if usage is None else usage.out_bytes or 0)

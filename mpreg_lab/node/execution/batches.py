@@ -422,7 +422,14 @@ def _make_quick_calls(
                 variables = next(each_variables)
                 variables.run(set_step, (run, steps[at], 1, node, printed))
                 if guards is None:
-                    guards = Guards(called, run, steps[at], caller.copies(job, entered), takes_turns=turn is not None)
+                    guards = Guards(
+                        called,
+                        run,
+                        steps[at],
+                        caller.copies(job, entered),
+                        takes_turns=turn is not None,
+                        seeds=job.seeds,
+                    )
                     if entered.watched:
                         watch = StepWatch(called, entered.watched, caller.copies(job, entered))
                         function = watch.around(function)

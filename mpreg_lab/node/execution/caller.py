@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.copied_locks import has_own_locks, is_serial, warn_of_locks_in
+from mpreg_lab.engine.calling.ended_seeds import SeedsOfWork
 from mpreg_lab.engine.calling.fresh_generators import begin_work, end_work
 from mpreg_lab.engine.calling.guards import Copies
 from mpreg_lab.engine.calling.import_times import take_import_s
@@ -69,7 +70,7 @@ from mpreg_lab.workflow.scheduling.fallbacks import aligns, check_lengths, kinds
 from mpreg_lab.workflow.scheduling.retries import asked_delay_s, kinds_of
 from mpreg_lab.workflow.scheduling.sites import site_of
 from mpreg_lab.workflow.steps.blocks import body_of, without_waits
-from mpreg_lab.workflow.steps.findings import OWN_LOCKS
+from mpreg_lab.workflow.steps.findings import OWN_LOCKS, PROCESS
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.text import whole
@@ -251,6 +252,7 @@ class Caller:
         shares = self.shares_values or call.is_part
         how = Invocation(job.run, call.step, seed, variables, shares, self.copies(job, call))
         how.watched = call.watched
+        how.seeds = job.seeds
         cached = None if call.caching is None else self._cached_call(job, call, function, values)
         if cached is not None and not cached.has_key and sent is not None and sent.as_sent is not None:
             # An earlier item may have put a connection or the like into a variable, which a new copy does not have.
@@ -309,6 +311,8 @@ class Caller:
             continues = self._lineage.begin(job.run, call, is_in_chain=is_in_chain, is_in_batch=function is None)
             job.may_inherit_seed = continues and not is_in_chain
             begin_work(job, continues=continues)
+            is_item = call.loop is not None or call.step.endswith("]")
+            job.seeds = None if call.is_part else SeedsOfWork(call.earlier_seeds, is_item, PROCESS in call.watched)
         variables = context.enter()
         for variable, value in self.variables:
             variables.run(variable.set, value)
@@ -498,7 +502,19 @@ class Caller:
         output = printed.take() if cached is None else cached.output + printed.take()
         weight_bytes = weight_of(value) if call.is_weighed else 0
         return CallReturned(
-            call.key, call.attempt, waited_s, ran_s, 0.0, payload, output, False, usage, lookup, False, weight_bytes
+            call.key,
+            call.attempt,
+            waited_s,
+            ran_s,
+            0.0,
+            payload,
+            output,
+            False,
+            usage,
+            lookup,
+            False,
+            weight_bytes,
+            None if job.seeds is None else job.seeds.left,
         )
 
     def _captured(
@@ -520,6 +536,7 @@ class Caller:
             usage=usage,
             is_handed_over=kept is None,
             weight_bytes=TOO_HEAVY_BYTES if call.is_weighed else 0,
+            seeds=None if job.seeds is None else job.seeds.left,
         )
 
     def raised(

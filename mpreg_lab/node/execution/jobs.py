@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 import msgspec
 
+from mpreg_lab.engine.calling.ended_seeds import SeedsOfWork
 from mpreg_lab.engine.calling.usage import Meter
 from mpreg_lab.engine.output import Printed
 from mpreg_lab.protocol.lookups import EarlierWrite
@@ -86,6 +87,7 @@ class Job(msgspec.Struct, eq=False):
     work: SlotUser = _SET_LATER
     printed: Printed = _SET_LATER
     may_inherit_seed: bool = False  # whether the inputs of the current call decide that: see `SeedLineage`
+    seeds: SeedsOfWork | None = None  # of the current call or batch, in a node process
 
     @property
     def current(self) -> tuple[Call, float] | None:

@@ -13,7 +13,8 @@ class SeedLineage:
     """The latest steps of a node process, which have passed the states of its global generators on to each other.
 
     A step joins them only if all its inputs are theirs. Otherwise, two steps with the same inputs could continue equal
-    seeds on two nodes. Items never join, and a cell has its own warning.
+    seeds on two nodes. Items never join, and a cell has its own warning. For a step without inputs, those that it
+    waits for count.
     """
 
     def __init__(self) -> None:
@@ -25,11 +26,12 @@ class SeedLineage:
         if is_in_batch or call.loop is not None or call.watched or call.is_part or line_of(call.step) != call.step:
             self._run = None
             return is_in_chain
-        if run != self._run or not (is_in_chain or call.refers):
+        follows = is_in_chain or (bool(call.awaited) and self._steps.issuperset(call.awaited))
+        if run != self._run or not (follows or call.refers):
             self._run = run
             self._steps = {call.step}
             return is_in_chain
-        if is_in_chain:
+        if follows:
             self._steps.add(call.step)
         return True
 
