@@ -82,9 +82,10 @@ def watch_ended_seeds(
         named: The generators whose seeding functions the code of the function names.
     """
     # Code need not show its seed, so a function is also watched until it has made a single call without one.
-    may_seed = not work.is_in_cell and (named or (known.may_hide_seed and not work.is_item))
+    may_seed = (named and known.own_seeds_in != run) if work.is_item else (named or known.may_hide_seed)
     may_miss = work.earlier or (_latest and any(seed.is_unused for seed in _latest.copy().values()))
-    if may_seed or may_miss or polars_seeds.state.module:  # Work with a seed of polars ends that of an import.
+    # Work with a seed of polars ends that of an import.
+    if (may_seed and not work.is_in_cell) or may_miss or polars_seeds.state.module:
         return EndedSeeds(work, function, known, run, named)
     return None
 
@@ -185,9 +186,19 @@ class EndedSeeds:
         elif self._work.earlier and name in self._work.earlier and name not in self._named:
             self._missed[name] = f"step {self._work.earlier[name]!r}"
 
+    def _may_leave_seed_to_items(self, seeded: set[str]) -> bool:
+        """Whether later items of the loop need a watch, which takes longer than a brief call."""
+        latest = _latest.copy()
+        of_loop = {name for name, seed in latest.items() if seed.loop == self._loop}
+        if seeded:
+            return not seeded <= of_loop or any(self._helpers.values())
+        return bool(of_loop) or any(seed.is_of_cached_helper for seed in latest.values())
+
     def _note_seeds(self, seeded: set[str], *, is_used: bool) -> None:
         work = self._work
-        if not work.is_item and not work.is_in_cell:
+        if work.is_item:
+            self._known.own_seeds_in = None if self._may_leave_seed_to_items(seeded) else self._run
+        elif not work.is_in_cell:
             self._known.may_hide_seed = bool(seeded)
             work.left = LeftSeeds(tuple(sorted(seeded)), are_unused=not is_used) if seeded else None
         for name in seeded:

@@ -49,6 +49,8 @@ class Known:
     # Whether its last single call has left a seed, and the last run with a warning that it has missed one.
     may_hide_seed: bool = True
     missed_seed_in: RunId | None = None
+    # The last run in which its items have shown that they set no seed for each other.
+    own_seeds_in: RunId | None = None
     # Its `polars_seeds.Use`, and in which run that was found.
     sampling: tuple[bool, bool] = False, False
     sampling_run: RunId | None = None

@@ -70,8 +70,9 @@ def seed_first(item):
     return simulate(0 if item == 0 else None)
 
 def is_watched(item):
+    is_replaced = type(random.seed) is not type(random.gauss)
     random.seed(item)
-    return type(random.seed) is not type(random.gauss)
+    return is_replaced
 """
 NAMES = {"__name__": "__main__"}
 exec(CODE, NAMES)
@@ -204,8 +205,8 @@ def test_dependent_steps_that_need_no_seed_get_no_warning(nodes, node):
     assert run.notices == ()
 
 
-def test_items_call_the_original_seeding_function_after_the_first_seed(node):
-    assert not any(node.map(user.is_watched, range(200)))
+def test_only_the_first_items_that_seed_themselves_are_watched(node):
+    assert sum(node.map(user.is_watched, range(200))) <= 2
 
 
 def test_a_whole_round_of_draws_does_not_look_like_a_seed():
