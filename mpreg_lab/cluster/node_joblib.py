@@ -2,7 +2,6 @@
 
 Worker processes are in the process group of the node, and end with it. joblib ends them when a step is interrupted.
 They read files unseen and do not continue a seed. Where either matters, they get only the share of the node.
-If that share is one processor, `spare_workers.py` keeps the tasks in the step that may need it.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ import contextvars
 import os
 import sys
 from collections.abc import Callable, Iterator
-from functools import cache, partial
+from functools import partial
 from typing import Any
 
 from mpreg_lab.engine.calling.generators import seeded_by_running_steps
@@ -26,8 +25,6 @@ from mpreg_lab.step_context import current_step, enter_step, is_in_step
 from mpreg_lab.support.patches import after_import
 from mpreg_lab.support.worker_output import Output, WithOutput, call_with_output, take_output_of
 from mpreg_lab.system.environment import usual_variables
-
-from .spare_workers import SpareWorkers, is_loop_of_library
 
 Task = Callable[[], Any]
 """A batch of joblib. It returns the results of its calls."""
@@ -60,11 +57,6 @@ class JoblibWorkers:
             return n_jobs
         return max(1, min(usual, _cpu_count()) + 1 + n_jobs)
 
-    def _are_spare(self, backend: Any, n_jobs: int | None) -> bool:
-        """Whether a backend must make way for `SpareWorkers`, because the share of the node would give no workers."""
-        is_recent = hasattr(backend, "supports_retrieve_callback")  # joblib 1.3
-        return is_recent and not isinstance(backend, SpareWorkers) and n_jobs != 1 and self._within_node(n_jobs) == 1
-
     def _limits(self, n_jobs: int) -> dict[str, str]:
         """Return the variables with which the workers divide the share. joblib would give each of them all of it."""
         processors = _cpu_count() // n_jobs
@@ -86,12 +78,6 @@ class JoblibWorkers:
 
         class LokyBackend(_InStep, original):  # type: ignore[misc]
             joblib_class = original
-            has_processes = True
-
-            def configure(self, n_jobs: int | None = 1, parallel: Any = None, **kwargs: Any) -> Any:
-                if workers._are_spare(self, n_jobs):
-                    raise _change_to_spare(self)
-                return super().configure(n_jobs, parallel, **kwargs)
 
             def effective_n_jobs(self, n_jobs: int | None) -> Any:
                 if _is_seeded() or are_noted():
@@ -131,13 +117,8 @@ class JoblibWorkers:
 
         class ThreadingBackend(_InStep, original):  # type: ignore[misc]
             joblib_class = original
-            has_processes = False
 
             def configure(self, n_jobs: int | None = 1, parallel: Any = None, **kwargs: Any) -> Any:
-                if workers._are_spare(self, n_jobs) and not is_loop_of_library(parallel):
-                    if kwargs.get("require") != "sharedmem":
-                        raise _change_to_spare(self)
-                    n_jobs = 1  # The tasks change what they share.
                 # Threads would draw in any order. scikit-learn's forests draw their seeds before they use threads.
                 draws_before = kwargs.get("prefer") == "threads" and draws_before_threads(type(parallel).__module__)
                 if _is_seeded() and not draws_before:
@@ -196,19 +177,6 @@ class _InStep:
                     token.var.reset(token)
 
         return call
-
-
-def _change_to_spare(backend: Any) -> Exception:
-    """Return what makes joblib use `SpareWorkers`. They are a new object, because loops can share a backend."""
-    spare: Any = object.__new__(_with_spare_workers(backend.__class__))
-    vars(spare).update(vars(backend))
-    error: Exception = sys.modules["joblib.parallel"].FallbackToBackend(spare)
-    return error
-
-
-@cache
-def _with_spare_workers(kind: type) -> type:
-    return type(kind.__name__, (SpareWorkers, kind), {})
 
 
 def _cpu_count() -> int:

@@ -72,8 +72,6 @@ only_computes = _fact(
 )
 """Calls that have no effects besides those which `cells.reading` finds. Any other leaves the loop of a workflow whole.
 `%%mpreg_parallel` does not ask, because it observes the work and can repeat it."""
-suits_workers = _fact(r"(os|posix|nt)\.(environ|getppid) (_?functools|copyreg|contextlib)\..*")
-"""What a task of joblib may use besides, and still run in a worker process."""
 of_command_line = _fact(r"sys(\.(argv|exit)\b.*)? argparse(\..*)? os\.makedirs")
 """What a script needs besides, to take its arguments and prepare its output."""
 is_familiar = _fact("builtins collections datetime decimal fractions pathlib re")

@@ -207,7 +207,7 @@ def test_the_workers_of_joblib_call_the_notebooks_functions_divide_the_share_and
 def test_the_lines_that_a_worker_of_joblib_writes_at_once_are_shown(notebook):
     notebook("import sys\ndef tell():\n    sys.stdout.writelines(['a\\n', 'b\\n'])")
 
-    notebook.workflow("found = in_workers(tell, n_jobs=2)")
+    notebook.workflow("found = in_workers(tell)")
 
     assert notebook.printed.startswith("a\nb\na\nb\n")
 
@@ -216,11 +216,11 @@ def test_the_workers_of_joblib_follow_the_folder_and_the_modules_of_the_notebook
     monkeypatch.syspath_prepend(tmp_path)
     (tmp_path / "worker_rates.py").write_text("def rate(): return 1")
     notebook("import importlib, worker_rates")
-    assert notebook.workflow("found = in_workers(worker_rates.rate, n_jobs=2)") == [1, 1]
+    assert notebook.workflow("found = in_workers(worker_rates.rate)") == [1, 1]
 
     (tmp_path / "worker_rates.py").write_text("def rate(): return 22")
     notebook("importlib.reload(worker_rates)")
-    assert notebook.workflow("found = in_workers(worker_rates.rate, n_jobs=2)") == [22, 22]
+    assert notebook.workflow("found = in_workers(worker_rates.rate)") == [22, 22]
     monkeypatch.chdir(tmp_path)
     assert notebook.workflow("found = in_workers(os.getcwd)") == [str(tmp_path)] * 2
 
@@ -233,15 +233,14 @@ def query():
 def shift(values):
     values += 1
     return values[0]
-def shift_all(n_jobs):
-    return Parallel(n_jobs)(delayed(shift)(numpy.ones(200_000)) for _ in range(2))
+def shift_all():
+    return Parallel(-1)(delayed(shift)(numpy.ones(200_000)) for _ in range(2))
 def name():
     return mpreg_lab.current_step().step""")
 
     assert notebook.workflow("found = query()") == [7, 7]
     with pytest.raises(ValueError, match="read-only"):  # As in plain Python. On a copy, the change would be lost.
-        notebook.workflow("found = shift_all(2)")
-    assert notebook.workflow("found = shift_all(-1)") == [2, 2]
+        notebook.workflow("found = shift_all()")
     assert notebook.workflow("found = in_workers(name)") == ["found"] * 2
 
 
