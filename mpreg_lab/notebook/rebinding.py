@@ -30,6 +30,8 @@ _IDLE_S = 0.2
 """The views learn of plain cells when the kernel has been idle for this time, so that no cell waits for them."""
 _SMALL_RUN_BYTES = 1_000_000
 """A run with less data stays in `Out`, unless its cell has certainly run again."""
+_KEPT_RUNS = 3
+"""So many larger runs of repeated cells stay too, which is as far as `___` reaches."""
 
 
 def _may_be_large(shown: object) -> bool:
@@ -74,6 +76,7 @@ class Rebinding:
         self._calls = weakref.WeakSet[CallFuture]()
         self._made: dict[str, list[weakref.ref[Launched]]] = {}  # By cell.
         self._idle: asyncio.TimerHandle | None = None
+        self._repeated: list[int] = []  # The numbers of the large runs in `Out` whose text has run again.
         self._dropped: list[int] = []  # The numbers that have left `Out` although no id has proved a repeat.
 
     def before_cell(self, released: Iterable[Released]) -> None:
@@ -81,14 +84,21 @@ class Rebinding:
         if self._idle is not None:
             self._idle.cancel()
         self._update_names()
+        outputs = self._shell.user_ns.get("_oh", {})
         for shown, is_certain in released:
             # An equal text can be a further cell with other settings, whose user compares `Out[3]` with `Out[5]`.
             if is_certain:
                 self._forget_output(shown)
             elif _may_be_large(shown):
-                outputs = self._shell.user_ns.get("_oh", {})
-                self._dropped += [number for number, value in outputs.items() if value is shown]
-                self._forget_output(shown)
+                numbers = [number for number, value in outputs.items() if value is shown]
+                if not numbers:
+                    self._forget_output(shown)
+                elif numbers[0] not in self._repeated:
+                    self._repeated.append(numbers[0])
+        while len(self._repeated) > _KEPT_RUNS:
+            if (oldest := outputs.get(self._repeated.pop(0))) is not None:
+                self._dropped += [number for number, value in outputs.items() if value is oldest]
+                self._forget_output(oldest)
         self._named = [weakref.ref(cluster) for cluster in self._in_variables()]
         self._running = frozenset(id(cluster) for cluster in running_clusters())
         self._calls = weakref.WeakSet(_active_calls())

@@ -32,11 +32,11 @@ def run_in_lab(kernel, code, cell, deleted=()):
 @pytest.mark.parametrize(("argument", "is_released"), [("3", True), ("1{n}", False)])
 def test_without_ids_repeated_cells_release_their_runs_and_similar_ones_keep_them(kernel, argument, is_released):
     run_cell(kernel, "seen = []")
-    for n in range(5):
+    for n in range(7):
         run_cell(kernel, f"%%mpreg -o run\nrows = read({argument.format(n=n)})")
         run_cell(kernel, "seen.append(weakref.ref(run))")
 
-    run_cell(kernel, f"gc.collect()\nassert [each() is None for each in seen[:3]] == [{is_released}] * 3")
+    run_cell(kernel, f"gc.collect()\nassert [each() is None for each in seen] == [{is_released}] * 3 + [False] * 4")
 
 
 def test_a_variable_with_an_underscore_keeps_the_run_of_a_repeated_cell(kernel):
@@ -80,12 +80,12 @@ def test_a_copy_replaces_a_cell_only_if_jupyterlab_has_reported_its_deletion(ker
 def test_without_ids_only_large_runs_of_an_equal_text_leave_the_output_history(kernel):
     run_cell(kernel, "from mpreg_lab import LocalCluster\napart = LocalCluster(1, processes=True)\nnumbers = []")
     try:
-        for size in (900_000, 1_100_000, 1):
+        for size in (900_000, 1_100_000, 1_200_000, 1_200_000, 1_200_000, 1):
             run_cell(kernel, f"size = {size}\ndef zeros(n): return bytes(n)")
             run_cell(kernel, "%%mpreg --cluster apart\ndata = zeros(size)")
             run_cell(kernel, "numbers.append(max(Out))")
 
-        run_cell(kernel, "assert [len(Out[n]['data']) for n in numbers if n in Out] == [900_000, 1]")
+        run_cell(kernel, "assert [len(Out[n]['data']) for n in numbers if n in Out] == [900_000, *[1_200_000] * 3, 1]")
         heard = []
         kernel.execute_interactive("Out[numbers[1]]", output_hook=heard.append, stop_on_error=False, timeout=WAIT_S)
         assert "was released" in "".join(message["content"].get("text", "") for message in heard)
