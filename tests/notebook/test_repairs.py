@@ -169,3 +169,24 @@ def test_an_own_function_named_load_counts_as_a_reader_by_its_code(shops, body, 
     shops.plain(RERUN)
 
     assert ("s01.npy" in str(shops.shell.user_ns["run"]._origins.outdated)) == reads
+
+
+def test_a_function_with_an_unreadable_object_counts_as_a_reader_of_its_argument(shops):
+    shops.plain("class Root(type(FOLDER)):\n    def __str__(self): return Path('data/s01.txt').read_text()")
+    shops.plain("def fetch(path, fallback=Root()): return Path(path).read_text()")
+    shops.workflow("c", "text = fetch('data/s02.txt')\nnumber = parse(text)", "-o run", fails=True)
+    Path("data/s01.txt").unlink()
+    edit("s02.txt", "2")
+
+    assert "s02.txt` changed" in shops.plain(RERUN, fails=True)
+
+
+def test_an_argument_that_cannot_be_shown_does_not_stop_a_rerun(shops):
+    shops.plain("class Secret(str):\n    def __str__(self): raise RuntimeError('hidden')\nkey = Secret()")
+    shops.plain("def fetch(path, key): return Path(path).read_text()")
+    shops.workflow("c", "text = fetch('data/s02.txt', key)\nnumber = parse(text)", "-o run", fails=True)
+    shops.plain("def parse(text): return len(text)")
+
+    shops.plain(RERUN)
+
+    assert shops.shell.user_ns["run"]["number"] == 3

@@ -184,7 +184,9 @@ def _texts_in(values: Iterable[Any]) -> set[str]:
             todo += islice(value.values() if kind is dict else value, _MOST_VALUES)
         elif kind is int and value.bit_length() < 64:
             found.update(f"{value:0{width}}" for width in range(1, 7))
-        elif issubclass(kind, str | PurePath):
+        elif issubclass(kind, str):
+            found.add(str.__str__(value))  # A subclass, such as an enum, can show another text or raise.
+        elif issubclass(kind, PurePath):
             found.add(str(value))
     # On Windows, a look at a path with two leading separators would contact another machine.
     texts = [text for text in found if 0 < len(text) <= _LONGEST_PATH and not text.startswith(("//", "\\\\"))]
