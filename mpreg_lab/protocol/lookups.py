@@ -71,4 +71,4 @@ class EarlierWrite(msgspec.Struct, frozen=True, order=True, gc=False):
     files: tuple[str, ...] = ()
     """The files that count for a call which runs a program. Empty text: any file. `*`: too many to list."""
     databases: tuple[str, ...] = ()
-    """The files that can be databases, if the step has written nothing else."""
+    """The files that can be databases, and the other outputs of their writer. Empty: it may have written more."""

@@ -18,6 +18,8 @@ EXCERPT = "excerpt of "
 """Begins the names of the stages that only reduce a result, which users do not see."""
 LEFT_OUT = "<left out>"
 """The fallback of a stage with `on_error("skip")`. A gap in the list of results would move the later ones."""
+FOR_FILE = "may write a file"
+"""Ends the reason of a wait for the writer of a file."""
 _STAGE_IN_MESSAGE = re.compile(r"(?<=step )'(each [^']+)'")
 _LONGEST_CODE = 80
 

@@ -131,3 +131,12 @@ def test_a_program_runs_again_only_if_the_writer_of_a_new_database_leaves_other_
     assert [outcome(notebook, text, n) for n in (1, 1, 2)] == [(1, "done"), (1, "cached"), (2, "done")]
     run(notebook, "Path('n.db').unlink()")
     assert outcome(notebook, text, 3) == (3, "done")
+
+
+@pytest.mark.parametrize(("body", "script"), [("1, n", "last"), ("n, 1", "row")])
+def test_a_program_below_a_writer_of_rows_and_a_file_runs_again_only_if_one_differs(notebook, body, script):
+    run(notebook, "def write(row, text): store(row, 'delete'); Path('n.csv').write_text(str(text))")
+    text = f"done = write({body.upper()})\nfound = {script}(done)"
+
+    assert [outcome(notebook, text, n) for n in (1, 1, 2)] == [(1, "done"), (1, "cached"), (2, "done")]
+    assert [outcome(notebook, f"{text} | after(done)", 2) for _ in range(2)] == [(2, "done")] * 2

@@ -21,6 +21,7 @@ from mpreg_lab.cells.reading.places import COMMITS, LOCKS, Access
 from mpreg_lab.cells.reading.scripts import files_named_in, has_independent_runs
 from mpreg_lab.cells.reading.texts import GAP, files_in, may_be_equal, words_in
 from mpreg_lab.libraries import catalog, conventions
+from mpreg_lab.workflow.cell_lines import FOR_FILE
 
 from .flow import Statement
 from .rewriting import call_place
@@ -135,7 +136,7 @@ def wait_between(earlier: Footprint, later: Footprint) -> Wait | None:
         if _are_like(earlier, later):
             return None
         if writes_included_file(earlier, later):
-            return Wait(_reason(line, Access(Place.FILES, writes=True)), outdates=True)
+            return Wait(f"line {line} {FOR_FILE}", outdates=True)
         pairs = [*product(earlier.accesses, later.accesses + later.files), *product(earlier.files, later.accesses)]
         pairs += product(earlier.written_files, [each for each in later.accesses if each.place is Place.PROGRAMS])
         met = [pair for pair in pairs if (pair[0].writes or pair[1].writes) and _may_meet(*pair, earlier, later)]
@@ -241,7 +242,7 @@ def existing_files(statement: Statement) -> set[str]:
     """Return the files that the items of a loop only need in order while they are missing, and that exist.
 
     Such a file is written only if it is missing, or it is a log that gets a header if it is. The rows of a table
-    of results keep their order.
+    of results keep their order. The name of a log is only a guess, so `overtaking.py` warns if its rows differ.
     """
     effects = statement.effects
     if statement.follows_removal or Act.REMOVES_FILE in effects.acts:

@@ -23,8 +23,8 @@ from mpreg_lab.workflow.record import StepTable
 from mpreg_lab.workflow.scheduling.rows import Rows
 from mpreg_lab.workflow.steps.names import line_of
 
-from .awaited import AFTER_ALL
-
+AFTER_ALL = 1e18
+"""Later than any result. JSON has no infinity."""
 _MOST_WRITES = 8
 """More are merged, so that the call below a large fan-out stays small."""
 _ANY_FILE, _MANY_FILES = "", "*"
@@ -47,11 +47,18 @@ def write_of(step: str, note: CacheNote) -> EarlierWrite | None:
         files = (_ANY_FILE,)
     if files and note.more_files:
         return EarlierWrite(note.computed_at, line_of(step), (_MANY_FILES,))
-    is_observed = not note.written and _NO_FILES.issuperset(note.untracked)
+    is_observed = (bool(changed) or not note.written) and _NO_FILES.issuperset(note.untracked)
     # The problem names only the first input that has changed, so any other can be a database too.
     inputs = tuple([path for path in dict.fromkeys((*note.read, *changed)) if not path.endswith(_NO_DATABASES)])
     is_observed = is_observed and all(path.removesuffix("-wal") in inputs for path in changed)
-    return EarlierWrite(note.computed_at, line_of(step), files, inputs if is_observed else ())
+    compared = tuple(dict.fromkeys((*inputs, *(path for path in note.written if path in files))))
+    return EarlierWrite(note.computed_at, line_of(step), files, compared if is_observed else ())
+
+
+def has_compared_writes(step: str, note: CacheNote) -> bool:
+    """Whether a step has written a database and further files, all of which `without_equal_rows` compares."""
+    write = write_of(step, note) if note.written and not note.untracked else None
+    return write is not None and set(write.databases).issuperset(note.written)
 
 
 def databases_after(writes: Collection[EarlierWrite]) -> dict[str, str]:
@@ -61,7 +68,7 @@ def databases_after(writes: Collection[EarlierWrite]) -> dict[str, str]:
 
 
 def without_equal_rows(writes: Collection[EarlierWrite], noted: Mapping[str, str]) -> list[EarlierWrite]:
-    """Leave out the steps that have only written the same rows again. A writer of SQLite is never a hit itself.
+    """Leave out the steps that have only written the same rows and files again. A writer of SQLite is never a hit.
 
     Args:
         noted: What `databases_after` has returned for the cached result.
