@@ -232,6 +232,7 @@ class WorkflowCell:
         review = Review(partial(find_notices, self._outcome, notebook.names), tuple(self.doubts), is_displayed=True)
         reviewed = with_review(review)
         reviewed.removing = self._outcome.uses.removing()
+        reviewed.filling = self._outcome.uses.filling()
         workflow = msgspec.structs.replace(workflow, watch=reviewed)
         with (
             program,
@@ -525,7 +526,7 @@ class WorkflowCell:
         assert like.cell is not None
         cell = msgspec.structs.replace(like.cell, lines=lines)
         removing = script.outcome.uses.removing()
-        of_lookups = Watch(removing=removing) if removing else None
+        of_lookups = Watch(removing=removing, filling=script.outcome.uses.filling()) if removing else None
         return msgspec.structs.replace(script.workflow, name=like.name, keep=like.keep, cell=cell, watch=of_lookups)
 
     def _advised(self, error: NotationError, draft: Draft, cluster: AnyCluster | None) -> NotationError:

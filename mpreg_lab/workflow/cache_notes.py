@@ -60,6 +60,10 @@ class CacheNote(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The inputs whose changes are not noticed, such as "the network"."""
     problem: str = ""
     """Why the result was not cached. Empty: it was."""
+    removed: tuple[str, ...] = ()
+    """The paths that the step only removes. Only the lookup of `client/calls/kept_files.py` has them."""
+    appended: tuple[str, ...] = ()
+    """The files to which the step appends, in that lookup. Those that have only its rows are also in `written`."""
 
     @property
     def is_outdated(self) -> bool:

@@ -41,7 +41,8 @@ class Watch(msgspec.Struct, dict=True):
         lines: `CellLine.watched` for each step and fan-out. Empty if the workflow has a cell, whose lines say that.
         brief: The steps and fan-outs with `CellLine.is_brief`, if the workflow has no cell.
         removing: The steps and fan-outs that may remove files, and that are no assignments.
-        kept_files: `Caching.kept_files` for each of these, during one run.
+        filling: The steps that wait for a removal, and beside which no other such step may write files.
+        kept_files: `Caching.kept_files` for the removing and the filling steps, during one run.
         ignores_removals: See `Caching`.
         review: It is no field, so messages leave it out.
     """
@@ -49,6 +50,7 @@ class Watch(msgspec.Struct, dict=True):
     lines: dict[str, tuple[str, ...]] = {}
     brief: frozenset[str] = frozenset()
     removing: frozenset[str] = frozenset()
+    filling: frozenset[str] = frozenset()
     kept_files: dict[str, tuple[str, ...]] = {}
     ignores_removals: bool = False
     review = cast("Review | None", None)

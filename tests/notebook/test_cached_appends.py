@@ -43,7 +43,7 @@ def notebook(shell, tmp_path, monkeypatch):
         (LOOP + "note('out.log')", 2, ""),
         (LOOP + "rows.to_csv('out.csv', mode='a' if k else 'w', header=False)", 2, ""),
         (LOOP + "Path('out.csv').unlink(missing_ok=True); export('out.csv')", 1, ""),
-        (f"Path('out.csv').unlink(missing_ok=True)\n{LOOP}rows.to_csv('out.csv', mode='a')", 4, "the step appends"),
+        (f"Path('out.csv').unlink(missing_ok=True)\n{LOOP}rows.to_csv('out.csv', mode='a')", 4, ""),
     ],
 )
 def test_a_second_run_appends_its_rows_or_says_that_it_has_not(notebook, text, lines, words):

@@ -18,6 +18,7 @@ from mpreg_lab.workflow.stage_output import steps_in_turn
 from mpreg_lab.workflow.steps.findings import FileUse, Findings
 from mpreg_lab.workflow.steps.names import line_of
 
+from .logs import has_only_equal_new_lines
 from .uses import Use, Uses, lines_of_step, subject_for
 
 _MOST_PATTERNS = 20
@@ -49,6 +50,12 @@ def overtaking_warnings(
             f"line {use.line}: the items of the loop run in parallel, but one has changed {PurePath(path).name!r}, "
             "and another has used it. The result may differ from that of plain Python. If the items need their "
             "order, run the loop in a plain cell. Otherwise, give each its own file, or assign a list comprehension"
+        )
+    for use, path in _unordered_logs(uses, of_items, record, captions):
+        yield (
+            f"line {use.line}: the items of the loop run in parallel, so they have appended to {PurePath(path).name!r} "
+            "in any order. The result may differ from that of plain Python. If the rows need their order, return "
+            "them and write the file below the loop. Otherwise, assign a list comprehension"
         )
     lines: dict[int, list[Use]] = {}
     for use in uses.statements:
@@ -107,6 +114,27 @@ def _files_in_loops(
         paths = [_file_between_items(use, stages, files) for stages in loops]
         if path := max(paths) or _file_between_stages(loops, rest, files, record):
             yield use, path
+
+
+def _unordered_logs(
+    uses: Uses, files: Mapping[str, Files], record: RunRecord, lines: Mapping[str, CellLine]
+) -> Iterator[tuple[Use, str]]:
+    """Yield each loop whose steps have appended different rows to a file that only its name has shown to be a log."""
+    for use in uses.statements:
+        if not use.existing_files:
+            continue
+        own = {name for name, group in uses.groups.items() if group == use.group}
+        stages = {stage for name in own & lines.keys() for loop in lines[name].stages for stage in loop}
+        stages &= uses.ordered_stages
+        if not stages and not use.has_writing_items:
+            continue
+        own |= stages
+        steps = [StepName(name) for name in files if name in own or line_of(name) in own]
+        computed = [name for name in steps if record.steps[name].status is not StepStatus.CACHED]
+        for path, size_bytes in use.existing_files.items():
+            writers = [name for name in computed if "appended" in files[name].get(path, ())]
+            if len(writers) > 1 and not has_only_equal_new_lines(path, size_bytes):
+                yield use, path
 
 
 def _file_between_stages(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from types import BuiltinFunctionType, FunctionType, ModuleType
@@ -18,6 +17,7 @@ from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, LOOKS, PROCESS, 
 
 from .brief_code import is_brief
 from .flow import Flow, Statement
+from .logs import sizes_of
 from .rewriting import call_place, has_work
 from .shared_places import existing_files, only_inserts
 
@@ -47,7 +47,7 @@ class Use:
         is_brief: Whether its code usually takes little time.
         has_writing_items: Whether it is a `for` statement whose items run in parallel, and may write files.
         only_inserts: See `shared_places.only_inserts`.
-        existing_files: The absolute paths of `shared_places.existing_files`.
+        existing_files: The absolute paths of `shared_places.existing_files`, with their sizes before the run.
         given_files: See `Effects`.
     """
 
@@ -74,7 +74,7 @@ class Use:
     is_brief: bool
     has_writing_items: bool
     only_inserts: bool
-    existing_files: frozenset[str]
+    existing_files: dict[str, int]
     given_files: dict[str, bool]
 
 
@@ -152,6 +152,25 @@ class Uses:
         groups = {use.group for use in self.statements if Act.REMOVES_FILE in use.acts}
         groups -= {use.group for use in self.statements if use.is_assignment}
         return frozenset(name for name, group in self.groups.items() if group in groups)
+
+    def filling(self) -> frozenset[str]:
+        """Return `Watch.filling`. A writer that does not wait for the removal is a case for `overtaking.py`."""
+        removers = {self.groups[name] for name in self.removing()}
+        writers = [group for group, writes in self.with_files.items() if writes]
+        alone: set[int] = set()
+        with_rivals: set[int] = set()
+        for remover in removers:
+            below = [group for group in writers if not self.may_overtake(group, remover)]
+            for group in below:
+                is_alone = all(self._are_ordered(group, other) for other in below if other != group)
+                (alone if is_alone else with_rivals).add(group)
+        groups = alone - with_rivals - removers
+        return frozenset(name for name, group in self.groups.items() if group in groups)
+
+    def _are_ordered(self, first: int, second: int) -> bool:
+        """Whether one of two groups waits for the other. With `after()`, a group waits for none."""
+        earlier, later = sorted((first, second))
+        return self.followed[later] >= 0 and not self.may_overtake(later, earlier)
 
     def file_watch(self, group: int) -> tuple[str, ...]:
         """Return what a node must watch to find the files of a group."""
@@ -256,7 +275,7 @@ def uses_of(
             is_brief=_only_seeds(statement) or is_brief([statement.node], namespace),
             has_writing_items=statement.expects_order and (statement in opaque or _writes_files(statement)),
             only_inserts=only_inserts(statement),
-            existing_files=frozenset(map(os.path.abspath, existing_files(statement))),
+            existing_files=sizes_of(existing_files(statement)),
             given_files=statement.effects.given_files,
         )
         uses.statements.append(use)

@@ -3,8 +3,10 @@
     Path("out.csv").unlink(missing_ok=True)
     table.to_csv("out.csv")
 
-Both lines are hits if the second one is. If it has changed, or appends, the first one must run. A node cannot know
+Both lines are hits if the second one is. If it has changed, the first one must run. A node cannot know
 that when it reaches the first line, so the client looks up the workflow before its run.
+
+A line that appends counts as such a writer if it has created the file, and no other line has added to it.
 """
 
 # A normal form must not follow links, as `Path.resolve` does.
@@ -14,7 +16,7 @@ from __future__ import annotations
 
 import glob
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from fnmatch import fnmatch
 from pathlib import PurePath
 
@@ -40,18 +42,40 @@ def with_kept_files(workflow: Workflow, watch: Watch, look_up: Callable[[Workflo
         table = look_up(replace(lookups_of(workflow), watch=probe)).table
     except MpregError:  # The run itself reports it.
         return workflow
-    of_run = replace(watch, kept_files={line: _written_after(line, table) for line in watch.removing})
+    kept_files: dict[str, list[str]] = {}
+    for line in watch.removing:
+        own = [key for key, name in enumerate(table.names) if line in (name, line_of(name))]
+        for name, path in _kept_for(line, own, table):
+            kept_files.setdefault(name, []).append(path)
+    of_run = replace(watch, kept_files={name: tuple(paths) for name, paths in kept_files.items()})
     of_run.review = watch.review
     return replace(workflow, watch=of_run)
 
 
-def _written_after(line: str, table: StepTable) -> tuple[str, ...]:
+def _kept_for(line: str, own: list[int], table: StepTable) -> Iterator[tuple[str, str]]:
+    """Yield a removing line with each file that it keeps, and the steps that have filled these, each with its file."""
+    removed = [os.path.abspath(path) for key in own if key in table.cache for path in table.cache[key].removed]
+    appended = {os.path.abspath(path) for note in table.cache.values() for path in note.appended}
+    writers: dict[str, set[int]] = {}
+    for key, note in table.cache.items():
+        for path in (*note.written, *note.appended):
+            writers.setdefault(os.path.abspath(path), set()).add(key)
+    for path in _written_after(own, table):
+        place = os.path.abspath(path)
+        if place not in appended:
+            yield line, path
+        elif len(writers[place]) == 1 and any(map(PurePath(place).is_relative_to, removed)):
+            (filler,) = writers[place]
+            yield line, path
+            yield table.names[filler], path
+
+
+def _written_after(own: list[int], table: StepTable) -> tuple[str, ...]:
     """Return the outputs of the hits that wait for a line, directly or not, unless one reads them too early."""
     dependents: dict[int, list[int]] = {}
     for key, needs in enumerate(table.needs):
         for need in needs:
             dependents.setdefault(need, []).append(key)
-    own = [key for key, name in enumerate(table.names) if line in (name, line_of(name))]
     later = _reached(own, lambda key: dependents.get(key, ()))
     hits = {key: table.cache[key] for key in later if table.status[key] is StepStatus.CACHED and key in table.cache}
     written = {key: {os.path.abspath(path): path for path in note.written} for key, note in hits.items()}

@@ -7,6 +7,8 @@ import sys
 import traceback
 from collections.abc import Iterable
 
+import msgspec
+
 from mpreg_lab.libraries import catalog
 from mpreg_lab.protocol.file_states import FileState, readable, unescaped
 from mpreg_lab.values.inspection.libraries import is_library
@@ -17,6 +19,18 @@ from .states import FILE, status_of
 
 _OF_DATA = frozenset(("csv", "tsv", "json", "jsonl", "ndjson", "dat", "bin", "npy", "pkl", "pickle"))
 _WRITERS = (catalog.writes_file, catalog.writes_given_file, catalog.exports_file, catalog.exports_to_given_file)
+
+
+class Filled(msgspec.Struct, frozen=True):
+    """A file that a call has created by appending, so that it has only the rows of this call.
+
+    Attributes:
+        state: Its content after the call.
+        is_export: See `is_export_of_statement`. The call is then only a hit below a removal of the file.
+    """
+
+    state: FileState
+    is_export: bool
 
 
 def is_export_of_statement() -> bool:
@@ -34,10 +48,14 @@ def is_export_of_statement() -> bool:
     return any(matches(called) for matches in _WRITERS)
 
 
+def logs_among(files: Iterable[FileState]) -> list[FileState]:
+    """Return the files to which a call has appended. Of such an output, only its existence is noted."""
+    return [each for each in files if each.is_output and each.aspect == "kind" and each.value == FILE]
+
+
 def appended_data(files: Iterable[FileState]) -> list[str]:
-    """Return the files of data to which a call has appended. Of such an output, only its existence is noted."""
-    logs = [each for each in files if each.is_output and each.aspect == "kind" and each.value == FILE]
-    paths = [each.path for each in logs if not _is_complete(each)]
+    """Return the files of data to which a call has appended."""
+    paths = [each.path for each in logs_among(files) if not _is_complete(each)]
     return [readable(path) for path in paths if _OF_DATA.intersection(os.path.basename(path).lower().split(".")[1:])]
 
 

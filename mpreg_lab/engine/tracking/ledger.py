@@ -23,7 +23,7 @@ from mpreg_lab import runtime
 from mpreg_lab.protocol.file_states import Aspect, FileState, Observed, Stamp, escaped, readable
 from mpreg_lab.system.paths import SEPARATORS, from_url, has_separator, is_never_data, is_of_system
 
-from .appends import is_export_of_statement
+from .appends import Filled, is_export_of_statement
 from .companions import companions_of
 from .digests import databases, is_in_store, is_output, known_digest, note_output, stamp_of
 from .remote import FAILED, can_check_urls
@@ -77,6 +77,7 @@ class Ledger:
         native_readers: The libraries with which the call opens files unseen. They are marked unless it names a file.
         memoized: Receives the inputs that are added while one of these functions is running. None: at any time.
         readings: The paths and the ways of looking at them that would add nothing, until something else happens.
+        filled: Receives the files that the call has created by appending. None: other calls may have added to them.
     """
 
     sees_shared_caches = True
@@ -92,6 +93,7 @@ class Ledger:
         self.native_readers: list[str] = []
         self.memoized: dict[CodeType | None, list[Inputs]] = {}
         self.readings: set[Hashable] = set()
+        self.filled: list[Filled] | None = None
         self._directory = working_directory()
         self._inputs: Inputs = {}
         self._outputs: dict[str, Writing] = {}
@@ -346,13 +348,21 @@ class Ledger:
             for state in states:
                 if not state.is_output and self.problem is None:
                     self.problem = self._disturbed(state, written)
-            for name in sorted(self._exports - gone):
-                if self._outputs[name] == "log" and not self._was_removed(name):
-                    self.problem = self.problem or f"the step appends to {name}, which a cached result would not do"
+            self._settle_appends(gone)
             if self.asked_directory and any(os.path.isabs(each.path) for each in states):
                 states.append(FileState(self._directory, "directory", "here"))
             files = tuple([state.converted(escaped) for state in states])
             return Observed(files, tuple(map(readable, [*self.untracked])), self.problem and readable(self.problem))
+
+    def _settle_appends(self, gone: Collection[str]) -> None:
+        for name, what in self._outputs.copy().items():
+            if what != "log" or name in gone or self._was_removed(name):
+                continue
+            if self.filled is not None and name in self._created:
+                state = self._state(name, "content", wait=False).converted(escaped)
+                self.filled.append(Filled(state, is_export=name in self._exports))
+            elif name in self._exports:
+                self.problem = self.problem or f"the step appends to {name}, which a cached result would not do"
 
     def _used_files(self) -> set[str]:
         inputs = [each.path for each in [*self._inputs.values()] if each.aspect == "content" and each.value]

@@ -18,7 +18,7 @@ from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.inspection.bytecode import ATTRIBUTE, Instruction, instructions, with_inner
 from mpreg_lab.values.inspection.libraries import is_library
 
-_WRITING_METHODS = ("to_", "save")
+_WRITING_METHODS = ("to_", "save", "write_", "writeto", "sink_", "export", "tofile", "dump_")
 """The beginnings of the catalog's writers that no object of the standard library has, unlike `write` or `mkdir`."""
 _PASSES_VALUE = ("LOAD_CONST", "LOAD_FAST", "LOAD_GLOBAL", "LOAD_DEREF", "KW_NAMES")
 
@@ -35,7 +35,7 @@ def may_use_other_files(parts: Parts, noted: Collection[str]) -> bool:
         for place, (operation, name) in enumerate(found):
             if operation not in (*ATTRIBUTE, "LOAD_GLOBAL"):
                 continue
-            is_writer = operation in ATTRIBUTE and name.startswith(_WRITING_METHODS) and catalog.writes_file(name)
+            is_writer = operation in ATTRIBUTE and _is_writing_method(name, found[place + 1 :])
             # Without arguments, `to_csv` returns a text.
             if name in of_libraries or (is_writer and found[place + 1] != ("CALL", 0)):
                 if _given_path(found[place + 1 :], function) not in noted:
@@ -44,8 +44,24 @@ def may_use_other_files(parts: Parts, noted: Collection[str]) -> bool:
     return not of_libraries <= explained
 
 
+def _is_writing_method(name: str, following: Sequence[Instruction]) -> bool:
+    if not name.startswith(_WRITING_METHODS) or conventions.uses_own_path(name):
+        return False
+    if catalog.writes_file(name) or catalog.exports_file(name):
+        return True
+    may_write = catalog.writes_given_file(name) or catalog.exports_to_given_file(name)
+    return bool(may_write) and not _has_only_options(following)
+
+
 def _uses_file(name: str) -> bool:
     return any(matches(name) for matches in (conventions.reads_file, catalog.writes_file, catalog.exports_file))
+
+
+def _has_only_options(following: Sequence[Instruction]) -> bool:
+    """Whether a call plainly has no path, so that it returns a text, as `to_json(orient="records")` does."""
+    constants = [*takewhile(lambda each: each.opname in ("LOAD_CONST", "KW_NAMES"), following)]
+    is_called = following[len(constants)].opname in ("CALL", "CALL_KW")
+    return is_called and not any(type(value) is str and "." in value for _, value in constants)
 
 
 def _given_path(following: Sequence[Instruction], function: FunctionType) -> str | None:

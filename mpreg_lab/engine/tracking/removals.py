@@ -14,12 +14,17 @@ def without_removals(files: Sequence[FileState], kept: Collection[str] | None) -
     Args:
         kept: The files that later steps would write as they are. None: any file.
     """
-    inputs = {each.path for each in files if not each.is_output}
-    removed = {each.path for each in files if each.is_output and not each.value} - inputs
+    removed = only_removed(files)
     if kept is not None:
         absolute = set(map(os.path.abspath, kept))
         removed = {path for path in removed if _has_only(unescaped(path), absolute)}
     return [each for each in files if each.path not in removed]
+
+
+def only_removed(files: Sequence[FileState]) -> set[str]:
+    """Return the paths that a call has removed without looking at them."""
+    inputs = {each.path for each in files if not each.is_output}
+    return {each.path for each in files if each.is_output and not each.value} - inputs
 
 
 def _has_only(path: str, kept: Collection[str]) -> bool:

@@ -21,6 +21,7 @@ from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 
 from . import duckdb, hooks, native
+from .appends import Filled
 from .ledger import Inputs, Ledger
 from .memoized import Memoized
 from .named import Named
@@ -138,6 +139,11 @@ class FileWatch:
             patches.release(self._ledger)
         for each in self._memoized:
             each.end()
+
+    def note_filled_files(self) -> list[Filled]:
+        """Return a list to which `result` adds the files that the call has created by appending."""
+        self._ledger.filled = []
+        return self._ledger.filled
 
     def result(self, filled: Iterable[Inputs] = (), reused: Iterable[Inputs] = ()) -> Observed:
         """Return what the call has read and written.

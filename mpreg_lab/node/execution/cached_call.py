@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from contextvars import Context
-from pathlib import PurePath
+from pathlib import Path, PurePath
 from types import FunctionType
 from typing import Any
 
@@ -22,10 +22,11 @@ from mpreg_lab.engine.calling.loop_batches import LoopBatch
 from mpreg_lab.engine.figures import painter
 from mpreg_lab.engine.output import Printed
 from mpreg_lab.engine.tracking import FileWatch, file_changes
-from mpreg_lab.engine.tracking.appends import appended_data
+from mpreg_lab.engine.tracking.appends import Filled, appended_data, logs_among
 from mpreg_lab.engine.tracking.library_files import may_use_other_files
 from mpreg_lab.engine.tracking.named import Named
-from mpreg_lab.engine.tracking.removals import without_removals
+from mpreg_lab.engine.tracking.removals import only_removed, without_removals
+from mpreg_lab.engine.tracking.unnoted_removals import may_have_missed_removal
 from mpreg_lab.errors import MpregError, NotCachedError
 from mpreg_lab.node.cache.cache import Answer, Cache
 from mpreg_lab.node.cache.cached_results import loading_for, pack_result, unpack_result
@@ -40,7 +41,7 @@ from mpreg_lab.node.cache.call_keys import (
 from mpreg_lab.node.cache.draws import key_of_draw, number_of_draw
 from mpreg_lab.node.cache.earlier_writes import databases_after, missed_write, without_equal_rows, write_of
 from mpreg_lab.node.cache.whole_statements import joined, whole_output
-from mpreg_lab.protocol.file_states import FileState, Observed, unescaped
+from mpreg_lab.protocol.file_states import FileState, Observed, readable, unescaped
 from mpreg_lab.protocol.lookups import Lookup
 from mpreg_lab.protocol.messages import Caching, Call, Claim, Claimed
 from mpreg_lab.step_context import release_slot
@@ -62,7 +63,7 @@ from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.output_codec import DISPLAY_KEY, encode, find, with_display_key, without_notices
 from mpreg_lab.workflow.steps.text import whole
 from mpreg_lab.workflow.steps.whole_calls import arguments_of
-from mpreg_lab.workflow.steps.wrappers import WRAPPER_CODE, layers_of
+from mpreg_lab.workflow.steps.wrappers import WRAPPER_CODE, layers_of, name_of, user_function
 
 from .earlier_iterations import EarlierKey, keys_of_iteration
 from .jobs import Job
@@ -93,6 +94,7 @@ class _About(msgspec.Struct, frozen=True, tag="result 3"):
         libraries: The versions of the libraries whose objects it contains.
         has_library_files: Whether `files` is known to have those that libraries have opened.
         databases: See `databases_after`, if the call has untracked inputs.
+        filled: The files that the call has created by appending, with `Caching.may_fill`.
     """
 
     computed_at: float
@@ -103,6 +105,7 @@ class _About(msgspec.Struct, frozen=True, tag="result 3"):
     untracked: tuple[str, ...]
     has_library_files: bool = False
     databases: dict[str, str] = {}
+    filled: tuple[Filled, ...] = ()
 
     def encoded(self) -> bytes:
         try:
@@ -373,6 +376,13 @@ class CachedCall:
         inner = [layer.func if isinstance(layer, functools.partial) else layer for layer in layers_of(function)]
         return any(type(each) is FunctionType and each.__code__ in WRAPPER_CODE for each in inner)
 
+    def _lacks_removals(self, about: _About) -> bool:
+        """Whether 1.2.0 or earlier may have cached a step without a file that was not there for it to remove."""
+        if about.has_library_files or self._key is None or self._call.loop is not None or self._batch is not None:
+            return False
+        function = self._call.arguments.value()[0][0] if self._call.function == SENT_FUNCTION else self._function
+        return may_have_missed_removal(self._key.parts, name_of(user_function(function)), about.files)
+
     def _key_of_release(self, release: str) -> str:
         """Return the key by the rules of a release, which the caller has set. Shared values are read once for it."""
         run = RunId(f"{self._job.run}/{release}")
@@ -437,7 +447,10 @@ class CachedCall:
             return None
         if self._lacks_files_of_items(about):
             return None
-        if self._lacks_files_of_libraries(about):
+        if about.filled and (path := self._file_to_fill(about)):
+            self._reasons = (Reason(ReasonKind.FILE, f"it appends to {whole(path)}"),)
+            return None
+        if self._lacks_files_of_libraries(about) or self._lacks_removals(about):
             self._reasons = (Reason(ReasonKind.FILE, "an earlier release has not noted its files"),)
             return None
         found = self._cache.payload_for((head, tuple(buffers)))
@@ -461,8 +474,28 @@ class CachedCall:
         elif self._call.watched and isinstance(about, _AboutWithOutput):
             self.output = encode(*find(about.output, Findings))
         if about.files and (self._caching.with_output or self._call.watched):
-            self.output += encode(*map(_not_appended, appended_data(about.files)))
+            lacking = [path for path in appended_data(about.files) if path not in self._caching.kept_files]
+            self.output += encode(*map(_not_appended, lacking))
         return found
+
+    def _file_to_fill(self, about: _About) -> str:
+        """Return a file that the call has once created by appending, and for which it must run. Empty: none."""
+        caching = self._caching
+        intact = self._intact_files(about)
+        for each in about.filled:
+            path = readable(each.state.path)
+            if path in caching.kept_files or (each.is_export and caching.ignores_removals):
+                if path not in intact:
+                    return path
+            elif each.is_export:
+                return path
+        return ""
+
+    def _intact_files(self, about: _About) -> tuple[str, ...]:
+        """Return the files that the call has filled, and that still have exactly its rows."""
+        if not self._caching.may_fill:
+            return ()
+        return tuple([readable(each.state.path) for each in about.filled if not file_changes([each.state])])
 
     def _compared_files(self, about: _About) -> Collection[FileState]:
         caching = self._caching
@@ -485,6 +518,11 @@ class CachedCall:
 
     def watch(self, arguments: Arguments, variables: Context) -> Arguments:
         """Begin to observe the variables and the files of the function. Return the arguments."""
+        if self._caching.may_fill:
+            # The line above has left these in place for a hit, which has expired or was dropped since the lookup.
+            for path in self._caching.kept_files:
+                with suppress(OSError):
+                    Path(path).unlink()
         if self._key is not None:
             args, kwargs = arguments
             if self._call.function == SENT_FUNCTION:
@@ -512,6 +550,7 @@ class CachedCall:
         ran_s = runtime.monotonic() - self._began_s
         self._watch.stop()
         changed = self._key.end() or self._changed_argument()
+        filled = self._watch.note_filled_files() if self._caching.may_fill else []
         seen, made = self._watch.result(self._key.filled, self._key.reused), result.fingerprint()
         libraries = {name: version_of(name) for name in made.libraries}
         self._about = _About(
@@ -521,6 +560,8 @@ class CachedCall:
         if self.problem:
             return
         self._is_observed = True
+        if filled:
+            self._about = replace(self._about, filled=tuple(filled))
         if seen.untracked and self._caching.writes is not None:
             self._about = replace(self._about, databases=databases_after(self._caching.writes + self._job.writes))
         try:
@@ -603,6 +644,9 @@ class CachedCall:
             read, written = seen.read, seen.written
             if self._caching.ignores_removals:
                 written = Observed(tuple([each for each in about.files if each.aspect == "content"])).written
+                written += self._intact_files(about)
+                removed = tuple(map(readable, only_removed(about.files)))
+                note = replace(note, removed=removed, appended=Observed(tuple(logs_among(about.files))).written)
             note = msgspec.structs.replace(
                 note,
                 read=tuple(map(whole, read[:_MOST_FILES])),

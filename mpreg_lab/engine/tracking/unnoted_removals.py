@@ -1,0 +1,52 @@
+"""Tells from the code of a call whether it may have tried to remove a path that its cached result does not list.
+
+1.2.0 and earlier noted no removal that found nothing, as in the first run of `path.unlink(missing_ok=True)`. Such a
+result would stay a hit for good, while the lines below it append to the file.
+"""
+
+from __future__ import annotations
+
+import dis
+from collections.abc import Collection
+from types import CodeType, FunctionType
+
+from mpreg_lab.libraries import conventions
+from mpreg_lab.protocol.file_states import FileState
+from mpreg_lab.values.comparing.library_names import library_names
+from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.inspection.bytecode import with_inner
+from mpreg_lab.values.inspection.libraries import is_library
+
+_OPTIONS = frozenset(("missing_ok", "ignore_errors", "onerror", "onexc"))
+_OS_REMOVE = frozenset(("os.remove", "posix.remove", "nt.remove"))
+
+
+def may_have_missed_removal(parts: Parts, function_name: str, noted: Collection[FileState]) -> bool:
+    """Whether a call has a removal that goes on if its path is missing."""
+    if conventions.removes_files(function_name) and not any(each.is_output for each in noted):
+        return True
+    functions = [each for each in parts.references if type(each) is FunctionType]
+    own = [each for each in functions if not is_library(each.__globals__.get("__name__"))]
+    for code in (code for function in own for code in with_inner(function.__code__)):
+        # A temporary folder has a new name in each run, and the call has created it.
+        if any(map(conventions.makes_temporary_folder, code.co_names)):
+            continue
+        if _removes(code, parts) and _ignores_missing_path(code):
+            return True
+    return False
+
+
+def _removes(code: CodeType, parts: Parts) -> bool:
+    if any(map(conventions.removes_files, code.co_names)):
+        return True
+    # Lists have a method of this name too.
+    return "remove" in code.co_names and any(name in _OS_REMOVE for name, _ in library_names(parts))
+
+
+def _ignores_missing_path(code: CodeType) -> bool:
+    keywords = [each for each in code.co_consts if type(each) is tuple]
+    if "suppress" in code.co_names or not all(map(_OPTIONS.isdisjoint, keywords)):
+        return True
+    operations = " ".join(each.opname for each in dis.get_instructions(code))
+    # An `except` with a class, or a bare one.
+    return "CHECK_EXC_MATCH" in operations or "PUSH_EXC_INFO POP_TOP" in operations
