@@ -143,3 +143,57 @@ def test_items_that_append_different_rows_to_a_log_get_a_warning(notebook):
         "done = [trial(k) for k in (1, 2)]": False,
     }.items():
         assert ("'runs.csv' in any order" in " ".join(said(notebook, text))) == warns, text
+
+
+@pytest.mark.parametrize(
+    ("text", "count"),
+    [
+        (UNLINK + LOOP + "note('out.csv')", 3),
+        (f"gone = {UNLINK}first = add(0)\nsecond = add(first)", 2),
+        (UNLINK + "first = add(0)\nrest = [add(k + first) for k in range(3)]", 4),
+        ("shutil.rmtree('d', ignore_errors=True)\nPath('d').mkdir()\na = add(0, 'd')\nb = add(a, 'd')", 2),
+    ],
+)
+def test_each_step_that_appends_to_a_removed_file_adds_its_rows_again(notebook, text, count):
+    run(notebook, "def add(k, folder='.'): note(f'{folder}/out.csv'); return k + 1")
+
+    for _ in range(3):
+        statuses(notebook, text)
+
+        assert row_count(*Path().rglob("out.csv")) == count
+
+
+def test_rows_return_to_a_folder_that_one_call_removes_and_creates(notebook):
+    run(notebook, "def reset(version): shutil.rmtree('d', ignore_errors=True); Path('d').mkdir()")
+    run(notebook, "def add(k): note('d/out.csv'); return k + 1")
+
+    for version in (1, 2):
+        statuses(notebook, f"reset({version})\nfirst = add(0)\nsecond = add(first)")
+
+    assert row_count("d/out.csv") == 2
+
+
+@pytest.mark.parametrize(("removed", "path"), [("out", "out.txt"), ("fit.log", "fit.log")])
+def test_a_step_that_appends_to_another_file_or_to_a_log_stays_a_hit(notebook, removed, path):
+    run(notebook, f"def add(k): note({path!r}); return k + 1")
+
+    for _ in range(2):
+        statuses(notebook, f"Path({removed!r}).unlink(missing_ok=True)\nfirst = add(0)\nsecond = add(first)")
+
+    assert notebook.user_ns["run"].record.steps["second"].status == "cached"
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "with tempfile.NamedTemporaryFile(delete=False) as file: pass\n    Path(file.name).unlink(missing_ok=True)",
+        "Path('t').touch()\n    try: int('x')\n    except ValueError: pass\n    Path('t').unlink()",
+        "return rows.to_string(float_format='%.2f')",
+    ],
+)
+def test_a_release_keeps_the_hits_of_scratch_files_and_of_texts_with_options(notebook, monkeypatch, body):
+    run(notebook, f"import tempfile\ndef fit():\n    {body}")
+    text = "if len(rows):\n    fit()"
+    cache_as_released(notebook, monkeypatch, text)
+
+    assert statuses(notebook, text) == {"cached"}

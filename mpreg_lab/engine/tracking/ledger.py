@@ -469,6 +469,10 @@ class Ledger:
                     found[name] = replace(found[name], stamp=stamp_of(status))
         return [replace(state, is_output=True) for state in found.values()]
 
+    def removed_paths(self) -> list[str]:
+        """Return the files and folders that the call has removed, even if it has created them again."""
+        return sorted(map(readable, filter(None, self._removed.copy())))
+
     def _was_removed(self, name: str) -> bool:
         """Whether the call has removed a file, or a folder above it."""
         return not self._removed.isdisjoint((name, *map(str, PurePath(name).parents)))

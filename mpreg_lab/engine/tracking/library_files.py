@@ -61,7 +61,8 @@ def _has_only_options(following: Sequence[Instruction]) -> bool:
     """Whether a call plainly has no path, so that it returns a text, as `to_json(orient="records")` does."""
     constants = [*takewhile(lambda each: each.opname in ("LOAD_CONST", "KW_NAMES"), following)]
     is_called = following[len(constants)].opname in ("CALL", "CALL_KW")
-    return is_called and not any(type(value) is str and "." in value for _, value in constants)
+    texts = [value for _, value in constants if type(value) is str]
+    return is_called and not any("." in text and not text.startswith("%") for text in texts)  # "%.2f" is a format.
 
 
 def _given_path(following: Sequence[Instruction], function: FunctionType) -> str | None:

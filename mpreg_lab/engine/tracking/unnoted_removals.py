@@ -18,6 +18,7 @@ from mpreg_lab.values.inspection.bytecode import with_inner
 from mpreg_lab.values.inspection.libraries import is_library
 
 _OPTIONS = frozenset(("missing_ok", "ignore_errors", "onerror", "onexc"))
+_TEMPORARY_FILES = frozenset(("mkstemp", "NamedTemporaryFile"))
 _OS_REMOVE = frozenset(("os.remove", "posix.remove", "nt.remove"))
 
 
@@ -28,8 +29,8 @@ def may_have_missed_removal(parts: Parts, function_name: str, noted: Collection[
     functions = [each for each in parts.references if type(each) is FunctionType]
     own = [each for each in functions if not is_library(each.__globals__.get("__name__"))]
     for code in (code for function in own for code in with_inner(function.__code__)):
-        # A temporary folder has a new name in each run, and the call has created it.
-        if any(map(conventions.makes_temporary_folder, code.co_names)):
+        # A temporary path has a new name in each run, and the call has created it.
+        if any(map(conventions.makes_temporary_folder, code.co_names)) or _TEMPORARY_FILES.intersection(code.co_names):
             continue
         if _removes(code, parts) and _ignores_missing_path(code):
             return True
@@ -47,6 +48,12 @@ def _ignores_missing_path(code: CodeType) -> bool:
     keywords = [each for each in code.co_consts if type(each) is tuple]
     if "suppress" in code.co_names or not all(map(_OPTIONS.isdisjoint, keywords)):
         return True
-    operations = " ".join(each.opname for each in dis.get_instructions(code))
+    found = list(dis.get_instructions(code))
+    names = [each for each in found if each.opcode in dis.hasname]
+    offsets = [each.offset for each in names if each.argval == "remove" or conventions.removes_files(each.argval)]
+    guarded = dis.Bytecode(code).exception_entries  # type: ignore[attr-defined]
+    if not any(entry.start <= offset < entry.end for entry in guarded for offset in offsets):
+        return False
+    operations = " ".join(each.opname for each in found)
     # An `except` with a class, or a bare one.
     return "CHECK_EXC_MATCH" in operations or "PUSH_EXC_INFO POP_TOP" in operations

@@ -140,6 +140,10 @@ class FileWatch:
         for each in self._memoized:
             each.end()
 
+    def removed_paths(self) -> list[str]:
+        """See `Ledger.removed_paths`."""
+        return self._ledger.removed_paths()
+
     def note_filled_files(self) -> list[Filled]:
         """Return a list to which `result` adds the files that the call has created by appending."""
         self._ledger.filled = []

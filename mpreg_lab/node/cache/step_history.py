@@ -181,6 +181,8 @@ class RunNotes:
         self._history, self._run, self._record = history, run, record
         self.is_current, self._continues = is_current, continues
         self.claimed: list[str] = []
+        self.removed: tuple[str, ...] = ()
+        """See `Caching.removed`."""
         self._last: dict[StepName, Line | None] = {}
         self._now: dict[StepName, Line] = {}
         self._members = Counter[StepName]()
@@ -266,6 +268,7 @@ class RunNotes:
     def _write(self, key: int, name: StepName, options: Step, lookup: Lookup, *, is_hit: bool) -> None:
         """Write the note of a step, with the reasons why it ran."""
         note, line = lookup.note, line_of(name)
+        self.removed += note.removed
         if lookup.observed is not None or key in self._observed:
             self._observed[key] = lookup.observed
         if line not in self._last:

@@ -447,6 +447,8 @@ class RunCalls:
             caching = replace(caching, kept_files=watch.kept_by(step.name), ignores_removals=watch.ignores_removals)
         if watch is not None and step.name in watch.filling:
             caching = replace(caching, may_fill=True)
+        if watch is not None and not watch.ignores_removals and (removed := self._cache_notes().removed):
+            caching = replace(caching, removed=removed)
         if self._cell is not None and self._rows.needs[key]:
             caching = replace(caching, writes=self._earlier_writes.before(key))
         line = self._cell.of(step.name) if self._cell is not None and with_output else None

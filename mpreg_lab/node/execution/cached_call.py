@@ -447,7 +447,7 @@ class CachedCall:
             return None
         if self._lacks_files_of_items(about):
             return None
-        if about.filled and (path := self._file_to_fill(about)):
+        if about.files and (path := self._file_to_fill(about) or self._file_without_rows(about)):
             self._reasons = (Reason(ReasonKind.FILE, f"it appends to {whole(path)}"),)
             return None
         if self._lacks_files_of_libraries(about) or self._lacks_removals(about):
@@ -488,6 +488,21 @@ class CachedCall:
                 if path not in intact:
                     return path
             elif each.is_export:
+                return path
+        return ""
+
+    def _file_without_rows(self, about: _About) -> str:
+        """Return a file to which the call appends, and which an earlier line has removed. Empty: none.
+
+        That it exists proves nothing, because another step may have created it again.
+        """
+        caching = self._caching
+        for each in logs_among(about.files) if caching.removed else ():
+            path = readable(each.path)
+            if path in caching.kept_files or path.endswith(".log"):  # Messages are not worth a computation.
+                continue
+            place = PurePath(os.path.realpath(path))
+            if any(map(place.is_relative_to, map(os.path.realpath, caching.removed))):
                 return path
         return ""
 
@@ -647,6 +662,11 @@ class CachedCall:
                 written += self._intact_files(about)
                 removed = tuple(map(readable, only_removed(about.files)))
                 note = replace(note, removed=removed, appended=Observed(tuple(logs_among(about.files))).written)
+            elif self._call.watched and not self._caching.fan_out:  # Each later call gets them, so items are too many.
+                gone = [readable(each.path) for each in about.files if each.is_output and not each.value]
+                if self._watch is not None:
+                    gone += self._watch.removed_paths()
+                note = replace(note, removed=tuple(dict.fromkeys(gone))[:_MOST_FILES])
             note = msgspec.structs.replace(
                 note,
                 read=tuple(map(whole, read[:_MOST_FILES])),
