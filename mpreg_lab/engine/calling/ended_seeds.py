@@ -33,7 +33,8 @@ from mpreg_lab.workflow.steps.notices import NoticeKind
 from mpreg_lab.workflow.steps.wrappers import name_of
 
 from . import polars_seeds, seed_watch
-from .fresh_generators import has_lasting_seed, renewals
+from .fresh_generators import has_lasting_seed, is_polars_undrawn, renewals
+from .generators import seeded_by_running_steps
 from .known_functions import Known
 from .seeded_imports import mark_of
 
@@ -105,6 +106,7 @@ class EndedSeeds:
         self._marks = _marks()
         self._were_set = set(GLOBAL_GENERATORS) if is_any_step_seeded() else seed_watch.set_under_open_watches()
         """The generators whose changes need not be draws without a seed. Other threads count too."""
+        self._were_set |= seeded_by_running_steps()
         self._is_seeded: dict[str, bool] = {}
         """For each generator that the work has set, whether the last call was a fixed seed."""
         self._helpers: dict[str, str] = {}
@@ -172,6 +174,9 @@ class EndedSeeds:
     def _note_draw(self, name: str) -> None:
         """Note that the work has drawn from a generator as it has found it."""
         seed = _latest.get(name)
+        may_miss = name in (self._work.earlier or ()) or (seed is not None and seed.is_unused)
+        if name == POLARS and may_miss and is_polars_undrawn():  # Other libraries have `sample` and `shuffle` too.
+            return
         is_missed = False
         if seed is not None:
             is_own = seed.is_of_cached_helper or (seed.loop is not None and seed.loop == self._loop)

@@ -92,6 +92,9 @@ class _OfTorch:
 class _OfPolars:
     """The generator of polars, whose state cannot be read. To set it takes a microsecond."""
 
+    fresh_seed: int | None = None
+    """The seed with which the running work has begun. None: it shares the generator with other work."""
+
     def __init__(self, module: Any) -> None:
         self._module = module
 
@@ -99,7 +102,8 @@ class _OfPolars:
         return has_lasting_seed("polars")
 
     def renew(self) -> None:
-        self._module.set_random_seed(int.from_bytes(os.urandom(8)))
+        _OfPolars.fresh_seed = int.from_bytes(os.urandom(8))
+        self._module.set_random_seed(_OfPolars.fresh_seed)
 
 
 _KINDS: dict[str, Callable[[Any], _Generator]] = {
@@ -124,6 +128,7 @@ def begin_work(work: Hashable, *, continues: bool) -> None:
         continues: Whether the call continues the previous one of this work, as the next line of a program does.
     """
     with seeding_lock:
+        _OfPolars.fresh_seed = None
         if not _running and not continues:
             _renew(_KINDS)
         _running.add(work)
@@ -139,6 +144,20 @@ def end_seeds(names: Collection[str]) -> None:
     if len(_running) > 1 and not is_any_step_seeded():
         with seeding_lock:
             _renew(set(names) - seeded_by_running_steps() - seed_watch.set_under_open_watches())
+
+
+def is_polars_undrawn() -> bool:
+    """Whether the running work has certainly not drawn from the generator of polars. This may renew the generator."""
+    with seeding_lock:
+        polars = imported("polars")
+        if polars is None or _OfPolars.fresh_seed is None:
+            return False
+        numbers = polars.Series(range(20))
+        found = numbers.shuffle()
+        polars.set_random_seed(_OfPolars.fresh_seed)
+        first = numbers.shuffle()
+        _renew(["polars"])
+        return bool(found.equals(first))
 
 
 def has_lasting_seed(name: str) -> bool:

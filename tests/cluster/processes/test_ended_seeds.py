@@ -258,3 +258,36 @@ def test_a_seed_of_polars_stays_only_if_an_import_has_set_it(tmp_path, monkeypat
         cluster.submit(script.seed).result()
         assert cluster.submit(script.pick).result() not in expected
         assert said(capsys).count(MISSED) == 1
+
+
+def test_only_a_real_draw_of_polars_misses_its_seed(node, capsys):
+    node.submit(lambda: pl.set_random_seed(1)).result()
+
+    node.submit(lambda: random.Random(1).sample(range(9), 2)).result()
+    list(node.map(lambda n: np.random.default_rng(n).shuffle([1, 2]), range(3)))
+    assert said(capsys) == ""
+    node.submit(lambda: pl.Series(range(9)).sample(2).to_list()).result()
+    assert said(capsys).count(MISSED) == 1
+
+
+def test_the_draws_of_a_seeded_call_do_not_count_for_a_later_call_beside_it(tmp_path, capsys):
+    def reach(name, awaited):
+        (tmp_path / name).touch()
+        until((tmp_path / awaited).exists)
+
+    def simulate():
+        np.random.seed(2)
+        reach("seeded", "started")
+        np.random.random()
+        reach("drawn", "ended")
+
+    with LocalCluster(1, processes=True, slots=2) as cluster:
+        loaded = cluster.submit(user.load, 1)
+        loaded.result()
+        beside = cluster.submit(simulate)
+        until((tmp_path / "seeded").exists)
+        cluster.submit(lambda _: reach("started", "drawn"), loaded).result()
+        (tmp_path / "ended").touch()
+        beside.result()
+
+    assert MISSED not in said(capsys)
