@@ -17,6 +17,7 @@ from mpreg_lab.workflow.warning_places import OWN_PLACE
 Output = Mapping[str, Any]
 
 _PLACE = r"lines? \d[^\n]*?"
+SEED_WARNING = r"RuntimeWarning: .*(?:because a seed ends with its work|seeds the global generator of polars on each)"
 NOTES = (
     # Advice on speed.
     r"The arguments took .* before the run, one after another:",
@@ -42,6 +43,7 @@ NOTES = (
     r"Checking the cache: .* with all side effects\.",
     r"The notebook keeps its old .*\. For the new value, ",
     # Warnings that a result may differ. The result itself is compared.
+    rf".*{SEED_WARNING}",
     rf"{_PLACE} follow th(?:e|at) seed as in plain Python",
     rf"{_PLACE} run the lines? in a plain cell, or use %%mpreg_parallel",
     rf"{_PLACE} may be a view of '\w+' in Python, but is a copy here",

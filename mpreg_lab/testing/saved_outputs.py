@@ -14,7 +14,7 @@ from typing import Any
 
 from mpreg_lab.client.runs.nbval_hints import HINTS
 
-from .saved_messages import Output, changed, without_messages
+from .saved_messages import SEED_WARNING, Output, changed, without_messages
 from .saved_prints import is_same_in_view, with_cut_tables, with_overwritten_lines
 from .saved_views import ADDED, FIRST_LINE, SavedView, is_divided_differently, leave_out_stages, read_view
 
@@ -151,6 +151,8 @@ class CellComparison:
         if _IN_PROGRESS.search(new.headline):  # nbval does not see the update at the end of a detached run.
             vars(saved).update(vars(new))
             return
+        if any(re.search(SEED_WARNING, text) for text in (*new.printed, *saved.printed)):
+            new.printed = saved.printed = []  # Which step has this warning depends on where the steps have run.
         if hints is None:  # The run is not that of a cell.
             return
         is_divided = is_divided_differently(new, saved)

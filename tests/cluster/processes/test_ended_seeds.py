@@ -8,9 +8,11 @@ from types import SimpleNamespace
 import numpy as np
 import polars as pl
 import pytest
+from nbformat.v4 import new_output
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
+from mpreg_lab.testing.saved_outputs import CellComparison
 from tests.support.waiting import until
 
 CODE = """
@@ -291,3 +293,23 @@ def test_the_draws_of_a_seeded_call_do_not_count_for_a_later_call_beside_it(tmp_
         beside.result()
 
     assert MISSED not in said(capsys)
+
+
+def test_nbval_passes_outputs_that_were_saved_without_the_warning(nodes, node, capsys):
+    compare = CellComparison(lambda new, saved: new == saved)
+    nodes.register(lambda n: n + int(random.random()), name="jitter")
+
+    def outputs(n, prepare):
+        node.submit(prepare, 1).result()
+        node.submit("jitter", n).result()
+        node.submit(prepare, 1).result()
+        run = nodes.run(Workflow([Step("a", "jitter", (n,), resources=["a"])]))
+        view = new_output("display_data", data={"text/html": run._bundle()["text/html"]})
+        return [new_output("stream", text=said(capsys)), view]
+
+    saved = outputs(1, user.calm)
+    new = outputs(1, user.seed_all)
+
+    assert all(MISSED in str(output) for output in new)
+    assert compare(new, saved)
+    assert not compare(outputs(2, user.seed_all), saved)
