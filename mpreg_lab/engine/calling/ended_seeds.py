@@ -151,10 +151,11 @@ class EndedSeeds:
             return
         self._known.missed_seed_in = self._run
         name, origin = min(missed.items())
+        verb = "may have drawn" if name == POLARS else "has drawn"  # Beside other work, only its code tells.
         warn_of_step(
             NoticeKind.SHARED_GENERATORS,
             (name, "ended seed"),
-            f"{name_of(function)}() has drawn from the global generator of {name} without the seed that {origin} has "
+            f"{name_of(function)}() {verb} from the global generator of {name} without the seed that {origin} has "
             "set, because a seed ends with its work on a node. Set the seed in each call that draws"
             + ("" if name == POLARS else ", or use seed="),
             RuntimeWarning,
