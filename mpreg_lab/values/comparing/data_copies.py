@@ -97,6 +97,8 @@ def _has_only_data(kind: type) -> bool:
     if is_library(module_of(kind)):
         return kind is Missing or module_of(kind) in ("abc", "functools", "typing") or _is_of_data(module_of(kind))
     for name, member in vars(kind).copy().items():
+        if name == "__annotate_func__":  # From Python 3.14 on, the compiler makes it for the annotations.
+            continue
         if isinstance(member, FunctionType):
             if not _is_generated(member):
                 return False
