@@ -93,12 +93,18 @@ class StepFigures:
         self.open: OrderedDict[Any, Any] = OrderedDict()
         self.shown: list[Part] = []
         self.has_cleared = False
+        self._has_asked_painter = False
         found = place_of_step()
         self._run = RunId("")
         self._key = 0
         if found is not None:
             self._run = found[0][0]
             self._key = found[1][1]
+
+    @property
+    def are_used(self) -> bool:
+        """Whether the step may have drawn or displayed something. Listing the open figures does not count."""
+        return bool(self.open or self.shown or self.has_cleared or self._has_asked_painter)
 
     def close(self) -> list[Figure | Text]:
         """Close the open figures, and return their parts."""
@@ -108,10 +114,12 @@ class StepFigures:
 
     def part_for(self, figure: Any) -> Figure | Text:
         """See `Painter.output_for`."""
+        self._has_asked_painter = True
         return painter.output_for(figure, self._run, self._key)
 
     def may_display(self) -> bool:
         """See `Painter.may_display`."""
+        self._has_asked_painter = True
         return painter.may_display(self._run, self._key)
 
     def added_to(self, printed: str) -> str:

@@ -113,7 +113,7 @@ class Printed:
     @property
     def has_figures(self) -> bool:
         """Whether the step may have drawn or displayed something."""
-        return self._figures is not None
+        return self._figures is not None and self._figures.are_used
 
     def show_figures(self) -> None:
         """Close the open figures, and give them their place in the output. Their images do not count for the limit."""

@@ -148,6 +148,7 @@ def test_a_rest_that_was_cached_without_excerpts_stays_a_hit(notebook, monkeypat
 @pytest.mark.parametrize("form", ["loop", "loop over a result"])
 def test_a_loop_that_a_job_has_cached_is_a_hit_with_its_prints_and_its_items(notebook, form):
     notebook.begin(SETUP + FILES + "from mpreg_lab import parse_workflow")
+    notebook.run("import matplotlib.pyplot")  # Nodes on threads then look for figures, although the loop draws none.
     notebook.shell.user_ns["text"] = READING[form]
     notebook.run("from mpreg_lab.workflow.cache_options import with_cache")
     assert notebook.run("cluster.run(with_cache(parse_workflow(text, globals()).workflow))").error is None
