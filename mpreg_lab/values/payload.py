@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from typing import Any
 
 from mpreg_lab.errors import MpregError, NotEnoughMemoryError, UnserialisableResultError
+from mpreg_lab.support.pickle_buffers import buffer_of
 from mpreg_lab.types import SCALARS, StepName
 from mpreg_lab.workflow.model import Ref, follow, substitute
 
@@ -505,7 +506,7 @@ class Separate:
 
     def __reduce__(self) -> tuple[Any, ...]:
         head, buffers = self.pack()
-        return _load_separate, (head, tuple(map(pickle.PickleBuffer, buffers)), self._otherwise)
+        return _load_separate, (head, tuple(map(buffer_of, buffers)), self._otherwise)
 
 
 def _load_separate(head: bytes, buffers: tuple[Any, ...], otherwise: Callable[[MpregError], Any]) -> Any:

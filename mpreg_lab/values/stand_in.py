@@ -5,6 +5,8 @@ from __future__ import annotations
 from pickle import PickleBuffer
 from typing import Any
 
+from mpreg_lab.support.pickle_buffers import buffer_of
+
 from .unpickling import Packed
 
 
@@ -24,4 +26,4 @@ class StandIn:
 
 def as_buffers(packed: Packed) -> list[PickleBuffer]:
     """Return the head and the buffers of a packed value so that another pickle refers to them without copies."""
-    return list(map(PickleBuffer, (packed[0], *packed[1])))
+    return list(map(buffer_of, (packed[0], *packed[1])))

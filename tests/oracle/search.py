@@ -158,7 +158,8 @@ def _run_kernel(folder: Path, programs: list[Program], session: int, findings: F
         )
     lines = [json.loads(line) for line in (folder / "results").read_text().splitlines()]
     end = f"the kernel ended with {ended.returncode}:\n{(folder / 'output').read_text(errors='replace')[-12000:]}"
-    if len(lines) < 2:
+    # A crash between two programs belongs to neither, and must not go unnoticed.
+    if len(lines) < 2 or (ended.returncode and "difference" in lines[-1]):
         raise RuntimeError(end)
     findings.package = lines[0]["package"]
     findings.took_s |= {line["seed"]: line["took_s"] for line in lines if "took_s" in line}

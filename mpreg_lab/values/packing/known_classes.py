@@ -14,6 +14,7 @@ from types import SimpleNamespace
 from typing import Any
 from weakref import WeakValueDictionary
 
+from mpreg_lab.support.pickle_buffers import buffer_of
 from mpreg_lab.values.comparing.hashing import digest_of
 from mpreg_lab.values.copies.reducers import reduce_exception, reducer_of
 from mpreg_lab.values.inspection.libraries import is_always_code, module_of, unimportable
@@ -95,7 +96,7 @@ class KnownClasses:
             head, buffers = pack_by_value(value, _code_pickler())
         finally:
             _classes.reset(token)
-        return bytes(head), list(map(pickle.PickleBuffer, buffers))
+        return bytes(head), list(map(buffer_of, buffers))
 
 
 class _Classes:

@@ -14,6 +14,7 @@ from types import FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 from weakref import WeakMethod, WeakValueDictionary
 
+from mpreg_lab.support.pickle_buffers import view_of
 from mpreg_lab.values.copies.class_rules import package_of, rules_of
 from mpreg_lab.values.copies.closures import has_own_function, reduce_function
 from mpreg_lab.values.copies.handles import has_finalizer, is_mapped, is_resource_class, is_shared_ctypes
@@ -172,7 +173,7 @@ class LocalPickle:
         self.head.append(memoryview(part))
 
     def _add_buffer(self, buffer: pickle.PickleBuffer) -> None:
-        self.buffers.append(buffer.raw())
+        self.buffers.append(view_of(buffer))
 
 
 class _InMemory(NamedTuple):

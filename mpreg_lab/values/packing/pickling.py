@@ -10,6 +10,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 from weakref import getweakrefcount
 
+from mpreg_lab.support.pickle_buffers import view_of
 from mpreg_lab.values.copies.handles import has_finalizer, reduce_resource
 from mpreg_lab.values.copies.reducers import reduce_exception, reducer_of
 from mpreg_lab.values.inspection.libraries import is_always_code, module_of, unimportable
@@ -217,7 +218,7 @@ def _dump(
         numbering = _extended(_WithNumbers, pickler)(file, 5, buffer_callback=take)
         numbering.number_of = number_of
         numbering.dump(value)
-        return with_names(file.getvalue()), tuple([buffer.raw() for buffer in buffers])
+        return with_names(file.getvalue()), tuple(map(view_of, buffers))
     pickler(file, 5, buffer_callback=take).dump(value)
     head = file.getvalue()
     if has_nan(head):
@@ -225,7 +226,7 @@ def _dump(
         buffers.clear()
         _extended(KeepsNans, pickler)(file, 5, buffer_callback=take).dump(value)
         head = with_names(file.getvalue())
-    return head, tuple([buffer.raw() for buffer in buffers]) if buffers else ()
+    return head, tuple(map(view_of, buffers)) if buffers else ()
 
 
 def is_inline(buffers: list[pickle.PickleBuffer], inline_bytes: int, buffer: pickle.PickleBuffer) -> bool:
