@@ -8,7 +8,6 @@ from contextlib import ExitStack
 from typing import Any
 
 from mpreg_lab.errors import MpregError, NotEnoughMemoryError, UnserialisableResultError
-from mpreg_lab.support.pickle_buffers import buffer_of
 from mpreg_lab.types import SCALARS, StepName
 from mpreg_lab.workflow.model import Ref, follow, substitute
 
@@ -25,6 +24,7 @@ from .packing.code_pickling import _cached, _made_code, _set_class_state, code_p
 from .packing.error_pickling import _load_error, _set_state, add_note, message_of, notes_of, pack_error
 from .packing.moved_values import LocalPickle, MovedValue, NoRoomError, Write
 from .packing.pickling import are_mainly_buffers, pack_by_value, pack_value
+from .pickle_buffers import buffer_of
 from .shared_memory import SHARED_BYTES
 from .unpickling import Packed, load_with, loads
 

@@ -5,8 +5,7 @@ from __future__ import annotations
 from pickle import PickleBuffer
 from typing import Any
 
-from mpreg_lab.support.pickle_buffers import buffer_of
-
+from .pickle_buffers import buffer_of
 from .unpickling import Packed
 
 

@@ -14,10 +14,10 @@ from types import SimpleNamespace
 from typing import Any
 from weakref import WeakValueDictionary
 
-from mpreg_lab.support.pickle_buffers import buffer_of
 from mpreg_lab.values.comparing.hashing import digest_of
 from mpreg_lab.values.copies.reducers import reduce_exception, reducer_of
 from mpreg_lab.values.inspection.libraries import is_always_code, module_of, unimportable
+from mpreg_lab.values.pickle_buffers import buffer_of
 from mpreg_lab.values.unpickling import load_plain, loads
 
 from .code_pickling import code_pickler

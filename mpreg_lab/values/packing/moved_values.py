@@ -14,12 +14,12 @@ from types import FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 from weakref import WeakMethod, WeakValueDictionary
 
-from mpreg_lab.support.pickle_buffers import view_of
 from mpreg_lab.values.copies.class_rules import package_of, rules_of
 from mpreg_lab.values.copies.closures import has_own_function, reduce_function
 from mpreg_lab.values.copies.handles import has_finalizer, is_mapped, is_resource_class, is_shared_ctypes
 from mpreg_lab.values.inspection.libraries import is_of_library, module_of
 from mpreg_lab.values.mappings import Region, place_of
+from mpreg_lab.values.pickle_buffers import view_of
 from mpreg_lab.values.unpickling import Packed
 
 from .nans import NAN, KeepsNans, with_names

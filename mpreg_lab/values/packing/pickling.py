@@ -10,10 +10,10 @@ from types import FunctionType, ModuleType
 from typing import Any
 from weakref import getweakrefcount
 
-from mpreg_lab.support.pickle_buffers import view_of
 from mpreg_lab.values.copies.handles import has_finalizer, reduce_resource
 from mpreg_lab.values.copies.reducers import reduce_exception, reducer_of
 from mpreg_lab.values.inspection.libraries import is_always_code, module_of, unimportable
+from mpreg_lab.values.pickle_buffers import view_of
 from mpreg_lab.values.unpickling import Packed
 
 from .blame import LEAVES, blame
