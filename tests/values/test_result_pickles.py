@@ -95,3 +95,12 @@ def test_only_real_sets_keep_a_table_from_being_pickled():
         assert pickle_table(pd.DataFrame({"a": [[0], cell]})) is None, cell
     for cell in ([1], [pickle.dumps(({1, 9}, frozenset((1, 9))), 5)]):
         assert pickle_table(pd.DataFrame({"a": [[0], cell]})) is not None, cell
+
+
+def test_a_set_in_the_code_of_a_class_does_not_keep_a_table_from_being_pickled():
+    class Word:
+        def is_article(self):
+            return self.text in {"a", "the"}
+
+    assert pickle_table(pd.DataFrame({"a": [[0], [Word()]]})) is not None
+    assert pickle_table(pd.DataFrame({"a": [[frozenset(["a", "the"])], [Word()]]})) is None

@@ -15,7 +15,7 @@ import pickle
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from types import FunctionType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from mpreg_lab.support.frames import without_collections
@@ -184,7 +184,10 @@ class _ForRequest:
         if not any(opcodes.search(head) for opcodes in _SET_OPCODES):
             return False
         with without_collections():
-            return any(type(each) in (set, frozenset) and len(each) > 1 for _, each in self.memo.copy().values())
+            met = [each for _, each in self.memo.copy().values() if type(each) in (set, frozenset, CodeType)]
+        # `x in {1, 2}` puts a set into the code of a method, where it is no part of the data.
+        in_code = {id(constant) for each in met if type(each) is CodeType for constant in each.co_consts}
+        return any(type(each) is not CodeType and len(each) > 1 and id(each) not in in_code for each in met)
 
 
 def _pickled(request: _Request, *, by_value: bool) -> ResultPickle | None:
