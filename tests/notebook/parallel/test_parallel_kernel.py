@@ -119,9 +119,12 @@ def test_the_line_appears_while_the_notebook_runs_the_first_iteration(kernel):
 
     def stop_at_the_line(message):
         line = message["content"].get("data", {}).get("state", {}).get("line", {})
-        if "for k: 3 of 4 done" in line.get("headline", "") and not lines:
+        if "for k: 3 of 4 done" in line.get("headline", ""):
             lines.append(line)
-            manager.interrupt_kernel()
+            # After two updates at most, a thread is started for the others. On Linux, the thread that starts it can
+            # take a signal of that moment, and Python then does not wake the main thread from its sleep.
+            if len(lines) == 3:
+                manager.interrupt_kernel()
 
     # Without a cluster, a loop begins in the notebook.
     outputs_of(client, "import mpreg_lab\nfor each in mpreg_lab.running_clusters():\n    each.stop()")
