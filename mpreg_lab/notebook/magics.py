@@ -280,7 +280,7 @@ class WorkflowCell:
         record.end(RunStatus.DONE, runtime.time() - self._began_at)
         record.add_notices(as_notices(NoticeKind.CODE, self.doubts))
         record.add_notices(as_notices(NoticeKind.OUTDATED, self._outdated))
-        self._notebook.names[out] = RunWithoutSteps(record, self._outcome)
+        self._notebook.names[out] = RunWithoutSteps(record, self._outcome, self._text)
 
     def _built(self, name: str, assigns: bool, history: weakref.ref[Runs] | None) -> BuiltCell:
         """Return the cell as later cells know it, and warn of the outdated names that it uses."""

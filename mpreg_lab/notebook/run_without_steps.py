@@ -16,10 +16,15 @@ class RunWithoutSteps(SavedRun):
     done = True
     exception = None
 
-    def __init__(self, record: RunRecord, outcome: Outcome) -> None:
+    def __init__(self, record: RunRecord, outcome: Outcome, source: str) -> None:
         names = [name for name in outcome.values if name.isidentifier() and name not in outcome.imported]
         super().__init__(record, {name: outcome.values[name] for name in names})
         self.errors: dict[str, Exception] = {}
+        self._source = source
+
+    @property
+    def _source_text(self) -> str:
+        return self._source
 
     def wait(self, timeout: float | None = None) -> Self:
         """Return the run, which has ended."""

@@ -76,5 +76,6 @@ def test_a_cell_without_steps_replaces_the_earlier_run(notebook):
         assert (kept.results, kept.status, len(kept.frame())) == (results, "done", 0), text
         assert kept.from_json(kept.to_json()).status == "done"
         assert "0 steps" in kept.to_html()
+        assert text in kept.to_html()
         with pytest.raises(WorkflowError, match="Run the cell again"):
             kept.rerun(from_step="n")
