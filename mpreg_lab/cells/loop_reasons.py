@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from enum import Enum
 
+from mpreg_lab.workflow.cell_lines import PROBABLY_BRIEF
+
 
 class Cause(Enum):
     """A rule that keeps a loop whole, with the words that follow "one step, because"."""
@@ -28,7 +30,7 @@ class Cause(Enum):
     CONDITION = "a condition decides which calls it makes"
     SEVERAL_LEVELS = "its calls are in several loops or branches"
     NESTED_CALLS = "its calls are inside another statement"
-    NO_KNOWN_WORK = "none of its calls is known to be slow. %%mpreg_parallel measures them"
+    NO_KNOWN_WORK = PROBABLY_BRIEF
 
     # An iteration may depend on those before it.
     CARRIED = "{!r} depends on earlier lines or iterations"

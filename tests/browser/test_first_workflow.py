@@ -41,6 +41,7 @@ def test_the_first_cell_of_the_readme_runs_its_loop_as_parallel_steps(lab: Lab):
     assert lab.finished()
     for step in ("scores[0]", "scores[1]", "scores[2]", "best"):
         expect(view.get_by_role("button", name=step).first).to_be_visible()
+    assert "one step:" not in view.text_content()
 
     view.get_by_role("tab", name="Results").click()
     expect(view.get_by_role("tabpanel")).to_contain_text("0.98")

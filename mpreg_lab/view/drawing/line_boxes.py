@@ -10,6 +10,7 @@ import msgspec
 from mpreg_lab.view.formats.style import BOLD, duration, line, text_width
 from mpreg_lab.view.summaries.long_cells import caption_at, took_s, whole_code
 from mpreg_lab.view.summaries.reasons import reason_on_box
+from mpreg_lab.workflow.cell_lines import PROBABLY_BRIEF
 from mpreg_lab.workflow.record import RunRecord
 
 from .fitting import Needs, shorten_code, wrapped
@@ -89,8 +90,8 @@ def line_content(record: RunRecord, rows: Sequence[int], subject: str, *, is_min
     notes = []
     if caption is not None and caption.below == caption.place:
         code = f"{code} {line(caption.place)}"
-    if caption is not None and caption.why_whole:
-        notes.append(why_whole(record, rows[0]))
+    if whole := why_whole(record, rows[0]):
+        notes.append(whole)
     if resources:
         notes.append("@ " + ", ".join(resources[:3]))
     if reason:
@@ -101,7 +102,7 @@ def line_content(record: RunRecord, rows: Sequence[int], subject: str, *, is_min
 def why_whole(record: RunRecord, row: int) -> str:
     """Return the note on a loop whose items have no steps. Empty for other lines."""
     caption = caption_at(record, row)
-    if caption is None or not caption.why_whole:
+    if caption is None or caption.why_whole in ("", PROBABLY_BRIEF):
         return ""
     return f"{'in order' if record.table.node[row] == 'notebook' else 'one step'}: {caption.why_whole}"
 

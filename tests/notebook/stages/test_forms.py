@@ -173,6 +173,15 @@ def test_the_box_of_a_whole_loop_has_its_reason(notebook):  # noqa: F811
     assert ">one step: it has `break`<" in svg(page_scene(record), record)
 
 
+def test_a_loop_without_known_work_has_its_reason_only_in_the_tooltip(notebook):  # noqa: F811
+    record = compare(notebook, WHOLE["only libraries"][0], OTHERS)._drawn
+
+    picture = svg(page_scene(record), record)
+
+    assert "one step:" not in picture
+    assert "One step, because none of its calls is known to be slow" in picture
+
+
 def test_a_stage_has_its_code_as_written_and_a_brief_one_has_its_source(notebook):  # noqa: F811
     cell = 'out = []\nfor n in months:\n t = load(int("1") * n)\n t = clean(t)\n out.append(t["sold"].sum())'
 
