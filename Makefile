@@ -67,7 +67,7 @@ docs: install
 lite: install
 	$(RUN) scripts.lite build/lite
 
-# Measures for about an hour and a half, and writes the figures into the README and the manual. Nothing else should run.
+# Measures for about 70 minutes, and writes the figures into the README and the manual. Nothing else should run.
 ONLY ?= cells everyday loops speed memory unchanged slow_link comparison
 bench: $(READY)
 	$(if $(filter cells,$(ONLY)),$(RUN) uv pip install --quiet --constraint constraints.txt statsmodels)
