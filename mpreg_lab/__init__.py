@@ -104,7 +104,7 @@ __all__ = [
     "validate",
 ]
 
-__version__ = "1.3.0"
+__version__ = "1.4.0.dev0"
 
 _MODULES = {
     "client.aio": ("AsyncClient",),
