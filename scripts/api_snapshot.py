@@ -2,7 +2,8 @@
 
 The public interface is what `__all__` and support/public.py list, the fixtures of the pytest plugin, the magics, the
 options of steps and the command line. Each release adds a snapshot, and tests/compatibility/test_api.py compares the
-code with all of them. Those up to 0.3.0 also have the plumbing of their time.
+code with all of them. A snapshot also has the names of the plumbing of public classes, because programs can use any
+member without an underscore.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from mpreg_lab.support.public import MODULES, public_members
+from mpreg_lab.support.public import MEMBERS, MODULES, public_members
 
 Entry = dict[str, Any]
 """What programs can rely on for one name: its "kind", and details such as "parameters"."""
@@ -33,6 +34,8 @@ _RETURNED = (
 """Classes whose instances programs receive, but do not create."""
 _NOT_CREATED = tuple(f"mpreg_lab.{name}" for name in ("CallFuture", "CallOptions", "MapResults", "OpenRun", "Run"))
 """The same, except that snapshots up to 0.3.0 may have their parameters."""
+_PLUMBING = "plumbing"
+"""The kind of a member of which only the name is compared."""
 _COMPUTED = "..."
 """Stands for a default that is not a constant."""
 _SPECIAL_METHODS = frozenset(
@@ -67,16 +70,23 @@ def listed_names() -> set[str]:
 
 
 def listed_api() -> Snapshot:
-    """Describe the public names, and the public members of those that are classes."""
+    """Describe the public names, and the members of those that are classes."""
     snapshot: Snapshot = {}
-    for name in listed_names():
+    unlisted = _unlisted_classes()
+    for name in listed_names() | unlisted:
         value = _find(name)
         members = public_members(value) | _SPECIAL_METHODS if inspect.isclass(value) else set()
         kept = {name, *(f"{name}.{member}" for member in members)}
-        snapshot |= {key: entry for key, entry in describe(name, value).items() if key in kept}
-        if name in _NOT_CREATED:
+        snapshot |= {key: entry if key in kept else {"kind": _PLUMBING} for key, entry in describe(name, value).items()}
+        if name in _NOT_CREATED or name in unlisted:
             snapshot[name].pop("parameters", None)
     return snapshot
+
+
+def _unlisted_classes() -> set[str]:
+    """Return the classes with public members that programs reach only through other objects."""
+    listed = {base for value in map(_find, listed_names()) if inspect.isclass(value) for base in value.__mro__}
+    return {f"mpreg_lab.{path}" for path in MEMBERS if _find(f"mpreg_lab.{path}") not in listed}
 
 
 def _find(name: str) -> Any:
@@ -279,6 +289,8 @@ _WIDER_COUNTS = {"1": "1?+*", "?": "?*", "+": "+*", "*": "*"}
 
 
 def _changes(old: Entry, new: Entry) -> Iterator[str]:
+    if old["kind"] == _PLUMBING:
+        return
     if old["kind"] != new["kind"]:
         yield f"was {old['kind']}, is {new['kind']}"
         return

@@ -180,3 +180,14 @@ def test_map_results_accepts_both_released_names_of_its_parameter(cluster):
     second = cluster.map(abs, [-3])
     with deprecated(line="MapResults", replacement="mapping"):
         assert list(MapResults(loop=second._loop)) == [3]
+
+
+def test_the_doubts_of_a_record_are_the_sentences_of_its_notices(cluster):
+    run = cluster.run(WORKFLOW)
+
+    with pytest.warns(DeprecationWarning, match="Run.notices"):
+        assert run.record.doubts == ()
+    with pytest.warns(DeprecationWarning, match="Run.notices"):
+        run.record.doubts = ["line 2 may differ"]
+    with pytest.warns(DeprecationWarning, match="Run.notices"):
+        assert run.record.copy().doubts == [notice.text for notice in run.notices] == ["line 2 may differ"]

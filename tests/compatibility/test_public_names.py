@@ -45,11 +45,22 @@ def test_each_member_of_a_public_class_is_listed_as_public_or_as_plumbing():
     assert not found, "Begin these with an underscore, or list them in mpreg_lab/support/public.py or in plumbing.txt"
 
 
-def test_a_new_member_is_noticed_and_neither_shown_nor_frozen(monkeypatch):
+def test_a_new_member_is_noticed_and_not_public(monkeypatch):
     monkeypatch.setattr(SavedRun, "brand_new", lambda self: None, raising=False)
 
     assert undecided(Run) == {"brand_new"}
-    assert "mpreg_lab.Run.brand_new" not in listed_api()
+    assert listed_api()["mpreg_lab.Run.brand_new"] == {"kind": "plumbing"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "member"), [("RunRecord", "add_fault"), ("client.runs.saved_run.OtherRun", "on_change")]
+)
+def test_a_snapshot_notices_the_loss_of_plumbing_and_of_a_member_of_an_unlisted_class(monkeypatch, kind, member):
+    snapshot = listed_api()
+
+    monkeypatch.delattr(pkgutil.resolve_name(f"mpreg_lab.{kind}"), member)
+
+    assert breaks(snapshot, current(snapshot)) == [f"mpreg_lab.{kind}.{member}: is gone"]
 
 
 def test_each_listed_member_exists():
@@ -100,7 +111,8 @@ def test_a_new_snapshot_has_only_listed_names_and_holds():
         "mpreg_lab.Run.__getitem__",
         "| retry",
     } <= snapshot.keys()
-    assert not {"mpreg_lab.OpenRun.tick", "mpreg_lab.Client.submitter", "mpreg_lab.errors.require"} & snapshot.keys()
+    assert snapshot["mpreg_lab.OpenRun.tick"] == snapshot["mpreg_lab.Client.submitter"] == {"kind": "plumbing"}
+    assert "mpreg_lab.errors.require" not in snapshot
     assert "parameters" not in snapshot["mpreg_lab.OpenRun"]
     assert breaks(snapshot, current(snapshot)) == []
 
