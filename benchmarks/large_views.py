@@ -15,7 +15,7 @@ from collections.abc import Callable
 from functools import partial
 
 from mpreg_lab import LocalCluster, Run
-from mpreg_lab.notebook.run_display import RunDisplay
+from mpreg_lab.notebook.display.run_display import RunDisplay
 from mpreg_lab.notebook.widgets.run_view import RunView
 from mpreg_lab.view.drawing.bars import Window
 from mpreg_lab.view.reports.state import Wanted

@@ -10,8 +10,8 @@ from pathlib import Path
 
 from mpreg_lab.client.keywords import KEYWORDS
 from mpreg_lab.notebook.command_line import Command
-from mpreg_lab.notebook.commands import COMMANDS
-from mpreg_lab.notebook.magics import FUNCTIONS, WORKFLOW
+from mpreg_lab.notebook.magics.commands import COMMANDS
+from mpreg_lab.notebook.magics.dispatch import FUNCTIONS, WORKFLOW
 from mpreg_lab.notebook.parallel.magic import PARALLEL
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS
 

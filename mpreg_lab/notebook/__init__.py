@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from mpreg_lab.support.frames import importing_much
 
-from .shell import notebook_shell as notebook_shell
+from .kernel.shell import notebook_shell
 
 if TYPE_CHECKING:
     import threading
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from mpreg_lab.client.runs.run import Run
     from mpreg_lab.client.sync import Client
 
-    from .cluster_display import ClusterDisplay
+    from .display.cluster_display import ClusterDisplay
 
 
 class NotebookFrontend:
     """Implements `client.frontend.Frontend`, which describes the methods. Each part is loaded when it is first used."""
 
     def wait(self, run: Waitable, ended: threading.Event, timeout_s: float | None) -> bool:
-        from .waiting import wait
+        from .kernel.waiting import wait
 
         return wait(run, ended, timeout_s)
 
@@ -41,7 +41,7 @@ class NotebookFrontend:
 
     def show_progress(self, progress: Progress, *, is_shared: bool = True) -> None:
         with importing_much():
-            from .progress_display import show_own_line, show_progress
+            from .display.progress_display import show_own_line, show_progress
 
         if not is_shared:
             show_own_line(progress)
@@ -51,7 +51,7 @@ class NotebookFrontend:
     def show_live(self, run: Run) -> Callable[[], object]:
         if notebook_shell() is None:
             return lambda: None
-        from .run_display import show_live
+        from .display.run_display import show_live
 
         return show_live(run)
 
@@ -59,21 +59,21 @@ class NotebookFrontend:
         shell = notebook_shell()
         if shell is None:
             return None
-        from .run_display import run_of_cell
+        from .display.run_display import run_of_cell
 
         return run_of_cell(client, name, shell)
 
     def follow(self, run: OtherRun) -> bool:
         if notebook_shell() is None:
             return False
-        from .run_display import follow
+        from .display.run_display import follow
 
         return follow(run)
 
     def show_run(self, run: Run) -> bool:
         if notebook_shell() is None:
             return False
-        from .run_display import show_in_place_of_note, show_running
+        from .display.run_display import show_in_place_of_note, show_running
 
         if run.done:
             return show_in_place_of_note(run)
@@ -81,13 +81,13 @@ class NotebookFrontend:
         return True
 
     def run_view(self, run: Run) -> object:
-        from .run_display import RunDisplay
+        from .display.run_display import RunDisplay
 
         live = RunDisplay(run)
         return run._bundle()["text/plain"] if live.guard.has_failed else live.view
 
     def cluster_view(self, cluster: Watchable) -> ClusterDisplay:
-        from .cluster_display import ClusterDisplay
+        from .display.cluster_display import ClusterDisplay
 
         return ClusterDisplay(cluster)
 

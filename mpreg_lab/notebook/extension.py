@@ -19,8 +19,8 @@ from mpreg_lab.support import remarks
 from mpreg_lab.support.frames import importing_much
 
 from . import settings
-from .cell_log import CellLog
-from .current_cell import begin_cell, end_cell
+from .kernel.current_cell import begin_cell, end_cell
+from .lineage.cell_log import CellLog
 from .parallel.magic import Transformers, add_line_transformer
 from .preparation import Preparation, hurry
 
@@ -53,7 +53,7 @@ def load(shell: InteractiveShell) -> None:
     Transformers(shell).install(undo)
     earlier_cells.watch(shell.events, shell.user_ns, undo)
     if IPython.version_info >= (8, 6):
-        from .hints import Hints
+        from .magics.hints import Hints
 
         Hints(shell).install(undo)
     else:  # As in Colab.
@@ -86,7 +86,7 @@ def _with_help(name: str) -> Callable[[F], F]:
     """Give a magic the text that IPython shows for `%%mpreg_workflow?`. It prefers `getdoc` to the docstring."""
 
     def getdoc() -> str:
-        from .magics import help_of
+        from .magics.dispatch import help_of
 
         return help_of(name)
 
@@ -110,7 +110,7 @@ class MpregMagics(Magics):
         """Run the workflow in the cell, and show it."""
         hurry(cell, self.shell.user_ns)
         with importing_much():
-            from .magics import run_workflow
+            from .magics.dispatch import run_workflow
 
         return run_workflow(self.shell, line, cell)
 
@@ -121,7 +121,7 @@ class MpregMagics(Magics):
         """The short form of %%mpreg_workflow."""
         hurry(cell, self.shell.user_ns)
         with importing_much():
-            from .magics import run_workflow
+            from .magics.dispatch import run_workflow
 
         name = line.strip().partition(" ")[0]
         if name in ("parallel", "functions"):
@@ -132,7 +132,7 @@ class MpregMagics(Magics):
     @cell_magic
     def mpreg_parallel(self, line: str, cell: str) -> Any:
         """Run the cell as Python does, with the work of its slow loops in parallel."""
-        from .magics import run_parallel
+        from .magics.dispatch import run_parallel
 
         return run_parallel(self.shell, line, cell)
 
@@ -141,7 +141,7 @@ class MpregMagics(Magics):
     def mpreg_functions(self, line: str, cell: str) -> None:
         """Define the functions in the cell, and register them on nodes."""
         with importing_much():
-            from .magics import run_functions
+            from .magics.dispatch import run_functions
 
         run_functions(self.shell, line, cell)
 
@@ -151,7 +151,7 @@ class MpregMagics(Magics):
     def mpreg(self, line: str) -> Any:
         """Run a command for clusters and runs. Without arguments, list the commands."""
         with importing_much():
-            from .magics import run_command
+            from .magics.dispatch import run_command
 
         return run_command(self.shell, line)
 

@@ -18,8 +18,8 @@ from mpreg_lab.cluster.local import Launched, running_clusters
 from mpreg_lab.values.inspection.libraries import imported
 from mpreg_lab.workflow.record import StepStatus
 
-from . import current_cell
-from .current_cell import Released, release_with_cell
+from .kernel import current_cell
+from .kernel.current_cell import Released, release_with_cell
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
@@ -113,7 +113,7 @@ class Rebinding:
             _clear_our_frames(result.error_in_exec)
             self._explain_dropped(result.error_in_exec, getattr(result.info, "raw_cell", None) or "")
         self._update_names(None if result is None else result.error_in_exec)
-        if imported("mpreg_lab.notebook.cell_names") and not current_cell.request.is_of_program:
+        if imported("mpreg_lab.notebook.lineage.cell_names") and not current_cell.request.is_of_program:
             with suppress(RuntimeError):  # A terminal has no event loop, and no live views.
                 self._idle = asyncio.get_running_loop().call_later(_IDLE_S, self._follow_plain_cells)
         if result is not None and isinstance(result.result, Run):
@@ -137,19 +137,19 @@ class Rebinding:
                 )
 
     def _follow_plain_cells(self) -> None:
-        from .cell_names import cell_names
-        from .run_display import show_alerts
+        from .display.run_display import show_alerts
+        from .lineage.cell_names import cell_names
 
         cell_names(self._shell.user_ns).lineage.read_log()
         show_alerts()
 
     def _update_names(self, error: BaseException | None = None) -> None:
         """Take the names of the workflow cells that have ended. A notebook without such cells imports nothing."""
-        if module := imported("mpreg_lab.notebook.cell_names"):
+        if module := imported("mpreg_lab.notebook.lineage.cell_names"):
             names = module.cell_names(self._shell.user_ns)
             names.explain(error)
             names.update()
-        if module := imported("mpreg_lab.notebook.run_display"):
+        if module := imported("mpreg_lab.notebook.display.run_display"):
             module.show_alerts()
 
     def _let_go(self, held: weakref.ref[Launched], wanted: set[int]) -> None:
@@ -173,7 +173,7 @@ class Rebinding:
 
     def _forget_output(self, shown: object) -> None:
         """Remove an object from the output history, and the result of `cluster.view()` if it is a cluster."""
-        from .cluster_display import ClusterDisplay
+        from .display.cluster_display import ClusterDisplay
 
         def is_it(value: object) -> bool:
             return value is shown or (isinstance(value, ClusterDisplay) and value.cluster is shown)

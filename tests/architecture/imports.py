@@ -62,6 +62,10 @@ INNER_LEVELS = {
         *("calls", "cache", "loop", "keywords options verbs sync"),
     ),
     "node": ("*", "peers", "cache", "loops", "execution", "entry", "mpreg", "node"),
+    "notebook": (
+        *("kernel widgets command_line settings clusters earlier_runs", "output", "lineage", "display"),
+        *("workflow parallel", "magics", "*"),
+    ),
 }
 """The levels within a package, from the lowest. Each may import itself and those before it. "*": all other modules."""
 
@@ -107,7 +111,7 @@ LIBRARIES = {
     "marshal": (),
     "matplotlib": ("engine.pyplot", "notebook", "parallel_loops.runtime.replaying.replay", "view.reports.figures"),
     "msgpack": ("cluster.dask_pool.agent.pipe",),
-    "nest_asyncio2": ("notebook.waiting",),
+    "nest_asyncio2": ("notebook.kernel.waiting",),
     "numpy": (*_APPLY, "examples.ml_inference", "testing", "view"),
     "pandas": (*_APPLY, "notebook", "view"),
     "pickle": ("errors", "protocol", "values"),
@@ -121,12 +125,12 @@ LIBRARIES = {
     "shelve": (),
     "sklearn": ("examples.ml_inference",),
     "threadpoolctl": ("engine.settings.thread_pools",),
-    "tornado": ("notebook.waiting",),
+    "tornado": ("notebook.kernel.waiting",),
     "typing_extensions": (),  # only for type checkers, which bring it along
     "traitlets": ("notebook",),
     "websockets": ("transport.websocket",),
     "xxhash": ("values.comparing.hashing",),
-    "zmq": ("notebook.waiting",),
+    "zmq": ("notebook.kernel.waiting",),
 }
 """The parts of the package that may import a library. Other third-party libraries must not be imported."""
 

@@ -76,7 +76,7 @@ def test_a_cluster_loads_no_pictures_until_a_run_is_shown(tmp_path: Path):
 
 
 def test_the_progress_line_loads_no_translation_of_workflow_cells(tmp_path: Path):
-    modules = loaded("from mpreg_lab.notebook import progress_display, rebinding", tmp_path)
+    modules = loaded("import mpreg_lab.notebook.display.progress_display, mpreg_lab.notebook.rebinding", tmp_path)
 
     assert modules & ours("cells.workflows.translation notebook.magics") == set()
 

@@ -113,9 +113,9 @@ def test_the_package_is_found_at_all():
         ("cli.py", "from IPython import start_ipython", "IPython may be imported by notebook; not by cli"),
         ("cluster/local.py", "import pytest", "pytest may be imported by testing; not by cluster.local"),
         (
-            "notebook/run_display.py",
+            "notebook/display/run_display.py",
             "import nest_asyncio2",
-            "nest_asyncio2 may be imported by notebook.waiting; not by notebook.run_display",
+            "nest_asyncio2 may be imported by notebook.kernel.waiting; not by notebook.display.run_display",
         ),
         (
             "client/sync.py",
@@ -168,7 +168,7 @@ def test_a_wrong_import_is_found_with_file_and_line(path: str, line: str, proble
         ("values/packing/code_pickling.py", "import pickle\nimport cloudpickle"),
         ("cluster/dask_pool/pool.py", "from distributed import Client"),
         (
-            "notebook/magics.py",
+            "notebook/magics/dispatch.py",
             "from IPython.core.magic import Magics\nfrom mpreg_lab.cluster.local import LocalCluster",
         ),
         ("view/tables.py", "import pandas\nfrom mpreg_lab.workflow.record import RunRecord"),
@@ -182,7 +182,7 @@ def test_a_wrong_import_is_found_with_file_and_line(path: str, line: str, proble
         ),
         ("workflow/plan.py", "from .model import _resources"),
         ("node/peers/roster.py", "import random"),
-        ("notebook/waiting.py", "import threading"),
+        ("notebook/kernel/waiting.py", "import threading"),
         ("client/run.py", "if TYPE_CHECKING:\n    from pandas import DataFrame"),
         ("workflow/plan.py", "from __future__ import annotations"),
     ],

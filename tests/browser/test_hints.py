@@ -8,7 +8,7 @@ from .lab import Lab, notebook_of
 
 CELLS = [
     """%load_ext mpreg_lab
-from mpreg_lab.notebook import completion
+from mpreg_lab.notebook.magics import completion
 completion._ANSWER_S = 30  # Otherwise, Tab offers nothing if the machine is busy.
 %mpreg start ingest=csv work=gpu;""",
     """%%mpreg_functions -r csv

@@ -12,7 +12,7 @@ SETUP = """
 import json, sys
 from mpreg_lab.workflow.steps.text import whole
 from mpreg_lab import LocalCluster, Step, Workflow
-from mpreg_lab.notebook.run_display import RunDisplay
+from mpreg_lab.notebook.display.run_display import RunDisplay
 texts = json.load(open("hostile.json"))
 # Half a character can be in the name of a step, but not in one that all nodes are told of.
 held = {f"{n} {texts[n]}": [whole(f"{n} {t}") for t in texts[n::4]] for n in range(4)}

@@ -20,12 +20,12 @@ def fit(i, gate="never"):
 # A loop whose results are there before the cell waits for them has no line.
 UNTIL_SHOWN = """
 import sys
-import mpreg_lab.notebook.progress_display
+import mpreg_lab.notebook.display.progress_display
 from mpreg_lab.client.calls import progress
 progress.MOMENT_S = 0
 
 def slow(i):
-    while not any(line._saved.is_shown for line in sys.modules["mpreg_lab.notebook.progress_display"]._current):
+    while not any(line._saved.is_shown for line in sys.modules["mpreg_lab.notebook.display.progress_display"]._current):
         time.sleep(0.01)
 """
 # JupyterLab polls for the model of a widget for 2 s. As on a busy page, its timer fires late: after anywidget has

@@ -4,8 +4,8 @@ from html.parser import HTMLParser
 
 from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.notebook.clusters import Notebook
-from mpreg_lab.notebook.commands import COMMANDS
-from mpreg_lab.notebook.run_display import WorkflowPreview
+from mpreg_lab.notebook.display.run_display import WorkflowPreview
+from mpreg_lab.notebook.magics.commands import COMMANDS
 from tests.support.each import each
 
 

@@ -9,7 +9,7 @@ from IPython.utils.capture import capture_output
 
 from mpreg_lab import LocalCluster, Ref, Run, Step, Workflow, parse_workflow, running_clusters
 from mpreg_lab.errors import MagicError, NotationError, UnknownStepError
-from mpreg_lab.notebook.commands import COMMANDS
+from mpreg_lab.notebook.magics.commands import COMMANDS
 from tests.node.mpreg.mpreg_server import MpregCluster
 from tests.support.each import each
 

@@ -6,7 +6,7 @@ from IPython.utils.capture import capture_output
 from mpreg_lab.cells.workflows.observed import Observed
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import MpregError, UnserialisableResultError
-from mpreg_lab.notebook import cell_findings
+from mpreg_lab.notebook.output import cell_findings
 from mpreg_lab.values.comparing import sharing
 from tests.notebook import test_magics
 from tests.notebook.test_magics import run

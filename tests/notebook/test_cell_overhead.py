@@ -3,7 +3,7 @@
 from IPython.utils.capture import capture_output
 
 from mpreg_lab.client.calls import advice
-from mpreg_lab.notebook import cell_clock
+from mpreg_lab.notebook.workflow import cell_clock
 from mpreg_lab.view.summaries import lost_time
 from tests.notebook import test_lineage
 

@@ -7,7 +7,7 @@ import signal
 import pytest
 from IPython.utils.capture import capture_output
 
-from mpreg_lab.notebook.run_display import RunDisplay
+from mpreg_lab.notebook.display.run_display import RunDisplay
 from mpreg_lab.view.drawing.graph import page_scene
 from mpreg_lab.view.reports.state import Wanted
 from mpreg_lab.view.summaries import cell_lines

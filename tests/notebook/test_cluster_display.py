@@ -7,7 +7,7 @@ import pytest
 from IPython.core.interactiveshell import InteractiveShell
 
 from mpreg_lab import LocalCluster
-from mpreg_lab.notebook.cluster_display import ClusterOutput
+from mpreg_lab.notebook.display.cluster_display import ClusterOutput
 
 
 def test_a_terminal_shows_the_text_of_a_cluster(capsys: pytest.CaptureFixture[str]):
@@ -44,7 +44,7 @@ def saved(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         def update(self, bundle: dict[str, str], *, raw: bool, metadata: object) -> None:
             updates.append(bundle["text/plain"])
 
-    monkeypatch.setattr("mpreg_lab.notebook.run_display.display", lambda *_, **__: Handle())
+    monkeypatch.setattr("mpreg_lab.notebook.display.run_display.display", lambda *_, **__: Handle())
     return updates
 
 

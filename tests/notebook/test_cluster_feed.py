@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from mpreg_lab import Client, LocalCluster, Step, Workflow
-from mpreg_lab.notebook.cluster_display import ClusterFeed
+from mpreg_lab.notebook.display.cluster_display import ClusterFeed
 from mpreg_lab.notebook.widgets.cluster_view import ClusterView
 from mpreg_lab.view.cluster import ActionProgress, ActionRequest
 from mpreg_lab.view.cluster_status import ClusterStatus, NodeState

@@ -9,7 +9,7 @@ import pytest
 from mpreg_lab.cluster.faults import Action, Cut, Delay, Drop, Heal, Kill, Reorder, Restart
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.errors import MagicError
-from mpreg_lab.notebook.commands import COMMANDS, FAULTS, fault_script, written
+from mpreg_lab.notebook.magics.commands import COMMANDS, FAULTS, fault_script, written
 
 LINES: dict[str, list[Action]] = {
     "kill b": [Kill("b")],

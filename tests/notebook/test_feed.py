@@ -3,7 +3,7 @@
 import threading
 
 from mpreg_lab import LocalCluster, Ref, RunRecord, RunStatus, Step, StepStatus, Workflow
-from mpreg_lab.notebook.run_display import RunFeed
+from mpreg_lab.notebook.display.run_display import RunFeed
 
 
 class Screen:

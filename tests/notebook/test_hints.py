@@ -17,7 +17,7 @@ SETUP = """
     %load_ext mpreg_lab
     import math, subprocess, sys
     from mpreg_lab import LocalCluster
-    from mpreg_lab.notebook import completion
+    from mpreg_lab.notebook.magics import completion
     completion._ANSWER_S = 30  # Otherwise, Tab offers nothing if the machine is busy.
     text, rows_of = "a,b", {"key": 1}
     cluster = LocalCluster({"ingest": ["csv"], "work": ["gpu"]}, name="lab")

@@ -21,8 +21,8 @@ import pytest
 from mpreg_lab import LocalCluster, Run, Step, Workflow
 from mpreg_lab.cluster.base_cluster import cluster_html, cluster_text
 from mpreg_lab.errors import FunctionError, RunFailedError
-from mpreg_lab.notebook import errors as cell_errors
-from mpreg_lab.notebook.run_display import RunDisplay
+from mpreg_lab.notebook.display.run_display import RunDisplay
+from mpreg_lab.notebook.output import errors as cell_errors
 from mpreg_lab.protocol.messages import FunctionInfo, Member
 from mpreg_lab.view.formats.values import rendered
 from mpreg_lab.view.reports.html import HIDE_WIDGET_ERRORS

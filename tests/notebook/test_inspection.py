@@ -7,7 +7,7 @@ import re
 import pytest
 
 from mpreg_lab.node.functions import describe
-from mpreg_lab.notebook.completion import described
+from mpreg_lab.notebook.magics.completion import described
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.types import FunctionName, NodeName, Resource
 

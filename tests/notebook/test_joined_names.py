@@ -2,7 +2,7 @@
 
 import threading
 
-from mpreg_lab.notebook.run_display import RunDisplay
+from mpreg_lab.notebook.display.run_display import RunDisplay
 from mpreg_lab.testing.saved_views import read_view
 from mpreg_lab.view.drawing.latency_svg import latency_svg
 from mpreg_lab.view.reports.html import run_html

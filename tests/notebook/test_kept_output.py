@@ -11,7 +11,7 @@ SETUP = """
 %load_ext mpreg_lab
 %mpreg start 2 --processes
 import os, time
-from mpreg_lab.notebook import current_cell
+from mpreg_lab.notebook.kernel import current_cell
 from IPython.display import clear_output
 os.environ["MPREG_PROGRESS"] = "on"
 def step(x):

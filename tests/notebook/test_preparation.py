@@ -350,4 +350,4 @@ def test_a_first_cell_imports_widgets_while_its_nodes_start_and_only_if_it_shows
         assert cell("print(importers.get('ipywidgets'))") == importer
         beside = "[name for name, by in importers.items() if by == 'mpreg-widgets' and name.startswith('mpreg')]"
         assert cell(f"print({beside})") == "[]"
-        assert cell("print('mpreg_lab.notebook.magics' in sys.modules)") == "True"
+        assert cell("print('mpreg_lab.notebook.magics.dispatch' in sys.modules)") == "True"

@@ -9,7 +9,7 @@ SETUP = """
 %env MPREG_PROGRESS=on
 import json, sys, time
 from mpreg_lab import LocalCluster
-from mpreg_lab.notebook import progress_display
+from mpreg_lab.notebook.display import progress_display
 cluster = LocalCluster(1)
 
 def slow(i):

@@ -6,7 +6,7 @@ from xml.etree import ElementTree
 
 from IPython.utils.capture import capture_output
 
-from mpreg_lab.notebook.run_display import RunDisplay
+from mpreg_lab.notebook.display.run_display import RunDisplay
 from mpreg_lab.view.drawing.graph import page_scene
 from tests.notebook.test_cell_views import cell  # noqa: F401
 from tests.notebook.test_magics import run, shell  # noqa: F401

@@ -158,7 +158,7 @@ SHOW_RUN = (
 
 
 def test_a_cell_that_runs_again_releases_its_earlier_run(shell: InteractiveShell):
-    run(shell, "from mpreg_lab import Step, Workflow\nfrom mpreg_lab.notebook.run_display import RunDisplay")
+    run(shell, "from mpreg_lab import Step, Workflow\nfrom mpreg_lab.notebook.display.run_display import RunDisplay")
     run(shell, "cluster = LocalCluster(1)")
     run(shell, SHOW_RUN, "a cell")
     run(shell, SHOW_RUN, "another cell")
@@ -185,7 +185,7 @@ def test_a_cell_that_runs_again_releases_the_run_that_it_returned(shell: Interac
 
 
 def test_a_cell_that_runs_again_releases_its_earlier_widgets(shell: InteractiveShell):
-    run(shell, "from mpreg_lab import Step, Workflow\nfrom mpreg_lab.notebook.run_display import RunDisplay")
+    run(shell, "from mpreg_lab import Step, Workflow\nfrom mpreg_lab.notebook.display.run_display import RunDisplay")
     run(shell, "cluster = LocalCluster(1)")
     run(shell, SHOW_RUN, "a cell")
     before = widgets()
@@ -198,7 +198,7 @@ def test_a_cell_that_runs_again_releases_its_earlier_widgets(shell: InteractiveS
 def test_a_cell_that_runs_again_closes_its_earlier_view_of_the_cluster(
     shell: InteractiveShell, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr("mpreg_lab.notebook.cluster_display.notebook_shell", lambda: shell)
+    monkeypatch.setattr("mpreg_lab.notebook.display.cluster_display.notebook_shell", lambda: shell)
     run(shell, "cluster = LocalCluster(1)")
     before = threading.enumerate()
     run(shell, "cluster", "a cell")

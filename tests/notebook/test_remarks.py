@@ -17,7 +17,7 @@ SETUP = """
 %load_ext mpreg_lab
 %mpreg start 2
 import time, warnings
-from mpreg_lab.notebook import cell_findings
+from mpreg_lab.notebook.output import cell_findings
 seen = []
 def nap(x):
     time.sleep(0.6)

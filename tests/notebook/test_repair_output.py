@@ -8,7 +8,7 @@ SETUP = """
 %load_ext mpreg_lab
 %mpreg start 2
 import contextlib, io, os, time
-from mpreg_lab.notebook import run_display
+from mpreg_lab.notebook.display import run_display
 def until(condition):
     while not condition():
         time.sleep(0.01)

@@ -13,7 +13,7 @@ from matplotlib.figure import Figure
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
 from mpreg_lab.notebook.clusters import Notebook
-from mpreg_lab.notebook.run_display import (
+from mpreg_lab.notebook.display.run_display import (
     RunDisplay,
     WorkflowPreview,
     _CallsOfLibrary,

@@ -8,7 +8,7 @@ import pandas as pd
 import pytest
 
 from mpreg_lab.client.runs.failed_items import item_note
-from mpreg_lab.notebook.run_display import RunDisplay
+from mpreg_lab.notebook.display.run_display import RunDisplay
 from mpreg_lab.view.formats.values import result_preview
 from mpreg_lab.workflow.model import SENT_FUNCTION, Step
 from mpreg_lab.workflow.steps.masking import Mask

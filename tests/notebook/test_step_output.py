@@ -5,7 +5,7 @@ import re
 import pytest
 from IPython.utils.capture import capture_output
 
-from mpreg_lab.notebook import step_output
+from mpreg_lab.notebook.output import step_output
 from tests.notebook.real_kernel import WAIT_S, real_kernel
 from tests.notebook.test_magics import run, shell  # noqa: F401
 

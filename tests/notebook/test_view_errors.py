@@ -19,7 +19,7 @@ from pathlib import Path
 import pandas as pd
 from mpreg_lab import LocalCluster
 from mpreg_lab.client.calls import progress
-from mpreg_lab.notebook import run_display
+from mpreg_lab.notebook.display import run_display
 from mpreg_lab.notebook.widgets.progress_view import ProgressView
 from mpreg_lab.notebook.widgets.run_view import RunView
 from mpreg_lab.parallel_loops.runtime.reporting import progress as loop_progress

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from mpreg_lab.cells.workflows.notation import parse
-from mpreg_lab.notebook import cell_findings
+from mpreg_lab.notebook.output import cell_findings
 from mpreg_lab.view.summaries.reasons import reason_on_box, reasons_line
 from tests.notebook.parallel.comparing import open_notebook
 from tests.notebook.stages.cells import last_run, run_cell

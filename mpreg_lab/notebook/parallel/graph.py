@@ -20,9 +20,11 @@ from typing import TYPE_CHECKING
 from mpreg_lab import runtime, terminal
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.view_guard import ViewGuard, guard_of
-from mpreg_lab.notebook import current_cell, kept_output, outlets, settings
-from mpreg_lab.notebook.cell_log import log_of
-from mpreg_lab.notebook.run_display import EVERY_S, CellOutput, in_progress
+from mpreg_lab.notebook import settings
+from mpreg_lab.notebook.display.run_display import EVERY_S, CellOutput, in_progress
+from mpreg_lab.notebook.kernel import current_cell
+from mpreg_lab.notebook.lineage.cell_log import log_of
+from mpreg_lab.notebook.output import kept_output, outlets
 from mpreg_lab.support.frames import without_collections
 from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.view.summaries.statements import ObservedRecord

@@ -21,8 +21,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from mpreg_lab import runtime
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.errors import MagicError, MpregError
-from mpreg_lab.notebook import kept_output, settings
+from mpreg_lab.notebook import settings
 from mpreg_lab.notebook.command_line import Command, Parameter, number_above_zero, signed, whole
+from mpreg_lab.notebook.output import kept_output
 from mpreg_lab.support.frames import importing_much
 from mpreg_lab.support.timed_output import is_wanted
 

@@ -9,8 +9,8 @@ from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
-from mpreg_lab.notebook import kept_output
-from mpreg_lab.notebook.cell_log import log_of
+from mpreg_lab.notebook.lineage.cell_log import log_of
+from mpreg_lab.notebook.output import kept_output
 from mpreg_lab.parallel_loops.runtime import loop
 from mpreg_lab.support.frames import importing_much
 from mpreg_lab.support.remarks import may_advise
@@ -59,7 +59,7 @@ class Report:
         logged = log_of(self._variables).current
         if logged is None or not cell.options.cache:
             return
-        from mpreg_lab.notebook.read_files import ReadFiles
+        from mpreg_lab.notebook.lineage.read_files import ReadFiles
 
         logs = [each.loop for each in cell.progresses.values() if each.loop is not None]
         batches = [each.batch for log in logs for each in log.iterations.values() if each.batch is not None]
@@ -74,9 +74,9 @@ class Report:
             return
         # Only the widget has the reasons of the cache.
         is_worth_it = took_s >= progress.WORTH_WIDGETS_S or gain.cached > 0
-        if (is_worth_it or "mpreg_lab.notebook.progress_display" in sys.modules) and frontend().has_widgets():
+        if (is_worth_it or "mpreg_lab.notebook.display.progress_display" in sys.modules) and frontend().has_widgets():
             with importing_much():
-                from mpreg_lab.notebook.progress_display import conclude
+                from mpreg_lab.notebook.display.progress_display import conclude
 
             import_s = runtime.monotonic() - self._began_s - took_s
             verdict = gain.verdict(took_s + import_s, self._own_s + import_s)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from mpreg_lab.notebook import cell_stages
+from mpreg_lab.notebook.output import cell_stages
 from mpreg_lab.stages import splitter
 from mpreg_lab.stages.failures import is_computed
 from tests.notebook.stages.cells import SETUP, compare, fan_outs, last_run, reasons, run_cell

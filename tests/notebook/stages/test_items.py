@@ -6,7 +6,7 @@ import pytest
 from mpreg_lab import MpregError, NotationError, parse_workflow
 from mpreg_lab.client.runs.intermediates import computed_again
 from mpreg_lab.client.runs.variables import RunVariables
-from mpreg_lab.notebook.run_display import RunDisplay
+from mpreg_lab.notebook.display.run_display import RunDisplay
 from mpreg_lab.stages import items, running
 from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.view.reports.results_tab import ResultsQuery

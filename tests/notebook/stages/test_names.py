@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from mpreg_lab.notebook.run_display import RunDisplay
+from mpreg_lab.notebook.display.run_display import RunDisplay
 from mpreg_lab.view.reports.results_tab import ResultsQuery
 from mpreg_lab.view.reports.state import Wanted
 from tests.notebook.stages.cells import SETUP, last_run, run_cell

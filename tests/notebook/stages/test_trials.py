@@ -2,7 +2,7 @@
 
 import pytest
 
-from mpreg_lab.notebook import cell_stages
+from mpreg_lab.notebook.output import cell_stages
 from tests.notebook.parallel.comparing import open_notebook
 from tests.notebook.stages.cells import fan_outs, last_run, run_cell
 

@@ -7,8 +7,8 @@ from unittest.mock import patch
 import pytest
 
 from mpreg_lab.errors import WorkflowError
-from mpreg_lab.notebook.completion import KnownNames, complete_cell, described
-from mpreg_lab.notebook.magics import WORKFLOW
+from mpreg_lab.notebook.magics.completion import KnownNames, complete_cell, described
+from mpreg_lab.notebook.magics.dispatch import WORKFLOW
 from mpreg_lab.workflow.model import OPTION_DEFAULTS, Group, Step, Workflow
 from mpreg_lab.workflow.notation import parse_workflow, to_notation
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, StepOption

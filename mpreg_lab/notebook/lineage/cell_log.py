@@ -16,9 +16,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
-
-from . import current_cell
-from .current_cell import Request
+from mpreg_lab.notebook.kernel import current_cell
+from mpreg_lab.notebook.kernel.current_cell import Request
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionResult

@@ -36,6 +36,9 @@ from mpreg_lab.client.runs.variables import RunVariables
 from mpreg_lab.client.view_guard import ViewGuard, guard_of
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import MpregError
+from mpreg_lab.notebook import settings
+from mpreg_lab.notebook.kernel.current_cell import release_with_cell, with_output
+from mpreg_lab.notebook.output import kept_output, outlets
 from mpreg_lab.support.frames import importing_much, without_collections
 from mpreg_lab.support.loop_thread import uninterrupted
 from mpreg_lab.support.weak_set import WeakSet
@@ -53,17 +56,13 @@ from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.plan import levels, validate
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
 
-from . import kept_output, outlets, settings
-from .current_cell import release_with_cell, with_output
-
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
     from mpreg_lab.client.sync import Client
+    from mpreg_lab.notebook.clusters import Notebook
+    from mpreg_lab.notebook.output.cell_stages import LoopFailures
     from mpreg_lab.notebook.widgets import View
-
-    from .cell_stages import LoopFailures
-    from .clusters import Notebook
 
 
 class WorkflowPreview:
@@ -127,7 +126,9 @@ class RunDisplay:
 
     def _open(self) -> None:
         with importing_much():
-            from .widgets.run_view import RunView  # ipywidgets would take a quarter of the time of `%load_ext`.
+            from mpreg_lab.notebook.widgets.run_view import (
+                RunView,  # ipywidgets would take a quarter of the time of `%load_ext`.
+            )
 
         self.view = RunView(
             workflow=lambda: self._run.workflow,
@@ -239,7 +240,7 @@ class RunDisplay:
             self._feed.refresh()
 
     def _run_code(self) -> str:
-        from .earlier_runs import expression_for
+        from mpreg_lab.notebook.earlier_runs import expression_for
 
         return expression_for(self._run, self._names)
 
@@ -305,7 +306,7 @@ class RunDisplay:
         self._replace("Re-run of the outdated steps", outdated=True)
 
     def _replace(self, said: str, *, step: str | None = None, failed: bool = False, outdated: bool = False) -> None:
-        from .cell_names import cell_names
+        from mpreg_lab.notebook.lineage.cell_names import cell_names
 
         has_output = self.view.has_output and self._again.reaches_cell()
         with contextlib.ExitStack() as cleanup:
@@ -328,8 +329,8 @@ class RunDisplay:
 
     def _write_output(self, run: Run, warning: str) -> None:
         """Give the cell the outputs that it would have if this re-run had been its first run."""
-        from .cell_names import cell_names
-        from .step_output import StepOutput
+        from mpreg_lab.notebook.lineage.cell_names import cell_names
+        from mpreg_lab.notebook.output.step_output import StepOutput
 
         if vars(self).get("_run") is not run:  # The cell has run again meanwhile.
             return
@@ -377,7 +378,7 @@ def show_alerts() -> None:
 
 def _settle(names: dict[str, Any]) -> None:
     """Show what the end of a run means for other cells. A detached run or a re-run ends while no cell is executing."""
-    from .cell_names import cell_names, has_cell_names
+    from mpreg_lab.notebook.lineage.cell_names import cell_names, has_cell_names
 
     if has_cell_names(names):
         cell_names(names).lineage.settle()
@@ -411,7 +412,7 @@ def show_in_place_of_note(run: Run) -> bool:
 
 def _variable_of(run: Run) -> tuple[str, dict[str, Any]]:
     """Return the name of the notebook's variable that holds a run, or an empty name, and all variables."""
-    from .earlier_runs import variable_of
+    from mpreg_lab.notebook.earlier_runs import variable_of
 
     shell = get_ipython()
     names: dict[str, Any] = {} if shell is None else shell.user_ns
@@ -745,13 +746,12 @@ def watch(
         Exception: The exception of the run, shown with the line of its step and without our own frames.
     """
     from mpreg_lab.cells.workflows.uses import Uses
-
-    from .cell_findings import naming_slow_loops
-    from .cell_names import cell_names
-    from .cell_stages import LoopFailures, error_of_user
-    from .earlier_runs import is_refused, line_for, variable_of
-    from .errors import displayed_as, earlier_error_lines, error_lines
-    from .step_output import StepOutput
+    from mpreg_lab.notebook.earlier_runs import is_refused, line_for, variable_of
+    from mpreg_lab.notebook.lineage.cell_names import cell_names
+    from mpreg_lab.notebook.output.cell_findings import naming_slow_loops
+    from mpreg_lab.notebook.output.cell_stages import LoopFailures, error_of_user
+    from mpreg_lab.notebook.output.errors import displayed_as, earlier_error_lines, error_lines
+    from mpreg_lab.notebook.output.step_output import StepOutput
 
     run.plain, run.cell = notebook.plain, cell
     run._is_folded = settings.current.finished == "folded"
@@ -817,7 +817,7 @@ def watch(
 
 def _take_place_of(first: Run, run: Run, names: dict[str, Any], out: str | None) -> None:
     """Make a run that continues the first one of a cell the run of that cell."""
-    from .cell_names import cell_names
+    from mpreg_lab.notebook.lineage.cell_names import cell_names
 
     run.plain, run._is_folded, run._has_output = first.plain, first._is_folded, True
     with_output.add(run)
@@ -828,7 +828,7 @@ def _take_place_of(first: Run, run: Run, names: dict[str, Any], out: str | None)
 
 def _keep_in(names: dict[str, Any], out: str, run: Run) -> Callable[[], None]:
     """Assign a run to a variable. Return a function that undoes this if the cluster has refused the run."""
-    from .earlier_runs import is_refused
+    from mpreg_lab.notebook.earlier_runs import is_refused
 
     before = {out: names[out]} if out in names else {}
     names[out] = run
@@ -873,7 +873,7 @@ def follow(run: OtherRun) -> bool:
     guard = guard_of(run)
 
     def show() -> None:
-        from .widgets.run_view import RunView
+        from mpreg_lab.notebook.widgets.run_view import RunView
 
         view = RunView(run.record.copy())
         guard.widgets.add(view)

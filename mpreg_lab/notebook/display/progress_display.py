@@ -14,6 +14,9 @@ from IPython.display import display
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.calls.progress import EVERY_S, Progress
 from mpreg_lab.client.view_guard import ViewGuard
+from mpreg_lab.notebook.kernel import current_cell
+from mpreg_lab.notebook.kernel.current_cell import release_with_cell
+from mpreg_lab.notebook.output import kept_output
 from mpreg_lab.support import remarks
 from mpreg_lab.support.frames import importing_much
 from mpreg_lab.view.drawing.sweeps import SweepChart
@@ -27,9 +30,7 @@ from mpreg_lab.view.summaries.progress import ProgressLine
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.text import plain
 
-from . import current_cell, kept_output
-from .current_cell import release_with_cell
-from .parallel.details import LoopDetails
+from .details import LoopDetails
 from .run_display import CellOutput, RunDisplay, in_progress
 
 if TYPE_CHECKING:
@@ -139,7 +140,7 @@ class ProgressDisplay:
         with importing_much():
             from ipywidgets import VBox
 
-            from .widgets.progress_view import ProgressView
+            from mpreg_lab.notebook.widgets.progress_view import ProgressView
 
         self.view = ProgressView(
             self._cancel, self._show_details, lambda: plain(self._progress.stack()), self._choose_loop

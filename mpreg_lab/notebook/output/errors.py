@@ -23,6 +23,8 @@ from mpreg_lab.errors import (
     RunTimeoutError,
     UnknownNodeError,
 )
+from mpreg_lab.notebook.earlier_runs import words_for
+from mpreg_lab.notebook.kernel.shell import notebook_shell
 from mpreg_lab.types import StepName
 from mpreg_lab.values.packing.error_pickling import notes_of
 from mpreg_lab.view.formats.style import counted, listed
@@ -34,8 +36,6 @@ from mpreg_lab.workflow.record import StepRecord
 from mpreg_lab.workflow.steps.names import line_of as line_of_step
 from mpreg_lab.workflow.steps.text import plain
 
-from .earlier_runs import words_for
-from .shell import notebook_shell
 from .step_output import line_of
 
 _RED, _BOLD, _END = "\x1b[31m", "\x1b[1m", "\x1b[0m"

@@ -18,9 +18,8 @@ from typing import TYPE_CHECKING, Any
 
 from IPython.display import clear_output
 
+from mpreg_lab.notebook.kernel import current_cell
 from mpreg_lab.support.patches import Patch, Patches
-
-from . import current_cell
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionInfo, ExecutionResult, InteractiveShell

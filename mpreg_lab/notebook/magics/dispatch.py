@@ -37,6 +37,34 @@ from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, MpregError, NotationError
+from mpreg_lab.notebook import settings
+from mpreg_lab.notebook.clusters import (
+    AnyCluster,
+    Notebook,
+    client_of,
+    cluster_for,
+    has_only_threads,
+    members,
+    running_cluster,
+)
+from mpreg_lab.notebook.command_line import PARAMETERS, Command, Parameter, in_columns, signed, typed_line
+from mpreg_lab.notebook.display.run_display import WorkflowPreview, importing_widgets, shown_if_slow, watch
+from mpreg_lab.notebook.earlier_runs import UsedResults, hint_for, item_of, names_of_cell, variable_of
+from mpreg_lab.notebook.kernel import current_cell
+from mpreg_lab.notebook.kernel.shell import notebook_shell
+from mpreg_lab.notebook.lineage.cell_names import BuiltCell, cell_names
+from mpreg_lab.notebook.lineage.changed_inputs import check_cells
+from mpreg_lab.notebook.lineage.executions import Execution, upstream
+from mpreg_lab.notebook.lineage.remote_names import RemoteNames
+from mpreg_lab.notebook.output import kept_output
+from mpreg_lab.notebook.output.cell_findings import cannot_be_sent
+from mpreg_lab.notebook.output.cell_stages import LoopFailures, cached_steps, nodes_of, without_stages
+from mpreg_lab.notebook.output.errors import displayed_as, error_lines, interrupt_lines
+from mpreg_lab.notebook.parallel.magic import PARALLEL, run_as_magic
+from mpreg_lab.notebook.workflow.cell_clock import CellClock
+from mpreg_lab.notebook.workflow.cell_identity import identities_of
+from mpreg_lab.notebook.workflow.cell_jobs import can_use_threads, check_jobs, threads_of, with_jobs
+from mpreg_lab.notebook.workflow.run_without_steps import RunWithoutSteps
 from mpreg_lab.stages.review import find_notices, watched_lines
 from mpreg_lab.stages.skipped import SkippedStages
 from mpreg_lab.stages.split_cell import Built, SplitCell
@@ -61,24 +89,6 @@ from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 from mpreg_lab.workflow.steps.step_options import CELL_OPTIONS, signature
 from mpreg_lab.workflow.steps.text import plain as plain_text
-
-from . import current_cell, kept_output, notebook_shell, settings
-from .cell_clock import CellClock
-from .cell_findings import cannot_be_sent
-from .cell_identity import identities_of
-from .cell_jobs import can_use_threads, check_jobs, threads_of, with_jobs
-from .cell_names import BuiltCell, cell_names
-from .cell_stages import LoopFailures, cached_steps, nodes_of, without_stages
-from .changed_inputs import check_cells
-from .clusters import AnyCluster, Notebook, client_of, cluster_for, has_only_threads, members, running_cluster
-from .command_line import PARAMETERS, Command, Parameter, in_columns, signed, typed_line
-from .earlier_runs import UsedResults, hint_for, item_of, names_of_cell, variable_of
-from .errors import displayed_as, error_lines, interrupt_lines
-from .executions import Execution, upstream
-from .parallel.magic import PARALLEL, run_as_magic
-from .remote_names import RemoteNames
-from .run_display import WorkflowPreview, importing_widgets, shown_if_slow, watch
-from .run_without_steps import RunWithoutSteps
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell

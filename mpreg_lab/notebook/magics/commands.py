@@ -28,6 +28,12 @@ from mpreg_lab.cluster.local import Launched, LocalCluster, running_clusters
 from mpreg_lab.cluster.templates import template_libraries
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, require
+from mpreg_lab.notebook import settings
+from mpreg_lab.notebook.clusters import Notebook, members, start, stop
+from mpreg_lab.notebook.command_line import PARAMETERS, Command, Parameter, delay, in_columns, names
+from mpreg_lab.notebook.display.run_display import watch
+from mpreg_lab.notebook.lineage.cell_names import cell_names
+from mpreg_lab.notebook.parallel.magic import Transformers
 from mpreg_lab.support import files
 from mpreg_lab.system import children
 from mpreg_lab.system.bare_children import without_debugger
@@ -38,13 +44,6 @@ from mpreg_lab.workflow.plan import did_you_mean
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.names import normal_name
 from mpreg_lab.workflow.steps.text import plain
-
-from . import settings
-from .cell_names import cell_names
-from .clusters import Notebook, members, start, stop
-from .command_line import PARAMETERS, Command, Parameter, delay, in_columns, names
-from .parallel.magic import Transformers
-from .run_display import watch
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -354,7 +353,7 @@ def _run(notebook: Notebook, run: str = "-1", *, only: str | None = None, cluste
 @_command("graph")
 def _graph(notebook: Notebook) -> None:
     """Draw the cells, and mark outdated ones. Arrows are the names that pass between them."""
-    from .notebook_graph import show_notebook
+    from mpreg_lab.notebook.display.notebook_graph import show_notebook
 
     show_notebook(notebook)
 

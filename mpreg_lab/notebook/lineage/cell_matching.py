@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from .current_cell import Request
+from mpreg_lab.notebook.kernel.current_cell import Request
+
 from .executions import Cell, Execution, upstream
 
 

@@ -14,6 +14,7 @@ from mpreg_lab import terminal
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.errors import MpregError, RunFailedError
+from mpreg_lab.notebook.clusters import AnyCluster, client_of, members
 from mpreg_lab.stages.failures import (
     computed_in_notebook,
     is_computed,
@@ -39,7 +40,6 @@ from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.wrappers import name_of
 
 from .cell_findings import cannot_be_sent
-from .clusters import AnyCluster, client_of, members
 
 _AFTER_CANCEL_S = 5.0
 """How long a cell that was stopped waits for the output of the iterations that had their results."""

@@ -9,6 +9,12 @@ from IPython.display import display
 
 from mpreg_lab import runtime
 from mpreg_lab.client.view_guard import ViewGuard
+from mpreg_lab.notebook.clusters import Notebook
+from mpreg_lab.notebook.kernel.current_cell import release_with_cell
+from mpreg_lab.notebook.lineage.cell_names import cell_names
+from mpreg_lab.notebook.lineage.changed_inputs import check_cells
+from mpreg_lab.notebook.lineage.executions import Cell
+from mpreg_lab.notebook.lineage.lineage import Lineage
 from mpreg_lab.support.frames import importing_much
 from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.view.reports.html import graph_html, notebook_html
@@ -16,16 +22,10 @@ from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.view.summaries.notebook_cells import NotebookRecord
 from mpreg_lab.workflow.record import RunRecord, RunStatus
 
-from .cell_names import cell_names
-from .changed_inputs import check_cells
-from .clusters import Notebook
-from .current_cell import release_with_cell
-from .executions import Cell
-from .lineage import Lineage
 from .run_display import CellOutput, RunDisplay, show_alerts
 
 if TYPE_CHECKING:
-    from .widgets.run_view import RunView
+    from mpreg_lab.notebook.widgets.run_view import RunView
 
 
 def show_notebook(notebook: Notebook) -> None:
@@ -75,7 +75,7 @@ class NotebookGraph:
         with importing_much():
             from ipywidgets import VBox
 
-            from .widgets.notebook_view import NotebookView
+            from mpreg_lab.notebook.widgets.notebook_view import NotebookView
 
         self.view = NotebookView(self._toggle)
         self._guard.widgets.add(self.view)
@@ -149,7 +149,7 @@ class NotebookGraph:
 
 
 def _view_of(cell: Cell) -> RunDisplay | RunView | None:
-    from .widgets.run_view import RunView
+    from mpreg_lab.notebook.widgets.run_view import RunView
 
     if (run := cell.run()) is None:
         return None if cell.record is None else RunView(cell.record.copy())

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 
 from mpreg_lab.cells.reading.passed_names import Kind, PassedNames, Write
 from mpreg_lab.client.runs.run import Run
+from mpreg_lab.notebook.kernel.current_cell import Request
 from mpreg_lab.view.summaries.notebook_cells import CellKind
 from mpreg_lab.workflow.record import RunRecord, RunStatus
 
-from .current_cell import Request
 from .read_files import ReadFiles
 
 

@@ -18,15 +18,15 @@ from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.local import Launched, running_clusters
 from mpreg_lab.errors import MpregError
 from mpreg_lab.examples import EXAMPLES
+from mpreg_lab.notebook.clusters import Notebook, members
+from mpreg_lab.notebook.command_line import Command, Parameter, names
+from mpreg_lab.notebook.settings import SETTINGS
 from mpreg_lab.protocol.messages import FunctionInfo, Member, ParameterKind
 from mpreg_lab.view.cluster_status import Life
 from mpreg_lab.workflow.steps.step_options import CELL_OPTIONS, STEP_OPTIONS, option_name, signature
 
-from .clusters import Notebook, members
-from .command_line import Command, Parameter, names
 from .commands import COMMANDS
-from .magics import CELL_MAGICS, WORKFLOW
-from .settings import SETTINGS
+from .dispatch import CELL_MAGICS, WORKFLOW
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell

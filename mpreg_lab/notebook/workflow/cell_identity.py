@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from mpreg_lab.notebook.kernel import current_cell
 from mpreg_lab.values.comparing.fingerprint import combined
-
-from . import current_cell
 
 
 def identities_of(text: str, name: str, assigned: Iterable[str]) -> tuple[str, ...]:

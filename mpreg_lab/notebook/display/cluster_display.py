@@ -13,15 +13,14 @@ from typing import TYPE_CHECKING
 from mpreg_lab.client.frontend import Watchable
 from mpreg_lab.cluster.local import Launched
 from mpreg_lab.errors import ClusterStoppedError, MpregError
+from mpreg_lab.notebook.kernel.current_cell import release_with_cell
+from mpreg_lab.notebook.kernel.shell import notebook_shell
 from mpreg_lab.view.cluster import ActionProgress, ActionRequest, cluster_html, cluster_text
 from mpreg_lab.view.cluster_status import ClusterStatus, NodeState
 from mpreg_lab.view.formats.style import line
 
-from .current_cell import release_with_cell
-from .shell import notebook_shell
-
 if TYPE_CHECKING:
-    from .widgets.cluster_view import ClusterView
+    from mpreg_lab.notebook.widgets.cluster_view import ClusterView
 
 _PATIENCE = 4
 """The number of attempts to get a status. Each waits up to a second, which can be too short on a busy machine."""
@@ -63,7 +62,7 @@ class ClusterDisplay:
         return view
 
     def _view(self, status: ClusterStatus) -> ClusterView:
-        from .widgets.cluster_view import ClusterView
+        from mpreg_lab.notebook.widgets.cluster_view import ClusterView
 
         view = ClusterView()
         view.update(status)

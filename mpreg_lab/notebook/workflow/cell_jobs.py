@@ -8,12 +8,11 @@ from mpreg_lab.client.loop.settings import MOST_THREADS, threads_for
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.automatic_cluster import automatic_cluster
 from mpreg_lab.errors import MagicError
+from mpreg_lab.notebook.clusters import AnyCluster
 from mpreg_lab.system import IN_BROWSER
 from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.workflow.cache_options import every_step
 from mpreg_lab.workflow.model import SENT_FUNCTION, Workflow
-
-from .clusters import AnyCluster
 
 _MAGIC = "%%mpreg_workflow"
 

@@ -22,6 +22,10 @@ from mpreg_lab.client.history import Runs
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.earlier_cells import note_seeds
 from mpreg_lab.errors import MagicError, MpregError
+from mpreg_lab.notebook.earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
+from mpreg_lab.notebook.output.cell_findings import rest_after
+from mpreg_lab.notebook.output.cell_stages import kept_result
+from mpreg_lab.notebook.output.step_output import line_of
 from mpreg_lab.stages.draws import Places
 from mpreg_lab.stages.review import final_steps, observed_in
 from mpreg_lab.support.remarks import noting_doubts
@@ -30,14 +34,10 @@ from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.blocks import Missing
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
-from .cell_findings import rest_after
 from .cell_log import log_of
-from .cell_stages import kept_result
-from .earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
 from .executions import Execution
 from .lineage import Lineage
 from .remote_names import RemoteNames
-from .step_output import line_of
 
 _VARIABLE = "_mpreg_cell_names"
 _UNDEFINED = re.compile(r"name '(\w+)' is not defined")

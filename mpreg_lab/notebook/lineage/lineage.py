@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 from mpreg_lab.cells.reading.passed_names import NotebookReader, PassedNames
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.runs.run import Run
+from mpreg_lab.notebook.kernel import current_cell
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.view.summaries.alerts import reuse_before
@@ -26,7 +27,7 @@ from mpreg_lab.view.summaries.notebook_cells import CellKind, CellSummary, Todo
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 from mpreg_lab.workflow.steps.names import line_of
 
-from . import current_cell, plain_cells
+from . import plain_cells
 from .cell_log import CellLog, LoggedCell, is_brief_scalar
 from .cell_matching import earlier_cell, may_repeat, may_replace, overrides
 from .executions import Cell, Execution, Input, cells_to_run, in_order, upstream

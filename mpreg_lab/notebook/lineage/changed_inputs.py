@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from mpreg_lab.cluster.local import running_clusters
+from mpreg_lab.notebook.earlier_runs import UsedResults
+from mpreg_lab.notebook.kernel import current_cell
 from mpreg_lab.workflow.record import RunStatus
 
-from . import current_cell
 from .cell_matching import may_repeat
-from .earlier_runs import UsedResults
 from .executions import Cell, Execution
 from .lineage import Lineage
 

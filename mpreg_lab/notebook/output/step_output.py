@@ -13,6 +13,7 @@ from mpreg_lab import terminal
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.log_records import deliver
+from mpreg_lab.notebook.earlier_runs import line_for, words_for
 from mpreg_lab.support.remarks import may_advise
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import listed
@@ -36,7 +37,6 @@ from mpreg_lab.workflow.steps.output_codec import (
 
 from . import outlets
 from .cell_stages import LoopFailures
-from .earlier_runs import line_for, words_for
 
 MOST_CHARACTERS = 100_000
 """How much text a cell shows. The notebook is saved with it."""

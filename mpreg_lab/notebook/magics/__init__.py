@@ -1,0 +1,1 @@
+"""Passes each magic to its code, and has the commands of `%mpreg`, completion and help."""

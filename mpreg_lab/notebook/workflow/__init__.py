@@ -1,0 +1,1 @@
+"""The magic `%%mpreg_workflow`. The package `cells` translates its text."""
