@@ -19,7 +19,7 @@ __all__ = ["main"]
 ROOT = Path(__file__).parents[1]
 RELEASES = ("7.0", "7.1", "7.2", "7.3", "7.4")
 """Older ones have no subshells, which the tests use. `test_environments.py` runs tutorials with ipykernel 6."""
-_TESTS = "tests/notebook/test_waiting.py"
+_TESTS = "tests/notebook/kernel/test_waiting.py"
 
 
 def main(releases: list[str]) -> int:

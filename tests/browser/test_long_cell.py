@@ -5,7 +5,7 @@ import re
 from playwright.sync_api import expect
 
 from tests.browser.lab import Lab, notebook_of
-from tests.notebook.test_readable_graphs import LONG, SETUP
+from tests.notebook.display.test_readable_graphs import LONG, SETUP
 
 
 def test_a_long_cell_names_its_slowest_line_and_unfolds_on_a_click(lab: Lab):

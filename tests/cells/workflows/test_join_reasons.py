@@ -6,7 +6,7 @@ import pytest
 
 from mpreg_lab.workflow.notation import parse
 from tests.cells.workflows.test_translation import execute, notebook  # noqa: F401
-from tests.notebook.test_magics import run, shell  # noqa: F401
+from tests.notebook.magics.test_magics import run, shell  # noqa: F401
 
 SETUP = "def rate(k): return k * 5 % 7\nsizes = [3, 4, 5]"
 FAN_OUTS = [

@@ -14,7 +14,7 @@ import pytest
 
 from mpreg_lab import LocalCluster, NodeLostError, Step, StepTimeoutError, Workflow
 from mpreg_lab.engine.output import LIMIT
-from tests.notebook.test_magics import run, shell  # noqa: F401
+from tests.notebook.magics.test_magics import run, shell  # noqa: F401
 from tests.support.waiting import wait_for
 
 NAME = "a_job"

@@ -3,8 +3,8 @@
 import pytest
 from IPython.utils.capture import capture_output
 
-from tests.notebook import test_cell_findings
-from tests.notebook.test_magics import run
+from tests.notebook.magics.test_magics import run
+from tests.notebook.output import test_cell_findings
 
 shell = test_cell_findings.shell
 notebook = test_cell_findings.notebook

@@ -1,0 +1,199 @@
+"""Files that a cell fills by appending have the rows of plain Python, with hits where the file is complete."""
+
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from mpreg_lab.client.calls import starter
+from mpreg_lab.node.execution.cached_call import _About
+from tests.notebook.magics.test_magics import run
+from tests.notebook.output.test_cell_findings import said
+from tests.notebook.workflow import test_cached_appends
+from tests.notebook.workflow.test_cached_removals import UNLINK, statuses
+
+shell = test_cached_appends.shell
+notebook = test_cached_appends.notebook
+
+LOOP = "for k in range(2):\n    rows.to_csv('out.csv', mode='a', header=False)\n"
+
+
+def row_count(path="out.csv"):
+    return len(Path(path).read_text().splitlines())
+
+
+@pytest.mark.parametrize(
+    ("text", "path", "count"),
+    [
+        (UNLINK + LOOP, "out.csv", 2),
+        (UNLINK + "note('out.csv')", "out.csv", 1),
+        ("shutil.rmtree('d', ignore_errors=True)\nPath('d').mkdir()\n" + LOOP.replace("out", "d/out"), "d/out.csv", 2),
+    ],
+)
+def test_a_line_that_appends_below_a_removal_is_a_hit_until_its_file_changes(notebook, text, path, count):
+    statuses(notebook, text)
+
+    assert statuses(notebook, text) == {"cached"}
+    assert "append" not in " ".join(said(notebook, text, "--cache"))
+    assert row_count(path) == count
+    Path(path).write_text("x\n" * 9)
+    statuses(notebook, text)
+    assert row_count(path) == count
+
+
+def test_an_edited_cell_leaves_the_rows_of_plain_python(notebook):
+    for text, count in {
+        LOOP: 4,
+        UNLINK + LOOP + LOOP: 4,
+        UNLINK + LOOP + "done = note('out.csv') | cache(False)": 3,
+        UNLINK + "note('out.csv')\n" + LOOP: 3,
+        UNLINK + LOOP.replace("2", "3"): 3,
+        UNLINK.replace("out", "about") + LOOP: 4,
+    }.items():
+        # The second time, the cache has results for the other lines too.
+        for _ in range(2):
+            statuses(notebook, UNLINK + LOOP)
+            assert row_count() == 2, text
+
+            statuses(notebook, text)
+            assert row_count() == count, text
+
+
+def test_the_rows_of_another_item_do_not_stay(notebook):
+    run(notebook, "def add(k): note('out.csv')")
+    for count in (2, 1):
+        statuses(notebook, f"{UNLINK}done = [add(k) for k in range({count})]")
+
+    assert row_count() == 1
+
+
+def test_a_file_that_changes_after_the_lookup_is_still_removed(notebook, monkeypatch):
+    look_up = starter.with_kept_files
+
+    def change_afterwards(*args):
+        workflow = look_up(*args)
+        Path("out.csv").write_text("x\n")
+        return workflow
+
+    statuses(notebook, UNLINK + "note('out.csv')")
+    monkeypatch.setattr(starter, "with_kept_files", change_afterwards)
+
+    statuses(notebook, UNLINK + "note('out.csv')")
+
+    assert Path("out.csv").read_text() == "1\n"
+
+
+def cache_as_released(notebook, monkeypatch, text):
+    def without_files(about):
+        fields = msgspec.to_builtins(about) | {"files": []}
+        del fields["has_library_files"]
+        fields.pop("filled", None)
+        return msgspec.json.encode(fields)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(_About, "encoded", without_files)
+        statuses(notebook, text)
+
+
+def test_a_removal_that_a_release_has_cached_without_its_path_runs_again(notebook, monkeypatch):
+    run(notebook, f"import contextlib, os\nOUT = Path('out.csv')\ndef clean(): {UNLINK}")
+    for removal in (
+        UNLINK,
+        "OUT.unlink(missing_ok=True)\n",
+        "done = clean()\n",
+        "try:\n    os.remove('out.csv')\nexcept:\n    pass\n",
+        "with contextlib.suppress(OSError):\n    os.remove('out.csv')\n",
+    ):
+        Path("out.csv").unlink(missing_ok=True)
+        cache_as_released(notebook, monkeypatch, removal + LOOP)
+
+        statuses(notebook, removal + LOOP)
+
+        assert row_count() == 2, removal
+
+
+def test_a_release_keeps_the_hits_of_code_that_only_resembles_a_removal_or_a_writer(notebook, monkeypatch):
+    run(notebook, "import tempfile\ndef scratch(): shutil.rmtree(tempfile.mkdtemp(), ignore_errors=True)")
+    run(notebook, "def own(): Path('t').touch(); Path('t').unlink()")
+    text = "scratch()\nown()\ntry:\n    [rows.to_html(index=False)].remove(1)\nexcept ValueError:\n    pass"
+    cache_as_released(notebook, monkeypatch, text)
+
+    assert statuses(notebook, text) == {"cached"}
+
+
+def test_a_writing_method_that_a_release_has_missed_runs_again(notebook, monkeypatch):
+    run(notebook, "import polars as pl")
+    for method in ("pl.DataFrame([1]).write_csv", "rows.to_json", "rows.to_html"):
+        text = f"for k in range(1):\n    {method}(f'{{k}}.out')"
+        cache_as_released(notebook, monkeypatch, text)
+        Path("0.out").unlink()
+
+        statuses(notebook, text)
+
+        assert Path("0.out").exists(), method
+
+
+def test_items_that_append_different_rows_to_a_log_get_a_warning(notebook):
+    append = "(rows * k).to_csv('runs.csv', mode='a', header=not Path('runs.csv').exists())"
+    run(notebook, f"def trial(k):\n    {append}\n    return k")
+    Path("runs.csv").write_text(",n\n")
+    for text, warns in {
+        "done = []\nfor k in (1, 2):\n    done.append(trial(k))": True,
+        "done = []\nfor k in (3, 3):\n    done.append(trial(k))": False,
+        "done = [trial(k) for k in (1, 2)]": False,
+    }.items():
+        assert ("'runs.csv' in any order" in " ".join(said(notebook, text))) == warns, text
+
+
+@pytest.mark.parametrize(
+    ("text", "count"),
+    [
+        (UNLINK + LOOP + "note('out.csv')", 3),
+        (f"gone = {UNLINK}first = add(0)\nsecond = add(first)", 2),
+        (UNLINK + "first = add(0)\nrest = [add(k + first) for k in range(3)]", 4),
+        ("shutil.rmtree('d', ignore_errors=True)\nPath('d').mkdir()\na = add(0, 'd')\nb = add(a, 'd')", 2),
+    ],
+)
+def test_each_step_that_appends_to_a_removed_file_adds_its_rows_again(notebook, text, count):
+    run(notebook, "def add(k, folder='.'): note(f'{folder}/out.csv'); return k + 1")
+
+    for _ in range(3):
+        statuses(notebook, text)
+
+        assert row_count(*Path().rglob("out.csv")) == count
+
+
+def test_rows_return_to_a_folder_that_one_call_removes_and_creates(notebook):
+    run(notebook, "def reset(version): shutil.rmtree('d', ignore_errors=True); Path('d').mkdir()")
+    run(notebook, "def add(k): note('d/out.csv'); return k + 1")
+
+    for version in (1, 2):
+        statuses(notebook, f"reset({version})\nfirst = add(0)\nsecond = add(first)")
+
+    assert row_count("d/out.csv") == 2
+
+
+@pytest.mark.parametrize(("removed", "path"), [("out", "out.txt"), ("fit.log", "fit.log")])
+def test_a_step_that_appends_to_another_file_or_to_a_log_stays_a_hit(notebook, removed, path):
+    run(notebook, f"def add(k): note({path!r}); return k + 1")
+
+    for _ in range(2):
+        statuses(notebook, f"Path({removed!r}).unlink(missing_ok=True)\nfirst = add(0)\nsecond = add(first)")
+
+    assert notebook.user_ns["run"].record.steps["second"].status == "cached"
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "with tempfile.NamedTemporaryFile(delete=False) as file: pass\n    Path(file.name).unlink(missing_ok=True)",
+        "Path('t').touch()\n    try: int('x')\n    except ValueError: pass\n    Path('t').unlink()",
+        "return rows.to_string(float_format='%.2f')",
+    ],
+)
+def test_a_release_keeps_the_hits_of_scratch_files_and_of_texts_with_options(notebook, monkeypatch, body):
+    run(notebook, f"import tempfile\ndef fit():\n    {body}")
+    text = "if len(rows):\n    fit()"
+    cache_as_released(notebook, monkeypatch, text)
+
+    assert statuses(notebook, text) == {"cached"}
