@@ -200,6 +200,15 @@ has_changing_client = _fact()
 """The packages whose clients change with each request."""
 is_native_client = _fact()
 """The packages that connect in native code, so that their requests are not seen."""
+is_loaded_by_others = _fact()
+"""Those of them that the kernel or large libraries import. Only their open connections show that they are in use."""
+is_client_library = name_patterns("lib(pq|mysqlclient|mariadb|i?odbc|clntsh|sybdb|db2|fbclient|hiredis|mongoc)")
+"""The shared libraries through which any package can reach a database."""
+loads_drivers = _fact()
+"""Further packages that use the driver of a database, besides those `of_database`."""
+takes_connection = _fact()
+"""By the last name: calls with which other packages use a database, given a URL or a connection."""
+has_entry = name_patterns("", lambda: LIBRARIES)
 runs_program = _fact(
     r"""subprocess\.(run|call|check_(call|output)|Popen|get(status)?output) asyncio\..*create_subprocess_.*
     (os|posix|nt)\.(system|popen|(posix_)?spawn.*)"""
@@ -257,6 +266,7 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         (hints_at_write, "to_(csv|parquet).*"),
         (opens_named_files, r"pandas\.io(\..*)?"),
         (reads_unseen, "read_hdf to_hdf HDFStore"),
+        (takes_connection, "read_sql(_query|_table)? to_sql pandasSQL_builder"),
         (parses_dates, r"pandas\..*(Timestamp|Period|to_datetime|date_range|period_range|datetime64)"),
         (sets_format, r"pandas\..*((re)?set_option|options.*)"),
         (of_tables, r"pandas\..*"),
@@ -264,6 +274,7 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
     "polars": (
         *(*_SCIENTIFIC, opens_named_files, has_lazy_tables),
         (writes_file, "sink_.*"),
+        (takes_connection, "read_database(_uri)? write_database"),
         (sets_format, r"polars\..*Config.*"),
     ),
     "pyarrow": (
@@ -308,7 +319,7 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
     "sympy shapely bs4 dateutil": (only_computes,),
     # Files
     "xarray": (only_computes, opens_files_natively, (writes_file, "to_(netcdf|zarr)")),
-    "geopandas": (only_computes, opens_files_natively, (writes_file, "to_file")),
+    "geopandas": (only_computes, opens_files_natively, (writes_file, "to_file"), (takes_connection, r"\w+_postgis")),
     "cv2": (only_computes, opens_files_natively, (exports_file, "VideoWriter")),
     "rdkit": (only_computes, opens_files_natively, (exports_file, r"MolTo\w*File (SD|Smiles|PDB)Writer")),
     "librosa": (only_computes, opens_files_natively),
@@ -368,7 +379,10 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
     "aiosqlite": (of_database, (of_database_file, r"_?aiosqlite\..*")),
     "sqlalchemy sqlmodel": (of_database, (of_sessions, r"sql(alchemy|model)\..*(Session|sessionmaker|scoped_session)")),
     "peewee": (of_database, (of_records, r"peewee\.Model"), (of_database, r"playhouse\..*")),
-    "django": ((of_records, r"django\.db\.models\.(base\.)?Model"),),
+    "django": (
+        loads_drivers,
+        (of_records, r"django\.db\.models\.(base\.)?Model"),
+    ),
     "psycopg.* adbc_.*": (of_database, (is_native_client, "psycopg2? adbc_driver_postgresql")),
     "MySQLdb mariadb pyodbc pymssql oracledb": (of_database, is_native_client),
     "pg8000 asyncpg apsw pymysql mysql snowflake clickhouse.* ibis": (of_database,),
@@ -378,8 +392,9 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
     "urllib3 aiohttp": (of_service, has_changing_client),
     r"httpx2 paramiko boto3 botocore minio s3fs google\.cloud azure elasticsearch": (of_service,),
     "openai anthropic ollama slack_sdk": (of_service,),
-    "grpc": (of_service, is_native_client),
-    "cx_Oracle connectorx pycurl curl_cffi confluent_kafka zmq obstore": (is_native_client,),
+    "grpc": (of_service, is_native_client, is_loaded_by_others),
+    "cx_Oracle connectorx pycurl curl_cffi confluent_kafka obstore": (is_native_client,),
+    "zmq": (is_native_client, is_loaded_by_others),
     "sh pexpect": ((runs_program, r"(sh|pexpect)\..*"),),
 }
 """A key has the packages of an entry. A fact by itself holds for all names in them, and a pair for its patterns."""

@@ -13,6 +13,7 @@ only these modules import. Linux uses the standard library alone. Other systems 
 | `permissions`: private files   | owner and mode          | owner and mode      | access control lists       |
 | `files`: replace a file in use | at once                 | at once             | renamed, and removed later |
 | `files`: time of last change   | `st_ctime`              | `st_ctime`          | the change time of NTFS    |
+| `connections`: of native code  | `/proc`                 | not found           | not found                  |
 | `machine`: memory, processors  | `/proc`, control groups | psutil              | psutil                     |
 """
 

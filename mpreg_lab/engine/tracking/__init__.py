@@ -4,8 +4,8 @@
 the call does through Python (`hooks.py`) and through libraries that open files in native code (`native.py`,
 `duckdb.py`). `ledger.py` turns this into states, `states.py` compares them with the file system, and `digests.py`
 avoids reading a file twice. `memoized.py` and `kept.py` add the files behind values that earlier calls have left in
-memory. `companions.py` knows formats of several files, `remote.py` checks URLs, and `unseen.py` finds what is not
-tracked. `relative_paths.py` refuses paths that would mean other files than the program's.
+memory. `companions.py` knows formats of several files, `remote.py` checks URLs, and `unseen.py` and `services.py`
+find what is not tracked. `relative_paths.py` refuses paths that would mean other files than the program's.
 """
 
 from .digests import keep_digests_in

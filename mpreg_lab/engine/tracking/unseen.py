@@ -1,4 +1,4 @@
-"""The inputs that only the code of a call shows: the clock, and the files and connections of native libraries."""
+"""The inputs that only the code of a call shows: the clock, and the files of native libraries."""
 
 from __future__ import annotations
 
@@ -7,9 +7,6 @@ from collections.abc import Collection, Iterable
 
 from mpreg_lab.libraries import catalog
 from mpreg_lab.values.comparing.library_names import Use
-from mpreg_lab.values.comparing.parts import Parts
-
-from .ledger import NETWORK
 
 CLOCK = "the clock"
 _CLOCK_IN_SQL = re.compile(
@@ -26,7 +23,7 @@ def native_readers(uses: Iterable[Use]) -> list[str]:
     return sorted({name.partition(".")[0] for name in readers})
 
 
-def unseen_inputs(parts: Parts, uses: Collection[Use], texts: Iterable[str]) -> list[str]:
+def unseen_inputs(uses: Collection[Use], texts: Iterable[str]) -> list[str]:
     """Return the inputs that a call seems to have, and that are not tracked.
 
     Args:
@@ -38,4 +35,4 @@ def unseen_inputs(parts: Parts, uses: Collection[Use], texts: Iterable[str]) -> 
         or (("now" in texts or "today" in texts) and any(catalog.parses_dates(name) for name, _ in uses))
         or any(" " in text and _CLOCK_IN_SQL.search(text) for text in texts)
     )
-    return [CLOCK] * reads_clock + [NETWORK] * any(map(catalog.is_native_client, parts.libraries))
+    return [CLOCK] * reads_clock

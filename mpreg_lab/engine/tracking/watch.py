@@ -26,6 +26,7 @@ from .ledger import Inputs, Ledger
 from .memoized import Memoized
 from .named import Named
 from .network_errors import stop_watching_requests, watch_requests
+from .services import Reach, ServiceWatch, reach_of
 from .unseen import native_readers, unseen_inputs
 
 _OBSERVED_IN_PYTHON = sys.stdlib_module_names - {"ctypes", "_ctypes", "dbm", "shelve"}
@@ -50,7 +51,8 @@ class _OfCode:
         self.named = [each for each in everything if not each.is_empty]
         self.words = [text for each in everything for text in each.words]
         self.uses = library_names(parts)
-        self.unseen = unseen_inputs(parts, self.uses, self.words)
+        self.unseen = unseen_inputs(self.uses, self.words)
+        self.reach = reach_of(parts, self.uses)
         self.native_readers = native_readers(self.uses) + duckdb.bypasses(parts)
 
 
@@ -93,6 +95,7 @@ class FileWatch:
         self._are_current = are_current
         self._notices_outages = notices_outages
         self._memoized: list[Memoized] = []
+        self._services = ServiceWatch(Reach.NONE)
 
     def start(self) -> None:
         """Record the files that the call names, and observe the current context from now on."""
@@ -108,8 +111,10 @@ class FileWatch:
             ledger.untracked[f"what it tests with {name} instead of os.path.{name}"] = None
         unseen = of_code.unseen
         if words := [text for each in self._arguments for text in each.words]:
-            unseen = unseen_inputs(parts, of_code.uses, words + of_code.words)
+            unseen = unseen_inputs(of_code.uses, words + of_code.words)
         ledger.untracked.update(dict.fromkeys(unseen))
+        self._services = ServiceWatch(of_code.reach)
+        self._services.look()
         if not self._declared:
             ledger.native_readers = of_code.native_readers
         for named in (*self._arguments, *of_code.named):
@@ -157,6 +162,7 @@ class FileWatch:
             reused: The files behind the variables that earlier calls have changed, and that it has left as they were.
         """
         self.stop()
+        self._services.note(self._ledger)
         for inputs in filled:
             inputs.update(self._ledger.seen())
         for inputs in reused:

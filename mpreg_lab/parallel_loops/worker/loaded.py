@@ -11,12 +11,15 @@ from contextlib import contextmanager
 from functools import cached_property
 from types import FunctionType
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.lent_values import KEPT_S, PYTHON
 from mpreg_lab.engine.program import program
+from mpreg_lab.engine.tracking.services import Reach, reach_of
 from mpreg_lab.support.frames import without_collections
+from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.reached_variables import variables_in
 from mpreg_lab.values.comparing.snapshots import SharedWalks
@@ -54,7 +57,18 @@ class LoadedWork:
         with self.walks.in_use():
             return Places(outer | ({} if self.parts is None else variables_in(self.parts)), is_lazy=True)
 
+    @cached_property
+    def reach(self) -> Reach:
+        """What the work says about requests in native code."""
+        if self.check is not None:
+            return reach_of(self.check.parts)
+        if self.function not in _reaches:
+            _reaches[self.function] = reach_of(Parts(only_references).follow(self.function))
+        return _reaches[self.function]
 
+
+_reaches: WeakKeyDictionary[FunctionType, Reach] = WeakKeyDictionary()
+"""On threads, each batch has a new `LoadedWork`, but the same function."""
 _lock = runtime.Lock()
 _loaded: dict[object, tuple[bytes, LoadedWork]] = {}
 """The latest loop of each thread. Threads share no copy, because work may change a variable and restore it."""

@@ -20,6 +20,7 @@ from mpreg_lab.engine.settings.library_values import Assigned
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.engine.tracking.hooks import current_ledgers
 from mpreg_lab.engine.tracking.outside import Outside
+from mpreg_lab.engine.tracking.services import Reach, ServiceWatch, reach_of
 from mpreg_lab.values.comparing.object_parts import Path, part_at
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.shallow import only_code
@@ -196,6 +197,7 @@ class _Running:
         self._process = ProcessMarks(generators=()) if plan.is_checked else None
         self._recorder = Recorder(self._scope, plan.temporaries, plan.certain)
         self._own_items = OwnItems()
+        self._reach_of_inputs = Reach.NONE
         self._seeds = BatchSeeds(plan.seeds)
         self._places: dict[int, Places] = {}
         self._traces: list[Trace] = []
@@ -217,6 +219,8 @@ class _Running:
         """Run the iterations up to the first that fails, and return its exception."""
         all_inputs = [self._resolved(inputs) for inputs in batch.inputs]
         changes_of_inputs = self._watch_inputs(all_inputs, batch)
+        services = ServiceWatch(max(self._loaded.reach, self._reach_of_inputs))
+        services.look()
         ledger = GuardingLedger(self._recorder)
         recorder = self._recorder
         error = None
@@ -231,6 +235,8 @@ class _Running:
                 iterate = self._iteration if self._loaded.has_begun else self._first_iteration
                 error = iterate(inputs, self._places.get(position))
                 trace, optional = recorder.end()
+                is_last = error is not None or inputs is all_inputs[-1]
+                services.note(ledger, is_last=is_last)
                 self._outside.append(ledger.take())
                 if self._traces and error is None:
                     recorder.trim(self._traces[-1], self._optional)
@@ -376,6 +382,7 @@ class _Running:
         if not any(watched.values()) and not containers:
             return list
         check = ChangeCheck(watched, process=False, is_strict=True)
+        self._reach_of_inputs = reach_of(check.parts)
 
         def changes() -> list[str]:
             names = [name for name, whole, state in containers if not is_same_state(shallow_state(whole), state)]

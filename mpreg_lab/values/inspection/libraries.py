@@ -90,13 +90,18 @@ def is_variable_of_module(value: Any) -> bool:
     return found is value
 
 
-def own_modules() -> dict[str, ModuleType]:
-    """Return the modules that the user's program has imported from its own files."""
+def state_of_imports() -> tuple[int, str]:
+    """Return a value that changes with each import."""
     try:
         newest = next(reversed(sys.modules))
     except RuntimeError:  # Another thread is importing one.
         newest = ""
-    names = _own_names(len(sys.modules), newest, len(unimportable))
+    return len(sys.modules), newest
+
+
+def own_modules() -> dict[str, ModuleType]:
+    """Return the modules that the user's program has imported from its own files."""
+    names = _own_names(*state_of_imports(), len(unimportable))
     return {name: module for name in names if (module := sys.modules.get(name)) is not None}
 
 

@@ -15,7 +15,6 @@ from typing import Any
 from mpreg_lab.engine.tracking.ledger import NETWORK
 from mpreg_lab.engine.tracking.outside import OPENED_DATABASE, USED_SUBPROCESS, Outside
 from mpreg_lab.errors import NodeLostError, StepTimeoutError
-from mpreg_lab.libraries import catalog
 from mpreg_lab.parallel_loops.analysis.accesses import FOLDERS
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
@@ -73,8 +72,7 @@ class Returned:
     @property
     def has_made_requests(self) -> bool:
         """Whether it has used the network, or a client whose requests are not seen."""
-        used = self.irreversible.removeprefix("used ")
-        return used == NETWORK or bool(catalog.is_native_client(used))
+        return self.irreversible.removeprefix("used ") == NETWORK
 
     @property
     def is_needed(self) -> bool:
@@ -142,9 +140,6 @@ def iterations_of(
     result: BatchResult, error: Exception | None, inputs: list[dict[str, Any]], prepared: Prepared
 ) -> list[Returned]:
     """Load a batch. Return an item for each of its inputs, also for those after a failure."""
-    for client in sorted(filter(catalog.is_native_client, prepared.libraries))[:1]:  # Its requests are not seen.
-        seen = [each or Outside({}, set(), set(), False, "") for each in result.outside]
-        result = result._replace(outside=[each._replace(irreversible=f"used {client}") for each in seen])
     traces: Iterable[Trace | None] = [None] * len(result.outside)
     unsendable = None
     copies: list[tuple[Any, str]] = []
