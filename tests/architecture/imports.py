@@ -63,7 +63,12 @@ INNER_LEVELS = {
     ),
     "node": ("*", "peers", "cache", "loops", "execution", "entry", "mpreg", "node"),
     "notebook": (
-        *("kernel widgets command_line settings clusters earlier_runs", "output", "lineage", "display"),
+        *(
+            "kernel widgets command_line settings clusters earlier_runs run_without_steps",
+            "output",
+            "lineage",
+            "display",
+        ),
         *("workflow parallel", "magics", "*"),
     ),
 }

@@ -61,10 +61,10 @@ from mpreg_lab.notebook.output.cell_findings import cannot_be_sent
 from mpreg_lab.notebook.output.cell_stages import LoopFailures, cached_steps, nodes_of, without_stages
 from mpreg_lab.notebook.output.errors import displayed_as, error_lines, interrupt_lines
 from mpreg_lab.notebook.parallel.magic import PARALLEL, run_as_magic
+from mpreg_lab.notebook.run_without_steps import RunWithoutSteps
 from mpreg_lab.notebook.workflow.cell_clock import CellClock
 from mpreg_lab.notebook.workflow.cell_identity import identities_of
 from mpreg_lab.notebook.workflow.cell_jobs import can_use_threads, check_jobs, threads_of, with_jobs
-from mpreg_lab.notebook.workflow.run_without_steps import RunWithoutSteps
 from mpreg_lab.stages.review import find_notices, watched_lines
 from mpreg_lab.stages.skipped import SkippedStages
 from mpreg_lab.stages.split_cell import Built, SplitCell
