@@ -8,5 +8,5 @@ def _brief_lines():
     """Keep advice on slow lines out of the output of cells on a busy machine. A test of it sets its own threshold."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("mpreg_lab.notebook.output.cell_findings.SLOW_LOOP_S", 3600)
-        patch.setattr("mpreg_lab.notebook.magics.dispatch._SLOW_S", 3600)
+        patch.setattr("mpreg_lab.notebook.workflow.building._SLOW_S", 3600)
         yield

@@ -714,6 +714,17 @@ class Run(SavedRun):
         """Put steps in the place of their stand-ins, after the end of the run."""
         self._plan = replace(self._plan, workflow=map_steps(self.workflow, lambda step: steps.get(step.name, step)))
 
+    def note_cell(
+        self,
+        constants: Mapping[str, Any],
+        run_with_stage: Callable[[Any, str], SavedRun | None] | None,
+        without_stages: Callable[[], Workflow] | None,
+    ) -> None:
+        """Take what only the cell of this run has: its constants, its skipped stages, and its form without stages."""
+        self.constants = constants
+        self._run_with_stage = run_with_stage
+        self._without_stages = without_stages
+
     def _take_over(self, rerun: Rerun, old: Run) -> None:
         """Take the text of the workflow from the run that this one repeats, and the origins of reused results."""
         self.cell = old.cell

@@ -125,10 +125,8 @@ class RunDisplay:
             self.follow(run)
 
     def _open(self) -> None:
-        with importing_much():
-            from mpreg_lab.notebook.widgets.run_view import (
-                RunView,  # ipywidgets would take a quarter of the time of `%load_ext`.
-            )
+        with importing_much():  # ipywidgets would take a quarter of the time of `%load_ext`.
+            from mpreg_lab.notebook.widgets.run_view import RunView
 
         self.view = RunView(
             workflow=lambda: self._run.workflow,

@@ -13,6 +13,7 @@ from typing import Any
 from mpreg_lab.cells.workflows.notation import Draft
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import MpregError
+from mpreg_lab.stages.splitter import Splitter
 
 
 class RemoteNames:
@@ -41,22 +42,18 @@ class RemoteNames:
         self._results[name] = run, step
         return copies[0] if run.record.group(step) is None else copies
 
-    def parse(self, parse: Callable[[], Draft], values: dict[str, Any], is_read: Callable[[str], bool]) -> Draft:
-        """Return the draft of a cell, and replace the stand-ins among the values with which it is read.
-
-        Args:
-            is_read: Returns whether the stages of the latest draft need a variable in the notebook.
-        """
+    def parse(self, parse: Callable[[], tuple[Draft, Splitter]], values: dict[str, Any]) -> tuple[Draft, Splitter]:
+        """Return what `parse` makes of a cell, and replace the stand-ins among the values with which it is read."""
         while True:
-            draft = parse()
+            draft, splitter = parse()
             needed = [
                 name
                 for name, (run, step) in self._results.items()
-                if is_read(name) or not draft.only_passes(name, is_list=run.record.group(step) is not None)
+                if splitter.reads(name) or not draft.only_passes(name, is_list=run.record.group(step) is not None)
             ]
             if not needed:
                 values.update({name: run.ref(step) for name, (run, step) in self._results.items()})
-                return draft
+                return draft, splitter
             for name in needed:
                 run, step = self._results.pop(name)
                 values[name] = run[step]

@@ -83,11 +83,11 @@ def test_calls_in_the_notebook_are_reported_if_they_are_slow_or_bypass_the_cache
     cell = "\ntables = [echo(read(p)) for p in 'ab']"
     advice = "read_1 = [read(p) for p in 'ab']\n    tables = [echo(each) for each in read_1]"
 
-    monkeypatch.setattr("mpreg_lab.notebook.magics.dispatch._SLOW_S", 1e9)
+    monkeypatch.setattr("mpreg_lab.notebook.workflow.building._SLOW_S", 1e9)
     assert advice not in printed(shell, f"%%mpreg{cell}")
     assert advice in printed(shell, f"%%mpreg --cache{cell}")
     assert advice in printed(shell, f"%%mpreg --cache --dry-run{cell}")
-    monkeypatch.setattr("mpreg_lab.notebook.magics.dispatch._SLOW_S", -1.0)
+    monkeypatch.setattr("mpreg_lab.notebook.workflow.building._SLOW_S", -1.0)
     assert advice in printed(shell, f"%%mpreg{cell}")
 
 

@@ -49,7 +49,7 @@ NOT_ADVISED = [
 def said(shell, tmp_path, monkeypatch):  # noqa: F811
     """Runs a cell, and returns its messages with its error."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("mpreg_lab.notebook.magics.dispatch._SLOW_S", -1.0)
+    monkeypatch.setattr("mpreg_lab.notebook.workflow.building._SLOW_S", -1.0)
     run(shell, "%mpreg start one=big-gpu")
     shell.run_cell(SETUP, store_history=True)
 

@@ -1,0 +1,133 @@
+"""Runs a cell of `%%mpreg_workflow` in six phases: options, read, build, submit, show, assign.
+
+`WorkflowOptions`, `read_cell` and `build` give a workflow and its cluster, and submit nothing. Another magic can use
+them alone.
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+from mpreg_lab import runtime
+from mpreg_lab.cells.workflows.outcome import Outcome
+from mpreg_lab.client.cache.prediction import Prediction
+from mpreg_lab.client.calls.advice import advise
+from mpreg_lab.client.runs.run import Run
+from mpreg_lab.notebook import settings
+from mpreg_lab.notebook.clusters import AnyCluster
+from mpreg_lab.notebook.display.run_display import WorkflowPreview, watch
+from mpreg_lab.notebook.lineage.cell_names import cell_names
+from mpreg_lab.notebook.output.cell_stages import LoopFailures
+from mpreg_lab.notebook.run_without_steps import RunWithoutSteps
+from mpreg_lab.workflow.record import RunRecord, RunStatus
+from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
+
+from .building import BuiltWorkflow, build, say_what_ran_here, uses_cache
+from .options import WorkflowOptions, can_use_threads
+from .reading import WorkflowCell, read_cell
+from .submitting import Submission, outdated_inputs, record_cell, submit
+
+
+def run_cell(cell: WorkflowCell) -> object:
+    """Run a cell whose options have been read, and return its value."""
+    with cell.without_traceback():
+        read = read_cell(cell)
+        if read is None:
+            _keep_without_steps(cell, Outcome())
+            return None
+        built = build(read)
+        if cell.options.is_dry:
+            return _examine(built)
+        if built.cluster is None:
+            return _end_without_steps(built)
+
+    with ExitStack() as until_shown:
+        submission = submit(built, built.cluster, until_shown)
+        value = show(submission)
+    _advise_on_speed(submission, built.cluster)
+    return assign(submission, value)
+
+
+def show(submission: Submission) -> Run | None:
+    """Show the run and its output, and wait for its end. Raise its exception if it fails."""
+    built, cell = submission.built, submission.built.read.cell
+    return watch(
+        cell.options.notebook,
+        submission.run,
+        cell.options.out,
+        detach=cell.options.detach,
+        cell=(cell.text, cell.lines),
+        shown=submission.shown,
+        loops=LoopFailures(built.rests),
+    )
+
+
+def assign(submission: Submission, value: object) -> object:
+    """Complete the variables of the cell, and return its value.
+
+    `CellNames.update` takes the results as soon as a run ends, because failed runs, detached runs and reruns assign
+    too. What is left are the lines from the first whose value could not leave its node.
+    """
+    options, noted = submission.built.read.cell.options, submission.noted
+    if (rest := noted.rest) is None:
+        return value
+    reason = f"line {rest.line} must run once more, because its value cannot be sent from the node"
+    in_notebook = WorkflowOptions(options.notebook, cluster=options.cluster, assign=True)
+    value = run_cell(WorkflowCell(in_notebook, rest.in_notebook[1:], reason, noted))
+    if rest.on_nodes.strip():
+        ending = "" if rest.has_last else "\npass"
+        value = run_cell(WorkflowCell(options, rest.on_nodes[1:] + ending, continues=noted))
+    return value if rest.has_last else noted.outcome.value(submission.run.__getitem__)
+
+
+def _advise_on_speed(submission: Submission, cluster: AnyCluster) -> None:
+    options = submission.built.read.cell.options
+    if options.notebook.silent or submission.noted.rest is not None:
+        return
+    has_lost = submission.clock.advise(submission.run)
+    if not has_lost and not options.threads:  # The remedies are clusters, which --threads would not use.
+        may_use_threads = not options.jobs and can_use_threads(submission.built.workflow, cluster)
+        advise(submission.run.record, may_use_threads=may_use_threads, in_magic=True)
+
+
+# --- cells without a run ----------------------------------------------------------------------------------------------
+
+
+def _examine(built: BuiltWorkflow) -> object:
+    """Return the result of `--check` or `--dry-run`. With the cache, a dry run says which steps are outdated."""
+    options, workflow, cluster = built.read.cell.options, built.workflow, built.cluster
+    found: object
+    if cluster is not None and options.check:
+        found = cluster.check_cache(workflow, sample=options.sample, timeout=options.timeout)
+    elif cluster is not None and (outdated_inputs(built, cluster) or options.cache or uses_cache(workflow, cluster)):
+        found = cluster.outdated(workflow)
+    else:
+        found = WorkflowPreview(workflow)
+    if options.dry_run:
+        say_what_ran_here(built, caches=isinstance(found, Prediction))
+    if options.out:
+        options.notebook.names[options.out] = found
+    return found
+
+
+def _end_without_steps(built: BuiltWorkflow) -> object:
+    """Assign the names of a cell that has done all its work in the notebook, and return its value."""
+    cell, outcome = built.read.cell, built.outcome
+    empty = outcome.end_without_steps()
+    cell.variables.update(empty if cell.options.assign else {})
+    cell_names(cell.variables).add(record_cell(built), None)
+    cell_names(cell.variables).update()
+    _keep_without_steps(cell, outcome)
+    return outcome.last if outcome.has_value else None
+
+
+def _keep_without_steps(cell: WorkflowCell, outcome: Outcome) -> None:
+    """Give the variable of `-o` the values of a cell that has no steps. It would keep the run of another cell."""
+    out = cell.options.out or settings.current.variable
+    if not out or cell.continues is not None or out in outcome.names:
+        return
+    record = RunRecord(name=cell.options.name, began_at=cell.began_at)
+    record.end(RunStatus.DONE, runtime.time() - cell.began_at)
+    record.add_notices(as_notices(NoticeKind.CODE, cell.doubts))
+    record.add_notices(as_notices(NoticeKind.OUTDATED, cell.outdated))
+    cell.variables[out] = RunWithoutSteps(record, outcome, cell.text)

@@ -1,0 +1,156 @@
+"""Reads the text of a workflow cell, and finds the names that it takes from earlier cells. No step is built yet."""
+
+from __future__ import annotations
+import __future__
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import cache, partial
+from importlib.machinery import ModuleSpec
+from typing import Any, NamedTuple
+
+from mpreg_lab import runtime, terminal
+from mpreg_lab.cells.workflows.notation import Draft, parse
+from mpreg_lab.cells.workflows.rewriting import import_ahead
+from mpreg_lab.earlier_cells import seeded_generators
+from mpreg_lab.errors import MpregError
+from mpreg_lab.notebook.clusters import AnyCluster, client_of, has_only_threads, running_cluster
+from mpreg_lab.notebook.earlier_runs import Mentioned, UsedResults, names_of_cell
+from mpreg_lab.notebook.lineage.cell_names import BuiltCell, cell_names
+from mpreg_lab.notebook.lineage.executions import Execution
+from mpreg_lab.notebook.lineage.remote_names import RemoteNames
+from mpreg_lab.notebook.output.cell_findings import cannot_be_sent
+from mpreg_lab.notebook.output.cell_stages import nodes_of
+from mpreg_lab.notebook.output.errors import displayed_as, error_lines
+from mpreg_lab.stages.splitter import Splitter
+from mpreg_lab.support.remarks import Advice, Note, may_advise
+from mpreg_lab.types import StepName
+from mpreg_lab.values.inspection.imported_notebooks import is_imported_notebook
+
+from .options import WorkflowOptions
+
+_FUTURE = re.compile(r"^\s*from __future__ import .*\bannotations\b", re.MULTILINE)
+_CACHE_OPTION = re.compile(r"\bcache\s*\(|\|\s*cache\b")
+
+
+class WorkflowCell:
+    """A cell with a workflow, and what its phases note for messages.
+
+    Args:
+        text: The cell without its first line.
+        stays: Why its statements must all run in the notebook. Empty: they need not.
+        continues: The cell whose remaining lines it has. None: it is a whole cell.
+    """
+
+    def __init__(
+        self, options: WorkflowOptions, text: str, stays: str = "", continues: BuiltCell | None = None
+    ) -> None:
+        self.options = options
+        self.variables = options.notebook.names
+        # Replace the line of the magic by an empty line, so that errors contain the line numbers of the cell.
+        self.text = "\n" + text
+        self.stays = stays
+        self.continues = continues
+        self.began_at = runtime.time()
+        self.lines: Mapping[StepName, int] = {}
+        """The line of each step that is known so far."""
+        self.doubts = [] if continues is None else continues.doubts
+        self.outdated: list[str] = []
+        """For these two, see `BuiltCell`."""
+
+    @contextmanager
+    def without_traceback(self) -> Iterator[None]:
+        """Show errors of mpreg_lab and interrupts with their line of the cell, and without our frames."""
+        try:
+            yield
+        except (MpregError, KeyboardInterrupt) as error:
+            raise displayed_as(error, error_lines(error, self.text, self.lines)) from None
+
+
+class ReadCell(NamedTuple):
+    """A cell whose text is valid. Its expressions have not been evaluated."""
+
+    cell: WorkflowCell
+    draft: Draft
+    splitter: Splitter
+    cluster: AnyCluster | None
+    """None: no cluster is running yet."""
+    mentioned: Mentioned
+    earlier: dict[str, Any]
+    """The values of the names that it uses from earlier workflow cells."""
+    origins: dict[str, Execution]
+    """Where the names come from that it uses from other cells."""
+    used: UsedResults
+
+
+def read_cell(cell: WorkflowCell) -> ReadCell | None:
+    """Translate a cell, and show the doubts about its text. Return None if it has no statements."""
+    options, variables = cell.options, cell.variables
+    import_ahead(cell.text, variables)
+    mentioned = names_of_cell(cell.text, variables)
+    used = UsedResults()
+    needs_values = options.assign or options.threads
+    remote = RemoteNames(lambda: None if needs_values else running_cluster(options.notebook, options.cluster))
+    earlier = cell_names(variables).values_for(mentioned, used, remote)
+    origins = cell_names(variables).origins(mentioned.read, earlier)
+    # The splitter asks for it during the build, in which a line of the cell can start another cluster.
+    cluster = cache(options.running_cluster)
+    draft, splitter = remote.parse(partial(_translate, cell, earlier, cluster), earlier)
+    if draft.is_empty:
+        return None
+    for doubt in splitter.doubts:
+        if not isinstance(doubt, Advice | Note):
+            terminal.warn(doubt)
+        elif isinstance(doubt, Note) or may_advise():
+            terminal.say(doubt)
+    return ReadCell(cell, draft, splitter, cluster(), mentioned, earlier, origins, used)
+
+
+def _translate(
+    cell: WorkflowCell, earlier: dict[str, Any], cluster: Callable[[], AnyCluster | None]
+) -> tuple[Draft, Splitter]:
+    namespace = {**cell.variables, **earlier} if earlier else cell.variables
+    draft = parse(
+        cell.text,
+        namespace,
+        assigns=cell.options.assign,
+        earlier=earlier.keys(),
+        unsendable=partial(_is_unsendable, cell.options),
+        stays=cell.stays,
+        defers_annotations=_defers_annotations(cell.variables, cell.text),
+        seeded=seeded_generators(namespace),
+        has_stages=True,
+        may_be_cached=_may_be_cached(cell.options, cell.text),
+    )
+    return draft, Splitter(draft, namespace, nodes_of(cluster, namespace))
+
+
+def _is_unsendable(options: WorkflowOptions, value: object, is_argument: bool) -> bool:
+    # The reader cannot see what the functions in a notebook of import-ipynb change, because that is no module.
+    is_opaque = type(value) is ModuleSpec and is_imported_notebook(value)
+    if not is_opaque and not cannot_be_sent(value):
+        return False
+    # Functions on threads use their global variables without copies.
+    return is_argument or not (options.threads or has_only_threads(running_cluster(options.notebook, options.cluster)))
+
+
+def _may_be_cached(options: WorkflowOptions, text: str) -> bool:
+    """Return whether a flag, an option or the cluster can turn the cache on. The steps are not known yet."""
+    if options.cache or options.check or _CACHE_OPTION.search(text):
+        return True
+    try:
+        cluster = running_cluster(options.notebook, options.cluster)
+    except MpregError:  # A run reports that later, and a dry run needs no cluster.
+        return False
+    return cluster is not None and client_of(cluster).caches
+
+
+def _defers_annotations(names: Mapping[str, Any], text: str) -> bool:
+    """Whether a cell has imported `annotations` from `__future__`. IPython keeps that for all later cells."""
+    if "get_ipython" not in names:
+        return False
+    compiler, flag = names["get_ipython"]().compile, __future__.annotations.compiler_flag
+    if _FUTURE.search(text):
+        compiler.flags |= flag
+    return bool(compiler.flags & flag)

@@ -1,0 +1,173 @@
+"""Submits the workflow of a cell, and tells the lineage which names of other cells it uses."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from functools import partial
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from mpreg_lab import terminal
+from mpreg_lab.client.cache.outdated import mark_outdated
+from mpreg_lab.client.loop.cookie_watch import CookieWatch
+from mpreg_lab.client.runs.run import Run
+from mpreg_lab.engine.displays import displays_in_output
+from mpreg_lab.engine.program import program
+from mpreg_lab.notebook.clusters import AnyCluster, client_of
+from mpreg_lab.notebook.display.run_display import RunDisplay, WorkflowPreview, shown_if_slow
+from mpreg_lab.notebook.earlier_runs import item_of, variable_of
+from mpreg_lab.notebook.kernel import current_cell
+from mpreg_lab.notebook.lineage.cell_names import BuiltCell, cell_names
+from mpreg_lab.notebook.lineage.changed_inputs import check_cells
+from mpreg_lab.notebook.lineage.executions import Execution, upstream
+from mpreg_lab.notebook.output.cell_stages import without_stages
+from mpreg_lab.stages.review import find_notices
+from mpreg_lab.support.timed_output import is_in_nbval
+from mpreg_lab.types import StepName
+from mpreg_lab.view.formats.style import line, listed
+from mpreg_lab.workflow.cache_notes import CacheNote
+from mpreg_lab.workflow.model import Workflow
+from mpreg_lab.workflow.plan import with_earlier_results
+from mpreg_lab.workflow.review import Review, with_review
+
+from .building import BuiltWorkflow, say_what_ran_here, uses_cache
+from .cell_clock import CellClock
+from .reading import WorkflowCell
+
+
+class Submission(NamedTuple):
+    """A cell whose run has started."""
+
+    built: BuiltWorkflow
+    run: Run
+    noted: BuiltCell
+    shown: Sequence[RunDisplay]
+    """The view of the workflow, if submitting took long enough to show it."""
+    clock: CellClock
+
+
+def submit(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) -> Submission:
+    """Warn of outdated inputs, and start the run. `until_shown` receives what must last while the cell waits."""
+    cell, options = built.read.cell, built.read.cell.options
+    with cell.without_traceback():
+        preview = WorkflowPreview(built.workflow)
+        outdated = outdated_inputs(built, cluster)
+        noted = record_cell(built)
+        noted.resumes = options.assign and not options.detach
+        say_what_ran_here(built, caches=options.cache or client_of(cluster).caches)
+
+    workflow = _watched(built, cluster, until_shown)
+    run = None
+    try:
+        with cell.without_traceback(), shown_if_slow(options.notebook, preview, options.out) as shown:
+            clock = CellClock(cell.began_at)
+            run = cluster.submit(workflow, timeout=options.timeout)
+            clock.note_submitted(built.read.mentioned.read, cell.variables)
+        run.record.start_s = max(0.0, (run.record.began_at or 0.0) - cell.began_at)
+        mark_outdated(run, outdated)
+        run_with_stage = None if built.skipped_stages is None else built.skipped_stages.run_with
+        run.note_cell(built.outcome.values, run_with_stage, _builder_without_stages(built))
+        cell_names(cell.variables).add(noted, run)
+    except KeyboardInterrupt:
+        if run is not None:
+            run.cancel()
+        raise
+    return Submission(built, run, noted, shown, clock)
+
+
+def _watched(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) -> Workflow:
+    """Begin to observe where the cell differs from plain Python. Return its workflow with the review of its run."""
+    cell, waits = built.read.cell, not built.read.cell.options.detach
+    until_shown.enter_context(program)
+
+    # The cookies of a client can make cached steps call a service again.
+    used = sorted(built.read.mentioned.read & cell.variables.keys()) if uses_cache(built.workflow, cluster) else []
+    cookies = CookieWatch({name: cell.variables[name] for name in used}, waits=waits)
+    until_shown.callback(cookies.end)
+    for text in cookies.warnings:
+        terminal.say(text)
+
+    # While it is open, the store waits for the notices that arise when the cell assigns its variables.
+    notices = partial(find_notices, built.outcome, cell.variables)
+    review = Review(notices, tuple(cell.doubts), is_displayed=True, is_open=waits)
+    until_shown.callback(setattr, review, "is_open", False)
+    if waits:
+        until_shown.enter_context(displays_in_output())
+    reviewed = with_review(review)
+    reviewed.removing = built.outcome.uses.removing()
+    reviewed.filling = built.outcome.uses.filling()
+    return replace(built.workflow, watch=reviewed)
+
+
+def _builder_without_stages(built: BuiltWorkflow) -> Callable[[], Workflow] | None:
+    """Return what builds the cell again for a script, if stages compute some of its arguments."""
+    read, cell, options = built.read, built.read.cell, built.read.cell.options
+    if not built.rests.moved or not read.draft.has_only_steps:
+        return None
+    known = {**read.earlier, **cell.variables}
+    used = {name: known[name] for name in read.mentioned.read & known.keys()}
+    like = Workflow((), name=options.name, keep=options.keep)
+    return partial(without_stages, cell.text, used, like, cache=options.cache)
+
+
+def outdated_inputs(built: BuiltWorkflow, cluster: AnyCluster) -> dict[StepName, CacheNote]:
+    """Say which results of earlier runs are outdated. Return why, by their names in the run of the workflow."""
+    cell, used = built.read.cell, built.read.used
+    texts, notes = used.check(client_of(cluster), cell.variables)
+    lineage = cell_names(cell.variables).lineage
+    lineage.note_changes(used.reasons)
+    for text, run in zip(texts, [run for (run, _), why in used.reasons.items() if why], strict=True):
+        # The header has one alert for it: it calls the cell outdated if the run is that of another cell.
+        if (source := lineage.execution_of(run)) is None:
+            terminal.warn(text)
+        elif lineage.can_ask_cache(source) or current_cell.request.is_of_program:  # Saved outputs have it.
+            _say_outdated(cell, text)
+    inputs = with_earlier_results(built.workflow)[1] if notes else {}
+    return {name: notes[source] for name, source in inputs.items() if source in notes}
+
+
+def record_cell(built: BuiltWorkflow) -> BuiltCell:
+    """Return the cell as later cells know it, and warn of the outdated names that it uses."""
+    read, cell = built.read, built.read.cell
+    execution = _begin_execution(built) if cell.continues is None else cell.continues.execution
+    history = None if built.cluster is None else weakref.ref(built.cluster.runs)
+    out_of_order = (read.mentioned.assigned & read.mentioned.read) - read.earlier.keys()
+    return BuiltCell(built.outcome, cell.options.assign, history, out_of_order, execution, cell.doubts, cell.outdated)
+
+
+def _begin_execution(built: BuiltWorkflow) -> Execution:
+    """Add the cell to the lineage, with the executions from which it has its names."""
+    read, cell, variables = built.read, built.read.cell, built.read.cell.variables
+    names = cell_names(variables)
+    lineage = names.lineage
+    in_functions = {used for use in built.outcome.uses.statements for used in use.names}
+    passed = lineage.read_workflow(cell.text, assigns=cell.options.assign)
+    origins = names.origins((in_functions | passed.reads) - built.outcome.names.keys(), ()) | read.origins
+    # A lambda in a loop mentions the loop's variable, but never sees its value from an earlier cell.
+    of_loops = {used for used, write in passed.writes.items() if write.kind == "item"} - passed.reads
+    written = {(used, source): repr(used) for used, source in origins.items() if used not in of_loops}
+    for run, key in built.items:
+        # A run that was kept from an earlier execution is used on purpose, so it is not outdated.
+        if (source := lineage.execution_of(run)) is not None and source is source.cell.latest:
+            written[key, source] = item_of(variable_of(run, variables) or "run", key)
+    number = current_cell.number(variables)
+    execution = lineage.begin(cell.text, cell.options.name, number, built.outcome.names, written, passed)
+    check_cells(lineage, upstream(execution), variables, only_files=True)
+    found = [(lineage.execution_of(run), step) for (run, step), why in read.used.reasons.items() if why]
+    said = {(source, step) for source, step in found if source is not None and lineage.can_ask_cache(source)}
+    by_cause: dict[str, list[str]] = {}
+    for used, source in filter(written.__contains__, execution.inputs):
+        if (source, source.steps.get(used, used)) not in said and (why := lineage.why_outdated(used, source)):
+            by_cause.setdefault(why, []).append(line(written[used, source]))
+    # nbval would fail the notebooks of earlier releases.
+    for why, outdated in () if is_in_nbval() else by_cause.items():
+        _say_outdated(cell, f"{listed(outdated, 8)} {'are' if len(outdated) > 1 else 'is'} outdated: {why}")
+    return execution
+
+
+def _say_outdated(cell: WorkflowCell, text: str) -> None:
+    cell.outdated.append(text)
+    terminal.highlight(text)
