@@ -25,6 +25,15 @@ def test_the_architecture_page_names_what_exists():
     assert names - known == set()
 
 
+def test_the_files_for_an_option_and_for_a_library_exist():
+    contributing = (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
+    sections = contributing.split("\n### A new option of a step\n")[1].partition("\n## ")[0]
+    files = set(re.findall(r"`(\w+/[a-z_./]+)`", sections))
+
+    assert len(files) > 20
+    assert {file for file in files if not (ROOT / file).exists() and not (ROOT / "mpreg_lab" / file).exists()} == set()
+
+
 def rows_under(heading: str) -> list[list[list[str]]]:
     """Return the table in a section of the architecture page. Each cell is the list of its spans of code."""
     page = (ROOT / "docs/internals/architecture.md").read_text(encoding="utf-8")
