@@ -212,6 +212,9 @@ class RemoteError(RunError):
         type_name: The name of the original class.
     """
 
+    _exit: BaseException | None = None
+    """The SystemExit that it replaces, with which a cell ends. None: it replaces another exception."""
+
     def __init__(self, message: str = "", *, step: str | None = None, type_name: str = "Exception") -> None:
         super().__init__(message, step=step)
         self.type_name = type_name

@@ -91,6 +91,17 @@ def test_papermill_passes_parameters_saves_pictures_and_stops_at_a_failure(shops
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("argument", "expected"), [("0", 0), ("'no data'", 1)])
+def test_papermill_ends_at_an_exit_as_in_a_plain_cell(shops: Path, argument: str, expected: int):
+    cell = f"%%mpreg_workflow\nrows = list()\nif not rows:\n    sys.exit({argument})"
+
+    code, cells = papermill(shops, "%load_ext mpreg_lab\nimport sys", cell, "print('not reached')")
+
+    assert code == expected
+    assert "not reached" not in printed(cells)
+
+
+@pytest.mark.slow
 @pytest.mark.dask
 def test_the_job_runs_in_its_directory_on_workers_of_dask_that_were_started_in_another(
     shops: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch

@@ -398,6 +398,7 @@ class _Evaluation:
             self._outcome.replaced = {name: scope.get(name, Missing()) for name in flow.made_here.keys() - kept}
             started = flow.made_here.keys() & flow.latest.keys()
             self._outcome.started = {name: scope.get(name, Missing()) for name in started}
+            self._outcome.started_at = {name: flow.made_here[name].node.lineno for name in started}
         for statement, code in self._cell.first:
             with self._blaming(statement.node):
                 exec(code, scope)  # noqa: S102  # statements that the caller wrote

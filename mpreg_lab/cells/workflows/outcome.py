@@ -31,6 +31,7 @@ class Outcome:
         imported: The names in `values` that import statements have assigned.
         replaced: What the notebook had under those of these names that only the lines of the cell need, or `Missing`.
         started: The same for the variables that get a first version in the notebook, and further ones from steps.
+        started_at: The line of each of these first versions.
         results: For other variables, the places to look in order. Those that share objects are parts of one result.
         views: The lines whose variables must be parts of other results.
         unseen: See `Flow`.
@@ -49,6 +50,7 @@ class Outcome:
     imported: set[str] = field(default_factory=set)
     replaced: dict[str, Any] = field(default_factory=dict)
     started: dict[str, Any] = field(default_factory=dict)
+    started_at: dict[str, int] = field(default_factory=dict)
     results: dict[str, list[Ref]] = field(default_factory=dict)
     views: list[View] = field(default_factory=list)
     unseen: dict[str, int] = field(default_factory=dict)

@@ -268,6 +268,8 @@ def _replacement(error: BaseException) -> RemoteError:
     name = type(error).__name__
     arguments = ", ".join(map(reprlib.repr, error.args))
     stand_in = RemoteError(f"the function raised {name}({arguments})", type_name=name)
+    if isinstance(error, SystemExit):
+        stand_in._exit = error
     return stand_in.with_traceback(error.__traceback__)
 
 

@@ -743,13 +743,14 @@ def watch(
     Raises:
         Exception: The exception of the run, shown with the line of its step and without our own frames.
     """
+    from mpreg_lab.cells.workflows.exits import exit_in
     from mpreg_lab.cells.workflows.uses import Uses
     from mpreg_lab.notebook.earlier_runs import is_refused, line_for, variable_of
     from mpreg_lab.notebook.lineage.cell_names import cell_names
     from mpreg_lab.notebook.output.cell_findings import naming_slow_loops
     from mpreg_lab.notebook.output.cell_stages import LoopFailures, error_of_user
     from mpreg_lab.notebook.output.errors import displayed_as, earlier_error_lines, error_lines
-    from mpreg_lab.notebook.output.step_output import StepOutput
+    from mpreg_lab.notebook.output.step_output import StepOutput, exit_of
 
     run.plain, run.cell = notebook.plain, cell
     run._is_folded = settings.current.finished == "folded"
@@ -805,7 +806,9 @@ def watch(
         if not notebook.silent and (run.record.failed or run.status is RunStatus.CANCELLED):
             show_end(run, live)
         if loops.earlier is not None and (earlier := loops.earlier.exception):
-            raise displayed_as(earlier, earlier_error_lines(loops.earlier, run)) from None
+            raise exit_in(earlier) or displayed_as(earlier, earlier_error_lines(loops.earlier, run)) from None
+        if outcome is not None and (end := exit_of(run)) is not None:
+            raise end.error from None
         variable = variable_of(run, notebook.names) if live else line_for(run, notebook.names)
         raise displayed_as(error_of_user(error), error_lines(error, *cell, run, variable)) from None
     if run.done and live:

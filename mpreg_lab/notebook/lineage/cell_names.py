@@ -13,6 +13,7 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from mpreg_lab import terminal
+from mpreg_lab.cells.workflows.exits import variables_at
 from mpreg_lab.cells.workflows.links import Links, with_notebook_functions
 from mpreg_lab.cells.workflows.made_functions import attach_functions
 from mpreg_lab.cells.workflows.observed import Observed
@@ -25,7 +26,7 @@ from mpreg_lab.errors import MagicError, MpregError
 from mpreg_lab.notebook.earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
 from mpreg_lab.notebook.output.cell_findings import rest_after
 from mpreg_lab.notebook.output.cell_stages import kept_result
-from mpreg_lab.notebook.output.step_output import line_of
+from mpreg_lab.notebook.output.step_output import exit_of, line_of
 from mpreg_lab.stages.draws import Places
 from mpreg_lab.stages.review import final_steps, observed_in
 from mpreg_lab.support.remarks import noting_doubts
@@ -261,11 +262,13 @@ class CellNames:
         if early := self._withhold(source.cell, min(failed, default=None)):
             names = listed(map(repr, early), 8)
             messages.append(f"line {min(failed)} has failed, but lines below it have already assigned {names}")
+        at_exit = {} if (end := exit_of(run)) is None else variables_at(end, outcome, run.__getitem__, self._variables)
+        values |= at_exit
         missing = []
         for name in outcome.names:
             if name in outcome.values and name not in withheld:
                 continue
-            if failed and outcome.names[name] >= min(failed):
+            if failed and outcome.names[name] >= min(failed) and name not in at_exit:
                 missing.append(name)
             elif id(self._variables.get(name)) != source.variables[name]:
                 messages.append(f"{name!r} is not assigned from the run, because it got another value meanwhile")

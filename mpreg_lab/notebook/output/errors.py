@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
+from mpreg_lab.cells.workflows.exits import line_in_block
 from mpreg_lab.cells.workflows.notation import format_error
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.cluster.local import running_clusters
@@ -40,7 +40,6 @@ from .step_output import line_of
 
 _RED, _BOLD, _END = "\x1b[31m", "\x1b[1m", "\x1b[0m"
 _SHOWN = 5
-_BLOCK_LINE = re.compile(r'File "<workflow>", line (\d+), in <module>')
 
 
 def displayed_as(error: BaseException, lines: Sequence[str]) -> BaseException:
@@ -171,8 +170,7 @@ def _cell_of(frame: Frame) -> int | None:
 def _mark(cell: str, lines: Mapping[StepName, int], step: str, trace: str = "") -> list[str]:
     """Return the line of the cell that defines a step. Of several lines, return the one in its traceback."""
     text = cell.split("\n")
-    in_block = _BLOCK_LINE.findall(trace)
-    number = int(in_block[-1]) if in_block else line_of(step, lines)
+    number = line_in_block(trace) or line_of(step, lines)
     if not 1 <= number <= len(text):
         return []
     return [f"  line {number}: {plain(text[number - 1].strip())[:200]}"]

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from itertools import groupby
 
 from mpreg_lab import terminal
+from mpreg_lab.cells.workflows.exits import Exit, first_exit, has_exited
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.log_records import deliver
@@ -50,6 +51,13 @@ def line_of(step: str, lines: Mapping[StepName, int]) -> int:
         return lines[StepName(step)]
     # The steps of a fan-out over a result were unknown when the cell was parsed.
     return lines.get(StepName(step.rpartition("[")[0]), 0)
+
+
+def exit_of(run: Run) -> Exit | None:
+    """Return where `sys.exit` ends the cell of a run. None: it does not."""
+    if not run.done or run.status is not RunStatus.FAILED:
+        return None
+    return first_exit(run.record, run._untolerated(), lambda step: line_of(step, run.cell[1]))
 
 
 class StepOutput:
@@ -121,8 +129,10 @@ class StepOutput:
 
     def write_rest(self, output: Mapping[int, str], assign: Callable[[], object] = lambda: None) -> None:
         """Write what has not been written of this output of the steps, and the last value."""
+        end = None if self._outcome is None else exit_of(self._run)
         for key in sorted(keys_with_output(self._run.record, output), key=self._place):
-            self._write(key, output)
+            if end is None or self._place(key)[0] <= end.line:
+                self._write(key, output)
         self._say_what_is_missing()
         self._show_last_value(assign)
         self._show(encode(*self._open))
@@ -177,6 +187,8 @@ class StepOutput:
             if table.status[key] is StepStatus.FAILED and self._loops.may_repeat(table.names[key]):
                 return
             self._write(key, printed)
+            if table.status[key] is StepStatus.FAILED and has_exited(run.record.steps[table.names[key]]):
+                return  # Plain Python prints nothing below an exit.
             self._places.pop()
 
     def _write(self, key: int, output: Mapping[int, str]) -> None:

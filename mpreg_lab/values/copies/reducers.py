@@ -117,6 +117,8 @@ def _find_reducer(kind: type) -> Reducer | None:
         return own
     if (kind.__module__, kind.__name__) == ("numpy", "ufunc"):
         return _reduce_ufunc
+    if kind.__module__ == "IPython.core.autocall" and kind.__name__.endswith("ExitAutocall"):
+        return _reduce_exit
     if registered_reducer(kind) is not None or issubclass(kind, type):
         return None
     if is_connection_class(kind):
@@ -160,6 +162,11 @@ def _find_reducer(kind: type) -> Reducer | None:
             return partial(_reduce_marker, markers)
     reducer = reduce_again if not native and _has_own_state(kind) else None
     return partial(_reduce_with_dropped, reducer) if may_drop_attributes(kind) else reducer
+
+
+def _reduce_exit(_: object) -> Any:
+    """IPython's `exit` and `quit` need its shell. In a step, they do what they do in a script."""
+    return _variable, ("sys", "exit")
 
 
 def _has_own_state(kind: type) -> bool:
