@@ -121,6 +121,11 @@ passes_items = _names("items values zip enumerate reversed list tqdm Pipeline ma
 """Calls whose result has the objects that they receive, and no copies."""
 sends = _names("post patch delete request send.* upload.* download.* fetch.* create.* publish.* invoke.*")
 """Methods with which clients call a service."""
+checks = _names(
+    """assert.* check(?!_call|_output)(_.*)? (model_)?(validate|verify)(_.*)? raise_.* raises fail
+    exit quit .*ExitAutocall"""
+)
+"""Calls that are there to raise an exception or to exit. The last is what IPython has for `exit` and `quit`."""
 
 prints = _names("p?print.* display.* info summary help")
 added_by_tqdm = _names("progress_(apply(map)?|map|aggregate|transform)")

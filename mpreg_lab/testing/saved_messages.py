@@ -47,6 +47,7 @@ NOTES = (
     rf"{_PLACE} follow th(?:e|at) seed as in plain Python",
     rf"{_PLACE} run the lines? in a plain cell, or use %%mpreg_parallel",
     rf"{_PLACE} may be a view of '\w+' in Python, but is a copy here",
+    r"line \d+ writes a file, even if the check in line \d+ fails\. ",
     rf"{_PLACE} The result may differ from that of plain Python",
     r"(?:line \d.*?: )?warning: the results (?:of the earlier iterations )?may differ from Python's, because ",
 )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import builtins
+import dis
 import importlib
 import inspect
 import re
@@ -91,6 +92,8 @@ class Effects:
         accesses_by_call: The accesses of each of its own calls, without those of the calls in the arguments.
         paths: The files and folders that it is known to use, also in functions.
         writes_file: Whether it writes a file other than through a program or a connection.
+        writing: Its own calls that may write a file, a database or to a service, or run a program.
+        checks: Whether it shows that it may raise an exception or exit, also in functions.
         own_databases: For each database that it opens, whether each item of its loops has one with that name.
         outside: Its own calls and attributes that use one of these places, or a file.
         settings: The full names of the settings that it changes.
@@ -124,6 +127,8 @@ class Effects:
     accesses_by_call: dict[ast.Call, set[Access]] = field(default_factory=dict)
     paths: set[Access] = field(default_factory=set)
     writes_file: bool = False
+    writing: set[ast.Call] = field(default_factory=set)
+    checks: bool = False
     own_databases: dict[str, bool] = field(default_factory=dict)
     outside: set[ast.AST] = field(default_factory=set)
     settings: set[str] = field(default_factory=set)
@@ -342,6 +347,7 @@ class Reader:
                 self.carries = Reason(Cause.FUNCTION_ASSIGNS, node.names[0])
             case ast.Assert() | ast.Raise():
                 self._act(Act.ASSERTS)
+                self._effects.checks = True
                 self._children(node)
             case _:
                 is_choice = isinstance(node, ast.If | ast.Match)
@@ -535,6 +541,8 @@ class Reader:
         self._prints += act is Act.PRINTS
         if act in FILE_ACTS and self._own_call is not None:
             self._effects.outside.add(self._own_call)
+            if act is Act.WRITES_FILE:
+                self._effects.writing.add(self._own_call)
         if not self._calls:
             self._effects.own_acts.add(act)
 
@@ -546,12 +554,15 @@ class Reader:
             if self._own_call is not None:
                 self._effects.outside.add(self._own_call)
                 self._effects.accesses_by_call.setdefault(self._own_call, set()).add(access)
+                if access.writes:
+                    self._effects.writing.add(self._own_call)
 
     def _accesses_of_method(self, owner: Value, name: str, args: list[Value], keywords: dict[str, Value]) -> None:
-        """Follow a method only for the places that it uses. Nodes report what else it changes."""
+        """Follow a method only for the places that it uses, and its checks. Nodes report what else it changes."""
         effects, self._effects = self._effects, Effects()
         self._own_method(owner, name, args, keywords)
         self._effects, found = effects, self._effects
+        effects.checks |= found.checks
         self._access([*found.accesses, *accesses_of_item(owner, name)])
 
     # --- definitions ---
@@ -782,6 +793,7 @@ class Reader:
             effects.accesses |= found.accesses
             effects.paths |= found.paths
             effects.writes_file |= found.writes_file
+            effects.writing |= found.writing
             effects.outside |= found.outside
             effects.accesses_by_call |= found.accesses_by_call
             effects.early |= found.changes | found.early
@@ -827,6 +839,7 @@ class Reader:
         passed = given.union(each for each in wrapped if not each.code)
         returned |= self._call_back(wrapped, [], keywords | {_ANY: passed})
         origin = min((each.origin for each in function if each.origin), default="")
+        self._effects.checks |= bool(conventions.checks(origin.rpartition(".")[2] or name))
         if not (owner or function or name == "display"):
             self._effects.is_opaque = True
             return new()  # Only the cluster knows this function.
@@ -903,7 +916,7 @@ class Reader:
             acts.discard(Act.OPENS_FIGURE)
         for act in acts:
             self._act(act)
-        self._library_changes(call, has_purpose=bool(acts - {Act.DRAWS}))
+        self._library_changes(call, has_purpose=bool(acts - {Act.DRAWS}) or call.origin == "sys.exit")
         self._access(accesses_of(call))
         self._note_paths(call, acts)
         if call.origin.startswith("builtins.") and call.args:
@@ -1135,7 +1148,9 @@ class Reader:
             self._change(given, is_hidden=True)
         self._effects.is_opaque = True
         self._access(accesses_of_code(code.compiled))
+        self._effects.checks |= any(each.opname == "RAISE_VARARGS" for each in dis.get_instructions(code.compiled))
         for name in code.compiled.co_names:
+            self._effects.checks |= bool(conventions.checks(name))
             self._effects.writes_file |= bool(catalog.writes_file(name))
             for act, matches in ACTS_BY_NAME.items():
                 if matches(name):

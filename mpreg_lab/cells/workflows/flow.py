@@ -85,6 +85,7 @@ class Statement:
         waits: The statements that must end before it starts, except those that follow from its other waits.
         stated: The names in its option `after`. None: it does not have that option.
         is_ordered: Whether what it does outside of Python must follow an earlier statement.
+        only_call_waits: Whether it waits only for checks, and the notebook may still evaluate its arguments.
         follows_removal: Whether a statement above it may remove files, so that those which exist now prove nothing.
         is_early: Whether the notebook makes its calls that need no result, although these should wait too.
         is_block: Whether it cannot be a line of the notation, even if it looks like one.
@@ -112,6 +113,7 @@ class Statement:
     waits: dict[Statement, Wait] = field(default_factory=dict)
     stated: tuple[str, ...] | None = None
     is_ordered: bool = False
+    only_call_waits: bool = False
     follows_removal: bool = False
     is_early: bool = False
     is_here: bool = False

@@ -20,8 +20,10 @@ from mpreg_lab.libraries import conventions
 from mpreg_lab.types import StepName
 
 from .flow import Flow, Statement
+from .rewriting import call_place
 from .shared_places import (
     Footprint,
+    are_peers,
     has_ordered_calls,
     may_outdate,
     sees_all_items,
@@ -35,18 +37,19 @@ from .syntax import Wait
 
 def order(flow: Flow) -> None:
     """Fill in the `waits` of all statements."""
-    _follow_checks(flow)
+    _follow_gates(flow)
     _follow_stated(flow)
     _follow_places(flow)
+    _follow_checks(flow)
 
 
-def _follow_checks(flow: Flow) -> None:
+def _follow_gates(flow: Flow) -> None:
+    """Let all statements wait for an `assert` or `raise` in the cell, and for a reading of the clock."""
     gate: dict[Statement, Wait] = {}
-    checks: list[Statement] = []
     # One reading of the clock is a date. Several measure the lines between them.
     alone = [each for each in flow.steps if Act.RUNS_ALONE in each.effects.own_acts]
     for position, each in enumerate(flow.steps):
-        acts, line = each.effects.acts, each.node.lineno
+        line = each.node.lineno
         each.waits |= gate
         if each in alone and (len(alone) > 1 or isinstance(each.node, ast.With)):
             wait = Wait(f"line {line} reads the clock or changes a setting, so it runs alone")
@@ -54,19 +57,6 @@ def _follow_checks(flow: Flow) -> None:
             gate = {each: wait}
         elif Act.ASSERTS in each.effects.own_acts:
             gate = {each: Wait(f"line {line} is a check")}
-        writes = Act.WRITES_FILE in acts or any(access.writes for access in each.effects.accesses)
-        if Act.WRITES_FILE in acts and flow.rules.has_only_steps and checks:
-            flow.doubts.append(
-                f"line {line} writes a file, even if the check in line {checks[-1].node.lineno} fails. To "
-                "write only after the check, use assert, or add --assign"
-            )
-        elif writes and checks:
-            sources = sources_of(each)
-            each.waits |= {
-                check: Wait(f"line {check.node.lineno} is a check") for check in checks if check not in sources
-            }
-        elif Act.ASSERTS in acts and not writes and isinstance(each.node, ast.Expr):
-            checks.append(each)  # As `validate(table)`, it is there to keep bad data from being saved.
 
 
 def _follow_stated(flow: Flow) -> None:
@@ -102,6 +92,74 @@ def _follow_places(flow: Flow) -> None:
             users[each] = user
             if writes:
                 writers[each] = user
+
+
+def _follow_checks(flow: Flow) -> None:
+    """Let a statement that writes wait for the checks above it."""
+    checks: list[Statement] = []
+    earlier = _Earlier()
+    footprint = cache(Footprint)
+    for each in flow.steps:
+        if checks and _writes(footprint(each)):
+            others = [other for other in checks if not _are_peers(footprint(other), footprint(each))]
+            _wait_for_checks(each, others, earlier, flow)
+        earlier.add(each)
+        if each.effects.checks:
+            checks.append(each)
+
+
+def _writes(user: Footprint) -> bool:
+    return user.writes_place or Act.WRITES_FILE in user.effects.acts
+
+
+def _are_peers(check: Footprint, writer: Footprint) -> bool:
+    """Whether a check is only a part of a write like the later one, as in `export(north)` and `export(south)`."""
+    is_in_function = bool(check.effects.called) and isinstance(check.statement.node, ast.Assign | ast.Expr)
+    return is_in_function and _writes(check) and are_peers(check, writer)
+
+
+def _wait_for_checks(statement: Statement, checks: Sequence[Statement], earlier: _Earlier, flow: Flow) -> None:
+    sources = sources_of(statement, by_item=False) if checks else set()
+    checks = [each for each in checks if each not in sources]
+    if not checks:
+        return
+    had_waits = bool(statement.waits)
+    ended = 0
+    for other in (*statement.waits, *_direct_sources(statement)):
+        ended |= earlier.ended[other]
+    added = {}
+    for check in reversed(checks):
+        if not ended >> check.position & 1:
+            added[check] = Wait(f"line {check.node.lineno} is a check")
+            ended |= earlier.ended[check]
+    statement.waits |= dict(reversed(added.items()))
+    if _writes_in_arguments(statement):
+        statement.is_ordered = True
+    elif not had_waits:
+        statement.only_call_waits = not _has_key_of_block(statement, checks, flow)
+
+
+def _writes_in_arguments(statement: Statement) -> bool:
+    """Whether a line has a write that the notation would make before the run, as in `size = len(export(old))`."""
+    if not isinstance(statement.node, ast.Assign | ast.Expr):
+        return False
+    inner = statement.effects.writing - {getattr(*call_place(statement.node))}
+    return not all(map(statement.uses_result, inner))
+
+
+def _has_key_of_block(statement: Statement, checks: Sequence[Statement], flow: Flow) -> bool:
+    """Whether caches have the result of a line as that of a step which evaluates its own arguments.
+
+    That is so below a bare call such as `validate(table)`. The other form of the line has another cache key.
+    """
+    effects = statement.effects
+    if Act.WRITES_FILE in effects.acts:
+        if flow.rules.has_only_steps:
+            return False
+    elif not any(access.writes for access in effects.accesses):
+        return False
+    bare = [each for each in checks if isinstance(each.node, ast.Expr) and Act.ASSERTS in each.effects.acts]
+    return any(not each.effects.writing for each in bare)
 
 
 class _Earlier:

@@ -216,6 +216,16 @@ def _are_like(earlier: Footprint, later: Footprint) -> bool:
     return earlier.shape is not None and earlier.shape == later.shape and not _passes_file(earlier, later)
 
 
+def are_peers(earlier: Footprint, later: Footprint) -> bool:
+    """Whether two statements that write are like the items of a fan-out, which go on if one of them fails."""
+    if earlier.effects.called and earlier.effects.called == later.effects.called:
+        return True
+    if earlier.is_bare or later.is_bare or earlier.effects.writes_file or later.effects.writes_file:
+        return False
+    requests = [each for each in (*earlier.accesses, *later.accesses) if each.writes]
+    return earlier.writes_place and later.writes_place and _are_questions(*requests)
+
+
 def has_ordered_calls(statement: Statement) -> bool:
     """Whether two calls of one line must keep their order, as in `count, total = insert(rows), revenue()`."""
     for (call, accesses), (other, others) in combinations(statement.effects.accesses_by_call.items(), 2):

@@ -513,7 +513,7 @@ class _Translation:
             return True
         acts = statement.effects.acts
         is_ordered = bool(statement.waits) and bool(acts - {Act.PRINTS, Act.FORMATS, Act.ASSERTS, Act.DRAWS})
-        is_ordered &= not is_awaited and not statement.is_early
+        is_ordered &= not (is_awaited or statement.is_early or statement.only_call_waits)
         is_early = any(
             call is not top and not statement.uses_result(call)
             for call in (calls if is_ordered else ast.walk(top))

@@ -732,13 +732,12 @@ def test_a_line_with_options_is_named_if_it_does_not_follow_the_seed_of_the_note
     assert not doubts("seed(1)")
 
 
-def test_a_cell_of_steps_only_names_a_line_that_writes_without_waiting_for_a_check(notebook):
+def test_a_cell_of_steps_only_writes_after_a_check_and_needs_no_warning(notebook):
     execute("def check(rows): assert rows\ndef save(rows): Path('rows.txt').write_text(str(rows))", notebook)
+    text = "rows = load()\ncheck(rows)\nx = save(rows)"
 
-    (doubt,) = parse("rows = load()\ncheck(rows)\nsave(rows)", notebook).doubts
-
-    assert re.search("line 3 writes a file.* line 2 .*--assign", doubt)
-    assert not parse("rows = load()\nsave(rows)\ncheck(rows)", notebook).doubts
+    assert before(script_of(text, notebook), "x") == {"rows", "check(rows)"}
+    assert not parse(text, notebook).doubts
 
 
 @pytest.mark.parametrize("line", ["x = add(rows)", "x = [add(rows) for _ in range(1)]"])

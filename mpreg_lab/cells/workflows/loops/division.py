@@ -101,6 +101,7 @@ class Division:
         is_slow, may_be_slow, reads_files: See `Facts`. They concern the code that runs ahead.
         lists_files: Whether its items depend on files.
         rest_has_work: Whether slow calls may remain in the rest.
+        warning: Names a stage that its options let write before a check of the rest. Empty: there is none.
     """
 
     listing: list[Piece] = field(default_factory=list)
@@ -113,6 +114,7 @@ class Division:
     reads_files: bool = False
     lists_files: bool = False
     rest_has_work: bool = False
+    warning: str = ""
 
     @property
     def variables(self) -> tuple[str, ...]:
@@ -173,6 +175,10 @@ class Divider:
         self._previous: Stage | None = None
         """The stage of the line above."""
         self._checks: list[Stage] = []
+        self._raising: list[Stage] = []
+        """The stages with `Effects.checks`. Only the stages that write wait for them."""
+        self._rest_check = 0
+        """The latest line of the rest that checks something. 0: there is none."""
         self._places_ahead: set[str] = set()
         self._places_of_rest: dict[str, Reason] = {}
         self._reason: Reason | None = None
@@ -333,6 +339,7 @@ class Divider:
         stage.options = stage.options or previous.options
         stage.is_work |= previous.is_work
         self._checks = [stage if check is previous else check for check in self._checks]
+        self._raising = [stage if check is previous else check for check in self._raising]
 
     def _add_stage(self, stage: Stage) -> None:
         [line] = stage.statements
@@ -343,12 +350,27 @@ class Divider:
         stage.value = union(map(self._surveyor.variable, stage.outputs))
         stage.is_work = facts.is_work or bool(stage.options)
         stage.follows = self._checks
+        if facts.effects.writing:
+            self._follow_checks(stage)
+        if facts.effects.checks:
+            self._raising.append(stage)
         self._known.pop(VALUE, None)
         self._bound.pop(VALUE, None)
         self._surveyor.variables.pop(VALUE, None)
         if facts.side_effects:
             self._checks = [stage]
         self._division.stages.append(stage)
+
+    def _follow_checks(self, stage: Stage) -> None:
+        """Let a stage that writes wait for the checks of its item. Those in the rest run after all stages."""
+        unused = [each for each in self._raising if each not in stage.needs]
+        stage.follows = [*stage.follows, *dict.fromkeys(unused)]
+        if self._rest_check:
+            self._division.warning = (
+                f"line {stage.statements[0].lineno} has options, so it writes even if the check in line "
+                f"{self._rest_check} fails. The result may differ from that of plain Python. Move the check into "
+                "a function, or remove the options"
+            )
 
     def _add(self, piece: Piece, facts: Facts, outputs: Collection[str], reads: set[str] | None = None) -> None:
         piece.reads = facts.reads if reads is None else reads
@@ -424,7 +446,7 @@ class Divider:
         if reason := self._end or self._unknown_input(facts):
             return reason
         is_allowed = self._may_write and facts.may_write and facts.side_effects.keys() == {FILES}
-        if facts.side_effects and not has_options and not is_allowed:
+        if facts.side_effects and not has_options and (self._rest_check or not is_allowed):
             return facts.side_effect
         if not effects.acts.isdisjoint((Act.PLOTS, Act.MAY_PLOT)):
             return Reason(Cause.PLOTS)
@@ -491,6 +513,8 @@ class Divider:
             raise StaysWhole(Reason(Cause.CLOCK))
         if _continues(line) or Act.ASSERTS in effects.acts:  # Below `if total > 9: continue`, no call is certain.
             self._end = self._end or Reason(Cause.CONDITION)
+        if effects.checks:
+            self._rest_check = line.lineno
         changes = facts.changes
         self._changed_by_rest |= changes
         if changes and changes & _shared_by([each for each in self._live_pieces() if changes & each.objects]):

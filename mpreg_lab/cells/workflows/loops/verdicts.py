@@ -261,6 +261,7 @@ class _Finder:
             division = Divider(
                 self._surveyor, varying, options, may_write=bool(options) or _only_extracts(facts)
             ).divide(loop)
+        verdict.warning = verdict.warning or division.warning
         return Loop(written, loop, division, facts.logs)
 
     def _of_comprehension(self, verdict: Verdict, written: ast.expr, consumer: ast.Call | None) -> Loop:
