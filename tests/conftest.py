@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Generator, Iterator
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,6 @@ from tests.support.platforms import is_excluded
 
 try:
     from filelock import FileLock
-    from hypothesis import HealthCheck, settings
 
     import tests.support.kernel_ports  # noqa: F401  # sets the ports of the kernels that tests start
 except ModuleNotFoundError:
@@ -23,20 +23,24 @@ except ModuleNotFoundError:
 
 pytest_plugins = [
     "tests.support.tiers",
+    "tests.support.missing_libraries",
     "tests.support.idle_modules",
     "tests.support.timing",
     "tests.support.reports",
     "tests.support.surroundings",
 ]
 
-# The number of random inputs that a test tries: by default, and in `.ci/run all`. An input has no time limit,
-# because the machine may be busy with other tests.
-_QUICK = settings(max_examples=30, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
-settings.register_profile("quick", _QUICK)
-settings.register_profile("thorough", _QUICK, max_examples=100)
-# Other inputs each time: `pytest -m hypothesis --hypothesis-profile=new`.
-settings.register_profile("new", _QUICK, max_examples=1000, derandomize=False)
-settings.load_profile("quick")
+if find_spec("hypothesis"):
+    from hypothesis import HealthCheck, settings
+
+    # The number of random inputs that a test tries: by default, and in `.ci/run all`. An input has no time limit,
+    # because the machine may be busy with other tests.
+    _QUICK = settings(max_examples=30, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
+    settings.register_profile("quick", _QUICK)
+    settings.register_profile("thorough", _QUICK, max_examples=100)
+    # Other inputs each time: `pytest -m hypothesis --hypothesis-profile=new`.
+    settings.register_profile("new", _QUICK, max_examples=1000, derandomize=False)
+    settings.load_profile("quick")
 
 # An error in a view fails a test. Users get their run as text. Kernels inherit this.
 os.environ["MPREG_LAB_STRICT_VIEWS"] = "1"

@@ -1,5 +1,6 @@
 """`mpreg-lab lab` opens the tutorials of a checkout, or a copy of them. tests/scripts/test_wheel.py tests the wheel."""
 
+import importlib
 import json
 import subprocess
 from pathlib import Path
@@ -16,6 +17,7 @@ PRINTED_URL = f"--LabApp.default_url=/lab/tree/notebooks/{FIRST}"
 @pytest.fixture
 def lab(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     """Run the command in an empty folder, and return the arguments that it passes to JupyterLab."""
+    importlib.import_module("jupyterlab")  # The command looks for it.
     started = []
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(subprocess, "call", lambda command: started.append(command) or 0)

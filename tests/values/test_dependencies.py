@@ -1,5 +1,7 @@
 """The libraries whose settings can change the results of a package."""
 
+import importlib
+
 from mpreg_lab.values.inspection.dependencies import _distributions, can_use
 
 
@@ -25,6 +27,7 @@ def test_the_source_of_a_package_without_metadata_is_read(tmp_path, monkeypatch)
 
 
 def test_an_undeclared_import_counts_and_so_does_an_extra_for_users(tmp_path, monkeypatch):
+    importlib.import_module("tqdm")  # Only installed libraries count.
     extras = {"pillow": "docx", "tqdm": "latest", "joblib": "docs"}
     requirements = "".join(f'Requires-Dist: {name}; extra == "{extra}"\n' for name, extra in extras.items())
     for name, text in {
