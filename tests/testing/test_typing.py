@@ -54,12 +54,20 @@ def test_time(virtual_clock: VirtualClock) -> None:
     reveal_type(record_snapshot(ran))
     ServerSettings(port="9001")
 """
+SETTINGS = """
+[mypy]
+[mypy-IPython.*,anywidget.*,dask.*,distributed.*,ipykernel.*,jupyter_client.*,matplotlib.*,numpy.*,pandas.*,pyinstrument.*,tornado.*,traitlets.*]
+follow_imports = skip
+follow_imports_for_stubs = True
+"""
+"""The project uses no type of these libraries, and reading them would take two thirds of the time."""
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(900)  # Without a cache, mypy reads all libraries, which takes minutes on a busy machine.
+@pytest.mark.timeout(900)  # Without a cache, mypy reads the whole package, which takes minutes on a busy machine.
 def test_a_project_that_uses_the_plugin_is_checked_strictly(tmp_path: Path):
     (tmp_path / "test_typed.py").write_text(PROJECT)
+    (tmp_path / "mypy.ini").write_text(SETTINGS)
     command = [sys.executable, "-m", "mypy", "--strict", "--no-error-summary", "test_typed.py"]
 
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
