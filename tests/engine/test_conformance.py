@@ -64,6 +64,7 @@ def dask_cluster() -> Iterator[DaskCluster]:
         yield cluster
 
 
+@pytest.mark.slow
 @pytest.mark.dask
 class TestDask(_OnCluster):
     soon_s = 0.5

@@ -34,6 +34,7 @@ def check(run):
     assert SHOWN in run.record.steps["reject"].failure.traceback
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("processes", [False, True])
 def test_steps_print_return_and_raise_surrogates_in_a_folder_with_such_a_name(tmp_path, monkeypatch, processes):
     folder = tmp_path / NAME
@@ -51,6 +52,7 @@ def test_steps_print_return_and_raise_surrogates_in_a_folder_with_such_a_name(tm
         assert later.runs[0]["scan"] == NAME
 
 
+@pytest.mark.slow
 @pytest.mark.dask
 def test_steps_print_return_and_raise_surrogates_on_dask():
     with DaskCluster(1) as cluster:

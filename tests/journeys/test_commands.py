@@ -9,6 +9,8 @@ from tests.docs.pages import ROOT, blocks
 from tests.docs.test_tutorial_outputs import assert_passes_nbval
 from tests.examples.test_examples import SAYS
 
+LONGER = ("ml-inference", "order-processing", "monitoring")
+
 
 @pytest.fixture
 def output_of(environment_of_user, tmp_path):
@@ -24,7 +26,7 @@ def output_of(environment_of_user, tmp_path):
     return run
 
 
-@pytest.mark.parametrize("name", ["data-pipeline", "ml-inference", "order-processing", "monitoring"])
+@pytest.mark.parametrize("name", ["data-pipeline", *(pytest.param(name, marks=pytest.mark.slow) for name in LONGER)])
 def test_a_real_workflow_prints_its_result(name, output_of):
     assert SAYS[name] in output_of("mpreg_lab", "demo", name)
 

@@ -50,6 +50,7 @@ def simulated_s(costs):
     return max(now_s, costs.prepare_s + computed_s / costs.processors)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("processors", PROCESSORS)
 def test_a_loop_that_is_sent_does_not_lose_and_one_that_stays_has_little_to_gain(processors):
     decisions = set()

@@ -105,6 +105,7 @@ def test_nodes_of_one_process_know_only_the_processor_time():
     assert [step.usage.cpu_s for step in short] == [step.ran_s for step in short]
 
 
+@pytest.mark.slow
 def test_a_node_with_its_own_process_knows_threads_memory_and_sizes():
     with LocalCluster({"a": [], "b": []}, processes=True, slots=1) as cluster:
         for function in FUNCTIONS:

@@ -8,6 +8,8 @@ import pytest
 from mpreg_lab import LocalCluster
 from mpreg_lab.node.loops.copy_costs import notice_of_copies
 
+pytestmark = pytest.mark.slow
+
 COUNT = 200
 CELL = """
 import functools, os, threading

@@ -10,6 +10,8 @@ from IPython.core.interactiveshell import _modified_open
 
 from mpreg_lab import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 COUNT = 12
 CELL = """
 import functools, os, random, time, types

@@ -21,6 +21,7 @@ def readings(value):
     return fingerprint(value), fingerprint([value, value[0]]), only_references(value), is_plain(value)
 
 
+@pytest.mark.slow
 def test_fingerprints_are_the_same_with_a_shared_walk():
     draw = random.Random(0)
     for _ in range(400):
