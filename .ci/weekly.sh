@@ -27,6 +27,11 @@ part_weekly() {
   PYTHONPATH=$libraries .venv/bin/pytest --runweekly -m "weekly or hypothesis" --hypothesis-profile thorough --durations 20
 }
 
+# The first tier, as far as it needs only the extra "test".
+part_without_dev() {
+  test_without_dev
+}
+
 # conda-forge's newest Python: the first tier, and the tests of code that reads or stores bytecode.
 part_conda() {
   from_conda_forge "python-$newest_python" "python=$newest_python"

@@ -22,7 +22,14 @@ jobs:
     container:
       image: python:3.11-bookworm
       options: --init --shm-size=1g
-    timeout-minutes: ${{ github.event_name == 'schedule' && 240 || 90 }}
+    timeout-minutes: ${{ github.event_name == 'schedule' && 120 || 75 }}
+    strategy:
+      fail-fast: false
+      matrix:
+        # Each entry is a job, with these parts of .ci/run.
+        parts: >-
+          ${{ fromJSON(format('["workflow demo check light", "gate", "slow", "browser"{0}]',
+          github.event_name == 'schedule' && ', "crossings", "weekly", "without_dev conda", "oldest newest", "windows"' || '')) }}
     steps:
       - uses: actions/checkout@v4
       # The checkout belongs to another user than that of the container, and tests call git.
@@ -32,12 +39,11 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - name: The commands of the README, and the slow checks
-        run: .ci/run ${{ github.event_name == 'schedule' && 'all' || '' }}
+      - run: .ci/run ${{ matrix.parts }}
       - uses: actions/upload-artifact@v4
         if: ${{ !cancelled() }}
         with:
-          name: test-reports
+          name: reports of ${{ matrix.parts }}
           path: build/reports
 
   python:

@@ -9,8 +9,9 @@ import sys
 import pytest
 
 from tests.support.environments import ROOT
-from tests.support.tiers import INTEGRATION
+from tests.support.tiers import CENTRAL, INTEGRATION
 
+EACH_COMMIT = ["workflow", "demo", "check", "light", "gate", "slow", "browser"]
 TESTS = """
 import pytest
 def test_plain(): ...
@@ -21,11 +22,11 @@ def test_weekly(): ...
 """
 
 
-def run_pytest(folder, *arguments):
+def run_pytest(folder, *arguments, further_files=()):
     (folder / "pytest.ini").write_text("[pytest]\nmarkers =\n integration\n slow\n weekly")
-    for name in ("unit", "cluster"):
-        (folder / "tests" / name).mkdir(parents=True)
-        (folder / "tests" / name / f"test_{name}.py").write_text(TESTS)
+    for name in ("unit/test_unit.py", "cluster/test_cluster.py", *further_files):
+        (folder / "tests" / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / "tests" / name).write_text(TESTS)
     environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
     command = [sys.executable, "-m", "pytest", "-p", "tests.support.tiers", "-rp", *arguments]
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
@@ -53,6 +54,25 @@ def test_a_tier_has_the_tests_of_its_folders_and_marks(arguments, unit, cluster,
     assert re.findall(r"PASSED \S+cluster.py::test_(\w+)", done.stdout) == cluster.split()
 
 
+@pytest.mark.parametrize(
+    ("arguments", "central", "beside"),
+    [
+        ([], "plain", ""),
+        (["tests"], "plain", ""),
+        (["--runslow", "-m", "integration or slow"], "slow", "plain slow"),
+        (["tests/cluster"], "plain", "plain"),
+        (["tests/cluster/faults"], "plain", "plain"),
+    ],
+)
+def test_a_central_file_is_in_the_first_tier_and_does_not_run_twice(arguments, central, beside, tmp_path):
+    files = ["cluster/faults/test_faults.py", "cluster/faults/test_beside.py"]
+
+    done = run_pytest(tmp_path, *arguments, further_files=files)
+
+    assert re.findall(r"PASSED \S+faults.py::test_(\w+)", done.stdout) == central.split()
+    assert re.findall(r"PASSED \S+beside.py::test_(\w+)", done.stdout) == beside.split()
+
+
 def test_a_test_of_a_later_tier_names_the_flag(tmp_path):
     done = run_pytest(tmp_path, "-k", "test_cluster")
 
@@ -72,6 +92,20 @@ def test_the_folders_of_integration_tests_exist():
     assert [name for name in INTEGRATION if not (ROOT / "tests" / name).is_dir()] == []
 
 
+def test_the_central_files_exist():
+    assert [name for name in CENTRAL if not (ROOT / "tests" / name).is_file()] == []
+
+
+def test_the_github_workflow_runs_each_part_once():
+    parts = re.findall(r"(?m)^each_\w+=\((.*)\)", (ROOT / ".ci" / "run").read_text())
+    workflow = (ROOT / ".github" / "workflows" / "check.yml").read_text()
+    matrix = re.search(r"(?s)parts: >-(.*?)}}", workflow)[1]
+
+    jobs = [" ".join(re.findall(r'"([\w ]+)"', half)) for half in matrix.split("'schedule'")]
+
+    assert [sorted(names.split()) for names in jobs] == [sorted(names.split()) for names in parts]
+
+
 def test_pytest_says_in_one_line_what_to_install():
     program = "import sys, pytest; sys.modules['filelock'] = None; sys.exit(pytest.main(['--collect-only']))"
 
@@ -89,7 +123,7 @@ def run_ci(folder, failing, *arguments):
     readme = "".join(f"<!-- command: {name} -->\n```sh\n{line}\n```\n" for name, line in commands.items())
     (folder / "README.md").write_text(readme)
     tools = ("bin/dpkg", "bin/micromamba", "bin/make", "build/actionlint/bin/actionlint")
-    for name in (*tools, ".venv/bin/pytest", ".venv/bin/python"):
+    for name in (*tools, ".venv/bin/pytest", ".venv/bin/python", "build/light/bin/pytest"):
         program = folder / name
         program.parent.mkdir(parents=True, exist_ok=True)
         program.write_text(f'#!/bin/sh\n! echo "{program.name} $*" | grep -qe "{failing}"\n')
@@ -107,14 +141,15 @@ def run_ci(folder, failing, *arguments):
         ("make check", ["check"]),
         ("tests.gate", ["gate"]),
         ("--ignore", ["slow"]),
-        ("pytest", ["slow", "browser"]),
+        ("--collect-only", ["light"]),
+        ("pytest", ["light", "slow", "browser"]),
     ],
 )
 def test_a_run_goes_on_after_a_failed_part_and_fails_at_the_end(failing, parts, tmp_path):
     done = run_ci(tmp_path, failing)
 
     assert done.returncode == bool(parts)
-    assert re.findall(r"(?m)^=== (\w+)", done.stdout) == ["workflow", "demo", "check", "gate", "slow", "browser"]
+    assert re.findall(r"(?m)^=== (\w+)", done.stdout) == EACH_COMMIT
     assert re.findall(r"(\w+)  FAILED", done.stdout) == parts
 
 

@@ -1,7 +1,7 @@
 """Pytest plugin: the three tiers of tests, which folders and marks select.
 
-    pytest                the unit tests, and the journeys through the README
-    pytest --runslow      also the folders of integration tests, and the tests with the mark `slow`
+    pytest                the unit tests, the central integration tests, and the journeys through the README
+    pytest --runslow      also the other integration tests, and the tests with the mark `slow`
     pytest --runweekly    also the tests with the mark `weekly`
 
 A file that is named on the command line runs whole. A named folder of integration tests needs no flag either, except
@@ -20,6 +20,24 @@ INTEGRATION = (
     *("notebook", "oracle", "promises", "scripts", "simulation", "stored"),
 )
 """The folders in `tests` whose tests get the mark `integration`. They start clusters, kernels or other programs."""
+CENTRAL = (
+    "client/runs/test_run.py",
+    "client/test_clients.py",
+    "client/test_verbs.py",
+    "cluster/cache/test_cache.py",
+    "cluster/faults/test_faults.py",
+    "cluster/futures/test_futures.py",
+    "cluster/runs/test_rerun.py",
+    "cluster/test_local.py",
+    "notebook/display/test_run_display.py",
+    "notebook/lineage/test_cell_names.py",
+    "notebook/magics/test_magics.py",
+    "notebook/parallel/test_parallel_magic.py",
+    "notebook/stages/test_items.py",
+    "notebook/widgets/test_run_view.py",
+    "notebook/workflow/test_plain_python.py",
+)
+"""The files in those folders that count as unit tests: the ordinary use of clients, clusters and both magics."""
 _MOST_WORKERS = 8
 """Each worker imports all libraries, and starts nodes of its own."""
 
@@ -54,15 +72,16 @@ def _choose_workers(config: pytest.Config) -> None:
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Do not even import the integration tests, which would take longer than many unit tests."""
     # pytest does not ask about the paths of the command line, or about their parents.
-    is_first_tier = "slow" in _marks_left_out(config)
-    if is_first_tier and collection_path.name in INTEGRATION and collection_path.parent == config.rootpath / "tests":
-        return True
-    return None
+    if "slow" not in _marks_left_out(config) or not _is_integration(collection_path, config):
+        return None
+    if any(collection_path.is_relative_to(path) and _is_in_integration_folder(path, config) for path in _named(config)):
+        return None
+    return True
 
 
 @pytest.hookimpl(tryfirst=True)  # Before `-m` reads the marks.
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    named = {(config.invocation_params.dir / argument.partition("::")[0]).resolve() for argument in config.args}
+    named = _named(config)
     paths = {item.path for item in items}
     whole = {path for path in paths if path.resolve() in named}
     integration = {path for path in paths if _is_integration(path, config)}
@@ -94,5 +113,15 @@ def _marks_left_out(config: pytest.Config) -> tuple[str, ...]:
     return ("slow", "weekly")
 
 
+def _named(config: pytest.Config) -> set[Path]:
+    return {(config.invocation_params.dir / argument.partition("::")[0]).resolve() for argument in config.args}
+
+
 def _is_integration(path: Path, config: pytest.Config) -> bool:
+    """Return whether a file or folder has nothing but integration tests."""
+    has_central_tests = any((config.rootpath / "tests" / name).is_relative_to(path) for name in CENTRAL)
+    return _is_in_integration_folder(path, config) and not has_central_tests
+
+
+def _is_in_integration_folder(path: Path, config: pytest.Config) -> bool:
     return any(path.is_relative_to(config.rootpath / "tests" / folder) for folder in INTEGRATION)
