@@ -16,6 +16,7 @@ from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.cells.workflows.argument_draws import ArgumentDraws
 from mpreg_lab.cells.workflows.notation import Draft, Script, parse
 from mpreg_lab.cells.workflows.rewriting import Options
+from mpreg_lab.cells.workflows.shared_tables import table_warnings
 from mpreg_lab.cells.workflows.syntax import WITH_ITEMS
 from mpreg_lab.earlier_cells import observed_seeds
 from mpreg_lab.support.remarks import Advice, Note
@@ -48,7 +49,8 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
     draft = parse(text, variables, has_stages=True)
     splitter = Splitter(draft, variables, _NODES, needs_options=True) if any(_options_in_loops(draft)) else None
     if splitter is None:
-        messages = [*draft.doubts, *attribute_warnings(draft.translation()[1].read_flow, variables)]
+        flow = draft.translation()[1].read_flow
+        messages = [*draft.doubts, *attribute_warnings(flow, variables), *table_warnings(flow, variables)]
     else:
         messages = splitter.doubts
     for message in messages:

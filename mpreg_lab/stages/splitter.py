@@ -19,6 +19,7 @@ from mpreg_lab.cells.workflows.loops.division import Stage
 from mpreg_lab.cells.workflows.loops.verdicts import Loop, Verdict, verdicts_of
 from mpreg_lab.cells.workflows.notation import Draft, Script
 from mpreg_lab.cells.workflows.rewriting import with_options
+from mpreg_lab.cells.workflows.shared_tables import table_warnings
 from mpreg_lab.cells.workflows.statements import free_name
 from mpreg_lab.cells.workflows.syntax import Assignment, Line
 from mpreg_lab.errors import WorkflowError
@@ -109,6 +110,7 @@ class Splitter:
         """Those of the draft, except the reasons for which items that have stages would be one step."""
         self.doubts += [verdict.warning for verdict in verdicts if verdict.warning]
         self.doubts += attribute_warnings(flow, namespace)
+        self.doubts += table_warnings(flow, namespace)
 
     def reads(self, name: str) -> bool:
         """Return whether the items of a loop, or the options of its stages, need a variable in the notebook."""

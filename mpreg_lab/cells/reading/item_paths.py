@@ -144,7 +144,7 @@ def _parts_of(node: ast.expr) -> list[ast.expr]:
 def _argument_for(parameter: str, call: OwnCall) -> ast.expr | None:
     node, function = call
     # A library that calls the function, as `map` does, passes other arguments.
-    if node is None or not isinstance(function, ast.FunctionDef) or _name_of(node) != function.name:
+    if node is None or function is None or _name_of(node) != getattr(function, "name", "<lambda>"):
         return None
     if any(isinstance(each, ast.Starred) for each in node.args):
         return None

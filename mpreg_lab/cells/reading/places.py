@@ -24,7 +24,7 @@ _IN_MEMORY, _OF_PROCESS = ":memory:", ":shared memory:"
 _SHARED_MEMORY = re.compile(r".+:memory:|:memory:.|.*mode=memory")
 _HOST = re.compile(r"(?:https?|wss?|s?ftp|s3|gs)://(?:[^/@]*@)?([^/?#]*)", re.I)
 _LOOPBACK = re.compile(r"^(127\.0\.0\.1|\[::1\])")
-_NOT_CODE = re.compile(r"'[^']*'|--[^\n]*|/\*.*?\*/", re.S)
+NOT_CODE = re.compile(r"'[^']*'|--[^\n]*|/\*.*?\*/", re.S)
 _QUOTED = re.compile(r"""'[^']*'|"[^"]*\"""")
 _SCANS = re.compile(r"""\b(from|join)\s+'|\b(read_\w+|\w+_scan)\s*\(""", re.I)
 _NAMES_SOURCE = re.compile(rf"""\b(from|join)\s+"?[^\s",()]*{GAP}""", re.I)
@@ -103,7 +103,7 @@ def accesses_of(call: LibraryCall) -> Iterator[Access]:
 
 def accesses_of_item(owner: Value, method: str) -> Iterator[Access]:
     """Yield what a method such as `__setitem__` uses, if its object is a client that works like a dict."""
-    for handle in _handles(owner):
+    for handle in handles_of(owner):
         if catalog.has_keys(handle.system):
             yield Access(handle.place, method == "__setitem__", handle.address, method, handle.system)
 
@@ -145,7 +145,7 @@ def describe_result(call: LibraryCall, result: Value) -> None:
 
 def client_in(value: Value) -> Value:
     """Return an object that only stands for the connections and clients of a value. Empty: it has none."""
-    handles = _handles(value)
+    handles = handles_of(value)
     return frozenset([Object(handles=handles)]) if handles else NOTHING
 
 
@@ -158,7 +158,7 @@ def _text_of_result(call: LibraryCall) -> str:
     if name in ("upper", "lower") and call.owner:
         return str(getattr(text_of(call.owner), name)())
     if call.origin == "shlex.split" or (name == "split" and not call.given):
-        return text_of(call.owner or _argument(call, 0))
+        return text_of(call.owner or argument(call, 0))
     if text_of(call.owner) in _STATEMENTS:  # As `where` and `returning`.
         return text_of(call.owner)
     if call.origin.endswith("path.join"):
@@ -175,17 +175,17 @@ def _text_of_result(call: LibraryCall) -> str:
 def _opened(call: LibraryCall) -> frozenset[Handle]:
     """Return the places to which the result of a call is connected."""
     if call.name in ("closing", "enter_context"):
-        return _handles(call.given)
+        return handles_of(call.given)
     if place_of(call.origin):
         return _opened_by(call.origin, call)
     if call.owner:
-        handles = _handles(call.owner)
+        handles = handles_of(call.owner)
         is_derived = conventions.derives_handle(call.name)
         return frozenset(each for each in handles if is_derived or (each.is_record and _finds_rows(call.name)))
     # A wrapper such as `per_thread` or `contextmanager` returns what its function returns or yields.
     yielded = items(frozenset(each for each in call.returned if Trait.ITERATOR in each.traits))
     wrapped = [each.origin for each in items(call.callee) if place_of(each.origin)]
-    return _handles(call.callee | call.returned | yielded).union(*(_opened_by(origin, call) for origin in wrapped))
+    return handles_of(call.callee | call.returned | yielded).union(*(_opened_by(origin, call) for origin in wrapped))
 
 
 def _finds_rows(name: str) -> bool:
@@ -200,14 +200,14 @@ def _opened_by(origin: str, call: LibraryCall) -> frozenset[Handle]:
         return frozenset() if conventions.requests(name) else frozenset([handle])
     if not conventions.opens_database(name):
         return frozenset()
-    if given := _handles(call.given):
+    if given := handles_of(call.given):
         return frozenset(each._replace(is_session=each.is_session or handle.is_session) for each in given)
     system = handle.system or catalog.system_of(_database_text(call))
     return frozenset([handle._replace(address=_database_file(call), system=system)])
 
 
-def _handles(value: Iterable[Object]) -> frozenset[Handle]:
-    # An instance has those of its class.
+def handles_of(value: Iterable[Object]) -> frozenset[Handle]:
+    """Return the places to which a value is connected. An instance has those of its class."""
     classes = [part for each in value if Trait.INSTANCE in each.traits for part in each.parts if part.code]
     return frozenset(handle for each in (*value, *classes) for handle in each.handles)
 
@@ -236,13 +236,14 @@ def _of_unknown_callee(call: LibraryCall) -> Iterator[Access]:
     if len(origins) > 1 or any("." not in origin for origin in origins):
         handles = set(filter(None, map(handle_of, origins)))
     else:
-        handles = set() if call.owner or has(call.callee, Trait.CONSTANT) else set(_handles(call.callee))
+        handles = set() if call.owner or has(call.callee, Trait.CONSTANT) else set(handles_of(call.callee))
     for handle in handles:
         if not handle.is_session and not handle.is_record:  # These make sessions and rows.
             yield Access(handle.place, True, handle.address, system=handle.system)
 
 
-def _argument(call: LibraryCall, position: int, *keywords: str) -> Value:
+def argument(call: LibraryCall, position: int, *keywords: str) -> Value:
+    """Return an argument, given its position and its possible names."""
     return union([*call.args[position : position + 1], *(call.keywords.get(each, NOTHING) for each in keywords)])
 
 
@@ -253,15 +254,15 @@ def paths_of(call: LibraryCall, acts: Collection[Act]) -> Iterator[Access]:
     """Yield the files, folders and patterns that a call is known to use. It may use others."""
     if FILE_ACTS.isdisjoint(acts) or Act.MAKES_FOLDER in acts or catalog.runs_program(call.origin):
         return
-    first = _argument(call, 0, "path", "src")
+    first = argument(call, 0, "path", "src")
     if catalog.copies_files(call.origin):
-        uses = [(text_of(first), False), (text_of(_argument(call, 1, "dst", "extract_dir")), True)]
+        uses = [(text_of(first), False), (text_of(argument(call, 1, "dst", "extract_dir")), True)]
     elif call.name == "make_archive":
-        uses = [(text_of(_argument(call, 2, "root_dir")), False)]
+        uses = [(text_of(argument(call, 2, "root_dir")), False)]
     elif conventions.matches_files(call.name) and call.owner:
         uses = [(f"{text_of(call.owner)}/{text_of(first)}", False)]
     else:
-        values = [call.owner] if conventions.uses_own_path(call.name) else [call.owner, first, _argument(call, 1)]
+        values = [call.owner] if conventions.uses_own_path(call.name) else [call.owner, first, argument(call, 1)]
         values += [value for keyword, value in call.keywords.items() if conventions.names_file(keyword)]
         values += call.args[2:3] if catalog.exports_file(call.name) else ()
         texts = [text for text in map(text_of, values) if text != GAP and not _MODE.fullmatch(text)]
@@ -282,7 +283,7 @@ def _mode_of(call: LibraryCall) -> Value:
 
 
 def _of_program(call: LibraryCall) -> Iterator[Access]:
-    command = beginning_of(_argument(call, 0, "args"))
+    command = beginning_of(argument(call, 0, "args"))
     program = program_of(command)
     is_fixed = program.is_known and _ANY_CODE not in call.chosen and not program.depends_on(call.chosen)
     files = [file for file in files_in([command]) if not file.endswith(".log")]
@@ -308,7 +309,7 @@ def _of_program(call: LibraryCall) -> Iterator[Access]:
 
 
 def _database_text(call: LibraryCall) -> str:
-    return text_of(_argument(call, 0, "database", "url", "filename"))
+    return text_of(argument(call, 0, "database", "url", "filename"))
 
 
 def _database_file(call: LibraryCall) -> str:
@@ -342,10 +343,10 @@ def _of_database(call: LibraryCall) -> Iterator[Access]:
     if is_of_package and conventions.opens_database(name):
         yield from _of_opening(call)
         return
-    own = {each for each in _handles(call.owner) if each.place is Place.DATABASE}
-    given = {each for each in _handles(call.given) if each.place is Place.DATABASE} or _named_by_url(call)
+    own = {each for each in handles_of(call.owner) if each.place is Place.DATABASE}
+    given = {each for each in handles_of(call.given) if each.place is Place.DATABASE} or _named_by_url(call)
     handles = own | given or {Handle(Place.DATABASE, system=catalog.system_of(call.origin))}
-    queries = {text_of(frozenset([each])) for each in _argument(call, 0, "sql", "query", "statement")}
+    queries = {text_of(frozenset([each])) for each in argument(call, 0, "sql", "query", "statement")}
     query = "\n;".join(sorted(queries)) or GAP
     verbs = _verbs(query) if conventions.runs_sql(name) or conventions.may_run_sql(name) else []
     is_sql = any(conventions.sql_reads(verb) or conventions.sql_writes(verb) for verb in verbs)
@@ -378,7 +379,7 @@ def _of_database(call: LibraryCall) -> Iterator[Access]:
 
 def _named_by_url(call: LibraryCall) -> set[Handle]:
     """Return the database of a call such as `read_sql(query, "sqlite:///shop.db")`."""
-    url = text_of(_argument(call, 1, "con", "uri", "connection"))
+    url = text_of(argument(call, 1, "con", "uri", "connection"))
     if not (conventions.reads_sql(call.name) or conventions.writes_sql(call.name)) or not _DATABASE_URL.match(url):
         return set()
     system = catalog.system_of(url)
@@ -389,7 +390,7 @@ def _of_opening(call: LibraryCall) -> Iterator[Access]:
     """Yield the access of a call that locks its file."""
     address, system = _database_file(call), catalog.system_of(call.origin)
     if call.name == "open":
-        flag = text_of(_argument(call, 1, "flag"))
+        flag = text_of(argument(call, 1, "flag"))
         yield Access(Place.DATABASE, flag != "r", address, "replace" if flag == "n" else LOCKS, system)
     elif catalog.opens_duckdb(call.origin) and address != _IN_MEMORY:
         yield Access(Place.DATABASE, not call.is_on("read_only"), address, LOCKS, system)
@@ -398,7 +399,7 @@ def _of_opening(call: LibraryCall) -> Iterator[Access]:
 def _verbs(query: str) -> list[str]:
     """Return the word that says what each statement of a query does. It is empty if that is unknown."""
     verbs = []
-    for statement in filter(str.strip, _NOT_CODE.sub(" ", query).lower().split(";")):
+    for statement in filter(str.strip, NOT_CODE.sub(" ", query).lower().split(";")):
         first = re.split(r"\W", statement.lstrip("( \t\r\n"), maxsplit=1)[0]
         change = _CHANGES_ROWS.search(statement) if conventions.sql_reads(first) else None
         if (pragma := _PRAGMA.match(statement)) and not conventions.sets_connection(pragma[1]):
@@ -410,7 +411,7 @@ def _verbs(query: str) -> list[str]:
 def _files_of_query(query: str, verbs: list[str], handles: Collection[Handle]) -> Iterator[Access]:
     """DuckDB reads and writes the files that a query names, with any quotes or none."""
     copies = "copy" in verbs or "export" in verbs
-    files = files_in(_DATA_FILE.findall(_NOT_CODE.sub(" ", query)))
+    files = files_in(_DATA_FILE.findall(NOT_CODE.sub(" ", query)))
     is_unknown = any(catalog.queries_files(each.system) for each in handles) and bool(_NAMES_SOURCE.search(query))
     if copies or files or is_unknown or _SCANS.search(query):
         files += files_in(_QUOTED.findall(query))
@@ -428,7 +429,7 @@ def _of_service(call: LibraryCall) -> Iterator[Access]:
     name = call.name
     if conventions.configures_client(call.accessor):
         return
-    clients = [each for each in _handles(call.owner) if each.place is Place.SERVICE]
+    clients = [each for each in handles_of(call.owner) if each.place is Place.SERVICE]
     is_of_package = place_of(call.origin) is Place.SERVICE
     address, verb = "", name
     if conventions.requests(name):
@@ -436,12 +437,12 @@ def _of_service(call: LibraryCall) -> Iterator[Access]:
         has_options = not {"json", "params", "headers"}.isdisjoint(call.keywords)
         if not (clients or is_of_package or has_options or name == "post" or _HOST.match(url)):
             return
-        address, verb = _host(url), _method(call)
+        address, verb = host_of(url), _method(call)
         writes = call.is_unused or verb not in _SAFE_METHODS
     elif (clients or is_of_package) and not _manages(call) and not name[:1].isupper():
         writes = _may_write(call) if clients else call.is_unused or bool(conventions.changes_place(name))
     elif (conventions.reads_file(name) or catalog.writes_file(name)) and _HOST.match(url := _url(call)):
-        address, writes = _host(url), not conventions.reads_file(name)
+        address, writes = host_of(url), not conventions.reads_file(name)
     else:
         return
     is_fixed = bool(verb) and {verb, verb.upper(), _ANY_CODE}.isdisjoint(call.chosen)
@@ -450,10 +451,11 @@ def _of_service(call: LibraryCall) -> Iterator[Access]:
 
 
 def _url(call: LibraryCall) -> str:
-    return text_of(_argument(call, int(call.name in ("request", "stream")), "url"))
+    return text_of(argument(call, int(call.name in ("request", "stream")), "url"))
 
 
-def _host(url: str) -> str:
+def host_of(url: str) -> str:
+    """Return the host of a URL with its port. Empty: unknown."""
     found = _HOST.search(url.partition(GAP)[0] + GAP * (GAP in url))
     return "" if found is None or GAP in found[1] else _LOOPBACK.sub("localhost", found[1].lower())
 
@@ -461,7 +463,7 @@ def _host(url: str) -> str:
 def _method(call: LibraryCall) -> str:
     """Return the HTTP method of a request in lower case. Empty: unknown."""
     if call.name in ("request", "stream"):
-        return text_of(_argument(call, 0, "method")).lower().strip(GAP)
+        return text_of(argument(call, 0, "method")).lower().strip(GAP)
     if call.name not in ("urlopen", "Request"):
         return "get" if call.name == "urlretrieve" else call.name
     if "method" in call.keywords:
@@ -469,7 +471,7 @@ def _method(call: LibraryCall) -> str:
     has_body = any(ast.unparse(each) != "None" for each in call.node.args[1:2])
     if has_body or call.is_on("data") or any(each.arg is None for each in call.node.keywords):
         return "post"
-    first = _argument(call, 0, "url")
+    first = argument(call, 0, "url")
     requests = [each for each in first | items(first) if each.handles] if call.name == "urlopen" else []
     for request in requests:  # As after `request.method = "PUT"`.
         if "method" in request.held:

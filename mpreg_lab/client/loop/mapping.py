@@ -13,6 +13,7 @@ from collections.abc import Callable, Generator, Iterator
 from typing import Any, Self
 
 from mpreg_lab import runtime, terminal
+from mpreg_lab.cells.sql_writers import may_write_tables
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.blocking import checking_arguments, hide_internal_frames, their_frames
 from mpreg_lab.client.calls.advice import advise
@@ -150,6 +151,7 @@ class MapLoop:
     Attributes:
         arrived: Results that come before the next one of `results`, the first one last.
         is_read_at_once: Whether no code of the user runs between two results.
+        shared_table: A table of a database that the calls read and write. Empty: none is known.
     """
 
     _pending_type = PendingItems
@@ -205,6 +207,7 @@ class MapLoop:
         self.arrived: list[Any] = []
         self.is_read_at_once = False
         self._cookies: CookieWatch | None = None
+        self.shared_table = _checked_table(call, owner, iterables)
         self._processor_s = runtime.process_time()
 
     def start(self) -> MapResults:
@@ -328,7 +331,26 @@ class MapLoop:
             return False  # Items on its threads have waited for the GIL, which further threads would share too.
         call = self._adder.call
         is_bound = any(call.options.get(name) for name in ("limit", "rate", "node", "resources"))
-        return not (call.settings.threads or is_bound or self._client.cluster() is None)
+        return not (call.settings.threads or is_bound or self.shared_table or self._client.cluster() is None)
+
+
+def _checked_table(call: CommonCall, owner: RunOwner, iterables: Iterables) -> str:
+    """Return a table of a database that the calls read and write, and warn if they overlap. Empty: none is known."""
+    function = call.called(owner) if iterables else None
+    if function is None or not may_write_tables(function):
+        return ""
+    from mpreg_lab.cells.reading.tables import table_of_calls  # Few loops need the reader of code.
+
+    table = table_of_calls(function)
+    size = len(iterables) if isinstance(iterables, TableBlocks) else length_of_shortest(iterables)
+    if table and size != 0 and 1 not in (size, call.settings.n_jobs, call.options.get("limit")):
+        warn_caller(
+            f"the calls of {name_of(function)!r} run in parallel, but read and write the table {table!r} of a "
+            "database. The result may differ from that of plain Python. If they use the same rows, use a plain loop, "
+            "or n_jobs=1",
+            RuntimeWarning,
+        )
+    return table
 
 
 def _options_of_steps(

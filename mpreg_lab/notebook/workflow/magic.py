@@ -10,6 +10,7 @@ from contextlib import ExitStack
 
 from mpreg_lab import runtime
 from mpreg_lab.cells.workflows.outcome import Outcome
+from mpreg_lab.cells.workflows.shared_tables import SharedTable
 from mpreg_lab.client.cache.prediction import Prediction
 from mpreg_lab.client.calls.advice import advise
 from mpreg_lab.client.runs.run import Run
@@ -86,7 +87,8 @@ def _advise_on_speed(submission: Submission, cluster: AnyCluster) -> None:
         return
     has_lost = submission.clock.advise(submission.run)
     if not has_lost and not options.threads:  # The remedies are clusters, which --threads would not use.
-        may_use_threads = not options.jobs and can_use_threads(submission.built.workflow, cluster)
+        shares_table = any(isinstance(doubt, SharedTable) for doubt in submission.built.read.splitter.doubts)
+        may_use_threads = not (options.jobs or shares_table) and can_use_threads(submission.built.workflow, cluster)
         advise(submission.run.record, may_use_threads=may_use_threads, in_magic=True)
 
 

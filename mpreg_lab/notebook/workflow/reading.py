@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from mpreg_lab import runtime, terminal
 from mpreg_lab.cells.workflows.notation import Draft, parse
 from mpreg_lab.cells.workflows.rewriting import import_ahead
+from mpreg_lab.cells.workflows.shared_tables import SharedTable
 from mpreg_lab.earlier_cells import seeded_generators
 from mpreg_lab.errors import MpregError
 from mpreg_lab.notebook.clusters import AnyCluster, client_of, has_only_threads, running_cluster
@@ -100,6 +101,8 @@ def read_cell(cell: WorkflowCell) -> ReadCell | None:
     if draft.is_empty:
         return None
     for doubt in splitter.doubts:
+        if isinstance(doubt, SharedTable) and options.jobs == 1:
+            continue
         if not isinstance(doubt, Advice | Note):
             terminal.warn(doubt)
         elif isinstance(doubt, Note) or may_advise():

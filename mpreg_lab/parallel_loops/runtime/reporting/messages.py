@@ -138,6 +138,17 @@ def say_kept(line: int, reason: Reason, effect: str) -> None:
     )
 
 
+def say_shared_table(line: int, table: str) -> None:
+    """Warn that the iterations can act on rows that others are changing."""
+    sentences = (
+        f"line {line}: warning: the results may differ from Python's, because the iterations read and write the table "
+        f"{table!r} of a database",
+        "If they use the same rows, run the cell without the magic. Otherwise, add --independent",
+    )
+    if ". ".join(sentences) not in (remarks.doubts or ()):  # A cell can run one loop many times.
+        _warn(*sentences)
+
+
 def say_copied_view(line: int, variable: str) -> None:
     """Warn that a result does not share its memory with a variable, an item, or a value that was computed ahead."""
     whole = repr(shown_name(variable)) if variable.isidentifier() or is_variable_name(variable) else "an argument"

@@ -25,9 +25,10 @@ from mpreg_lab.parallel_loops.runtime.preparing.nodes import LoopNodes
 from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
 from mpreg_lab.parallel_loops.runtime.preparing.seed_streams import seed_of_next_loop
 from mpreg_lab.parallel_loops.runtime.preparing.sent_work import SentBatch
+from mpreg_lab.parallel_loops.runtime.preparing.shared_tables import shared_table
 from mpreg_lab.parallel_loops.runtime.reading.prefetch import Prefetcher
 from mpreg_lab.parallel_loops.runtime.reporting.logbook import Logbook, logged_lines, name_of_run
-from mpreg_lab.parallel_loops.runtime.reporting.messages import HOW_TO_DEBUG
+from mpreg_lab.parallel_loops.runtime.reporting.messages import HOW_TO_DEBUG, say_shared_table
 from mpreg_lab.parallel_loops.runtime.reporting.progress import LoopProgress
 from mpreg_lab.parallel_loops.worker.results import BatchNote, BatchResult
 from mpreg_lab.parallel_loops.worker.work import Batch, Hints
@@ -92,6 +93,9 @@ class Dispatcher:
         how = {"packed": prepared.sent_work, "progress": progress, "context": context, "while_waiting": self.send}
         with SharedWalks().in_use():
             self._stream = executor._mapping(Stream, prepared.function, [], buffersize=1, name=self._name, **how)
+        self._stream.shared_table = table = shared_table(prepared)
+        if table and self._slots > 1 and prepared.options.jobs != 1 and logbook.log.total != 1:
+            say_shared_table(prepared.origin.line, table)
         # All iterations count, because timing decides how many of them the notebook has run.
         self._stream.expect(logbook.log.total, prepared.options.jobs)
         self._results = self._stream.start()
