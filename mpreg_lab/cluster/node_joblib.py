@@ -18,7 +18,7 @@ from mpreg_lab.engine.calling.seed_watch import set_under_open_watches
 from mpreg_lab.engine.output import current_output
 from mpreg_lab.engine.settings.seeds import is_any_step_seeded
 from mpreg_lab.engine.settings.thread_pools import JOBLIB, VARIABLES, count_in
-from mpreg_lab.engine.tracking.file_uses import are_noted
+from mpreg_lab.engine.tracking.step_files import are_noted
 from mpreg_lab.libraries.catalog import draws_before_threads
 from mpreg_lab.node.execution.step_threads import StepThreads
 from mpreg_lab.step_context import current_step, enter_step, is_in_step

@@ -12,12 +12,14 @@ from msgspec.structs import replace
 Stamp = tuple[int, int, int, int]
 """The size of a file, the times of its last modification and status change in nanoseconds, and its inode."""
 
-Aspect = Literal["content", "kind", "size", "time", "names", "matches", "all matches", "tree", "directory", "remote"]
+Aspect = Literal[
+    "content", "appended", "kind", "size", "time", "names", "matches", "all matches", "tree", "directory", "remote"
+]
 """What matters about a path.
 
-The content of a file; whether there is a file, a folder or a link; its size; its size and time of modification; the
-names in a folder; the matches of a pattern, without or with hidden files; the files below a folder; whether it is
-the working directory; and the files behind a URL.
+The content of a file; the range that a call has added to it; whether there is a file, a folder or a link; its size;
+its size and time of modification; the names in a folder; the matches of a pattern, without or with hidden files; the
+files below a folder; whether it is the working directory; and the files behind a URL.
 """
 
 
@@ -50,7 +52,7 @@ class FileChange(msgspec.Struct, frozen=True, gc=False):
     """A difference between the files that a step has seen and the present ones."""
 
     path: str
-    how: Literal["changed", "was added", "was deleted"]
+    how: Literal["changed", "was added", "was deleted", "has lost what the step appended"]
     is_output: bool = False
 
     def __str__(self) -> str:
@@ -63,11 +65,13 @@ class Observed(msgspec.Struct, frozen=True, gc=False):
     Attributes:
         untracked: Further sources that it has used, such as "the network".
         problem: Why its result must not be cached. None: it can be.
+        disturbed: The inputs that have changed while it ran. A database shows its transactions only in this way.
     """
 
     files: tuple[FileState, ...] = ()
     untracked: tuple[str, ...] = ()
     problem: str | None = None
+    disturbed: tuple[str, ...] = ()
 
     @property
     def read(self) -> tuple[str, ...]:
@@ -80,6 +84,16 @@ class Observed(msgspec.Struct, frozen=True, gc=False):
     def written(self) -> tuple[str, ...]:
         """The files that are outputs."""
         return tuple(readable(each.path) for each in self.files if each.is_output and each.value not in ("", "folder"))
+
+    @property
+    def appended(self) -> tuple[str, ...]:
+        """The outputs to which the call has only added."""
+        return tuple(readable(each.path) for each in self.files if each.aspect == "appended")
+
+    @property
+    def removed(self) -> tuple[str, ...]:
+        """The paths at which the call has left nothing."""
+        return tuple(readable(each.path) for each in self.files if each.is_output and not each.value)
 
 
 def escaped(text: str) -> str:

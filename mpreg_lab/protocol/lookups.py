@@ -51,6 +51,8 @@ class Lookup(msgspec.Struct, frozen=True, omit_defaults=True):
     """A cached call omits them if the node has reported the same for this line of the workflow and this run."""
     observed: Observed | None = None
     """What a stage has used. None: it is no stage, or its result may depend on more than its key and these."""
+    disturbed: tuple[str, ...] = ()
+    """See `Observed.disturbed`."""
 
 
 class StagesSeen(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -74,8 +74,6 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
         if line.watched
     }
     watch = with_review(review, watched)
-    watch.removing = uses.removing()
-    watch.filling = uses.filling()
     watch.brief = frozenset(name for name, line in lines.items() if line.is_brief)
     return replace(script, workflow=replace(script.workflow, watch=watch))
 

@@ -61,9 +61,9 @@ class CacheNote(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     problem: str = ""
     """Why the result was not cached. Empty: it was."""
     removed: tuple[str, ...] = ()
-    """The paths that a line removes. The lookup of `client/calls/kept_files.py` omits those that it also looks at."""
+    """The paths that the step has removed, or would have removed."""
     appended: tuple[str, ...] = ()
-    """The files to which the step appends, in that lookup. Those that have only its rows are also in `written`."""
+    """The files in `written` to which it has only added."""
 
     @property
     def is_outdated(self) -> bool:

@@ -40,28 +40,16 @@ class Watch(msgspec.Struct, dict=True):
     Attributes:
         lines: `CellLine.watched` for each step and fan-out. Empty if the workflow has a cell, whose lines say that.
         brief: The steps and fan-outs with `CellLine.is_brief`, if the workflow has no cell.
-        removing: The steps and fan-outs that may remove files, and that are no assignments.
-        filling: The steps that wait for a removal, and beside which no other such step may write files.
-        kept_files: `Caching.kept_files` for the removing and the filling steps, during one run.
-        ignores_removals: See `Caching`.
         review: It is no field, so messages leave it out.
     """
 
     lines: dict[str, tuple[str, ...]] = {}
     brief: frozenset[str] = frozenset()
-    removing: frozenset[str] = frozenset()
-    filling: frozenset[str] = frozenset()
-    kept_files: dict[str, tuple[str, ...]] = {}
-    ignores_removals: bool = False
     review = cast("Review | None", None)
 
     def of(self, step: str) -> tuple[str, ...]:
         """Return what is watched during a step."""
         return self.lines.get(step) or self.lines.get(line_of(step), ())
-
-    def kept_by(self, step: str) -> tuple[str, ...]:
-        """Return the files that a step need not remove."""
-        return self.kept_files.get(step) or self.kept_files.get(line_of(step), ())
 
     def __eq__(self, other: object) -> bool:
         return other is None or isinstance(other, Watch)

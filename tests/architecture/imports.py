@@ -15,6 +15,7 @@ from mpreg_lab.support.parsing import parse_module
 PACKAGE = "mpreg_lab"
 
 LEVELS = {
+    "effects": 0,
     "errors": 0,
     "libraries": 0,
     "runtime": 0,

@@ -6,14 +6,14 @@ import shutil
 
 import pytest
 
-from mpreg_lab.engine.tracking.outside import Outside
+from mpreg_lab.effects import Effects
 from mpreg_lab.parallel_loops.worker.results import FORMAT, BatchResult
 from mpreg_lab.parallel_loops.worker.trace import Event
 from tests.stored.hits import FOLDERS, answers_in, fixture_of, run_in
 
 WAYS = ["processes", pytest.param("threads", marks=pytest.mark.weekly)]
 RELEASES = ["66c23634", "8728cc5a", "1be54e67", "ef127d35", "1.0.0", "1.1.0", "1.2.0", "1.3.0"]
-WITH_ITERATIONS = ["1be54e67", "format-2", "ef127d35", "format-3", "1.0.0", "1.1.0", "1.2.0", "1.3.0"]
+WITH_ITERATIONS = ["1be54e67", "format-2", "ef127d35", "format-3", "1.0.0", "1.1.0", "1.2.0", "1.3.0", "format-4"]
 """A fixture for each release and each format of cached iterations."""
 
 
@@ -67,7 +67,7 @@ def test_cached_cells_that_have_logged_are_hits_and_do_not_log_again(release, tm
 
 
 def test_a_new_field_or_event_of_cached_iterations_gets_a_new_format():
-    assert (FORMAT, len(BatchResult._fields), len(Outside._fields), max(Event)) == (3, 11, 5, 17)
+    assert (FORMAT, len(BatchResult._fields), len(Effects._fields), max(Event)) == (4, 11, 5, 17)
     assert f"format-{FORMAT}" in WITH_ITERATIONS
 
 

@@ -10,12 +10,13 @@ from itertools import combinations
 from pathlib import PurePath
 
 from mpreg_lab.cells.reading.library_calls import Act
+from mpreg_lab.effects import POLICY, Effect, is_race
 from mpreg_lab.libraries import conventions
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 from mpreg_lab.workflow.stage_output import steps_in_turn
-from mpreg_lab.workflow.steps.findings import FileUse, Findings
+from mpreg_lab.workflow.steps.findings import Findings
 from mpreg_lab.workflow.steps.names import line_of
 
 from .logs import has_only_equal_new_lines
@@ -23,7 +24,8 @@ from .uses import Use, Uses, lines_of_step, subject_for
 
 _MOST_PATTERNS = 20
 """Each item can have a pattern of its own, and comparing all with all files would take long."""
-Files = dict[str, set[FileUse]]
+_READ = frozenset([Effect.READ])
+Files = dict[str, set[Effect]]
 """How a step has used each path."""
 
 
@@ -31,7 +33,7 @@ Files = dict[str, set[FileUse]]
 class _Visit:
     """How and when the steps of a line have used a file."""
 
-    how: set[FileUse] = field(default_factory=set)
+    how: set[Effect] = field(default_factory=set)
     started_s: float = math.inf
     ended_s: float = -math.inf
 
@@ -41,7 +43,7 @@ def overtaking_warnings(
 ) -> Iterator[str]:
     """Yield one warning for each line that has started too early, and for each loop whose items share a file."""
     files = _files_of_steps(uses, findings, with_possible_reads=True)
-    if all(how == {"read"} for of_step in files.values() for how in of_step.values()):
+    if all(how == _READ for of_step in files.values() for how in of_step.values()):
         return
     # Of the items of a loop, only some may reach the call that names a file.
     of_items = _files_of_steps(uses, findings, with_possible_reads=False)
@@ -62,12 +64,12 @@ def overtaking_warnings(
         lines.setdefault(use.group, []).append(use)
     warned = set()
     for path, visits in _visits(uses, files, record).items():
-        if all(visit.how == {"read"} for visit in visits.values()):
+        if all(visit.how == _READ for visit in visits.values()):
             continue
         for first, second in combinations(sorted(visits), 2):
             how = visits[first].how | visits[second].how
             is_early = visits[second].started_s < visits[first].ended_s and uses.may_overtake(second, first)
-            if is_early and how not in ({"read"}, {"appended"}) and second not in warned:
+            if is_early and is_race(how) and second not in warned:
                 warned.add(second)
                 yield _warning(lines[first], lines[second], path)
 
@@ -81,7 +83,7 @@ def _files_of_steps(
         for path, how in (file for each in found for file in each.files):
             files.setdefault(name, {}).setdefault(path, set()).add(how)
     # A stamp does not tell who has changed a file. If Python has seen a writer, that explains the change.
-    explained = {path for of_step in files.values() for path, how in of_step.items() if how != {"read"}}
+    explained = {path for of_step in files.values() for path, how in of_step.items() if how != _READ}
     unknown = {(use.group, text) for use in uses.statements for text, may_write in use.given_files.items() if may_write}
     for name, found in findings.items():
         group = uses.groups.get(name, uses.groups.get(line_of(name)))
@@ -90,9 +92,9 @@ def _files_of_steps(
             if may_write and file.path in explained:
                 continue
             if may_write and file.has_changed:
-                files.setdefault(name, {}).setdefault(file.path, set()).add("changed")
+                files.setdefault(name, {}).setdefault(file.path, set()).add(Effect.REPLACED)
             elif with_possible_reads:
-                files.setdefault(name, {}).setdefault(file.path, {"read"})
+                files.setdefault(name, {}).setdefault(file.path, {Effect.READ})
     return files
 
 
@@ -132,7 +134,7 @@ def _unordered_logs(
         steps = [StepName(name) for name in files if name in own or line_of(name) in own]
         computed = [name for name in steps if record.steps[name].status is not StepStatus.CACHED]
         for path, size_bytes in use.existing_files.items():
-            writers = [name for name in computed if "appended" in files[name].get(path, ())]
+            writers = [name for name in computed if Effect.APPENDED in files[name].get(path, ())]
             if len(writers) > 1 and not has_only_equal_new_lines(path, size_bytes):
                 yield use, path
 
@@ -147,12 +149,12 @@ def _file_between_stages(
             users.setdefault(path, []).append(name)
     for path, names in users.items():
         how = {use for name in names for use in files[name][path]}
-        if how == {"read"} and files.get(rest, {}).get(path, how) != how:
+        if how == _READ and files.get(rest, {}).get(path, how) != how:
             return path
-        if how in ({"read"}, {"appended"}):
+        if not is_race(how):
             continue
         for first, second in combinations(names, 2):
-            only_read = files[first][path] | files[second][path] == {"read"}
+            only_read = files[first][path] | files[second][path] == _READ
             if not only_read and _has_overtaken(record, second, first):
                 return path
     return ""
@@ -173,7 +175,7 @@ def _has_overtaken(record: RunRecord, later: StepName, earlier: StepName) -> boo
 def _file_between_items(loop: Use, fan_outs: Sequence[str], files: Mapping[str, Files]) -> str:
     """Return a file that one item has changed and another has used, whenever they ran. Empty: there is none."""
     users: dict[str, set[str]] = {}
-    how: dict[str, set[FileUse]] = {}
+    how: dict[str, set[Effect]] = {}
     for name, of_step in files.items():
         fan_out = line_of(name)
         if name != fan_out and fan_out in fan_outs:
@@ -182,13 +184,18 @@ def _file_between_items(loop: Use, fan_outs: Sequence[str], files: Mapping[str, 
                 users.setdefault(path, set()).add(name.removeprefix(fan_out))
                 how.setdefault(path, set()).update(ways)
     patterns = [path for path in users if "*" in path or "?" in path][:_MOST_PATTERNS]
-    for path in sorted(path for path in users if how[path] != {"read"}):
-        is_log = how[path] == {"appended"} or (loop.only_inserts and conventions.is_database_file(path))
-        is_log = is_log or (path in loop.existing_files and how[path] == {"appended", "read"})
+    for path in sorted(path for path in users if how[path] != _READ):
+        is_log = not is_race(how[path]) or (loop.only_inserts and _is_database(path, how[path]))
+        is_log = is_log or (path in loop.existing_files and how[path] == {Effect.APPENDED, Effect.READ})
         seekers = [users[pattern] for pattern in patterns if _matches(path, pattern)]
         if len(users[path].union(*seekers)) > 1 and not is_log:
             return path
     return ""
+
+
+def _is_database(path: str, how: set[Effect]) -> bool:
+    """Whether a file was opened as a database. Only its name shows that if native code has opened it."""
+    return Effect.DATABASE in how or bool(conventions.is_database_file(path))
 
 
 def _matches(path: str, pattern: str) -> bool:
@@ -219,7 +226,8 @@ def _add_searches(uses: Uses, visits: dict[str, dict[int, _Visit]]) -> None:
     known_writers = {use.group for use in uses.statements if Act.WRITES_FILE in use.acts}
     searches = [path for path in visits if "*" in path or "?" in path or path.endswith(("/", "\\"))][:_MOST_PATTERNS]
     for path, of_file in visits.items():
-        if any("changed" in visit.how for group, visit in of_file.items() if group not in known_writers):
+        effects = [effect for group, visit in of_file.items() if group not in known_writers for effect in visit.how]
+        if not all(POLICY[effect].can_share for effect in effects):
             for search in searches:
                 if _matches(path, f"{search}*" if search.endswith(("/", "\\")) else search):
                     of_file.update(visits[search] | of_file)

@@ -147,31 +147,6 @@ class Uses:
             if not others and assigned[group] == {self.variables[step]}
         }
 
-    def removing(self) -> frozenset[str]:
-        """Return `Watch.removing`. A variable could tell whether there was a file to remove."""
-        groups = {use.group for use in self.statements if Act.REMOVES_FILE in use.acts}
-        groups -= {use.group for use in self.statements if use.is_assignment}
-        return frozenset(name for name, group in self.groups.items() if group in groups)
-
-    def filling(self) -> frozenset[str]:
-        """Return `Watch.filling`. A writer that does not wait for the removal is a case for `overtaking.py`."""
-        removers = {self.groups[name] for name in self.removing()}
-        writers = [group for group, writes in self.with_files.items() if writes]
-        alone: set[int] = set()
-        with_rivals: set[int] = set()
-        for remover in removers:
-            below = [group for group in writers if not self.may_overtake(group, remover)]
-            for group in below:
-                is_alone = all(self._are_ordered(group, other) for other in below if other != group)
-                (alone if is_alone else with_rivals).add(group)
-        groups = alone - with_rivals - removers
-        return frozenset(name for name, group in self.groups.items() if group in groups)
-
-    def _are_ordered(self, first: int, second: int) -> bool:
-        """Whether one of two groups waits for the other. With `after()`, a group waits for none."""
-        earlier, later = sorted((first, second))
-        return self.followed[later] >= 0 and not self.may_overtake(later, earlier)
-
     def file_watch(self, group: int) -> tuple[str, ...]:
         """Return what a node must watch to find the files of a group."""
         members = [use for use in self.statements if use.group == group]

@@ -25,12 +25,10 @@ from mpreg_lab.workflow.cache_options import with_cache
 from mpreg_lab.workflow.model import GrowingWorkflow, Step, Workflow
 from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import RunRecord
-from mpreg_lab.workflow.review import Watch
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
 from .call_runs import RunOfRows
 from .growing_run import GrowingRun
-from .kept_files import with_kept_files
 from .submitter import Placed, Submitter, collecting
 
 T = TypeVar("T")
@@ -71,20 +69,9 @@ class Starter(Submitter):
         if not isinstance(workflow, Workflow) or workflow.watch is None:
             return self._start(workflow, timeout, started, context, doing, options)
         with doubts_of_submission() as doubts:
-            if options.get("waits") or self._may_look_up(workflow.watch):
-                workflow = with_kept_files(workflow, workflow.watch, partial(self.look_up, timeout=timeout))
             run = self._start(workflow, timeout, started, context, doing, options)
         run.record.add_notices(as_notices(NoticeKind.CODE, doubts))
-        if workflow.watch is not None and workflow.watch.kept_files:
-            run.at_end(workflow.watch.kept_files.clear)  # A rerun can have other functions.
         return run
-
-    def _may_look_up(self, watch: Watch) -> bool:
-        """Whether `submit` may wait for a lookup. That needs a free slot, so it would also wait for other work."""
-        if not watch.removing:
-            return False
-        is_awaited = watch.review is not None and watch.review.is_open
-        return is_awaited or not self.aio._session.is_busy
 
     def _start(
         self,

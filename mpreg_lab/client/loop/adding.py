@@ -23,6 +23,7 @@ from mpreg_lab.client.blocking import checking_arguments
 from mpreg_lab.client.calls.futures import futures_in
 from mpreg_lab.client.calls.inputs import unpacked
 from mpreg_lab.client.calls.submitter import Submitter, with_futures_as_references
+from mpreg_lab.client.runs.changed_files import may_change_files
 from mpreg_lab.client.runs.items import Items
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.engine.calling.copied_locks import ItemLocks
@@ -96,8 +97,15 @@ class ItemAdder:
         self._so_far = so_far
         self._batch_size = _batch_size(call)
         self._of_loop = _of_loop(self._client, call.settings, is_in_open_run=fan_out.open_run is not None)
+        if _may_share_files(call, owner):
+            self._of_loop = replace(self._of_loop, notes_files=True)
         self.notes: set[str] = set()
         self.locks = ItemLocks(star=call.settings.star)
+
+    @property
+    def notes_files(self) -> bool:
+        """Whether the calls report their files."""
+        return self._of_loop.notes_files
 
     def add(self, calls: FlatArguments | TableBlocks) -> None:
         """Add the next items, and let them begin."""
@@ -217,6 +225,11 @@ def _batch_size(call: CommonCall) -> int:
     if call.settings.n_jobs is not None and iscoroutinefunction(user_function(call.function)):
         return 1  # The calls of a batch would wait for each other.
     return min(index(call.chunksize), _MOST_IN_BATCH) if call.chunksize > 1 else 0
+
+
+def _may_share_files(call: CommonCall, owner: RunOwner) -> bool:
+    """Whether calls can run at the same time, and their code may change files. Watching them slows brief ones."""
+    return call.settings.n_jobs != 1 and may_change_files(call.called(owner))
 
 
 def _of_loop(client: Submitter, settings: LoopSettings, *, is_in_open_run: bool) -> OfLoop:

@@ -47,6 +47,7 @@ from .loop_runs import LoopRuns, is_own
 from .pending import PendingItems
 from .reading import ItemReader, Iterables
 from .settings import DEFAULT_SETTINGS, LoopSettings
+from .shared_files import SharedFiles
 from .waiting import AwaitedStep, WaitLimits
 
 MAP_TIMEOUT = "the next result was not available in time, so the remaining calls were cancelled"
@@ -202,6 +203,7 @@ class MapLoop:
         self.so_far = ResultsSoFar(is_endless=is_endless)
         call = CommonCall(function, options, settings, chunksize, waits)
         self._adder = ItemAdder(owner, call, fan_out, self._pending, self.so_far)
+        self._files = SharedFiles(name, client.members) if self._adder.notes_files else None
         buffered = None if buffersize is None else buffersize * chunksize
         self._reader = ItemReader(iterables, buffered, self._adder, self._pending)
         self.arrived: list[Any] = []
@@ -253,6 +255,10 @@ class MapLoop:
                             terminal.write(terminal.without_repeats(warn_again(printed[key], notes), notes))
                         most = self._count_before_output(printed, range(key, key + most))
                     self.arrived += reversed(runs.take_range(run, range(key, key + most)))
+                    if self._files is not None:
+                        # The call that has disturbed a failed one can be a later one.
+                        has_failed = not run.table.status[key].succeeded
+                        self._files.add(run, [*printed] if has_failed else range(key, key + max(1, len(self.arrived))))
                     if self.arrived:
                         if printed and self.is_read_at_once:
                             later = map(printed.get, range(key + 1, key + len(self.arrived)))
@@ -331,6 +337,8 @@ class MapLoop:
             return False  # Items on its threads have waited for the GIL, which further threads would share too.
         call = self._adder.call
         is_bound = any(call.options.get(name) for name in ("limit", "rate", "node", "resources"))
+        if self._files is not None and self._files.has_race:
+            return False
         return not (call.settings.threads or is_bound or self.shared_table or self._client.cluster() is None)
 
 

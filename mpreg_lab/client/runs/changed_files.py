@@ -17,6 +17,7 @@ import re
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from fnmatch import fnmatchcase
+from functools import lru_cache
 from itertools import islice
 from pathlib import PurePath
 from stat import S_ISREG
@@ -25,6 +26,7 @@ from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.libraries import catalog, conventions
+from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.values.stand_in import StandIn
 from mpreg_lab.workflow.model import Step
@@ -45,6 +47,7 @@ _WIDTH = re.compile(r"0\d")
 _WRITING_MODE = re.compile(r"[wa][bt+]*|x[bt+]+|rb?\+b?")
 _ATTRIBUTES = ("LOAD_ATTR", "LOAD_METHOD", "IMPORT_FROM")
 _WRITERS = (catalog.writes_file, catalog.writes_given_file, catalog.exports_file, catalog.exports_to_given_file)
+_OF_OS = frozenset(("remove", "rename", "replace", "truncate", "O_WRONLY", "O_RDWR"))
 
 
 class _Code(NamedTuple):
@@ -136,6 +139,29 @@ class ChangedFiles:
                 self._code[key] = _read(self._latest(step.function) if isinstance(function, str) else function, given)
             found.append(self._code[key])
         return found
+
+
+def may_change_files(function: Any) -> bool:
+    """Whether a function or one of its helpers names a way to write, move or remove a file, or to run a program."""
+    try:
+        parts = parts_without_data(function.code[0] if isinstance(function, StandIn) else function)
+    except Exception:  # noqa: BLE001  # It reads objects of the user.
+        return True
+    codes = [each.__code__ for each in parts.references if type(each) is FunctionType]
+    has_name = function is not None and not codes and _changes_files(name_of(function))
+    return has_name or any(map(_may_change_files, codes))
+
+
+@lru_cache(1024)
+def _may_change_files(code: CodeType) -> bool:
+    found = mentions(code)
+    if any(map(conventions.opens_file, found.names)) and any(map(_WRITING_MODE.fullmatch, found.texts)):
+        return True
+    return any(map(_changes_files, found.names)) or ("os" in found.names and not _OF_OS.isdisjoint(found.names))
+
+
+def _changes_files(name: str) -> bool:
+    return any(matches(name) for matches in (*_WRITERS, catalog.hints_at_write, conventions.removes_files))
 
 
 def _read(function: Any, given: set[str]) -> _Code:

@@ -11,6 +11,7 @@ import reprlib
 import sys
 import traceback
 from collections.abc import Awaitable, Callable, Collection
+from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context, ContextVar
 from functools import partial
 from typing import Any, NoReturn
@@ -177,17 +178,20 @@ async def invoke_async(
         else:
             variables.run(warn_of_locks_in, function, args, kwargs)
         compare = None
+        files: AbstractContextManager[None] = nullcontext()
         if how.watched and variables is not None:
             watch = StepWatch(function, how.watched, how.copies, how.ownership)
             variables.run(watch.begin, guards)
             compare = watch.note_arguments(args, kwargs)
+            files = watch.noting_files(variables)
         adapted = chunks.adapted(function, kwargs, _packed, is_async=True) if kwargs else function
         stopwatch.start()
         value = adapted(*args, **kwargs)
         if inspect.isawaitable(value):
             if variables is not None:
                 value = awaited_in(variables, value)
-            value = await (value if wait is None else wait(value))
+            with files:
+                value = await (value if wait is None else wait(value))
         stopwatch.stop()
         if compare is not None and variables is not None:
             variables.run(compare, value)

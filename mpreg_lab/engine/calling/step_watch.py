@@ -5,9 +5,9 @@ from __future__ import annotations
 import gc
 import operator
 import sys
-from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
-from contextvars import copy_context
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from contextvars import Context, copy_context
 from functools import cached_property, partial
 from types import FunctionType
 from typing import Any
@@ -16,8 +16,8 @@ from mpreg_lab.engine.output import current_output, current_stopwatch
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.call_settings import CallSettings
 from mpreg_lab.engine.settings.process_marks import Kind, ProcessMarks
-from mpreg_lab.engine.tracking.file_uses import FileUses
 from mpreg_lab.engine.tracking.network_errors import keep_out_of_cache
+from mpreg_lab.engine.tracking.step_files import StepFiles
 from mpreg_lab.step_context import current_step, is_in_step
 from mpreg_lab.types import ATOMS
 from mpreg_lab.values.comparing.array_views import Memory, may_share_memory
@@ -86,7 +86,7 @@ class StepWatch:
         self._called = called
         self._owner = owner_of(called)
         self._watched = watched
-        self._files = FileUses(watched) if FILES in watched else None
+        self._files = StepFiles(watched) if FILES in watched else None
         self._has_only_files = FILES in watched and PROCESS not in watched
         self._has_copies = copies != "none"
         self._noted: tuple[ChangeCheck, ProcessMarks] | None = None
@@ -155,6 +155,17 @@ class StepWatch:
             function = partial(self._with_own_warnings(_call_with_files), function, self._files)
         return function if self._has_only_files else partial(_call_watched, function, self)
 
+    @contextmanager
+    def noting_files(self, variables: Context) -> Iterator[None]:
+        """Note the files of an async call, which runs in a context of its own."""
+        with ExitStack() as stack:
+            if self._files is not None:
+                watching = self._files.watching()
+                variables.run(watching.__enter__)
+                stack.callback(variables.run, _report_files, self._files)
+                stack.callback(variables.run, watching.__exit__, None, None, None)
+            yield
+
     def _call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
         """Call the function, and note what it does with the global generators and its settings."""
         seeds = self._seeds
@@ -186,6 +197,8 @@ class StepWatch:
 
     def note_arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Callable[..., None] | None:
         """Return what to call with the result. None: no argument can change, and it can share no object."""
+        if self._has_only_files:
+            return None
         if not kwargs and self._owner is None and not self._variables and ATOMS.issuperset(map(type, args)):
             return None  # The usual item of a brief loop.
         given: dict[Slot, Any] = dict([*enumerate(args), *kwargs.items(), *kwargs.get(ALIASES, {}).items()])
@@ -299,16 +312,20 @@ def _call_watched(function: Callable[..., Any], watch: StepWatch, /, *args: Any,
 
 
 @wrapper
-def _call_with_files(function: Callable[..., Any], files: FileUses, /, *args: Any, **kwargs: Any) -> Any:
-    files.begin()
+def _call_with_files(function: Callable[..., Any], files: StepFiles, /, *args: Any, **kwargs: Any) -> Any:
     stopwatch = current_stopwatch()
-    stopwatch.start()
     try:
-        return function(*args, **kwargs)
+        with files.watching():
+            stopwatch.start()
+            return function(*args, **kwargs)
     finally:  # A step that has come too early often fails.
         stopwatch.stop()
-        if (findings := files.end()) is not None and (output := current_output()) is not None:
-            output.add_notice(findings)
+        _report_files(files)
+
+
+def _report_files(files: StepFiles) -> None:
+    if (findings := files.findings()) is not None and (output := current_output()) is not None:
+        output.add_notice(findings)
 
 
 def _code_in(value: Any) -> tuple[Any, ...]:

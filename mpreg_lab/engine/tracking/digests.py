@@ -33,39 +33,43 @@ _known: dict[str, str] = {}
 _locks = [runtime.Lock() for _ in range(64)]
 
 
-class _Log:
-    """A file with one line for each item of `_known`. All processes that use a store append to it."""
+class SharedLog:
+    """A private file to which several processes append lines. It is emptied when it is full. Errors are ignored."""
 
-    def __init__(self, folder: Path) -> None:
-        self._path = folder / "file_digests_1"
+    def __init__(self, path: Path, most_bytes: int) -> None:
+        self._path, self._most_bytes = path, most_bytes
         self._read_bytes = 0
 
-    def load(self) -> None:
-        """Read the lines that were added since the last time."""
+    def new_lines(self) -> list[str]:
+        """Return the lines that were added since the last time."""
         with suppress(OSError):
             size_bytes = self._path.stat().st_size
             if size_bytes != self._read_bytes:
                 with self._path.open("rb") as file:
                     file.seek(self._read_bytes if size_bytes > self._read_bytes else 0)
                     lines, self._read_bytes = file.read().decode("latin-1").splitlines(), file.tell()
-                _known.update((line[:32], line[33:]) for line in lines if len(line) == _LINE_BYTES - 1)
+                return lines
+        return []
 
-    def add(self, key: str, digest: str) -> None:
+    def add(self, line: str) -> None:
+        """Append a line."""
         with suppress(OSError):
             make_folder(self._path.parent)
-            is_full = self._read_bytes > _MOST_DIGESTS * _LINE_BYTES // 2
-            flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | (os.O_TRUNC if is_full else 0)
-            with os.fdopen(os.open(self._path, flags, 0o600), "wb") as file:
-                file.write(f"{key} {digest}\n".encode())
+            with os.fdopen(os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "ab") as file:
+                if file.tell() > self._most_bytes:
+                    file.truncate(0)
+                file.write(f"{line}\n".encode())
 
 
-_logs: dict[str, _Log] = {}
+_logs: dict[str, SharedLog] = {}
+"""For each store, a log with one line for each item of `_known`."""
 
 
 def keep_digests_in(folder: Path) -> None:
     """Save the digests that this process computes in a folder of a store, and use those that are there."""
     name = os.path.normcase(f"{folder.absolute()}{os.sep}")
-    _logs[name] = _logs.pop(name, _Log(folder.absolute()))
+    path = folder.absolute() / "file_digests_1"
+    _logs[name] = _logs.pop(name, SharedLog(path, _MOST_DIGESTS * _LINE_BYTES // 2))
     for oldest in [*_logs][:-_MOST_LOGS]:
         _logs.pop(oldest, None)
 
@@ -113,7 +117,7 @@ def content_of(path: str, status: os.stat_result, *, wait: bool, by_stamp: bool 
             _known.clear()
         _known[key] = digest
         for log in tuple(_logs.values()):
-            log.add(key, digest)
+            log.add(f"{key} {digest}")
     return digest, stamp
 
 
@@ -122,7 +126,7 @@ def known_digest(path: str, stamp: Stamp | str) -> str | None:
     key = _key(path, stamp)
     if key not in _known:
         for log in tuple(_logs.values()):
-            log.load()
+            _known.update((line[:32], line[33:]) for line in log.new_lines() if len(line) == _LINE_BYTES - 1)
     return _known.get(key)
 
 
@@ -132,7 +136,7 @@ def note_output(writer: str, path: str) -> None:
         key = _key(path, writer)
         _known[key] = key
         for log in tuple(_logs.values()):
-            log.add(key, key)
+            log.add(f"{key} {key}")
 
 
 def is_output(writer: str, path: str) -> bool:

@@ -20,7 +20,7 @@ from mpreg_lab.values.inspection.libraries import imported, module_of
 from mpreg_lab.values.inspection.texts import texts_in
 
 from .hooks import Handler, Origin, path_of, report
-from .ledger import Ledger
+from .observer import Observer
 
 _OF_DUCKDB = ("sql", "query", "execute", "from_query", "read_csv", "read_json", "read_parquet", "from_parquet")
 _LITERAL = re.compile(
@@ -98,7 +98,7 @@ def _paths_in(values: Any) -> list[str]:
     return [os.path.expanduser(path) for items in lists for path in map(path_of, items) if path]
 
 
-def on_query(ledger: Ledger, _: Origin, values: tuple[Any, ...]) -> None:
+def on_query(ledger: Observer, _: Origin, values: tuple[Any, ...]) -> None:
     """Note the files that the SQL and the parameters among some arguments name."""
     statements = [value.query for value in values if type(value).__name__ == "Statement"]
     queries = [value for value in (*values, *statements) if type(value) is str]
@@ -107,7 +107,7 @@ def on_query(ledger: Ledger, _: Origin, values: tuple[Any, ...]) -> None:
     for text, before in (found for query in queries for found in literals_in(query)):
         path = os.path.expanduser(text)
         if _TARGET.search(before.rpartition(";")[2]):
-            ledger.write(path, "tree")
+            ledger.write_all(path)
         elif _ATTACH.search(before[-40:]):
             _on_connect(ledger, _, (path,))
         elif _is_source(path, is_expected=_SOURCE.search(before[-60:]) is not None):
@@ -123,7 +123,7 @@ def on_query(ledger: Ledger, _: Origin, values: tuple[Any, ...]) -> None:
                 ledger.read_all(path, own=True)
 
 
-def _on_views(ledger: Ledger, origin: Origin, connection: Any) -> None:
+def _on_views(ledger: Observer, origin: Origin, connection: Any) -> None:
     """Take the stored views of the databases of a connection as queries. None: it is the default connection."""
     # A cursor of its own leaves the pending result and the transaction alone.
     with (connection or sys.modules["duckdb"]).cursor() as cursor:
@@ -141,18 +141,18 @@ def _is_source(path: str, *, is_expected: bool) -> bool:
     return is_pattern or os.path.isfile(path) or (path[-1] in SEPARATORS and os.path.isdir(path))
 
 
-def _on_source(ledger: Ledger, _: Origin, values: tuple[Any, ...]) -> None:
+def _on_source(ledger: Observer, _: Origin, values: tuple[Any, ...]) -> None:
     for path in _paths_in(values):
         if _is_source(path, is_expected=True) or (os.path.isdir(path) and path.strip("." + SEPARATORS)):
             ledger.read_all(path, own=True)
 
 
-def _on_target(ledger: Ledger, _: Origin, values: tuple[Any, ...]) -> None:
+def _on_target(ledger: Observer, _: Origin, values: tuple[Any, ...]) -> None:
     for path in _paths_in(values)[:1]:
-        ledger.write(path, "tree")
+        ledger.write_all(path)
 
 
-def _on_connect(ledger: Ledger, _: Origin, values: tuple[Any, ...]) -> None:
+def _on_connect(ledger: Observer, _: Origin, values: tuple[Any, ...]) -> None:
     for path in _paths_in(values)[:1]:
         if not path.startswith(":"):
             ledger.connect(path)

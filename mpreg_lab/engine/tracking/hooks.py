@@ -1,4 +1,4 @@
-"""Tells the ledger of the current call what Python does with files, sockets, processes and threads.
+"""Tells the observers of the current call what Python does with files, sockets, processes and threads.
 
 Most of it arrives as audit events. The functions that raise none, such as `os.stat`, are replaced while a watched call
 is running. An audit hook cannot be removed, so it is added only for the first such call.
@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from mpreg_lab import runtime
+from mpreg_lab.effects import Effect
 from mpreg_lab.libraries import catalog
 from mpreg_lab.protocol.file_states import Aspect
 from mpreg_lab.support.patches import Define, Patch
@@ -28,15 +29,12 @@ from mpreg_lab.system import after_fork, paths
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 
-from .ledger import NETWORK, Ledger
+from .observer import Observer
 from .states import working_directory
 
-_current: ContextVar[Ledger | None] = ContextVar("mpreg_ledger", default=None)
+_current: ContextVar[Observer | None] = ContextVar("mpreg_ledger", default=None)
 
-_also: ContextVar[Ledger | None] = ContextVar("mpreg_second_ledger", default=None)
-
-on_look: ContextVar[Callable[[Any, FrameType | None], None] | None] = ContextVar("mpreg_on_look", default=None)
-"""Receives the paths whose status is read, also without a ledger."""
+_also: ContextVar[Observer | None] = ContextVar("mpreg_second_ledger", default=None)
 
 _is_reporting = ContextVar("mpreg_is_reporting", default=False)
 _OF_THREAD = "_mpreg_ledger"
@@ -48,7 +46,8 @@ _HOUSEKEEPING = (
 )
 """Modules that read files or start programs to learn about the installation and the machine, or to keep a log."""
 _BOOKKEEPING = tuple(
-    f"{__package__}.{name}" for name in ("digests", "states", "ledger", "outside", "memoized", "watch", "file_uses")
+    f"{__package__}.{name}"
+    for name in ("appends", "digests", "states", "ledger", "observer", "memoized", "watch", "step_files")
 )
 _CALLERS = (
     "mpreg_lab.engine.",
@@ -114,27 +113,27 @@ Handler = Callable[..., object]
 """Receives a ledger, an origin and the arguments of an operation."""
 
 _lock = runtime.Lock()
-_open: list[Ledger] = []
+_open: list[Observer] = []
 
 on_begin: list[Callable[[], None]] = []
-"""Is called whenever a ledger has been opened."""
+"""Is called whenever an observer begins that needs all files."""
 
 
-def _add(ledger: Ledger) -> None:
+def _add(ledger: Observer) -> None:
     with _lock:
         _install()
         _open.append(ledger)
-    for listener in on_begin:
+    for listener in on_begin if ledger.needs_all_files else ():
         listener()
 
 
-def begin(ledger: Ledger) -> None:
+def begin(ledger: Observer) -> None:
     """Let a ledger receive the operations of the current context, and of the threads that it starts."""
     _add(ledger)
     _current.set(ledger)
 
 
-def end(ledger: Ledger) -> None:
+def end(ledger: Observer) -> None:
     """Stop reporting to a ledger."""
     with _lock:
         ledger.is_open = False
@@ -143,7 +142,7 @@ def end(ledger: Ledger) -> None:
 
 
 @contextmanager
-def also_reporting_to(ledger: Ledger) -> Iterator[None]:
+def also_reporting_to(ledger: Observer) -> Iterator[None]:
     """Let a ledger receive the operations of the current context, beside the ledger of the call if there is one."""
     _add(ledger)
     try:
@@ -154,7 +153,7 @@ def also_reporting_to(ledger: Ledger) -> Iterator[None]:
 
 
 @contextmanager
-def reporting_once_watched(ledger: Ledger) -> Iterator[None]:
+def reporting_once_watched(ledger: Observer) -> Iterator[None]:
     """The same, but only from the moment at which any thread installs the hooks. Until then, it costs nothing."""
     token = _also.set(ledger)
     try:
@@ -193,11 +192,11 @@ def _report_reading(handler: Handler, frame: FrameType | None, file: Any, *args:
         return
     reading = place, handler, origin.through, origin.code, origin.own, origin.is_data, origin.is_shared_cache
 
-    def note(ledger: Ledger, origin: Origin) -> None:
+    def note(ledger: Observer, origin: Origin) -> None:
         readings = ledger.readings  # First, because another thread can write the file meanwhile.
         if reading not in readings:
             handler(ledger, origin, *args)
-            if not ledger.memoized:  # Each function with a cache needs the inputs of its own call.
+            if not ledger.counts_each_reading:
                 readings.add(place if ledger.knows_all_about(path) else reading)
 
     _deliver(ledgers, note, origin)
@@ -210,10 +209,10 @@ def _is_test_of_notebook(frame: FrameType | None) -> bool:
     return frame.f_back is not None and frame.f_back.f_globals.get("__name__") == "__main__"
 
 
-def _on_test_of_notebook(ledger: Ledger, _: Origin, path: str, place: Hashable) -> None:
+def _on_test_of_notebook(ledger: Observer, _: Origin, path: str, place: Hashable) -> None:
     readings = ledger.readings  # First, as in `_report_reading`.
     ledger.look(path, "kind", own=True)
-    if not ledger.memoized and ledger.knows_all_about(path):
+    if not ledger.counts_each_reading and ledger.knows_all_about(path):
         readings.add(place)
 
 
@@ -227,10 +226,19 @@ def _unreported_directory() -> str:
 
 def is_watched() -> bool:
     """Whether the cache or a parallel cell depends on the files that any running call uses."""
-    return bool(_open)
+    return bool(_open) and bool(_needing_all_files())
 
 
-def _receivers() -> tuple[Ledger, ...]:
+def _needing_all_files() -> tuple[Observer, ...]:
+    return tuple([ledger for ledger in _open.copy() if ledger.needs_all_files])
+
+
+def second_observer() -> Observer | None:
+    """Return the observer of the current context that is not that of the cache."""
+    return _also.get()
+
+
+def _receivers() -> tuple[Observer, ...]:
     if _is_reporting.get():
         return ()
     second = _also.get()
@@ -240,7 +248,7 @@ def _receivers() -> tuple[Ledger, ...]:
     return ledgers if second is None or second in ledgers else (*ledgers, second)
 
 
-def _deliver(ledgers: tuple[Ledger, ...], handler: Handler, origin: Origin, *args: Any) -> None:
+def _deliver(ledgers: tuple[Observer, ...], handler: Handler, origin: Origin, *args: Any) -> None:
     token = _is_reporting.set(True)
     try:
         for ledger in ledgers:
@@ -294,7 +302,7 @@ def path_of(value: Any) -> str:
     return os.fsdecode(value) if isinstance(value, (str, bytes, os.PathLike)) else ""
 
 
-def current_ledgers() -> tuple[Ledger, ...]:
+def current_ledgers() -> tuple[Observer, ...]:
     """Return the ledgers that receive the operations of this context."""
     if not _open:
         return ()
@@ -302,7 +310,7 @@ def current_ledgers() -> tuple[Ledger, ...]:
     if ledger is None:
         return ()
     # A thread that has outlived its call can be working for any other.
-    return (ledger,) if ledger.is_open else () if _current.get() else tuple(_open)
+    return (ledger,) if ledger.is_open else () if _current.get() else _needing_all_files()
 
 
 def _origin(frame: FrameType | None) -> Origin | None:
@@ -371,22 +379,23 @@ def _loader_behind(frame: FrameType | None) -> FrameType | None:
     return outer if is_loader else None
 
 
-def _on_module(ledger: Ledger, origin: Origin, code: CodeType) -> None:
+def _on_module(ledger: Observer, origin: Origin, code: CodeType) -> None:
     ledger.read(code.co_filename, own=origin.own)
 
 
-def _on_open(ledger: Ledger, origin: Origin, file: Any, _mode: object, flags: int) -> None:
+def _on_open(ledger: Observer, origin: Origin, file: Any, _mode: object, flags: int) -> None:
     path, access = path_of(file), flags & (os.O_WRONLY | os.O_RDWR)
-    if "rmtree" in origin.through or os.path.isdir(path):
+    if not origin.through.isdisjoint(("rmtree", "logging")) or os.path.isdir(path):
         return
     own = origin.own or origin.is_data
     if not flags & (os.O_TRUNC | os.O_EXCL) and access != os.O_WRONLY:
         ledger.read(path, own=own)
     if access:
-        ledger.write(path, "log" if flags & os.O_APPEND and not flags & os.O_TRUNC else "content", own=own)
+        is_append = flags & os.O_APPEND and not flags & os.O_TRUNC
+        ledger.change(path, Effect.APPENDED if is_append else Effect.REPLACED, own=own)
 
 
-def _on_list(ledger: Ledger, origin: Origin, folder: Any) -> None:
+def _on_list(ledger: Observer, origin: Origin, folder: Any) -> None:
     if origin.is_glob or "rmtree" in origin.through:
         return
     if isinstance(folder, int):
@@ -400,7 +409,7 @@ def _on_list(ledger: Ledger, origin: Origin, folder: Any) -> None:
             ledger.look(os.path.join(path, name), _status_aspect(origin), own=True)
 
 
-def _on_glob(ledger: Ledger, origin: Origin, pattern: Any, recursive: bool, root: Any, _descriptor: object) -> None:
+def _on_glob(ledger: Observer, origin: Origin, pattern: Any, recursive: bool, root: Any, _descriptor: object) -> None:
     text, frame = path_of(pattern), sys._getframe()
     while frame.f_back is not None and frame.f_globals.get("__name__") != "glob":
         frame = frame.f_back
@@ -408,7 +417,7 @@ def _on_glob(ledger: Ledger, origin: Origin, pattern: Any, recursive: bool, root
     ledger.look(text, "all matches" if frame.f_locals.get("include_hidden") else "matches", own=origin.own)
 
 
-def _on_path_glob(prefix: str, ledger: Ledger, origin: Origin, folder: Any, pattern: Any) -> None:
+def _on_path_glob(prefix: str, ledger: Observer, origin: Origin, folder: Any, pattern: Any) -> None:
     text, frame = path_of(pattern), sys._getframe()
     while frame.f_back is not None and frame.f_code.co_name not in ("glob", "rglob"):
         frame = frame.f_back
@@ -426,17 +435,21 @@ def _in_any_case(found: re.Match[str]) -> str:
     return "?"
 
 
-def _on_change(ledger: Ledger, origin: Origin, path: Any, *_: object) -> None:
-    ledger.write(path_of(path), "kind", own=origin.own)
+def _on_change(ledger: Observer, origin: Origin, path: Any, *_: object) -> None:
+    ledger.change(path_of(path), Effect.MADE, own=origin.own)
 
 
-def _on_remove(ledger: Ledger, origin: Origin, path: Any, *_: object) -> None:
+def _on_remove(ledger: Observer, origin: Origin, path: Any, *_: object) -> None:
     if not any(name.startswith("_rmtree") for name in origin.through):  # Those paths are relative to a descriptor.
         ledger.remove(path_of(path), own=origin.own)
 
 
-def _on_link(ledger: Ledger, origin: Origin, _source: object, target: Any, *_: object) -> None:
-    ledger.write(path_of(target), "kind", own=origin.own)
+def _on_rename(ledger: Observer, origin: Origin, source: Any, target: Any, *_: object) -> None:
+    ledger.move(path_of(source), path_of(target), own=origin.own)
+
+
+def _on_link(ledger: Observer, origin: Origin, _source: object, target: Any, *_: object) -> None:
+    ledger.change(path_of(target), Effect.MADE, own=origin.own)
 
 
 def database_path(database: Any) -> str:
@@ -446,28 +459,28 @@ def database_path(database: Any) -> str:
     return "" if path == ":memory:" else path
 
 
-def _on_database(ledger: Ledger, _: Origin, database: Any) -> None:
+def _on_database(ledger: Observer, _: Origin, database: Any) -> None:
     if path := database_path(database):
         ledger.connect(path)
 
 
-def _on_copy(ledger: Ledger, origin: Origin, source: Any, target: Any, *_: object) -> None:
+def _on_copy(ledger: Observer, origin: Origin, source: Any, target: Any, *_: object) -> None:
     ledger.read(path_of(source), own=origin.own)
-    ledger.write(path_of(target), own=origin.own)
+    ledger.change(path_of(target), own=origin.own)
 
 
-def _on_network(ledger: Ledger, origin: Origin, *_: object) -> None:
+def _on_network(ledger: Observer, origin: Origin, *_: object) -> None:
     # Each event loop has a pair of sockets, which some systems make by connecting.
     if origin.through.isdisjoint(("socketpair", "_fallback_socketpair")):
-        ledger.untracked[NETWORK] = None
+        ledger.reach(Effect.SERVICE)
 
 
-def _on_send(ledger: Ledger, origin: Origin, connection: Any, *_: object) -> None:
+def _on_send(ledger: Observer, origin: Origin, connection: Any, *_: object) -> None:
     """Notice a request over a connection that is older than the call. Event loops wake themselves through sockets."""
     if origin.frame is not None and "_write_to_self" not in origin.through:
         with suppress(OSError):  # It is not connected, and the call gets that error.
             if connection.getpeername():  # A pair of sockets has no address.
-                ledger.untracked[NETWORK] = None
+                ledger.reach(Effect.SERVICE)
 
 
 def runs_elsewhere(unseen: str) -> None:
@@ -477,7 +490,7 @@ def runs_elsewhere(unseen: str) -> None:
         ledger.lose_sight()
 
 
-def _on_process(ledger: Ledger, _: Origin, *args: Any) -> None:
+def _on_process(ledger: Observer, _: Origin, *args: Any) -> None:
     words = []
     for command in args[:2]:
         for part in map(path_of, command if isinstance(command, (list, tuple)) else [command]):
@@ -487,7 +500,7 @@ def _on_process(ledger: Ledger, _: Origin, *args: Any) -> None:
     ledger.run_program([*dict.fromkeys(word.rpartition("=")[2].lstrip("<>") for word in words)])
 
 
-def _on_worker(ledger: Ledger, origin: Origin, *_: object) -> None:
+def _on_worker(ledger: Observer, origin: Origin, *_: object) -> None:
     _on_process(ledger, origin)
 
 
@@ -496,8 +509,8 @@ _EVENTS: dict[str, Handler] = {
     "glob.glob/2": _on_glob,
     "pathlib.Path.glob": functools.partial(_on_path_glob, ""),
     "pathlib.Path.rglob": functools.partial(_on_path_glob, "**"),
-    "os.rename": lambda ledger, _, source, target, *__: ledger.move(path_of(source), path_of(target)),
-    "os.truncate": lambda ledger, _, path, __: ledger.write(path_of(path)),
+    "os.rename": _on_rename,
+    "os.truncate": lambda ledger, origin, path, _: ledger.change(path_of(path), own=origin.own),
     "sqlite3.connect": _on_database,
     "_winapi.CopyFile2": _on_copy,  # `shutil.copy2`
     **dict.fromkeys(("os.listdir", "os.scandir"), _on_list),
@@ -528,12 +541,10 @@ class _Reporting(Replacement):
                 _report_reading(self._handler, sys._getframe().f_back, args[0], args, kwargs)
             else:
                 report(self._handler, sys._getframe().f_back, args, kwargs)
-        if is_look and (note := on_look.get()) is not None:
-            note(args[0], sys._getframe().f_back)
         return self._original(*args, **kwargs)
 
 
-def _on_status(ledger: Ledger, origin: Origin, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+def _on_status(ledger: Observer, origin: Origin, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
     if (
         kwargs.get("dir_fd") is None
         and not origin.is_glob
@@ -545,7 +556,7 @@ def _on_status(ledger: Ledger, origin: Origin, args: tuple[Any, ...], kwargs: di
         ledger.look(path_of(args[0] if args else kwargs.get("path")), aspect, own=own)
 
 
-def _on_test(ledger: Ledger, origin: Origin, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+def _on_test(ledger: Observer, origin: Origin, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
     _on_status(ledger, origin._replace(through=origin.through | {"exists"}), (*args, *kwargs.values()), {})
 
 
@@ -555,31 +566,31 @@ def _status_aspect(origin: Origin) -> Aspect:
     return "size" if only_size else "time"
 
 
-def _on_access(ledger: Ledger, origin: Origin, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+def _on_access(ledger: Observer, origin: Origin, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
     ledger.look(path_of(args[0] if args else kwargs.get("path")), "kind", own=origin.own)
 
 
 _LOOKING = frozenset((_on_status, _on_test, _on_access))
 
 
-def _on_directory(ledger: Ledger, *_: object) -> None:
+def _on_directory(ledger: Observer, *_: object) -> None:
     ledger.asked_directory = True
 
 
-def _on_absolute(ledger: Ledger, _: Origin, args: tuple[Any, ...], __: object) -> None:
+def _on_absolute(ledger: Observer, _: Origin, args: tuple[Any, ...], __: object) -> None:
     if not os.path.isabs(path_of(args[0])):
         ledger.asked_directory = True
 
 
-def _on_thread(ledger: Ledger, origin: Origin, thread: object, *_: object) -> None:
-    if origin.frame is not None:  # Otherwise, it is a worker thread of the node.
+def _on_thread(ledger: Observer, origin: Origin, thread: object, *_: object) -> None:
+    if origin.frame is not None and ledger.needs_all_files:  # Without a frame, it is a worker thread of the node.
         setattr(thread, _OF_THREAD, ledger)
 
 
 def _in_thread_pool(original: Callable[..., Any]) -> Callable[..., Any]:
     """Let the tasks that a call gives to a pool report to its ledger. The threads can be older than the call."""
 
-    def run(ledger: Ledger, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    def run(ledger: Observer, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         token = _current.set(ledger)
         try:
             return function(*args, **kwargs)

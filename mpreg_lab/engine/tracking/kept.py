@@ -5,7 +5,7 @@ from __future__ import annotations
 from mpreg_lab.protocol.file_states import Observed, unescaped
 
 from . import hooks
-from .ledger import Inputs
+from .ledger import Inputs, Ledger
 from .states import changes_of
 
 
@@ -24,5 +24,6 @@ class KeptFiles:
     def add_to_call(self) -> None:
         """Let the files count as inputs of the current call, if it is observed."""
         for ledger in hooks.current_ledgers():
-            ledger.inherit(self._inputs)
-            ledger.untracked.update(dict.fromkeys(self._untracked))
+            if isinstance(ledger, Ledger):
+                ledger.inherit(self._inputs)
+                ledger.untracked.update(dict.fromkeys(self._untracked))

@@ -1,4 +1,4 @@
-"""The record of what one call does with files, and the rules that make inputs and outputs of it.
+"""The observer of a cached call, which also notes the states in which the call finds and leaves its files.
 
 An input is recorded before the call reads it, and checked when the call has ended. An output is recorded at the end.
 """
@@ -10,22 +10,22 @@ import os
 import re
 import sys
 import traceback
-from collections.abc import Callable, Collection, Hashable, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable
 from itertools import islice
 from pathlib import PurePath
 from types import CodeType
-from typing import Literal
 
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.effects import POLICY, Effect, Hit, net_effect
 from mpreg_lab.protocol.file_states import Aspect, FileState, Observed, Stamp, escaped, readable
-from mpreg_lab.system.paths import SEPARATORS, from_url, has_separator, is_never_data, is_of_system
+from mpreg_lab.system.paths import SEPARATORS, from_url, has_separator
 
-from .appends import Filled, is_export_of_statement
+from .appends import appended_state, begin_append, is_export_of_statement, note_start
 from .companions import companions_of
-from .digests import databases, is_in_store, is_output, known_digest, note_output, stamp_of
+from .digests import databases, is_output, known_digest, note_output, stamp_of
+from .observer import Observer
 from .remote import FAILED, can_check_urls
 from .states import (
     FILE,
@@ -42,12 +42,8 @@ from .states import (
 )
 
 NETWORK, SUBPROCESS = "the network", "a subprocess"
-CHANGED = " changed while the step ran"
-"""It follows a path in `Observed.problem`."""
+_SOURCES = {Effect.SERVICE: NETWORK, Effect.PROGRAM: SUBPROCESS}
 Inputs = dict[tuple[str, Aspect], FileState]
-Writing = Literal["content", "kind", "log", "tree"]
-"""What counts of an output: its content; only that it exists, also for a log that grows; or the new files below it."""
-_EXISTS = ("kind", "log")
 
 _MOST_FILES, _MOST_BYTES = 10_000, 4 << 30
 """The limits for a folder or pattern that a step names, but is not seen to read."""
@@ -60,43 +56,31 @@ _written: set[str] = set()
 """The outputs of the calls in this process."""
 
 
-class Ledger:
-    """What a call has done with files so far. Any thread can add to it.
-
-    Methods take paths as the call has given them. `own` says that the code of the user has done so, and no library.
+class Ledger(Observer):
+    """What a cached call has done with files so far. Its paths stay relative, so that a project can be moved.
 
     Args:
         writer: Returns what identifies the call as the writer of a path, also after its code or its inputs change.
         outputs: The paths that an equal call has written.
+        run: The run of the call.
 
     Attributes:
-        is_open: Whether the call is still running.
-        untracked: See `Observed`.
-        problem: See `Observed`.
-        asked_directory: Whether the call has asked for the working directory, for example to make a path absolute.
         native_readers: The libraries with which the call opens files unseen. They are marked unless it names a file.
+        may_begin_logs: Whether its code appends, and removes nothing. A test of a file that it then writes only decides
+            about the header. If that test counted, the first item of a batch would append again.
         memoized: Receives the inputs that are added while one of these functions is running. None: at any time.
-        readings: The paths and the ways of looking at them that would add nothing, until something else happens.
-        filled: Receives the files that the call has created by appending. None: other calls may have added to them.
     """
 
     sees_shared_caches = True
-    """Whether it receives the operations of `joblib.Memory` on its files."""
 
-    def __init__(self, writer: Callable[[str], str], outputs: Collection[str] = ()) -> None:
-        self._writer, self._earlier_outputs = writer, outputs
+    def __init__(self, writer: Callable[[str], str], outputs: Collection[str] = (), run: str = "") -> None:
+        super().__init__()
+        self._writer, self._earlier_outputs, self._run = writer, outputs, run
         self._declared: dict[str, str] = {}  # the declared paths, and what stands for them
-        self.is_open = True
-        self.untracked: dict[str, None] = {}
-        self.problem: str | None = None
-        self.asked_directory = False
         self.native_readers: list[str] = []
+        self.may_begin_logs = False
         self.memoized: dict[CodeType | None, list[Inputs]] = {}
-        self.readings: set[Hashable] = set()
-        self.filled: list[Filled] | None = None
-        self._directory = working_directory()
         self._inputs: Inputs = {}
-        self._outputs: dict[str, Writing] = {}
         self._named: dict[str, FileState] = {}  # files that the call may read or write unseen
         self._certain: set[str] = set()  # those that it does
         self._probed: set[str] = set()  # paths whose existence only libraries have tested
@@ -104,35 +88,37 @@ class Ledger:
         self._broad: dict[str, bool] = {}  # texts that can be folders or patterns, and whether they count in any case
         self._stamps: dict[str, dict[str, Stamp] | None] = {}  # the files of these; None: too many
         self._trees: dict[str, dict[str, Stamp]] = {}  # the files in folders that are written, before that
+        self._starts: dict[str, int] = {}  # the sizes of files before the first append
+        self._exported: set[str] = set()
         self._created: set[str] = set()
-        self._exports: set[str] = set()  # files to which statements append data
         self._removed: set[str | None] = set()
         self._cleared: set[str] = set()  # paths that the call only removes, and that can exist in the next run
         self._words: list[str] = []  # arguments such as "site", which are paths only if the call creates them
+        self._disturbed: dict[str, None] = {}  # inputs that have changed during the call
         self._is_opaque = False
         self._lock = runtime.RLock()
 
     # --- what the call is seen to do ---
 
     def read(self, path: str, *, own: bool = False) -> None:
-        """Note that a file is about to be read."""
-        if (name := self._name(path, own=own)) is not None and self._outputs.get(name, "kind") in _EXISTS:
-            state = self._add(name, "content")
-            if state.value == OTHER:
-                self.untracked[f"the pipe or device {name}"] = None
+        if (name := self._name(path, own=own)) is None:
+            return
+        if self._changed.get(name) is Effect.REPLACED:
+            self._rereads = True
+        elif self._add(name, "content").value == OTHER:
+            self.untracked[f"the pipe or device {name}"] = None
 
     def knows_all_about(self, path: str) -> bool:
-        """Whether no further way of looking at a path adds anything, so that its origin does not matter."""
         return False
 
-    def forget_readings(self) -> None:
-        """Let the next look at each path count. Call it if files may have changed."""
-        self.readings = set()
+    def reach(self, effect: Effect) -> None:
+        super().reach(effect)
+        if POLICY[effect].hit is Hit.MARKED:
+            self.untracked[_SOURCES[effect]] = None
 
     def read_all(self, path: str, *, own: bool = False) -> None:
-        """Note that a file, all files below a folder or all matches of a pattern are about to be read."""
         if _URL.match(path) and not path.startswith("file:"):
-            self.untracked[NETWORK] = None
+            self.reach(Effect.SERVICE)
         elif (name := self._name(path := from_url(path[7:]) if path.startswith("file://") else path, own=own)) is None:
             return
         elif (kind := kind_of(status_of(path))) == FOLDER:
@@ -145,7 +131,6 @@ class Ledger:
             self.read(path, own=own)
 
     def connect(self, path: str) -> None:
-        """Note that a database is about to be opened."""
         if (status := status_of(path)) is not None:
             databases.add(status.st_ino)
         self.read(path, own=True)
@@ -153,8 +138,7 @@ class Ledger:
             self.read(log, own=True)
 
     def look(self, path: str, aspect: Aspect, *, own: bool = False) -> tuple[str, ...]:
-        """Note that a folder is listed, a pattern is expanded, or a status is read. Return the names that it has."""
-        if (name := self._name(path, own=own)) is None or (name in self._outputs and aspect != "names"):
+        if (name := self._name(path, own=own)) is None or (name in self._changed and aspect != "names"):
             return ()
         if aspect == "kind" and own:
             self._probed.discard(name)
@@ -163,48 +147,46 @@ class Ledger:
             self.name(path, own=False)  # Libraries test a file before their native code opens it.
         return self._add(name, aspect).names
 
-    def write(self, path: str, what: Writing = "content", *, own: bool = False) -> None:
-        """Note that a path is about to be written, created or removed."""
+    def change(self, path: str, effect: Effect = Effect.REPLACED, *, own: bool = False) -> None:
         self.forget_readings()
         if _URL.match(path):
-            self.untracked[NETWORK] = None
+            self.reach(Effect.SERVICE)
         elif (name := self._name(path, own=own)) is not None:
             with self._lock:
-                if name not in self._outputs and not os.path.lexists(path):
+                status = status_of(path)
+                if name not in self._changed and status is None and not os.path.lexists(path):
                     self._created.add(name)
                 self._cleared.discard(name)
-                if what == "tree" and name not in self._trees:
+                if effect is Effect.APPENDED and name not in self._starts:
+                    self._starts[name] = begin_append(path, self._run)
+                elif effect is Effect.REPLACED and name not in self._changed and kind_of(status) == FILE:
+                    note_start(path, 0, self._run)
+                self._changed[name] = net_effect(self._changed.get(name), effect)
+            if effect is Effect.APPENDED and is_export_of_statement():
+                self._exported.add(name)
+
+    def write_all(self, path: str, *, own: bool = False) -> None:
+        if not _URL.match(path) and (name := self._name(path, own=own)) is not None:
+            with self._lock:
+                if name not in self._trees:
                     self._trees[name] = self._stamps_of(os.path.join(name, each) for each in files_below(path))
-                if what == "tree" or self._outputs.get(name, "kind") in (_EXISTS if what == "content" else ("kind",)):
-                    self._outputs[name] = what
-            if what == "log" and self._outputs[name] == "log" and is_export_of_statement():
-                self._exports.add(name)
+        self.change(path, own=own)
 
     def remove(self, path: str, *, own: bool = False) -> None:
-        """Note that a file or a folder is about to be removed."""
         name = self._name(path, own=own)
         was_created = name in self._created
-        self.write(path, "kind", own=own)
+        super().remove(path, own=own)
         self._removed.add(name)
         if own and name is not None and not was_created:
             self._cleared.add(name)
 
-    def run_program(self, words: list[str]) -> None:
-        """Note that a program is about to start, with the words of its command."""
-        self.lose_sight()
-        for word in words:
-            self.name(word, own=not os.path.isabs(word) or not os.access(word, os.X_OK) or os.path.isdir(word))
-        self.untracked[SUBPROCESS] = None
-
-    def move(self, source: str, target: str) -> None:
-        """Note that a file or a folder is about to be renamed."""
+    def move(self, source: str, target: str, *, own: bool = False) -> None:
         if self._name(source, own=True) not in self._created:
             self.read_all(source)
-        self.write(source, "kind")
-        self.write(target, "tree")
+        self.change(source, Effect.REMOVED)
+        self.write_all(target)
 
     def use(self, path: str) -> None:
-        """Note that a path is about to be read or written in a way that cannot be seen."""
         kind = kind_of(status_of(path))
         is_one_file = kind == FILE or not (kind or glob.has_magic(path) or _URL.match(path))
         if is_one_file and (name := self._name(path, own=True)) is not None:
@@ -229,14 +211,19 @@ class Ledger:
 
     # --- what earlier calls have read and left in memory ---
 
+    @property
+    def counts_each_reading(self) -> bool:  # type: ignore[override]
+        """Each function with a cache needs the inputs of its own call."""
+        return bool(self.memoized)
+
     def seen(self) -> Inputs:
         """Return the inputs so far, without the outputs of the call and the paths that only libraries have tested."""
         found = self._inputs.copy().items()
-        return {key: each for key, each in found if each.path not in self._outputs and self._is_input(each)}
+        return {key: each for key, each in found if each.path not in self._changed and self._is_input(each)}
 
     def unread(self) -> Inputs:
         """Return the files that the call names, but was not seen to use."""
-        named = {(name, state.aspect): state for name, state in self._named.copy().items() if name not in self._outputs}
+        named = {(name, state.aspect): state for name, state in self._named.copy().items() if name not in self._changed}
         return {key: state for key, state in named.items() if key not in self._inputs}
 
     def inherit(self, inputs: Inputs, remedy: str = "Run it again") -> None:
@@ -332,6 +319,7 @@ class Ledger:
             self._settle_containers()
             self._settle_broad()
             self._settle_named()
+            self._settle_logs()
             if self.native_readers and self._used_files() == seen:
                 self.untracked[f"the files that {' or '.join(self.native_readers)} opens"] = None
             for text, path in self._declared.items():
@@ -341,32 +329,23 @@ class Ledger:
             inside = tuple(name + os.sep for name in gone)
             states = [each for each in [*self._inputs.values()] if self._is_input(each)] + self._output_states()
             states = [each for each in states if each.path not in gone and not each.path.startswith(inside)]
-            written = {self._absolute(name) for name in [*self._outputs]}
+            written = {self._absolute(name) for name in [*self._changed]}
             if len(_written) > _MOST_OUTPUTS:
                 _written.clear()
             _written.update(written)
             for state in states:
-                if not state.is_output and self.problem is None:
-                    self.problem = self._disturbed(state, written)
-            self._settle_appends(gone)
+                if not state.is_output:
+                    self._check_input(state, written)
             if self.asked_directory and any(os.path.isabs(each.path) for each in states):
                 states.append(FileState(self._directory, "directory", "here"))
             files = tuple([state.converted(escaped) for state in states])
-            return Observed(files, tuple(map(readable, [*self.untracked])), self.problem and readable(self.problem))
-
-    def _settle_appends(self, gone: Collection[str]) -> None:
-        for name, what in self._outputs.copy().items():
-            if what != "log" or name in gone or self._was_removed(name):
-                continue
-            if self.filled is not None and name in self._created:
-                state = self._state(name, "content", wait=False).converted(escaped)
-                self.filled.append(Filled(state, is_export=name in self._exports))
-            elif name in self._exports:
-                self.problem = self.problem or f"the step appends to {name}, which a cached result would not do"
+            untracked = tuple(map(readable, [*self.untracked]))
+            disturbed = tuple(map(readable, self._disturbed))
+            return Observed(files, untracked, self.problem and readable(self.problem), disturbed)
 
     def _used_files(self) -> set[str]:
         inputs = [each.path for each in [*self._inputs.values()] if each.aspect == "content" and each.value]
-        return {*inputs, *self._outputs} if self.native_readers else set()
+        return {*inputs, *self._changed} if self.native_readers else set()
 
     def _has_matches(self, pattern: str) -> bool:
         name = self._name(pattern, own=True)
@@ -378,7 +357,7 @@ class Ledger:
         return name in self._earlier_outputs or is_output(self._writer(name), self._place(name))
 
     def _add_unseen_output(self, name: str) -> None:
-        self._outputs[name], self._trees[name] = "tree", {}
+        self._changed[name], self._trees[name] = Effect.REPLACED, {}
         note_output(self._writer(name), self._place(name))
 
     def _settle_containers(self) -> None:
@@ -395,7 +374,7 @@ class Ledger:
         if not self._stamps and not any(self._broad.values()):
             return
         used = [name for name, aspect in [*self._inputs] if aspect == "content" or not self._is_opaque]
-        seen = {self._absolute(name) + os.sep for name in (*used, *self._outputs, *self._certain)}
+        seen = {self._absolute(name) + os.sep for name in (*used, *self._changed, *self._certain)}
 
         def is_entered(name: str) -> bool:
             folder = self._absolute(name) + os.sep
@@ -420,7 +399,8 @@ class Ledger:
                 stamp = before.get(path)
                 if stamp is None or stamp != self._stamps_of([path]).get(path):
                     was = stamp and known_digest(self._place(path), stamp)
-                    self.problem = self.problem or (None if was == state.value else _changed(path))
+                    if was != state.value:
+                        self._note_disturbed(path)
 
     def _settle_named(self) -> None:
         """Decide for each named file whether it is an input or an output."""
@@ -428,7 +408,7 @@ class Ledger:
             if status_of(self._place(text)) is not None and (name := self._name(text, own=True)) is not None:
                 self._named.setdefault(name, FileState(name, "content", ""))
         known = {self._absolute(name) for name, aspect in [*self._inputs] if aspect == "content"}
-        known.update(map(self._absolute, self._outputs))
+        known.update(map(self._absolute, self._changed))
         for name, before in self._named.copy().items():
             if self._absolute(name) in known:
                 continue
@@ -441,58 +421,78 @@ class Ledger:
                 self._inputs[name, "content"] = now
             elif before.value:
                 remedy = ". If the step only writes this file, delete it once" if is_used else ""
-                self.problem = self.problem or _changed(name) + remedy
+                self._note_disturbed(name, remedy)
+
+    def _settle_logs(self) -> None:
+        """Take `if not exists(path): write(header)` for a part of the append that follows it."""
+        for name, effect in self._changed.copy().items() if self.may_begin_logs else ():
+            is_begun = name in self._created and (name, "kind") in self._inputs and name not in self._probed
+            if effect is Effect.REPLACED and is_begun and not self._rereads:
+                self._changed[name] = Effect.APPENDED
+                self._starts[name] = 0
+            if self._changed[name] is Effect.APPENDED:
+                for aspect in ("kind", "size", "time"):
+                    self._inputs.pop((name, aspect), None)
 
     def _is_input(self, state: FileState) -> bool:
         if state.aspect != "kind":
             return True
         if state.path in self._probed:
-            return state.value not in (FOLDER, FILE) and state.path not in self._outputs
+            return state.value not in (FOLDER, FILE) and state.path not in self._changed
         # Otherwise, a step that creates its folder if it is missing would run twice.
-        return state.path not in self._outputs or not os.path.isdir(self._place(state.path))
+        return state.path not in self._changed or not os.path.isdir(self._place(state.path))
 
     def _output_states(self) -> list[FileState]:
+        """Return what must still be true for a hit."""
         found: dict[str, FileState] = {}
-        for name, what in self._outputs.copy().items():
-            status = status_of(self._place(name))
-            kind = kind_of(status)
-            if kind == FOLDER and what == "tree":
-                now = self._stamps_of(os.path.join(name, each) for each in files_below(self._place(name)))
+        for name, effect in self._changed.copy().items():
+            place = self._place(name)
+            kind = kind_of(status_of(place))
+            if kind == FOLDER and name in self._trees:
+                now = self._stamps_of(os.path.join(name, each) for each in files_below(place))
                 for path in [path for path, stamp in now.items() if self._trees[name].get(path) != stamp]:
                     found[path] = self._state(path, "content", wait=False)
-            if kind != OTHER:
-                # A call that removes a file before it appends to it has written all of it.
-                is_whole = what not in _EXISTS or (name in self._exports and self._was_removed(name))
-                found[name] = self._state(name, "content" if kind == FILE and is_whole else "kind", wait=False)
-                if status is not None and what == "log" and not is_whole and self._was_removed(name):
-                    # Other steps may add to it, so its content must not outdate the call. See `appended_data`.
-                    found[name] = replace(found[name], stamp=stamp_of(status))
+            is_new = self._was_removed(name)  # Then all that the path has now is the work of this call.
+            is_export = effect is Effect.APPENDED and name in self._exported
+            hit = POLICY[Effect.REPLACED if is_new else Effect.EXPORTED if is_export else effect].hit
+            if kind == FILE and hit is Hit.NEVER:
+                self.problem = self.problem or f"the step appends to {name}, which a cached result would not do"
+            if kind == FILE and hit in (Hit.WHILE_CONTAINED, Hit.NEVER):
+                found[name] = replace(appended_state(place, self._starts[name]), path=name)
+            elif kind == FILE and hit is Hit.WHILE_UNCHANGED:
+                found[name] = self._state(name, "content", wait=False)
+            elif kind == FOLDER and is_new:
+                found[name] = self._state(name, "names")
+            elif kind != OTHER:
+                found[name] = self._state(name, "kind")
         return [replace(state, is_output=True) for state in found.values()]
-
-    def removed_paths(self) -> list[str]:
-        """Return the files and folders that the call has removed, even if it has created them again."""
-        return sorted(map(readable, filter(None, self._removed.copy())))
 
     def _was_removed(self, name: str) -> bool:
         """Whether the call has removed a file, or a folder above it."""
         return not self._removed.isdisjoint((name, *map(str, PurePath(name).parents)))
 
-    def _disturbed(self, state: FileState, written: set[str]) -> str | None:
-        """Return how an input has changed while the call ran, unless a later check is sure to notice it."""
+    def _check_input(self, state: FileState, written: set[str]) -> None:
+        """Note how an input has changed while the call ran, unless a later check is sure to notice it."""
         place = self._place(state.path)
         is_written = self._absolute(state.path) in written
         if state.stamp is not None and not is_written:
             # Not by its content: the file may have been changed and restored.
-            status = status_of(place)
-            return None if status is not None and stamp_of(status) == state.stamp else _changed(state.path)
+            if (status := status_of(place)) is None or stamp_of(status) != state.stamp:
+                self._note_disturbed(state.path)
+            return
         if state.aspect in ("matches", "all matches") and place != state.path:
-            return None
+            return
         changes = changes_of(state, place)
-        is_changed = bool(changes) or self._outputs.get(state.path) == "log"
-        if is_changed and is_written and state.aspect == "content":
-            return f"the step changes {state.path}, which it also reads"
-        others = [change.path for change in changes if self._absolute(change.path) not in written]
-        return _changed(others[0]) if others else None
+        if is_written and state.aspect == "content" and (changes or self._changed.get(state.path) is Effect.APPENDED):
+            self.problem = self.problem or f"the step changes {state.path}, which it also reads"
+            self._disturbed[state.path] = None
+        for change in changes:
+            if self._absolute(change.path) not in written:
+                self._note_disturbed(change.path)
+
+    def _note_disturbed(self, name: str, remedy: str = "") -> None:
+        self.problem = self.problem or f"{name} changed while the step ran{remedy}"
+        self._disturbed[name] = None
 
     # --- paths ---
 
@@ -520,26 +520,6 @@ class Ledger:
         found = [(name, status_of(self._place(name))) for name in names]
         return {name: stamp_of(status) for name, status in found if status is not None and kind_of(status) == FILE}
 
-    def _name(self, path: str, *, own: bool) -> str | None:
-        """Return the path under which a file is recorded. None if it is no data of the user."""
-        if not path or "\0" in path:
-            return None
-        # Not `normpath`: "link/.." is not the folder that contains the link.
-        name = os.path.normpath(path) if ".." not in path else path
-        if not os.path.isabs(name) and (directory := working_directory()) != self._directory:
-            name = os.path.join(directory, name)
-            with suppress(ValueError):  # It is on another drive.
-                name = os.path.relpath(name, self._directory)
-        absolute = self._absolute(name) + os.sep
-        if is_never_data(absolute) or is_in_store(absolute):
-            return None
-        is_near = not os.path.isabs(name) or is_of_system(os.path.normcase(self._directory + os.sep))
-        return name if own or is_near or not is_of_system(absolute) else None
-
-    def _absolute(self, name: str) -> str:
-        """Return the form in which paths are compared."""
-        return os.path.normcase(os.path.normpath(os.path.join(self._directory, name)))
-
     def _place(self, name: str) -> str:
         """Return the path that leads to a recorded file now."""
         is_same = working_directory() == self._directory or _URL.match(name)
@@ -558,7 +538,3 @@ def _with_literal_folders(pattern: str) -> str:
 
 def _matches_nothing(text: str) -> str:
     return f"{text}, which matches no file"
-
-
-def _changed(path: str) -> str:
-    return path + CHANGED

@@ -12,11 +12,12 @@ import re
 from types import CodeType, FrameType
 from typing import Any
 
+from mpreg_lab.effects import Effect
 from mpreg_lab.support.patches import Define
 
 from .duckdb import on_query
 from .hooks import Origin, functions, methods, path_of
-from .ledger import NETWORK, Ledger
+from .observer import Observer
 
 _PREPARES_PATH = ("_stringify_path", "normalize_filepath")
 _PACKAGES = ("pyarrow", "polars", "pandas")
@@ -25,16 +26,16 @@ _WRITES = re.compile(r"write|Writer|sink|^new_(file|stream)$|^output_stream$|^cr
 _READS = re.compile(r"read|Reader|scan|^open_|^input_stream$|dataset$|Dataset|ParquetFile|ORCFile|deserialize")
 
 
-def _on_expand(ledger: Ledger, origin: Origin, args: tuple[Any, ...], _: object) -> None:
+def _on_expand(ledger: Observer, origin: Origin, args: tuple[Any, ...], _: object) -> None:
     if args and origin.frame is not None and origin.frame.f_code.co_name in _PREPARES_PATH:
         _on_path(ledger, origin.frame, os.path.expanduser(path_of(args[0])))
 
 
-def _on_encode(ledger: Ledger, origin: Origin, args: tuple[Any, ...], _: object) -> None:
+def _on_encode(ledger: Observer, origin: Origin, args: tuple[Any, ...], _: object) -> None:
     _on_path(ledger, origin.frame, path_of(args[0]))
 
 
-def _on_path(ledger: Ledger, frame: FrameType | None, path: str) -> None:
+def _on_path(ledger: Observer, frame: FrameType | None, path: str) -> None:
     """Note a path as read or written, according to the names of the functions that it was given to."""
     names: list[str] = []
     system: Any = None
@@ -46,19 +47,19 @@ def _on_path(ledger: Ledger, frame: FrameType | None, path: str) -> None:
     while type(system).__name__ == "SubTreeFileSystem":
         path, system = system.base_path + path, system.base_fs
     if type(system).__name__ in _REMOTE:
-        ledger.untracked[NETWORK] = None
+        ledger.reach(Effect.SERVICE)
         return None
     if frame is not None and {*names} <= {*_PREPARES_PATH}:  # Native functions have no frames.
         names.append(_callee(frame.f_code, frame.f_lasti))
     for name in names:
         if _WRITES.search(name):
-            return ledger.write(path, "tree", own=True)
+            return ledger.write_all(path, own=True)
         if _READS.search(name):
             return ledger.read_all(path, own=True)
     return ledger.use(path)
 
 
-def _on_sql(ledger: Ledger, origin: Origin, _context: object, *values: Any) -> None:
+def _on_sql(ledger: Observer, origin: Origin, _context: object, *values: Any) -> None:
     on_query(ledger, origin, values)
 
 

@@ -17,6 +17,7 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from types import FunctionType, ModuleType
 
 from mpreg_lab import runtime
+from mpreg_lab.effects import Effect
 from mpreg_lab.libraries import catalog
 from mpreg_lab.system import connections
 from mpreg_lab.values.comparing.library_names import Use, library_names
@@ -25,7 +26,7 @@ from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library, state_of_imports
 
 from . import hooks
-from .ledger import NETWORK, Ledger
+from .observer import Observer
 
 _CALLS_ANYTHING = frozenset(("ctypes", "_ctypes", "importlib", "runpy"))
 _REST_S = 0.005
@@ -50,14 +51,14 @@ class ServiceWatch:
         self._reach = reach
         self._next_look_s = 0.0
 
-    def note(self, ledger: Ledger, *, is_last: bool = True) -> None:
-        """Mark the ledger of a call if it may have reached a service. Once one call may have, all later ones may."""
-        if self._reach is Reach.UNKNOWN and NETWORK not in ledger.untracked:
+    def note(self, observer: Observer, *, is_last: bool = True) -> None:
+        """Tell the observer of a call if it may have reached a service. Once one call may have, all later ones may."""
+        if self._reach is Reach.UNKNOWN and not observer.has_reached(Effect.SERVICE):
             is_due = is_last or runtime.monotonic() >= self._next_look_s
             if is_due or _has_driver_module(*state_of_imports()):
                 self.look()
         if self._reach is Reach.CLIENT:
-            ledger.untracked[NETWORK] = None
+            observer.reach(Effect.SERVICE)
 
     def look(self) -> None:
         """Ask the process. Before a call, this finds a connection that the call will close."""

@@ -14,6 +14,7 @@ from mpreg_lab.protocol.file_states import Aspect, FileChange, FileState, readab
 from mpreg_lab.system import files
 from mpreg_lab.system.paths import SEPARATORS
 
+from .appends import has_range
 from .digests import BY_STAMP, content_of, is_in_store, stamp_of
 from .remote import remote_state
 
@@ -39,6 +40,10 @@ def changes_of(state: FileState, path: str | None = None) -> list[FileChange]:
     path = state.path if path is None else path
     if state.stamp is not None and (status := status_of(path)) is not None and stamp_of(status) == state.stamp:
         return []
+    if state.aspect == "appended":
+        if status_of(path) is None:
+            return [FileChange(state.path, "was deleted", is_output=True)]
+        return [] if has_range(path, state) else [FileChange(state.path, "has lost what the step appended", True)]
     now = state_of(path, state.aspect, by_stamp=state.value.startswith(BY_STAMP))
     if now.value != state.value:
         if state.aspect == "directory":

@@ -4,33 +4,48 @@ from __future__ import annotations
 
 import functools
 import os
+import re
 import sys
-from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from mpreg_lab.libraries import catalog
+from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.protocol.file_states import Observed
 from mpreg_lab.support.patches import Patches
 from mpreg_lab.system.paths import NATIVE_TESTS
-from mpreg_lab.values.comparing.library_names import library_names
+from mpreg_lab.values.comparing.library_names import Use, library_names
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 
 from . import duckdb, hooks, native
-from .appends import Filled
 from .ledger import Inputs, Ledger
 from .memoized import Memoized
 from .named import Named
 from .network_errors import stop_watching_requests, watch_requests
+from .observer import Observer
 from .services import Reach, ServiceWatch, reach_of
 from .unseen import native_readers, unseen_inputs
 
 _OBSERVED_IN_PYTHON = sys.stdlib_module_names - {"ctypes", "_ctypes", "dbm", "shelve"}
+_APPENDING_MODES = frozenset(("a", "ab", "at", "a+"))
+_REMOVING = re.compile(r"(os|posix|nt)\.(remove|rename|replace)|shutil\.move")
 patches = Patches(hooks.PATCHES | native.PATCHES | duckdb.PATCHES)
+
+
+@contextmanager
+def observing(observer: Observer) -> Iterator[None]:
+    """Report the operations of the current context to an observer. The ledger of a cached call still gets them too."""
+    patches.hold(observer)
+    try:
+        with hooks.also_reporting_to(observer):
+            yield
+    finally:
+        patches.release(observer)
 
 
 class _OfCode:
@@ -52,6 +67,7 @@ class _OfCode:
         self.words = [text for each in everything for text in each.words]
         self.uses = library_names(parts)
         self.unseen = unseen_inputs(self.uses, self.words)
+        self.may_begin_logs = _appends_and_removes_nothing(codes, self.uses)
         self.reach = reach_of(parts, self.uses)
         self.native_readers = native_readers(self.uses) + duckdb.bypasses(parts)
 
@@ -65,7 +81,7 @@ class FileWatch:
     Args:
         parts: The parts of the call. Their constants and variables can name files, as the arguments can.
         declared: Files, folders, patterns and URLs that count in any case.
-        run: Identifies the calls that were submitted together.
+        run: The run, and the number of the calls in it that were submitted together.
         outputs: The paths that an equal call has written.
         are_current: Whether the variables still have the values in `parts`. Calls with the same parts then read them
             only once.
@@ -79,7 +95,7 @@ class FileWatch:
         args: Sequence[Any],
         kwargs: Mapping[str, Any],
         declared: Iterable[str] = (),
-        run: Hashable = None,
+        run: tuple[str, int] | None = None,
         outputs: Collection[str] = (),
         *,
         are_current: bool = False,
@@ -88,7 +104,7 @@ class FileWatch:
     ) -> None:
         # Only texts are kept, because a further reference to an argument would cause a copy if it is returned.
         self._arguments = [named(value) for value in (*args, *kwargs.values())]
-        self._ledger = Ledger(functools.partial(_writer, parts, self._arguments), outputs)
+        self._ledger = Ledger(functools.partial(_writer, parts, self._arguments), outputs, run[0] if run else "")
         self._given = {os.fspath(value) for value in (*args, *kwargs.values()) if isinstance(value, (str, PurePath))}
         self._parts, self._declared = parts, declared
         self._run = run
@@ -113,6 +129,7 @@ class FileWatch:
         if words := [text for each in self._arguments for text in each.words]:
             unseen = unseen_inputs(of_code.uses, words + of_code.words)
         ledger.untracked.update(dict.fromkeys(unseen))
+        ledger.may_begin_logs = of_code.may_begin_logs
         self._services = ServiceWatch(of_code.reach)
         self._services.look()
         if not self._declared:
@@ -144,15 +161,6 @@ class FileWatch:
             patches.release(self._ledger)
         for each in self._memoized:
             each.end()
-
-    def removed_paths(self) -> list[str]:
-        """See `Ledger.removed_paths`."""
-        return self._ledger.removed_paths()
-
-    def note_filled_files(self) -> list[Filled]:
-        """Return a list to which `result` adds the files that the call has created by appending."""
-        self._ledger.filled = []
-        return self._ledger.filled
 
     def result(self, filled: Iterable[Inputs] = (), reused: Iterable[Inputs] = ()) -> Observed:
         """Return what the call has read and written.
@@ -194,6 +202,13 @@ def _can_read_unseen(parts: Parts, codes: list[CodeType]) -> bool:
     if not all(map(_is_observed, parts.libraries)) or any(map(_names_unseen_reader, codes)):
         return True
     return duckdb.may_be_bypassed(parts)
+
+
+def _appends_and_removes_nothing(codes: list[CodeType], uses: Iterable[Use]) -> bool:
+    if all(_APPENDING_MODES.isdisjoint(mentions(code).texts) for code in codes):
+        return False
+    has_removal = any(conventions.removes_files(name) for code in codes for name in mentions(code).names)
+    return not has_removal and not any(_REMOVING.fullmatch(use.name) for use in uses)
 
 
 def _is_observed(package: str) -> bool:

@@ -12,7 +12,7 @@ from mpreg_lab.workflow.record import StepStatus, StepTable
 from mpreg_lab.workflow.scheduling.rows import Rows
 from mpreg_lab.workflow.steps.names import line_of
 
-from .earlier_writes import AFTER_ALL, has_compared_writes
+from .earlier_writes import AFTER_ALL, Disturbed, has_compared_writes
 
 
 class LastRun(NamedTuple):
@@ -25,7 +25,8 @@ class LastRun(NamedTuple):
 class AwaitedRuns:
     """Knows when the steps that others wait for have last run. Ask only for a step that is ready."""
 
-    def __init__(self, table: StepTable, rows: Rows, cell: CellLines | None) -> None:
+    def __init__(self, table: StepTable, rows: Rows, cell: CellLines | None, disturbed: Disturbed) -> None:
+        self._disturbed = disturbed
         self._table, self._rows, self._cell = table, rows, cell
         self._of_gates: dict[tuple[int, bool], LastRun] = {}
 
@@ -46,7 +47,11 @@ class AwaitedRuns:
             if (key, for_files) not in self._of_gates:
                 self._of_gates[key, for_files] = self._before(key, for_files=for_files)
             return self._of_gates[key, for_files]
-        if for_files and key in table.cache and has_compared_writes(name, table.cache[key]):
+        if (
+            for_files
+            and key in table.cache
+            and has_compared_writes(name, table.cache[key], self._disturbed.get(key, ()))
+        ):
             return self._before(key, for_files=False)  # A cell omits the waits that follow from this one.
         if table.status[key] is StepStatus.CACHED and key in table.cache:
             # It can have run in a run that has not reached the waiting step.

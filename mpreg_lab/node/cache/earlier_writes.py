@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace
 
-from mpreg_lab.engine.tracking.ledger import CHANGED, NETWORK, SUBPROCESS
+from mpreg_lab.engine.tracking.ledger import NETWORK, SUBPROCESS
 from mpreg_lab.engine.tracking.sqlite_rows import digest_of_rows
 from mpreg_lab.engine.tracking.unseen import CLOCK
 from mpreg_lab.protocol.file_states import Observed
@@ -28,37 +28,29 @@ AFTER_ALL = 1e18
 _MOST_WRITES = 8
 """More are merged, so that the call below a large fan-out stays small."""
 _ANY_FILE, _MANY_FILES = "", "*"
-_NO_DATABASES = ("-wal", ".csv", ".tsv", ".json", ".parquet", ".xlsx", ".txt", ".sql")
 _NO_FILES = frozenset((CLOCK, NETWORK))
+Disturbed = Mapping[int, tuple[str, ...]]
+"""`Observed.disturbed` by the keys of steps."""
 
 
-def write_of(step: str, note: CacheNote) -> EarlierWrite | None:
+def write_of(step: str, note: CacheNote, disturbed: Collection[str]) -> EarlierWrite | None:
     """Return what a step has written when its result was computed. None: nothing, or it was not observed."""
-    # SQLite writes in native code. Its file only shows as an input that has changed during the call.
-    changed = [path for path in note.read if path in note.problem] if note.problem else []
-    if note.problem.endswith(CHANGED):  # `read` lacks a database that the call has created.
-        changed = [*dict.fromkeys([*changed, note.problem.removesuffix(CHANGED)])]
-    written = [*note.written, *changed]
-    if note.computed_at is None or (not written and _NO_FILES.issuperset(note.untracked)):
+    files = (*note.written, *disturbed)
+    is_tracked = _NO_FILES.issuperset(note.untracked)
+    if note.computed_at is None or (not files and is_tracked):
         return None
-    # Steps that share a log outdate each other in each run. The programs below them would never be hits.
-    files = tuple([path for path in written if not path.endswith(".log")])
     if not files and SUBPROCESS in note.untracked:
         files = (_ANY_FILE,)
     if files and note.more_files:
         return EarlierWrite(note.computed_at, line_of(step), (_MANY_FILES,))
-    is_observed = (bool(changed) or not note.written) and _NO_FILES.issuperset(note.untracked)
-    # The problem names only the first input that has changed, so any other can be a database too.
-    inputs = tuple([path for path in dict.fromkeys((*note.read, *changed)) if not path.endswith(_NO_DATABASES)])
-    is_observed = is_observed and all(path.removesuffix("-wal") in inputs for path in changed)
-    compared = tuple(dict.fromkeys((*inputs, *(path for path in note.written if path in files))))
-    return EarlierWrite(note.computed_at, line_of(step), files, compared if is_observed else ())
+    compared = tuple(dict.fromkeys(path.removesuffix("-wal") for path in files))
+    return EarlierWrite(note.computed_at, line_of(step), files, compared if disturbed and is_tracked else ())
 
 
-def has_compared_writes(step: str, note: CacheNote) -> bool:
+def has_compared_writes(step: str, note: CacheNote, disturbed: Collection[str]) -> bool:
     """Whether a step has written a database and further files, all of which `without_equal_rows` compares."""
-    write = write_of(step, note) if note.written and not note.untracked else None
-    return write is not None and set(write.databases).issuperset(note.written)
+    write = write_of(step, note, disturbed) if note.written and not note.untracked else None
+    return write is not None and bool(write.databases)
 
 
 def databases_after(writes: Collection[EarlierWrite]) -> dict[str, str]:
@@ -95,7 +87,8 @@ def missed_write(seen: Observed, computed_at: float, writes: Collection[EarlierW
 class EarlierWrites:
     """Knows the writes of the steps whose results a step of a cell uses, and of all that it waits for."""
 
-    def __init__(self, table: StepTable, rows: Rows, cell: CellLines) -> None:
+    def __init__(self, table: StepTable, rows: Rows, cell: CellLines, disturbed: Disturbed) -> None:
+        self._disturbed = disturbed
         self._table, self._rows, self._cell = table, rows, cell
         self._passed_on: dict[int, tuple[EarlierWrite, ...]] = {}
 
@@ -117,7 +110,7 @@ class EarlierWrites:
     def _sources(self, key: int) -> Collection[int]:
         """Return the steps whose writes a step passes on. A cell omits the waits that follow from others."""
         note = self._table.cache.get(key)
-        if note is None or write_of(self._table.names[key], note) is None:
+        if note is None or write_of(self._table.names[key], note, self._disturbed.get(key, ())) is None:
             return self._rows.needs[key]
         return self._rows.awaited.get(key, ())
 
@@ -129,7 +122,7 @@ class EarlierWrites:
             writes.update(self._passed_on[need])
             name, note = self._table.names[need], self._table.cache.get(need)
             if note is not None and note.computed_at is not None:
-                if write := write_of(name, note):
+                if write := write_of(name, note, self._disturbed.get(need, ())):
                     writes.add(write)
             elif need in awaited and not self._cell.is_part(name):
                 writes.add(EarlierWrite(AFTER_ALL, line_of(name)))

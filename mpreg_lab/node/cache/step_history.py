@@ -181,8 +181,8 @@ class RunNotes:
         self._history, self._run, self._record = history, run, record
         self.is_current, self._continues = is_current, continues
         self.claimed: list[str] = []
-        self.removed: tuple[str, ...] = ()
-        """See `Caching.removed`."""
+        self.disturbed: dict[int, tuple[str, ...]] = {}
+        """`Observed.disturbed` of the steps that have any, by their keys."""
         self._last: dict[StepName, Line | None] = {}
         self._now: dict[StepName, Line] = {}
         self._members = Counter[StepName]()
@@ -268,7 +268,8 @@ class RunNotes:
     def _write(self, key: int, name: StepName, options: Step, lookup: Lookup, *, is_hit: bool) -> None:
         """Write the note of a step, with the reasons why it ran."""
         note, line = lookup.note, line_of(name)
-        self.removed += note.removed
+        if lookup.disturbed or key in self.disturbed:
+            self.disturbed[key] = lookup.disturbed
         if lookup.observed is not None or key in self._observed:
             self._observed[key] = lookup.observed
         if line not in self._last:

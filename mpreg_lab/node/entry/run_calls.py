@@ -67,7 +67,7 @@ from mpreg_lab.workflow.scheduling.events import (
 from mpreg_lab.workflow.scheduling.fallbacks import Shortened, ShortenedLists, fallbacks_for
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 from mpreg_lab.workflow.scheduling.sites import compared_keys, is_one_of_several, sites_in
-from mpreg_lab.workflow.steps.findings import EVERYTHING, PROCESS
+from mpreg_lab.workflow.steps.findings import EVERYTHING, FILES, PROCESS, PROGRAMS
 from mpreg_lab.workflow.steps.names import line_of
 
 from .run_batches import ItemArguments, LargeInRanges, item_for, returned_many
@@ -83,6 +83,9 @@ _LONGEST_REPORT_S = 0.015
 """A large result may mostly be its class, which a batch sends once. Only a small batch can show that."""
 _NO_ARGUMENTS = Payload(((), {}))
 _NOT_SENT = -math.inf, NOT_SENT
+
+_OF_MAP = FILES, PROGRAMS
+"""What is watched with `OfLoop.notes_files`."""
 
 
 class RunCalls:
@@ -371,6 +374,7 @@ class RunCalls:
     def _call(self, piece: Execute, fetches: tuple[StepName, ...] = (), is_temporary: bool = False) -> Call:
         key, step = piece.key, piece.step
         arguments, item = for_call(self._arguments[key])
+        loop = self._loop_of(key)
         return Call(
             key,
             step.name,
@@ -387,10 +391,10 @@ class RunCalls:
             is_temporary,
             _seed_of(step),
             item,
-            self._loop_of(key),
+            loop,
             step.function == SENT_FUNCTION and bool(self._scheduler.attempts.jobs_of(step)),
             self._cell is not None and self._cell.is_part(step.name),
-            self._watched(step) if self._is_watched else (),
+            self._watched(step) if self._is_watched else _OF_MAP if loop is not None and loop.notes_files else (),
             not self._is_open and key not in self._results.released,
             self._is_weighed(key),
             share=self._scheduler.shares.get(step.name),
@@ -442,13 +446,6 @@ class RunCalls:
         caching = Caching(
             resources, step.cache_ttl_s, fresh, files, step.cache_only, batch, fan_out, with_output, *last
         )
-        watch = self._watch
-        if watch is not None and (watch.kept_files or watch.ignores_removals):
-            caching = replace(caching, kept_files=watch.kept_by(step.name), ignores_removals=watch.ignores_removals)
-        if watch is not None and step.name in watch.filling:
-            caching = replace(caching, may_fill=True)
-        if watch is not None and not watch.ignores_removals and (removed := self._cache_notes().removed):
-            caching = replace(caching, removed=removed)
         if self._cell is not None and self._rows.needs[key]:
             caching = replace(caching, writes=self._earlier_writes.before(key))
         line = self._cell.of(step.name) if self._cell is not None and with_output else None
@@ -458,12 +455,12 @@ class RunCalls:
 
     @cached_property
     def _awaited_runs(self) -> AwaitedRuns:
-        return AwaitedRuns(self._scheduler.record.table, self._rows, self._cell)
+        return AwaitedRuns(self._scheduler.record.table, self._rows, self._cell, self._cache_notes().disturbed)
 
     @cached_property
     def _earlier_writes(self) -> EarlierWrites:
         assert self._cell is not None
-        return EarlierWrites(self._scheduler.record.table, self._rows, self._cell)
+        return EarlierWrites(self._scheduler.record.table, self._rows, self._cell, self._cache_notes().disturbed)
 
     def _is_part_of_cached(self, key: int) -> bool:
         """Whether a step takes a variable out of a cached result. It then counts as cached too."""

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import json
-import os
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from contextvars import Context
-from pathlib import Path, PurePath
 from types import FunctionType
 from typing import Any
 
@@ -22,12 +19,10 @@ from mpreg_lab.engine.calling.loop_batches import LoopBatch
 from mpreg_lab.engine.figures import painter
 from mpreg_lab.engine.output import Printed
 from mpreg_lab.engine.tracking import FileWatch, file_changes
-from mpreg_lab.engine.tracking.appends import Filled, appended_data, logs_among
-from mpreg_lab.engine.tracking.library_files import may_use_other_files
+from mpreg_lab.engine.tracking.appends import end_of, was_rewritten
 from mpreg_lab.engine.tracking.named import Named
-from mpreg_lab.engine.tracking.removals import only_removed, without_removals
-from mpreg_lab.engine.tracking.unnoted_removals import may_have_missed_removal
 from mpreg_lab.errors import MpregError, NotCachedError
+from mpreg_lab.node.cache.about import UP_TO_1_3, About, AboutWithOutput
 from mpreg_lab.node.cache.cache import Answer, Cache
 from mpreg_lab.node.cache.cached_results import loading_for, pack_result, unpack_result
 from mpreg_lab.node.cache.call_keys import (
@@ -38,22 +33,21 @@ from mpreg_lab.node.cache.call_keys import (
     read_arguments,
     shared_arguments_of,
 )
-from mpreg_lab.node.cache.draws import key_of_draw, number_of_draw
+from mpreg_lab.node.cache.draws import key_of_draw
+from mpreg_lab.node.cache.earlier_keys import EarlierKey, KeyInputs, earlier_keys
+from mpreg_lab.node.cache.earlier_results import may_be_wrong
 from mpreg_lab.node.cache.earlier_writes import databases_after, missed_write, without_equal_rows, write_of
 from mpreg_lab.node.cache.whole_statements import joined, whole_output
-from mpreg_lab.protocol.file_states import FileState, Observed, readable, unescaped
+from mpreg_lab.protocol.file_states import FileChange, Observed, readable, unescaped
 from mpreg_lab.protocol.lookups import Lookup
 from mpreg_lab.protocol.messages import Caching, Call, Claim, Claimed
 from mpreg_lab.step_context import release_slot
-from mpreg_lab.system.paths import is_never_data
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.values.comparing.http_clients import WITH_CERTIFICATES, counting_all_cookies, were_cookies_left_out
+from mpreg_lab.values.comparing.http_clients import WITH_CERTIFICATES
 from mpreg_lab.values.deferred import Deferred
-from mpreg_lab.values.inspection.lazy_attributes import keeping_lazy_attributes, were_left_out
 from mpreg_lab.values.inspection.libraries import version_of
 from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
-from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
 from mpreg_lab.workflow.review import WARNS
 from mpreg_lab.workflow.steps.blocks import WHOLE
@@ -63,9 +57,7 @@ from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.output_codec import DISPLAY_KEY, encode, find, with_display_key, without_notices
 from mpreg_lab.workflow.steps.text import whole
 from mpreg_lab.workflow.steps.whole_calls import arguments_of
-from mpreg_lab.workflow.steps.wrappers import WRAPPER_CODE, layers_of, name_of, user_function
 
-from .earlier_iterations import EarlierKey, keys_of_iteration
 from .jobs import Job
 
 _MOST_FILES = 100
@@ -83,68 +75,6 @@ _CERTIFICATES = Notice(
     ("TLS certificates",),
     "the cache compares the base URL, headers, cookies and other settings of an httpx client, but not its TLS "
     "certificates. If the answers depend on a client certificate, pass its path as an argument",
-)
-
-
-class _About(msgspec.Struct, frozen=True, tag="result 3"):
-    """What is cached with a result, as JSON in a further part after its buffers. Other formats count as missing.
-
-    Attributes:
-        result: The digest of the result.
-        libraries: The versions of the libraries whose objects it contains.
-        has_library_files: Whether `files` is known to have those that libraries have opened.
-        databases: See `databases_after`, if the call has untracked inputs.
-        filled: The files that the call has created by appending, with `Caching.may_fill`.
-    """
-
-    computed_at: float
-    ran_s: float
-    result: str
-    libraries: dict[str, str]
-    files: tuple[FileState, ...]
-    untracked: tuple[str, ...]
-    has_library_files: bool = False
-    databases: dict[str, str] = {}
-    filled: tuple[Filled, ...] = ()
-
-    def encoded(self) -> bytes:
-        try:
-            return msgspec.json.encode(self)
-        except UnicodeError:  # msgspec is much faster, but cannot encode every file name.
-            return json.dumps(msgspec.to_builtins(self)).encode()
-
-    @staticmethod
-    def decoded(text: bytes | memoryview) -> _About:
-        found: _About
-        try:
-            found = _DECODER.decode(text)
-        except msgspec.DecodeError:  # Likewise.
-            found = msgspec.convert(json.loads(bytes(text)), _DECODER.type)
-        return found
-
-
-class _AboutWithOutput(_About, frozen=True, kw_only=True, tag="result 4"):
-    """What is cached with the result of a line. Loops keep no output, because their hits are quiet.
-
-    Attributes:
-        output: What the step has printed, displayed and drawn, with the marks of `workflow/steps/text.py`.
-        display_key: The key in its marks of displayed values.
-    """
-
-    output: str
-    display_key: str
-
-
-class _EarlierAbout(_About, frozen=True, tag="result 1"):
-    """`_About` as 1.2.0 and earlier releases write it, without the fields that have defaults."""
-
-
-class _EarlierAboutWithOutput(_AboutWithOutput, frozen=True, kw_only=True, tag="result 2"):
-    """`_AboutWithOutput` as those releases write it."""
-
-
-_DECODER: msgspec.json.Decoder[_About] = msgspec.json.Decoder(
-    _About | _AboutWithOutput | _EarlierAbout | _EarlierAboutWithOutput
 )
 
 
@@ -178,9 +108,10 @@ class CachedCall:
         self._values = values
         self._caching = call.caching or Caching()
         self._reasons: tuple[Reason, ...] = (_RERUN,) if self._caching.fresh else ()
-        self._about: _About | None = None
+        self._about: About | None = None
         self._watch: FileWatch | None = None
         self._outputs: set[str] = set()  # those of an outdated result
+        self._disturbed: tuple[str, ...] = ()
         self._began_s: float | None = None
         self._is_hit = False
         self._is_observed = False
@@ -244,10 +175,9 @@ class CachedCall:
             return self._missing()
         key, cache, ttl_s = self._cache_key, self._cache, self._caching.ttl_s
         found = self._look_up_now(answer)
-        if found is None and (stored := self._key_with_earlier_settings()):
-            found = self._current(cache.find_stored_now(stored, ttl_s))
         for earlier in self._earlier_keys() if found is None else ():
-            if (found := self._current(cache.find_now(earlier.key, ttl_s), earlier)) is not None:
+            find = cache.find_stored_now if earlier.is_only_stored else cache.find_now
+            if (found := self._current(find(earlier.key, ttl_s), earlier)) is not None:
                 break
         if found is not None or self._caching.only:
             return found or self._missing()
@@ -293,8 +223,6 @@ class CachedCall:
             return self._missing()
         key, cache, ttl_s = self._cache_key, self._cache, self._caching.ttl_s
         found = self._current(await cache.find(key, ttl_s))
-        if found is None and (stored := self._key_with_earlier_settings()):
-            found = self._current(await cache.find(stored, ttl_s))
         for earlier in self._earlier_keys() if found is None else ():
             if (found := self._current(await cache.find(earlier.key, ttl_s), earlier)) is not None:
                 break
@@ -312,83 +240,13 @@ class CachedCall:
             found = self._current(await cache.find(key, ttl_s))
         return found or self._missing()
 
-    def _key_with_earlier_settings(self) -> str:
-        """Return the key of the call or of its draw with the settings of 1.0.0. Empty: it is the same."""
-        if self._key is None or not self._key.earlier_key:
-            return ""
-        if self._cache_key == key_of_draw(self._key.key, self._call.step):  # Its draw has got no number.
-            return ""
-        return key_of_draw(self._key.earlier_key, number_of_draw(self._key.key, self._cache_key))
-
     def _earlier_keys(self) -> Iterator[EarlierKey]:
-        """Yield the other keys that earlier releases gave the call."""
-        if self._key is None or self._key.key != self._cache_key:
-            return
-        if self._batch is not None:
-            call = self._job.run, self._call, self._function, self._values, self._settings
-            yield from keys_of_iteration(*call, batch=self._batch, key=self._key, shared=self._shared)
-        elif key := self._earlier_key():
-            yield EarlierKey(key)
-
-    def _earlier_key(self) -> str:
-        """Return the key that an earlier release gave a call which is no iteration. Empty: it is the same.
-
-        For 0.5.0, all cookies count. For 0.4.0, the unused labels of a group count. For 0.2.0, lazy attributes do.
-        """
-        if self._is_narrowed:
-            read = read_arguments(self._call, self._function, self._values, shared=self._shared, narrows=False)
-            with suppress(NotComparableError):
-                return self._key_of(self._job.run, self._call, read).key
-        if were_cookies_left_out():
-            with counting_all_cookies(), suppress(NotComparableError):
-                key = self._key_of_release("0.5.0")
-                if key != self._cache_key:
-                    return key
-        if not were_left_out():
-            return ""
-        with keeping_lazy_attributes(), suppress(NotComparableError):
-            key = self._key_of_release("0.2.0")
-            return "" if key == self._cache_key else key
-        return ""
+        assert self._key is not None
+        inputs = KeyInputs(self._job.run, self._call, self._function, self._values, self._settings, self._shared)
+        return earlier_keys(inputs, self._key, self._cache_key, batch=self._batch, is_narrowed=self._is_narrowed)
 
     def _may_have_drawn(self, result: Payload) -> bool:
         return self._batch is None or self._batch.may_have_drawn(result.value())
-
-    def _lacks_files_of_items(self, about: _About) -> bool:
-        """Whether an iteration was cached without the state of a file that is its item, as 0.6.0 did."""
-        if self._batch is None:
-            return False
-        named = {os.path.realpath(each) for each in self._batch.arguments() if _is_file_of_user(each)}
-        return bool(named) and not named <= {os.path.realpath(unescaped(each.path)) for each in about.files}
-
-    def _lacks_files_of_libraries(self, about: _About) -> bool:
-        """Whether 1.2.0 or earlier has cached a call below one of our wrappers, where it missed such files."""
-        if about.has_library_files or self._key is None:
-            return False
-        noted = {os.path.realpath(unescaped(each.path)) for each in about.files}
-        if not may_use_other_files(self._key.parts, noted):
-            return False
-        function: Any = self._function
-        if self._call.function == SENT_FUNCTION:
-            function = self._call.arguments.value()[0][0]
-        if type(function) is Ref and function.step in self._values:
-            function = self._values[function.step].value()
-        inner = [layer.func if isinstance(layer, functools.partial) else layer for layer in layers_of(function)]
-        return any(type(each) is FunctionType and each.__code__ in WRAPPER_CODE for each in inner)
-
-    def _lacks_removals(self, about: _About) -> bool:
-        """Whether 1.2.0 or earlier may have cached a step without a file that was not there for it to remove."""
-        if about.has_library_files or self._key is None or self._call.loop is not None or self._batch is not None:
-            return False
-        function = self._call.arguments.value()[0][0] if self._call.function == SENT_FUNCTION else self._function
-        return may_have_missed_removal(self._key.parts, name_of(user_function(function)), about.files)
-
-    def _key_of_release(self, release: str) -> str:
-        """Return the key by the rules of a release, which the caller has set. Shared values are read once for it."""
-        run = RunId(f"{self._job.run}/{release}")
-        of_loop = None if self._of_loop is None else shared_arguments_of(run, self._caching.batch)
-        read = read_arguments(self._call, self._function, self._values, shared=self._shared, of_loop=of_loop)
-        return self._key_of(run, self._call, read).key
 
     def _draws(self) -> bool:
         return bool(self._caching.fan_out) and self._key is not None and not self._key.is_pending
@@ -434,10 +292,10 @@ class CachedCall:
             return None
         head, (*buffers, text) = packed
         try:
-            about = _About.decoded(text)
+            about = About.decoded(text)
         except (ValueError, msgspec.ValidationError):
             return None
-        if changes := file_changes(self._compared_files(about)):
+        if changes := file_changes(about.files) or self._rewritten_files(about):
             self._outputs = {unescaped(each.path) for each in about.files if each.is_output}
             self._reasons = tuple([Reason(ReasonKind.FILE, whole(str(change))) for change in changes[:_MOST_FILES]])
             return None
@@ -445,12 +303,9 @@ class CachedCall:
             self._outputs = {unescaped(each.path) for each in about.files if each.is_output}
             self._reasons = (Reason(ReasonKind.INPUT, f"it waits for `{awaited}`, which has run again"),)
             return None
-        if self._lacks_files_of_items(about):
-            return None
-        if about.files and (path := self._file_to_fill(about) or self._file_without_rows(about)):
-            self._reasons = (Reason(ReasonKind.FILE, f"it appends to {whole(path)}"),)
-            return None
-        if self._lacks_files_of_libraries(about) or self._lacks_removals(about):
+        if isinstance(about, UP_TO_1_3) and may_be_wrong(
+            about, self._call, self._function, self._values, parts=self._key.parts, batch=self._batch
+        ):
             self._reasons = (Reason(ReasonKind.FILE, "an earlier release has not noted its files"),)
             return None
         found = self._cache.payload_for((head, tuple(buffers)))
@@ -464,61 +319,33 @@ class CachedCall:
                     return None
         except MpregError:  # The class of the result has been changed or removed.
             return None
-        if earlier is not None:
+        if earlier is not None and not earlier.is_only_stored:
             self._cache_key = earlier.key
         self._about, self._reasons, self._is_hit = about, (), True
-        if self._caching.with_output and isinstance(about, _AboutWithOutput):
+        if self._caching.with_output and isinstance(about, AboutWithOutput):
             self.output = with_display_key(about.output, about.display_key, _display_key())
         elif self._caching.with_output:
             self.output = encode(_NO_OUTPUT)
-        elif self._call.watched and isinstance(about, _AboutWithOutput):
+        elif self._call.watched and isinstance(about, AboutWithOutput):
             self.output = encode(*find(about.output, Findings))
-        if about.files and (self._caching.with_output or self._call.watched):
-            lacking = [path for path in appended_data(about.files) if path not in self._caching.kept_files]
-            self.output += encode(*map(_not_appended, lacking))
+        if about.files and self._is_line():
+            self.output += encode(*map(_not_appended, Observed(about.files).appended))
         return found
 
-    def _file_to_fill(self, about: _About) -> str:
-        """Return a file that the call has once created by appending, and for which it must run. Empty: none."""
-        caching = self._caching
-        intact = self._intact_files(about)
-        for each in about.filled:
-            path = readable(each.state.path)
-            if path in caching.kept_files or (each.is_export and caching.ignores_removals):
-                if path not in intact:
-                    return path
-            elif each.is_export:
-                return path
-        return ""
+    def _is_line(self) -> bool:
+        """Whether the call belongs to a line of a cell or a job, which stands for a statement of plain Python."""
+        return self._caching.with_output or WARNS in self._call.watched
 
-    def _file_without_rows(self, about: _About) -> str:
-        """Return a file to which the call appends, and which an earlier line has removed. Empty: none.
+    def _rewritten_files(self, about: About) -> list[FileChange]:
+        """Return the files in which another call has written what looks like the appended bytes of this one."""
+        run = self._job.run if self._is_line() else ""  # Two equal lines both append.
+        return [
+            FileChange(readable(each.path), "has lost what the step appended", is_output=True)
+            for each in about.files
+            if each.aspect == "appended" and was_rewritten(unescaped(each.path), end_of(each), about.computed_at, run)
+        ]
 
-        That it exists proves nothing, because another step may have created it again.
-        """
-        caching = self._caching
-        for each in logs_among(about.files) if caching.removed else ():
-            path = readable(each.path)
-            if path in caching.kept_files or path.endswith(".log"):  # Messages are not worth a computation.
-                continue
-            place = PurePath(os.path.realpath(path))
-            if any(map(place.is_relative_to, map(os.path.realpath, caching.removed))):
-                return path
-        return ""
-
-    def _intact_files(self, about: _About) -> tuple[str, ...]:
-        """Return the files that the call has filled, and that still have exactly its rows."""
-        if not self._caching.may_fill:
-            return ()
-        return tuple([readable(each.state.path) for each in about.filled if not file_changes([each.state])])
-
-    def _compared_files(self, about: _About) -> Collection[FileState]:
-        caching = self._caching
-        if caching.ignores_removals:
-            return without_removals(about.files, None)
-        return without_removals(about.files, caching.kept_files) if caching.kept_files else about.files
-
-    def _run_since(self, about: _About) -> str:
+    def _run_since(self, about: About) -> str:
         """Return an earlier step that has outdated a result by running again. Empty: there is none."""
         caching = self._caching
         if about.computed_at < caching.not_before:
@@ -533,11 +360,6 @@ class CachedCall:
 
     def watch(self, arguments: Arguments, variables: Context) -> Arguments:
         """Begin to observe the variables and the files of the function. Return the arguments."""
-        if self._caching.may_fill:
-            # The line above has left these in place for a hit, which has expired or was dropped since the lookup.
-            for path in self._caching.kept_files:
-                with suppress(OSError):
-                    Path(path).unlink()
         if self._key is not None:
             args, kwargs = arguments
             if self._call.function == SENT_FUNCTION:
@@ -565,18 +387,14 @@ class CachedCall:
         ran_s = runtime.monotonic() - self._began_s
         self._watch.stop()
         changed = self._key.end() or self._changed_argument()
-        filled = self._watch.note_filled_files() if self._caching.may_fill else []
         seen, made = self._watch.result(self._key.filled, self._key.reused), result.fingerprint()
         libraries = {name: version_of(name) for name in made.libraries}
-        self._about = _About(
-            runtime.time(), ran_s, made.digest.hex(), libraries, seen.files, seen.untracked, has_library_files=True
-        )
+        self._about = About(runtime.time(), ran_s, made.digest.hex(), libraries, seen.files, seen.untracked)
+        self._disturbed = seen.disturbed
         self.problem = changed or seen.problem or ""
         if self.problem:
             return
         self._is_observed = True
-        if filled:
-            self._about = replace(self._about, filled=tuple(filled))
         if seen.untracked and self._caching.writes is not None:
             self._about = replace(self._about, databases=databases_after(self._caching.writes + self._job.writes))
         try:
@@ -588,11 +406,11 @@ class CachedCall:
         if self._caching.with_output or (WARNS in self._call.watched and not printed.has_figures):
             self.output = printed.take()  # Only now, because drawing the figures reads files of fonts.
             lasting = without_notices(self.output, lambda notice: notice.kind in _ABOUT_ONE_RUN)
-            self._about = _AboutWithOutput(**asdict(self._about), output=lasting, display_key=_display_key())
+            self._about = AboutWithOutput(**asdict(self._about), output=lasting, display_key=_display_key())
         elif findings := printed.findings:
             # Even without the output, the warnings about a result must return with it.
             lasting = encode(_NO_OUTPUT, *findings)
-            self._about = _AboutWithOutput(**asdict(self._about), output=lasting, display_key=_display_key())
+            self._about = AboutWithOutput(**asdict(self._about), output=lasting, display_key=_display_key())
         text = self._about.encoded()
         self.problem = self._cache.keep(self._cache_key, (head, (*buffers, text)), self._job.run) or ""
         if not self.problem:
@@ -616,7 +434,7 @@ class CachedCall:
     def _keep_whole(self, result: Payload) -> None:
         """Cache the result of a rest once more, as that of its whole statement."""
         stages, about = self._caching.stages, self._about
-        if self._whole is None or stages is None or not isinstance(about, _AboutWithOutput):
+        if self._whole is None or stages is None or not isinstance(about, AboutWithOutput):
             return
         key, keywords = self._whole
         if (output := whole_output(about.output, stages, keywords)) is None:
@@ -657,32 +475,25 @@ class CachedCall:
         if about is not None and (about.files or about.untracked):
             seen = Observed(about.files)
             read, written = seen.read, seen.written
-            if self._caching.ignores_removals:
-                written = Observed(tuple([each for each in about.files if each.aspect == "content"])).written
-                written += self._intact_files(about)
-                removed = tuple(map(readable, only_removed(about.files)))
-                note = replace(note, removed=removed, appended=Observed(tuple(logs_among(about.files))).written)
-            elif self._call.watched and not self._caching.fan_out:  # Each later call gets them, so items are too many.
-                gone = [readable(each.path) for each in about.files if each.is_output and not each.value]
-                if self._watch is not None:
-                    gone += self._watch.removed_paths()
-                note = replace(note, removed=tuple(dict.fromkeys(gone))[:_MOST_FILES])
             note = msgspec.structs.replace(
                 note,
                 read=tuple(map(whole, read[:_MOST_FILES])),
                 written=tuple(map(whole, written[:_MOST_FILES])),
+                appended=tuple(map(whole, seen.appended[:_MOST_FILES])),
+                removed=tuple(map(whole, seen.removed[:_MOST_FILES])),
                 more_files=len(read[_MOST_FILES:]) + len(written[_MOST_FILES:]),
                 untracked=tuple(map(whole, about.untracked)),
             )
         if isinstance(self._job.calls, tuple | list):  # The entry node sends a chain before it knows this note.
-            own = write_of(self._call.step, note)
+            own = write_of(self._call.step, note, self._disturbed)
             self._job.writes = (own,) if own else self._job.writes + (self._caching.writes or ())
         if key is None:
             return Lookup(note)
         observed = None
         if self._caching.is_stage and about is not None and (self._is_hit or self._is_observed):
             observed = Observed(about.files, about.untracked)
-        return Lookup(note, key.arguments, key.described(line_of(self._call.step), again=not self._is_hit), observed)
+        parts = key.described(line_of(self._call.step), again=not self._is_hit)
+        return Lookup(note, key.arguments, parts, observed, self._disturbed)
 
 
 def _not_appended(path: str) -> Notice:
@@ -713,8 +524,3 @@ def _pauses() -> Iterator[float]:
     while True:
         yield pause_s
         pause_s = min(0.1, pause_s * 1.5)
-
-
-def _is_file_of_user(value: Any) -> bool:
-    is_file = isinstance(value, str | PurePath) and os.path.isfile(value)  # noqa: PTH113  # Any text may come here.
-    return is_file and not is_never_data(os.path.realpath(value))

@@ -36,7 +36,6 @@ from mpreg_lab.view.formats.style import duration, line, listed
 from mpreg_lab.workflow.cache_options import every_step, with_cache
 from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.model import Ref, Workflow
-from mpreg_lab.workflow.review import Watch
 from mpreg_lab.workflow.steps.containers import find
 from mpreg_lab.workflow.steps.masking import Mask
 
@@ -184,10 +183,8 @@ def _workflow_of(cell: WorkflowCell, staged: Built, described: CellLines) -> Wor
     mask = Mask()
     for step, each in lines.items():
         lines[step] = replace(each, label=mask(each.label), below=mask(each.below), title=mask(each.title))
-    removing = script.outcome.uses.removing()
-    of_lookups = Watch(removing=removing, filling=script.outcome.uses.filling()) if removing else None
     described = replace(described, lines=lines)
-    return replace(script.workflow, name=cell.options.name, keep=cell.options.keep, cell=described, watch=of_lookups)
+    return replace(script.workflow, name=cell.options.name, keep=cell.options.keep, cell=described, watch=None)
 
 
 def _identities_of(text: str, name: str, assigned: Iterable[str]) -> tuple[str, ...]:

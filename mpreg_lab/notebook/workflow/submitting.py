@@ -97,8 +97,6 @@ def _watched(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) 
     if waits:
         until_shown.enter_context(displays_in_output())
     reviewed = with_review(review)
-    reviewed.removing = built.outcome.uses.removing()
-    reviewed.filling = built.outcome.uses.filling()
     return replace(built.workflow, watch=reviewed)
 
 

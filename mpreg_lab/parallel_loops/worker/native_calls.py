@@ -17,7 +17,7 @@ from typing import Any
 
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.tracking import hooks
-from mpreg_lab.engine.tracking.outside import OutsideLedger, stamp_of
+from mpreg_lab.engine.tracking.observer import Observer, version_of
 from mpreg_lab.engine.tracking.watch import are_observed
 from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.support.replacements import Replacement
@@ -27,11 +27,11 @@ from mpreg_lab.values.inspection.libraries import is_library
 _MAY_TAKE_PATH = re.compile("(?<!th)read|write|load|save|dump|open|export|(?<!pro)file", re.I)
 """To replace all functions of a library would slow down its arithmetic, and hide it from compilers."""
 _PATH = re.compile(r"[^\n\0]{1,1000}")
-_current: ContextVar[OutsideLedger | None] = ContextVar("mpreg_ledger_of_native_calls", default=None)
+_current: ContextVar[Observer | None] = ContextVar("mpreg_ledger_of_native_calls", default=None)
 
 
 @contextmanager
-def reporting_paths(check: ChangeCheck, ledger: OutsideLedger) -> Iterator[None]:
+def reporting_paths(check: ChangeCheck, ledger: Observer) -> Iterator[None]:
     """In this context, replace the functions of unobserved libraries that the user's code calls through a module."""
     with ExitStack() as stack:
         stack.callback(_current.reset, _current.set(ledger))
@@ -70,7 +70,7 @@ class _Stamping(Replacement):
         if ledger is None:
             return self._original(*args, **kwargs)
         texts = [os.fsdecode(each) for each in (*args, *kwargs.values()) if isinstance(each, str | os.PathLike)]
-        stamps = {text: stamp_of(text) for text in texts if _PATH.fullmatch(text)}
+        stamps = {text: version_of(text) for text in texts if _PATH.fullmatch(text)}
         with hooks.unreported(sys._getframe(1)):
             for path in stamps:
                 ledger.name(path)
@@ -79,7 +79,7 @@ class _Stamping(Replacement):
         finally:
             with hooks.unreported(sys._getframe(1)):
                 for path, stamp in stamps.items():
-                    if stamp_of(path) != stamp:
+                    if version_of(path) != stamp:
                         ledger.write_unseen(path)
                     elif stamp is not None:
                         ledger.read(path, own=True)

@@ -23,10 +23,11 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, NamedTuple, NoReturn
 
+from mpreg_lab.effects import Effect, Effects, Version
 from mpreg_lab.engine.tracking import hooks
-from mpreg_lab.engine.tracking.ledger import Writing
 from mpreg_lab.engine.tracking.network_errors import keep_out_of_cache
-from mpreg_lab.engine.tracking.outside import Outside, OutsideLedger, Stamp, stamp_of
+from mpreg_lab.engine.tracking.observer import Observer, version_of
+from mpreg_lab.engine.tracking.watch import observing
 from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.support.replacements import Replacement
 
@@ -38,7 +39,7 @@ _PATHS = {
 }
 """The functions that are put off, with the number of their paths."""
 _PROGRAMS = ("rm", "mv", "rmdir", "unlink", "del", "move")
-_current: ContextVar[GuardingLedger | None] = ContextVar("mpreg_guarding_ledger", default=None)
+_current: ContextVar[GuardingObserver | None] = ContextVar("mpreg_guarding_ledger", default=None)
 
 
 class NeedsNotebook(BaseException):
@@ -47,10 +48,10 @@ class NeedsNotebook(BaseException):
 
 class _PutOff(NamedTuple):
     position: int
-    stamp: Stamp
+    stamp: Version
 
 
-class GuardingLedger(OutsideLedger):
+class GuardingObserver(Observer):
     """Notes what the iterations of a batch do outside of the process, and prevents what they must not do yet.
 
     Attributes:
@@ -68,18 +69,19 @@ class GuardingLedger(OutsideLedger):
 
     @contextmanager
     def watching(self) -> Iterator[None]:
+        """Observe and guard the current context."""
         token = _current.set(self)
         _patches.hold(self)
         try:
-            with super().watching():
+            with observing(self):
                 yield
         finally:
             _patches.release(self)
             _current.reset(token)
 
-    def take(self) -> Outside | None:
+    def take(self) -> Effects | None:
         for name, put_off in self._put_off.items():
-            if stamp_of(name) != put_off.stamp:  # Native code has written to it.
+            if version_of(name) != put_off.stamp:  # Native code has written to it.
                 self.refused = self.refused or _uses_again(name)
         if self._put_off or self.refused:
             keep_out_of_cache(f"it {self.refused or 'removes or moves a file'}")
@@ -113,11 +115,11 @@ class GuardingLedger(OutsideLedger):
             names[1] = _target_of(*names)
         for name in names[1:]:
             self._path(name, own=True)
-        if source not in self._written:
-            self._read.setdefault(source, stamp_of(source))
+        if source not in self._changed:
+            self._read.setdefault(source, version_of(source))
         trace = self._recorder.trace
         self.forget_readings()
-        self._put_off |= {name: _PutOff(len(trace), stamp_of(name)) for name in names}
+        self._put_off |= {name: _PutOff(len(trace), version_of(name)) for name in names}
         trace.append((Event.REMOVAL.value, (function, names, options)))
         return True
 
@@ -130,14 +132,14 @@ class GuardingLedger(OutsideLedger):
         name = self._path(path, own=own)
         if name and os.path.lexists(name) and self._made_at(name) is None:
             self.refuse(f"removes or moves {_short(name)}, which must wait for the earlier iterations")
-        if name and stamp_of(name) is not None:
-            self._written.add(name)
+        if name and version_of(name) is not None:
+            self._changed.setdefault(name, Effect.REPLACED)  # A repetition would make and remove it again.
 
-    def write(self, path: str, what: Writing = "content", *, own: bool = False) -> None:
-        if self._put_off and what == "content":
+    def change(self, path: str, effect: Effect = Effect.REPLACED, *, own: bool = False) -> None:
+        if self._put_off and effect is Effect.REPLACED:
             self._remove_for_overwriting(self._absolute(path))
         self._note_if_new(path, own=own)
-        super().write(path, what, own=own)
+        super().change(path, effect, own=own)
 
     def connect(self, path: str) -> None:
         self._note_if_new(path, own=True)

@@ -11,7 +11,7 @@ from types import CellType, FunctionType
 from typing import Any, NamedTuple
 from weakref import getweakrefcount
 
-from mpreg_lab.engine.tracking.outside import Outside
+from mpreg_lab.effects import Effects
 from mpreg_lab.values.comparing.array_views import Layout, Memory, may_be_view, view_like
 from mpreg_lab.values.comparing.object_parts import part_at
 from mpreg_lab.values.comparing.sharing import TABLE_NAMES, attached_to
@@ -24,7 +24,7 @@ from mpreg_lab.values.unpickling import load_with
 from .places import Places
 from .rows import Row, RowReader
 
-FORMAT = 3
+FORMAT = 4
 """The cache stores a `BatchResult`. Increment this, once per release, if it or its traces get a new field or event.
 
 A new field needs a default, because earlier formats are still read. Format 1 is the plain tuple, without a number.
@@ -56,7 +56,7 @@ class BatchResult(NamedTuple):
     Attributes:
         traces: The list of the traces. None: `unsendable` says why there is none.
         changed: What the work has changed although it should not, each with its kind as in `Change`.
-        outside: What each iteration has done outside of its process.
+        effects: What each iteration has done to files and services.
         unsendable: The variable that the notebook needs but cannot get, and the reason.
         other_s: The time that the node has spent on the inputs and the results, and `check_s` that on the variables.
         is_trimmed: Whether the last trace lacks large temporaries.
@@ -65,7 +65,7 @@ class BatchResult(NamedTuple):
 
     traces: Packed | None
     changed: list[tuple[str, str]]
-    outside: list[Outside | None]
+    effects: list[Effects | None]
     has_figures: bool
     unsendable: tuple[str, str] | None
     work_s: float

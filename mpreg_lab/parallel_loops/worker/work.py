@@ -11,6 +11,7 @@ from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
+from mpreg_lab.effects import Effects
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.loop_batches import LoopBatch
 from mpreg_lab.engine.output import current_output
@@ -19,7 +20,6 @@ from mpreg_lab.engine.settings.library_follower import in_earlier_plan
 from mpreg_lab.engine.settings.library_values import Assigned
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.engine.tracking.hooks import current_ledgers
-from mpreg_lab.engine.tracking.outside import Outside
 from mpreg_lab.engine.tracking.services import Reach, ServiceWatch, reach_of
 from mpreg_lab.values.comparing.object_parts import Path, part_at
 from mpreg_lab.values.comparing.parts import Parts
@@ -38,7 +38,7 @@ from .loaded import LoadedWork, running
 from .native_calls import reporting_paths
 from .own_items import OwnItems
 from .places import Places, is_constant, is_same_state, shallow_state
-from .removals import GuardingLedger, NeedsNotebook, under_imported_names
+from .removals import GuardingObserver, NeedsNotebook, under_imported_names
 from .results import BatchResult, Packed, Packer, note_with
 from .rows import Row
 from .seeding import BatchSeeds
@@ -201,7 +201,7 @@ class _Running:
         self._seeds = BatchSeeds(plan.seeds)
         self._places: dict[int, Places] = {}
         self._traces: list[Trace] = []
-        self._outside: list[Outside | None] = []
+        self._effects: list[Effects | None] = []
         self._optional: list[int] = []
         self._changed: list[tuple[str, str]] = []
         self._handled: list[str] = []
@@ -221,7 +221,7 @@ class _Running:
         changes_of_inputs = self._watch_inputs(all_inputs, batch)
         services = ServiceWatch(max(self._loaded.reach, self._reach_of_inputs))
         services.look()
-        ledger = GuardingLedger(self._recorder)
+        ledger = GuardingObserver(self._recorder)
         recorder = self._recorder
         error = None
         with (
@@ -237,7 +237,7 @@ class _Running:
                 trace, optional = recorder.end()
                 is_last = error is not None or inputs is all_inputs[-1]
                 services.note(ledger, is_last=is_last)
-                self._outside.append(ledger.take())
+                self._effects.append(ledger.take())
                 if self._traces and error is None:
                     recorder.trim(self._traces[-1], self._optional)
                 self._traces.append(trace)
@@ -338,7 +338,7 @@ class _Running:
         return None
 
     @contextmanager
-    def _recording(self, ledger: GuardingLedger, hints: Hints) -> Iterator[None]:
+    def _recording(self, ledger: GuardingObserver, hints: Hints) -> Iterator[None]:
         printed = current_output()
         with ExitStack() as stack:
             stack.enter_context(self._seeds.watching())
@@ -419,7 +419,7 @@ class _Running:
         return BatchResult(
             traces,
             self._changed,
-            self._outside,
+            self._effects,
             has_figures,
             unsendable,
             self._work_s,
@@ -441,7 +441,7 @@ class _Running:
         finalized = finalized or packer.bound.get("destructor")
         if not finalized:
             return ""
-        if program.is_here or any(each and each.irreversible for each in self._outside):
+        if program.is_here or any(each and each.irreversible for each in self._effects):
             self._changed.append((finalized, "finalizer"))
             return ""
         for trace in self._traces:  # They must be cleaned up before the notebook makes the same files again.

@@ -11,6 +11,8 @@ from typing import Any, Literal
 import msgspec
 from msgspec.structs import replace
 
+from mpreg_lab.effects import Effect
+
 PROCESS, ARGUMENTS = "process", "arguments"
 EVERYTHING = PROCESS, ARGUMENTS
 """What a node can watch during a step. PROCESS includes the variables of its functions, and the global generators."""
@@ -18,13 +20,14 @@ FILES = "files"
 """Only watched if another line, or another item of a loop, may run at the same time. It needs no PROCESS."""
 LOOKS = "looks"
 """With FILES: a test of a path counts as reading it, as does a pattern. An early item finds no file to open."""
+PROGRAMS = "programs"
+"""With FILES: the paths in its commands count. They count as changed even if another step has done that meanwhile."""
 STAMP = "stamp of "
 """With FILES, and followed by a path that the code gives to a library. Native code opens it without an audit event."""
 OWN_LOCKS = "own locks"
 """No other step has a lock that is inside the arguments of this one, so that their copies need no warning."""
 OWNS = "owns "
 """Followed by the name of a step whose result no other step uses, and that no variable keeps."""
-FileUse = Literal["read", "appended", "changed"]
 
 Slot = int | str
 """The position or the keyword of an argument, or OWNER."""
@@ -90,7 +93,7 @@ class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
         others: The name and the kind of each other change: see `Change`.
         has_copies: Whether its functions had copies of the variables of the notebook.
         is_apart: Whether it ran in another process than the notebook.
-        files: The paths that it has used. A database also counts as changed if another step has done that meanwhile.
+        files: Its `Effects` on paths. A database counts as changed even if another step has done that meanwhile.
             A folder that it has listed ends with a separator.
         stamped: The further files that it may have used in native code.
     """
@@ -100,7 +103,7 @@ class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
     others: tuple[tuple[str, str], ...] = ()
     has_copies: bool = False
     is_apart: bool = False
-    files: tuple[tuple[str, FileUse], ...] = ()
+    files: tuple[tuple[str, Effect], ...] = ()
     stamped: tuple[StampedFile, ...] = ()
 
     def without_function(self) -> Findings:

@@ -7,7 +7,8 @@ import pytest
 
 from mpreg_lab.engine.tracking import file_changes, hooks
 from mpreg_lab.engine.tracking.ledger import Ledger
-from mpreg_lab.engine.tracking.outside import OutsideLedger
+from mpreg_lab.engine.tracking.observer import Observer
+from mpreg_lab.engine.tracking.watch import observing
 from tests.engine.observing import observe
 
 
@@ -28,10 +29,10 @@ def look(path, times):
 
 
 def test_an_iteration_walks_the_stack_only_for_its_first_look_at_a_path(words, monkeypatch):
-    ledger, walks, counts = OutsideLedger(), calls_of(monkeypatch, hooks, "_origin"), []
+    ledger, walks, counts = Observer(), calls_of(monkeypatch, hooks, "_origin"), []
 
     for times in (2, 200):
-        with ledger.watching():
+        with observing(ledger):
             walks.clear()
             look(words, times)
             counts.append(len(walks))
@@ -41,10 +42,10 @@ def test_an_iteration_walks_the_stack_only_for_its_first_look_at_a_path(words, m
 
 
 def test_descriptors_and_files_of_the_system_do_not_make_an_iteration_walk_the_stack_again(words, monkeypatch):
-    ledger, walks, counts = OutsideLedger(), calls_of(monkeypatch, hooks, "_origin"), []
+    ledger, walks, counts = Observer(), calls_of(monkeypatch, hooks, "_origin"), []
 
     for times in (2, 200):
-        with ledger.watching():
+        with observing(ledger):
             walks.clear()
             for _ in range(times):
                 with os.fdopen(os.open(words, os.O_RDONLY)):
@@ -67,9 +68,9 @@ def test_a_cached_call_notes_each_way_of_looking_at_a_path_once(words, monkeypat
 
 def test_a_reading_after_a_write_or_in_another_folder_counts_again(words, tmp_path, monkeypatch):
     (tmp_path / "other").mkdir()
-    ledger = OutsideLedger()
+    ledger = Observer()
 
-    with ledger.watching():
+    with observing(ledger):
         for folder in (tmp_path, tmp_path / "other"):
             monkeypatch.chdir(folder)
             Path("words.txt").exists()
@@ -90,9 +91,9 @@ def test_each_iteration_notes_the_tests_of_a_notebook_as_those_of_a_module(tmp_p
     (tmp_path / "folder").mkdir()
     names = {"__name__": module, "os": os, "root": str(tmp_path) * is_absolute}
     exec("def look(): return [os.path.exists(os.path.join(root, n)) for n in ('old', 'new', 'folder') * 2]", names)
-    ledger = OutsideLedger()
+    ledger = Observer()
 
-    with ledger.watching():
+    with observing(ledger):
         names["look"]()
         first = ledger.take()
         names["look"]()

@@ -9,7 +9,7 @@ import matplotlib.pyplot as plt
 import numpy as np
 import pytest
 
-from mpreg_lab.engine.tracking.outside import Outside
+from mpreg_lab.effects import Effect, Effects
 from mpreg_lab.errors import UnserialisableResultError
 from mpreg_lab.parallel_loops.runtime.preparing.reach import Reach
 from mpreg_lab.parallel_loops.runtime.replaying.shared_files import SharedFiles
@@ -150,9 +150,9 @@ def test_a_write_is_too_late_also_if_it_follows_the_turn_of_the_iteration_that_h
     files = SharedFiles([], is_observed=True)
     read = {path if use == "read" else f"{path}.old": None}
     listed = {str(tmp_path)} if use == "listed" else set()
-    assert files.conflict_of(Outside(read, listed, set(), False, "")) is None
+    assert files.conflict_of(Effects(read, listed, {})) is None
 
-    conflict = files.conflict_of(Outside({}, set(), {path}, False, ""))
+    conflict = files.conflict_of(Effects({}, set(), {path: Effect.REPLACED}))
 
     assert bool(conflict and conflict.is_too_late) == (use != "other")
 

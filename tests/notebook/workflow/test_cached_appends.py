@@ -11,11 +11,15 @@ from tests.notebook.output.test_cell_findings import said
 shell = test_magics.shell
 
 NOTEBOOK = """
-import shutil
+import logging, shutil
 import pandas as pd
 from pathlib import Path
 rows = pd.DataFrame({"n": [1]})
 def export(path): rows.to_csv(path, mode="a", header=False)
+def logged(path):
+    handler = logging.FileHandler(path)
+    handler.emit(logging.makeLogRecord({}))
+    handler.close()
 def note(path):
     with open(path, "a") as file:
         print(1, file=file)
@@ -40,10 +44,11 @@ def notebook(shell, tmp_path, monkeypatch):
         ("done = export('out.csv')", 1, "nothing was appended to out.csv"),
         ("done = export('out.csv') | cache(False)", 2, ""),
         (LOOP + "note('out.jsonl')", 2, "nothing was appended to out.jsonl"),
-        (LOOP + "note('out.log')", 2, ""),
+        (LOOP + "note('out.log')", 2, "nothing was appended to out.log"),
+        ("done = logged('out.log')", 1, ""),
         (LOOP + "rows.to_csv('out.csv', mode='a' if k else 'w', header=False)", 2, ""),
         (LOOP + "Path('out.csv').unlink(missing_ok=True); export('out.csv')", 1, ""),
-        (f"Path('out.csv').unlink(missing_ok=True)\n{LOOP}rows.to_csv('out.csv', mode='a')", 4, ""),
+        (f"Path('out.csv').unlink(missing_ok=True)\n{LOOP}rows.to_csv('out.csv', mode='a')", 4, "not cached"),
     ],
 )
 def test_a_second_run_appends_its_rows_or_says_that_it_has_not(notebook, text, lines, words):

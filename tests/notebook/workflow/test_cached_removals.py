@@ -1,4 +1,4 @@
-"""A cached line that removes a file runs again, unless the lines below it would only write the same file."""
+"""A cached line that removes a file runs again whenever that file is there."""
 
 import threading
 from pathlib import Path
@@ -25,24 +25,24 @@ def statuses(notebook, text):
 
 
 @pytest.mark.parametrize("writer", ["save(2)", "for k in range(3):\n    (rows * k).to_csv('out.csv', header=False)"])
-def test_a_removal_above_an_unchanged_writer_is_a_hit(notebook, writer):
+def test_a_removal_above_an_unchanged_writer_runs_and_so_does_the_writer(notebook, writer):
     run(notebook, SAVE.format("w"))
     statuses(notebook, UNLINK + writer)
 
-    assert statuses(notebook, UNLINK + writer) == {"cached"}
+    assert statuses(notebook, UNLINK + writer) == {"done"}
     assert Path("out.csv").read_text() == "0,2\n"
     statuses(notebook, UNLINK + "size = len(rows)")
     assert not Path("out.csv").exists()
 
 
-def test_the_removal_of_a_job_is_a_hit(notebook):
+def test_the_removal_of_a_job_runs_again(notebook):
     notebook.user_ns["text"] = UNLINK + "save(2)"
     run(notebook, SAVE.format("w"))
     run(notebook, "from mpreg_lab import parse_workflow\nfrom mpreg_lab.workflow.cache_options import with_cache")
 
     run(notebook, "for _ in range(2): job = cluster.run(with_cache(parse_workflow(text, globals()).workflow))")
 
-    assert {step.status for step in notebook.user_ns["job"].record.steps.values()} == {"cached"}
+    assert {step.status for step in notebook.user_ns["job"].record.steps.values()} == {"done"}
 
 
 @pytest.mark.parametrize("again", [f"%%mpreg_workflow --cache\n{UNLINK}save(2)", "run.rerun().wait()"])
@@ -66,10 +66,9 @@ def test_the_rows_of_another_appending_call_are_removed(notebook):
         assert Path("out.csv").read_text() == f"0,{k}\n"
 
 
-def test_a_folder_stays_only_while_all_its_files_would_be_written_again(notebook):
+def test_a_removed_folder_keeps_no_file_of_an_earlier_run(notebook):
     run(notebook, SAVE.format("w") + "\nks = [1, 2]")
     statuses(notebook, FOLDER)
-    assert statuses(notebook, FOLDER) == {"cached"}
 
     run(notebook, "ks = [1]")
     statuses(notebook, FOLDER)
@@ -77,12 +76,32 @@ def test_a_folder_stays_only_while_all_its_files_would_be_written_again(notebook
     assert [path.name for path in Path("out").iterdir()] == ["1.csv"]
 
 
-def test_a_hit_that_removes_its_file_before_it_appends_only_names_a_file_that_has_changed(notebook):
+def test_a_removal_of_a_file_that_is_still_gone_is_a_hit(notebook):
+    Path("out.csv").touch()
+    statuses(notebook, UNLINK)
+
+    assert statuses(notebook, UNLINK) == {"cached"}
+
+
+def test_a_call_that_removes_its_file_before_it_appends_is_a_hit_while_the_file_has_only_its_rows(notebook):
     run(notebook, f"{SAVE.format('a')}\ndef renew(k):\n    {UNLINK}    save(k)")
 
-    messages = [" ".join(said(notebook, f"done = renew({k})", "--cache")) for k in (1, 1, 100, 1)]
+    found = [(*statuses(notebook, f"done = renew({k})"), Path("out.csv").read_text()) for k in (1, 1, 100, 1)]
 
-    assert ["nothing was appended" in message for message in messages] == [False, False, False, True]
+    assert found == [("done", "0,1\n"), ("cached", "0,1\n"), ("done", "0,100\n"), ("done", "0,1\n")]
+
+
+@pytest.mark.parametrize("added", ["out/old.csv", "out/inner/old.csv"])
+def test_a_call_that_empties_a_folder_is_a_hit_until_a_file_is_added(notebook, added):
+    run(notebook, "def fresh(): shutil.rmtree('out', ignore_errors=True); Path('out/inner').mkdir(parents=True)")
+    statuses(notebook, "done = fresh()")
+    assert statuses(notebook, "done = fresh()") == {"cached"}
+
+    Path(added).touch()
+    statuses(notebook, "done = fresh()")
+
+    assert not Path(added).exists()
+    assert "was added" in notebook.user_ns["run"].record.steps["done"].cache.why
 
 
 @pytest.mark.parametrize(
@@ -106,14 +125,6 @@ def test_a_writer_that_merges_with_its_file_finds_none(notebook):
         statuses(notebook, text)
 
     assert Path("out.csv").read_text() == "b"
-
-
-def test_a_reader_below_the_writer_leaves_the_removal_a_hit(notebook):
-    run(notebook, SAVE.format("w"))
-    text = UNLINK + "save(2)\nback = pd.read_csv('out.csv')"
-    statuses(notebook, text)
-
-    assert statuses(notebook, text) == {"cached"}
 
 
 def test_a_detached_cell_with_a_removal_does_not_wait_for_a_slot(notebook):

@@ -1,15 +1,15 @@
 """Files that a cell fills by appending have the rows of plain Python, with hits where the file is complete."""
 
+import os
+import time
 from pathlib import Path
 
-import msgspec
 import pytest
 
-from mpreg_lab.client.calls import starter
-from mpreg_lab.node.execution.cached_call import _About
 from tests.notebook.magics.test_magics import run
 from tests.notebook.output.test_cell_findings import said
 from tests.notebook.workflow import test_cached_appends
+from tests.notebook.workflow.earlier_results import caching_as
 from tests.notebook.workflow.test_cached_removals import UNLINK, statuses
 
 shell = test_cached_appends.shell
@@ -30,11 +30,10 @@ def row_count(path="out.csv"):
         ("shutil.rmtree('d', ignore_errors=True)\nPath('d').mkdir()\n" + LOOP.replace("out", "d/out"), "d/out.csv", 2),
     ],
 )
-def test_a_line_that_appends_below_a_removal_is_a_hit_until_its_file_changes(notebook, text, path, count):
+def test_a_line_that_appends_below_a_removal_leaves_only_its_rows(notebook, text, path, count):
     statuses(notebook, text)
 
-    assert statuses(notebook, text) == {"cached"}
-    assert "append" not in " ".join(said(notebook, text, "--cache"))
+    assert "nothing was appended" not in " ".join(said(notebook, text, "--cache"))
     assert row_count(path) == count
     Path(path).write_text("x\n" * 9)
     statuses(notebook, text)
@@ -67,35 +66,12 @@ def test_the_rows_of_another_item_do_not_stay(notebook):
     assert row_count() == 1
 
 
-def test_a_file_that_changes_after_the_lookup_is_still_removed(notebook, monkeypatch):
-    look_up = starter.with_kept_files
-
-    def change_afterwards(*args):
-        workflow = look_up(*args)
-        Path("out.csv").write_text("x\n")
-        return workflow
-
-    statuses(notebook, UNLINK + "note('out.csv')")
-    monkeypatch.setattr(starter, "with_kept_files", change_afterwards)
-
-    statuses(notebook, UNLINK + "note('out.csv')")
-
-    assert Path("out.csv").read_text() == "1\n"
-
-
-def cache_as_released(notebook, monkeypatch, text):
-    def without_files(about):
-        fields = msgspec.to_builtins(about) | {"files": []}
-        del fields["has_library_files"]
-        fields.pop("filled", None)
-        return msgspec.json.encode(fields)
-
-    with monkeypatch.context() as patch:
-        patch.setattr(_About, "encoded", without_files)
+def cache_as_released(notebook, text):
+    with caching_as("1.2.0", noted=()):
         statuses(notebook, text)
 
 
-def test_a_removal_that_a_release_has_cached_without_its_path_runs_again(notebook, monkeypatch):
+def test_a_removal_that_a_release_has_cached_without_its_path_runs_again(notebook):
     run(notebook, f"import contextlib, os\nOUT = Path('out.csv')\ndef clean(): {UNLINK}")
     for removal in (
         UNLINK,
@@ -105,27 +81,27 @@ def test_a_removal_that_a_release_has_cached_without_its_path_runs_again(noteboo
         "with contextlib.suppress(OSError):\n    os.remove('out.csv')\n",
     ):
         Path("out.csv").unlink(missing_ok=True)
-        cache_as_released(notebook, monkeypatch, removal + LOOP)
+        cache_as_released(notebook, removal + LOOP)
 
         statuses(notebook, removal + LOOP)
 
         assert row_count() == 2, removal
 
 
-def test_a_release_keeps_the_hits_of_code_that_only_resembles_a_removal_or_a_writer(notebook, monkeypatch):
+def test_a_release_keeps_the_hits_of_code_that_only_resembles_a_removal_or_a_writer(notebook):
     run(notebook, "import tempfile\ndef scratch(): shutil.rmtree(tempfile.mkdtemp(), ignore_errors=True)")
     run(notebook, "def own(): Path('t').touch(); Path('t').unlink()")
     text = "scratch()\nown()\ntry:\n    [rows.to_html(index=False)].remove(1)\nexcept ValueError:\n    pass"
-    cache_as_released(notebook, monkeypatch, text)
+    cache_as_released(notebook, text)
 
     assert statuses(notebook, text) == {"cached"}
 
 
-def test_a_writing_method_that_a_release_has_missed_runs_again(notebook, monkeypatch):
+def test_a_writing_method_that_a_release_has_missed_runs_again(notebook):
     run(notebook, "import polars as pl")
     for method in ("pl.DataFrame([1]).write_csv", "rows.to_json", "rows.to_html"):
         text = f"for k in range(1):\n    {method}(f'{{k}}.out')"
-        cache_as_released(notebook, monkeypatch, text)
+        cache_as_released(notebook, text)
         Path("0.out").unlink()
 
         statuses(notebook, text)
@@ -173,14 +149,71 @@ def test_rows_return_to_a_folder_that_one_call_removes_and_creates(notebook):
     assert row_count("d/out.csv") == 2
 
 
-@pytest.mark.parametrize(("removed", "path"), [("out", "out.txt"), ("fit.log", "fit.log")])
-def test_a_step_that_appends_to_another_file_or_to_a_log_stays_a_hit(notebook, removed, path):
+@pytest.mark.parametrize(("removed", "path", "status"), [("out", "out.txt", "cached"), ("fit.log", "fit.log", "done")])
+def test_a_step_that_appends_stays_a_hit_unless_its_file_is_removed(notebook, removed, path, status):
     run(notebook, f"def add(k): note({path!r}); return k + 1")
 
     for _ in range(2):
         statuses(notebook, f"Path({removed!r}).unlink(missing_ok=True)\nfirst = add(0)\nsecond = add(first)")
 
-    assert notebook.user_ns["run"].record.steps["second"].status == "cached"
+    assert notebook.user_ns["run"].record.steps["second"].status == status
+    assert row_count(path) == 2
+
+
+HEADER = "Path('out.txt').write_text({!r})\n"
+APPENDS = "first = add(0)\nsecond = add(first)"
+
+
+@pytest.mark.parametrize("header", ["", "k\n", "title\nk\n"])
+@pytest.mark.parametrize("release", ["1.2.0", "1.3.0"])
+def test_appends_that_a_release_has_cached_run_again_below_a_header(notebook, release, header):
+    run(notebook, "def add(k): note('out.txt'); return k + 1")
+    with caching_as(release):
+        statuses(notebook, HEADER.format(header) + APPENDS)
+
+    statuses(notebook, HEADER.format(header) + APPENDS)
+
+    assert Path("out.txt").read_text() == header + "1\n1\n"
+
+
+@pytest.mark.parametrize(("left", "status"), [(None, "cached"), ("", "done"), ("k\n", "done")])
+def test_appends_that_a_release_has_cached_stay_hits_unless_the_file_was_begun_anew(notebook, left, status):
+    run(notebook, "def add(k): note('out.txt'); return k + 1")
+    with caching_as("1.3.0"):
+        statuses(notebook, APPENDS)
+    if left is not None:
+        Path("out.txt").write_text(left)
+        os.utime("out.txt", (time.time() + 1,) * 2)  # The clock of the file system is coarse.
+
+    assert statuses(notebook, APPENDS) == {status}
+    assert Path("out.txt").read_text() == (left or "") + "1\n1\n"
+
+
+def test_a_function_that_a_release_has_cached_empties_its_folder_again(notebook):
+    run(notebook, "def fresh(): shutil.rmtree('d', ignore_errors=True); Path('d').mkdir()")
+    with caching_as("1.3.0"):
+        statuses(notebook, "done = fresh()")
+    Path("d/old").touch()
+
+    statuses(notebook, "done = fresh()")
+
+    assert not Path("d/old").exists()
+
+
+def test_an_equal_row_of_another_call_is_not_taken_for_that_of_a_cached_one(notebook):
+    run(notebook, "def add(k): note('out.txt'); return 0")
+    statuses(notebook, "last = add(0)")
+    Path("out.txt").write_text("")
+
+    statuses(notebook, "zero = add(5)\nlast = add(zero)")
+
+    assert row_count("out.txt") == 2
+
+
+def test_two_equal_lines_both_append(notebook):
+    statuses(notebook, "note('out.txt')\nnote('out.txt')")
+
+    assert row_count("out.txt") == 2
 
 
 @pytest.mark.parametrize(
@@ -191,9 +224,9 @@ def test_a_step_that_appends_to_another_file_or_to_a_log_stays_a_hit(notebook, r
         "return rows.to_string(float_format='%.2f')",
     ],
 )
-def test_a_release_keeps_the_hits_of_scratch_files_and_of_texts_with_options(notebook, monkeypatch, body):
+def test_a_release_keeps_the_hits_of_scratch_files_and_of_texts_with_options(notebook, body):
     run(notebook, f"import tempfile\ndef fit():\n    {body}")
     text = "if len(rows):\n    fit()"
-    cache_as_released(notebook, monkeypatch, text)
+    cache_as_released(notebook, text)
 
     assert statuses(notebook, text) == {"cached"}

@@ -1,13 +1,12 @@
 """A file that a library writes keeps the order of a cell or gets a warning, also if the catalog lacks the call."""
 
-import msgspec
 import pytest
 
 from mpreg_lab.libraries import catalog
-from mpreg_lab.node.execution.cached_call import _About
 from tests.notebook.magics import test_magics
 from tests.notebook.magics.test_magics import run
 from tests.notebook.output.test_cell_findings import said
+from tests.notebook.workflow.earlier_results import caching_as
 
 shell = test_magics.shell
 pytestmark = pytest.mark.slow
@@ -156,19 +155,13 @@ def test_the_cache_notices_the_file_that_a_library_reads_in_a_loop(notebook):
         assert notebook.user_ns["out"] == dict.fromkeys((1, 2, 3), value)
 
 
-def test_a_loop_that_a_release_has_cached_without_its_files_runs_once_more(notebook, monkeypatch):
-    def as_released(about):
-        fields = msgspec.to_builtins(about) | {"files": []}
-        del fields["has_library_files"]
-        return msgspec.json.encode(fields)
-
+def test_a_loop_that_a_release_has_cached_without_its_files_runs_once_more(notebook):
     def status_of(call):
         said(notebook, STAGES.format(call), "--assign --cache -o run")
         return notebook.user_ns["run"].record.steps["each found[0]"].status
 
     reads, computes = "pd.read_csv(f'{n}.nc')", "late(pd.Series([n]))"
-    with monkeypatch.context() as patch:
-        patch.setattr(_About, "encoded", as_released)
+    with caching_as("1.2.0", noted=()):
         assert [status_of(reads), status_of(computes)] == ["done", "done"]
 
     assert [status_of(reads), status_of(reads), status_of(computes)] == ["done", "cached", "cached"]
@@ -190,13 +183,7 @@ def test_a_parallel_cell_names_the_file_that_its_iterations_share(notebook, caps
         assert file in "".join(capsys.readouterr()), call
 
 
-def test_a_result_of_a_release_stays_a_hit_only_if_it_has_noted_all_its_files(notebook, monkeypatch):
-    def as_released(about):
-        fields = msgspec.to_builtins(about)
-        fields["files"] = [each for each in fields["files"] if each[0] == "a.nc"]
-        del fields["has_library_files"]
-        return msgspec.json.encode(fields)
-
+def test_a_result_of_a_release_stays_a_hit_only_if_it_has_noted_all_its_files(notebook):
     def status_of(call):
         said(notebook, f"n = 0\nwhile n < 1:\n    n += len([{call}])", "--cache -o run")
         return notebook.user_ns["run"].record.steps["n"].status
@@ -210,8 +197,7 @@ def test_a_result_of_a_release_stays_a_hit_only_if_it_has_noted_all_its_files(no
         "pd.read_csv('a.nc'.replace('a', '1'))": "done",
         "TABLE.to_csv('out.csv')": "done",
     }
-    with monkeypatch.context() as patch:
-        patch.setattr(_About, "encoded", as_released)
+    with caching_as("1.2.0", noted=("a.nc",)):
         assert set(map(status_of, expected)) == {"done"}
 
     assert {call: status_of(call) for call in expected} == expected

@@ -10,13 +10,13 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from mpreg_lab.effects import Effect
 from mpreg_lab.engine.tracking import hooks
-from mpreg_lab.engine.tracking.ledger import Writing
-from mpreg_lab.engine.tracking.outside import OutsideLedger, stamp_of
+from mpreg_lab.engine.tracking.observer import Observer, version_of
 from mpreg_lab.parallel_loops.runtime.replaying.shared_files import short
 
 
-class SourceLedger(OutsideLedger):
+class SourceLedger(Observer):
     """Receives the operations during `next`. New files disturb no earlier iteration, and neither does a log.
 
     Attributes:
@@ -34,17 +34,20 @@ class SourceLedger(OutsideLedger):
         with hooks.also_reporting_to(self):
             yield
         for name, stamp in self._given.items():  # These are the words of commands.
-            if stamp is not None and stamp_of(name) != stamp:
+            if stamp is not None and version_of(name) != stamp:
                 self._note("changes", name)
         self.take()
         self._new.clear()
 
-    def write(self, path: str, what: Writing = "content", *, own: bool = False) -> None:
+    def change(self, path: str, effect: Effect = Effect.REPLACED, *, own: bool = False) -> None:
         name = self._path(path, own=own)
         if name and not os.path.lexists(name):
             self._new.add(name)
-        elif name and what == "content":
+        elif name and effect is Effect.REPLACED:
             self._note("overwrites", name)
+
+    def write_all(self, path: str, *, own: bool = False) -> None:
+        self.change(path, Effect.MADE, own=own)  # It can add files to a folder. Which it replaces is not known.
 
     def remove(self, path: str, *, own: bool = False) -> None:
         name = self._path(path, own=own)

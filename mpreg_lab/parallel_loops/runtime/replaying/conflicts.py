@@ -7,7 +7,7 @@ decides whether to repeat the work or to warn.
 
 from __future__ import annotations
 
-from mpreg_lab.engine.tracking.outside import Outside
+from mpreg_lab.effects import Effects
 from mpreg_lab.engine.tracking.watch import are_observed
 from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, GENERATORS
 from mpreg_lab.parallel_loops.reasons import Cause, Conflict, Reason
@@ -79,17 +79,17 @@ class Conflicts:
                 return Conflict(changes(name))
         if result.has_figures and (self._draws_here or (not self._opens_figure and has_open_figures())):
             return Conflict(_DRAWS_UNSEEN)
-        return self.files.changed_unseen(result.outside)
+        return self.files.changed_unseen(result.effects)
 
-    def in_iteration(self, outside: Outside | None, trace: Trace) -> Conflict | None:
+    def in_iteration(self, effects: Effects | None, trace: Trace) -> Conflict | None:
         """Check an iteration whose turn has come."""
         if self._prepared.shared:
             for event, value in trace:
                 if event == Event.MODEL and id(value[0]) in self._prepared.shared:
                     return Conflict(Reason(0, "fits a model that the loop also reads under another name", Cause.ITEM))
-        if outside is None or self._prepared.options.independent:
+        if effects is None or self._prepared.options.independent:
             return None
-        conflict = self.files.conflict_of(outside)
+        conflict = self.files.conflict_of(effects)
         self.files.note_written(path for event, value in trace if event == Event.REMOVAL for path in value[1])
         return conflict
 
@@ -100,9 +100,9 @@ class Conflicts:
             return draws_from(name)
         return None
 
-    def after_run_here(self, outside: Outside | None) -> Conflict | None:
+    def after_run_here(self, effects: Effects | None) -> Conflict | None:
         """Check an iteration that the notebook has run while the nodes had later ones."""
         self._seeded |= seeds_of_user()
-        if outside is None or self._prepared.options.independent:
+        if effects is None or self._prepared.options.independent:
             return None
-        return self.files.conflict_of_notebook(outside)
+        return self.files.conflict_of_notebook(effects)

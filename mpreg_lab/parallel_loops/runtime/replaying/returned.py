@@ -12,8 +12,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from mpreg_lab.engine.tracking.ledger import NETWORK
-from mpreg_lab.engine.tracking.outside import OPENED_DATABASE, USED_SUBPROCESS, Outside
+from mpreg_lab.effects import Deed, Effect, Effects
 from mpreg_lab.errors import NodeLostError, StepTimeoutError
 from mpreg_lab.parallel_loops.analysis.accesses import FOLDERS
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
@@ -53,7 +52,7 @@ class Returned:
     """
 
     trace: Trace | None = None
-    outside: Outside | None = None
+    effects: Effects | None = None
     batch: BatchResult | None = None
     error: Exception | None = None
     failure: Exception | None = None
@@ -65,14 +64,14 @@ class Returned:
     viewed: str = ""
 
     @property
-    def irreversible(self) -> str:
-        """What it has done that must not happen twice. Empty: nothing."""
-        return "" if self.outside is None else self.outside.irreversible
+    def irreversible(self) -> Deed | None:
+        """What it has done that must not happen twice. None: nothing."""
+        return None if self.effects is None else self.effects.irreversible
 
     @property
     def has_made_requests(self) -> bool:
-        """Whether it has used the network, or a client whose requests are not seen."""
-        return self.irreversible.removeprefix("used ") == NETWORK
+        """Whether it may have reached a service."""
+        return self.effects is not None and Deed(Effect.SERVICE) in self.effects.reached
 
     @property
     def is_needed(self) -> bool:
@@ -82,7 +81,7 @@ class Returned:
 
     def discard(self) -> None:
         """Let the notebook run it."""
-        self.trace = self.outside = self.batch = self.error = self.unsendable = None
+        self.trace = self.effects = self.batch = self.error = self.unsendable = None
 
     @property
     def is_locked_out(self) -> bool:
@@ -95,11 +94,11 @@ class Returned:
         error = self.error
         if error is None:
             return False
-        came_too_early = self.outside is not None and bool(outdated_reads(self.outside))
-        if self.irreversible.startswith(OPENED_DATABASE):
-            return self.is_locked_out
-        if self.irreversible:
-            return came_too_early and self.irreversible == USED_SUBPROCESS
+        came_too_early = self.effects is not None and bool(outdated_reads(self.effects))
+        if (deed := self.irreversible) is not None:
+            if deed.effect is Effect.DATABASE:
+                return self.is_locked_out  # The transaction has not begun.
+            return came_too_early and deed.effect is Effect.PROGRAM
         if prepared.context.on_threads:  # It may have changed the notebook's own objects.
             return came_too_early
         # A pickle can name a class of the notebook that the work does not.
@@ -118,7 +117,7 @@ class Returned:
 
     def _can_run_twice(self, prepared: Prepared) -> bool:
         # What the first try has left on the disk could hide the error behind another one.
-        if FOLDERS in prepared.division.work.reads or (self.outside is not None and self.outside.written):
+        if FOLDERS in prepared.division.work.reads or (self.effects is not None and self.effects.changed):
             return False
         options = prepared.options
         return all(flag is None for flag in (options.retries, options.timeout, options.seed))
@@ -140,7 +139,7 @@ def iterations_of(
     result: BatchResult, error: Exception | None, inputs: list[dict[str, Any]], prepared: Prepared
 ) -> list[Returned]:
     """Load a batch. Return an item for each of its inputs, also for those after a failure."""
-    traces: Iterable[Trace | None] = [None] * len(result.outside)
+    traces: Iterable[Trace | None] = [None] * len(result.effects)
     unsendable = None
     copies: list[tuple[Any, str]] = []
     if result.traces is None:
@@ -155,7 +154,7 @@ def iterations_of(
             unsendable = Reason(0, f"has a result that cannot be loaded: {problem!r:.200}", Cause.RESULT)
     if prepared.context.scope.kind is ScopeKind.FUNCTION:
         _bind_inner_functions(traces, prepared)
-    found = [Returned(*each, unsendable=unsendable) for each in zip(traces, result.outside, strict=True)]
+    found = [Returned(*each, unsendable=unsendable) for each in zip(traces, result.effects, strict=True)]
     found[0].batch = result
     if copies:
         _note_copied_views(found, {id(copy): name for copy, name in copies})

@@ -10,7 +10,8 @@ import os
 from collections.abc import Iterable
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.tracking.outside import Outside, Stamp, stamp_of
+from mpreg_lab.effects import Effect, Effects, Version
+from mpreg_lab.engine.tracking.observer import version_of
 from mpreg_lab.parallel_loops.reasons import Cause, Conflict, Reason
 
 _OVERTAKEN = "an earlier iteration may have read what this one has written"
@@ -28,7 +29,7 @@ class SharedFiles:
         self._is_observed = is_observed
         self._changed_here: set[str] = set()
         self._began_ns = runtime.time_ns()
-        self._named = {os.path.abspath(path): stamp_of(path) for path in named}  # noqa: PTH100
+        self._named = {os.path.abspath(path): version_of(path) for path in named}  # noqa: PTH100
         self._read: set[str] = set()
         self._written: set[str] = set()
         self._listed: set[str] = set()
@@ -36,31 +37,31 @@ class SharedFiles:
         self._recent: set[str] = set()
         """The files that had changed during the loop when an iteration read them."""
 
-    def conflict_of(self, outside: Outside) -> Conflict | None:
+    def conflict_of(self, effects: Effects) -> Conflict | None:
         """Check an iteration whose turn has come, and note its files."""
-        stale = [path for path in outside.read if path in self._written]
-        stale += outside.listed & self._folders
-        outdated = [path for path in outdated_reads(outside) if path not in self._written]
+        stale = [path for path in effects.read if path in self._written]
+        stale += effects.listed & self._folders
+        outdated = [path for path in outdated_reads(effects) if path not in self._written]
         rewritten = []
         if self._is_observed:
             stale += outdated
         else:
             # It may have written them itself, as after `if not exists(path)`, and must not do that twice.
-            outside.written.update(outdated)
-            rewritten = [path for path in outdated if outside.read[path] is not None]
-        recent = {path for path, stamp in outside.read.items() if self._is_recent(stamp)} - self._written
-        folders = set(map(os.path.dirname, outside.written))
-        overtaken = sorted((outside.written & self._read) | (folders & self._listed) | (recent & self._recent))
-        twice = sorted(outside.written & self._written)
-        self._read.update(outside.read)
-        self._listed |= outside.listed
+            effects.changed.update(dict.fromkeys(outdated, Effect.REPLACED))
+            rewritten = [path for path in outdated if effects.read[path] is not None]
+        recent = {path for path, stamp in effects.read.items() if self._is_recent(stamp)} - self._written
+        folders = set(map(os.path.dirname, effects.changed))
+        overtaken = sorted((effects.changed.keys() & self._read) | (folders & self._listed) | (recent & self._recent))
+        twice = sorted(effects.changed.keys() & self._written)
+        self._read.update(effects.read)
+        self._listed |= effects.listed
         self._recent |= recent
-        self.note_written(outside.written)
-        if twice and not overtaken and self._is_observed and not outside.irreversible:
+        self.note_written(effects.changed)
+        if twice and not overtaken and self._is_observed and not effects.irreversible:
             # The writes may have come in any order. To repeat the later ones leaves the files as Python does.
-            return Conflict(_shared(twice[0]), affects_earlier=outside.rereads)
+            return Conflict(_shared(twice[0]), affects_earlier=effects.rereads)
         if overtaken or twice:
-            return Conflict(_shared((overtaken or twice)[0]), _OVERTAKEN if overtaken or outside.rereads else "")
+            return Conflict(_shared((overtaken or twice)[0]), _OVERTAKEN if overtaken or effects.rereads else "")
         if rewritten:
             reason = Reason(0, f"reads {short(rewritten[0])}, which has changed since", Cause.FILES)
             return Conflict(reason, "native code of that iteration or of another one may have written it")
@@ -69,21 +70,21 @@ class SharedFiles:
             return Conflict(Reason(0, f"reads {short(stale[0])}, which {what}", Cause.FILES))
         return None
 
-    def conflict_of_notebook(self, outside: Outside) -> Conflict | None:
+    def conflict_of_notebook(self, effects: Effects) -> Conflict | None:
         """The same for one that the notebook has run. It was in its turn, so only later ones can have disturbed it."""
-        outdated = outdated_reads(outside)
-        self.conflict_of(outside)
+        outdated = outdated_reads(effects)
+        self.conflict_of(effects)
         for path in outdated:
-            if outside.read[path] is not None:
+            if effects.read[path] is not None:
                 return Conflict(_shared(path), _OVERTAKEN)
         return None
 
-    def stamp_anew(self, seen: Iterable[Outside | None]) -> None:
+    def stamp_anew(self, seen: Iterable[Effects | None]) -> None:
         """Update the stamps of a cached iteration. The cache has compared the contents, which outlast a stamp."""
-        for outside in filter(None, seen):
-            for path in outside.read:
-                if not self._is_recent(stamp := stamp_of(path)):
-                    outside.read[path] = stamp
+        for effects in filter(None, seen):
+            for path in effects.read:
+                if not self._is_recent(stamp := version_of(path)):
+                    effects.read[path] = stamp
 
     def note_written(self, paths: Iterable[str]) -> None:
         """Note files that an iteration is known to write, move or remove."""
@@ -92,10 +93,10 @@ class SharedFiles:
             self._folders.add(os.path.dirname(path))  # noqa: PTH120
             self._named.pop(path, None)
 
-    def changed_unseen(self, seen: Iterable[Outside | None]) -> Conflict | None:
+    def changed_unseen(self, seen: Iterable[Effects | None]) -> Conflict | None:
         """Check the named files after a batch."""
         changed = self._changed_named()
-        for path in sorted(changed.difference(*(outside.written for outside in seen if outside is not None))):
+        for path in sorted(changed.difference(*(effects.changed for effects in seen if effects is not None))):
             del self._named[path]
             return Conflict(_shared(path), "native code may have added to that file")
         return None
@@ -105,7 +106,7 @@ class SharedFiles:
         changed = self._changed_named()
         again = sorted(changed & self._changed_here)
         self._changed_here = changed
-        self._named |= {path: stamp_of(path) for path in changed}
+        self._named |= {path: version_of(path) for path in changed}
         self._began_ns = runtime.time_ns()
         return _shared(again[0]) if again else None
 
@@ -115,27 +116,27 @@ class SharedFiles:
         return not self._changed_here and not self._changed_named()
 
     def _changed_named(self) -> set[str]:
-        return {path for path, stamp in self._named.items() if stamp_of(path) != stamp}
+        return {path for path, stamp in self._named.items() if version_of(path) != stamp}
 
-    def _is_recent(self, stamp: Stamp) -> bool:
+    def _is_recent(self, stamp: Version) -> bool:
         return stamp is not None and self._began_ns < stamp[0] <= runtime.time_ns()
 
 
-def outdated_reads(outside: Outside) -> list[str]:
+def outdated_reads(effects: Effects) -> list[str]:
     """Return the files that are not as an iteration has read them."""
-    return [path for path, stamp in outside.read.items() if path not in outside.written and stamp_of(path) != stamp]
+    return [path for path, stamp in effects.read.items() if path not in effects.changed and version_of(path) != stamp]
 
 
-def spoiled_input(seen: Iterable[Outside | None]) -> Conflict | None:
+def spoiled_input(seen: Iterable[Effects | None]) -> Conflict | None:
     """Return why repeating these consecutive iterations would not help: one has changed what an earlier one needs."""
     needed: set[str] = set()
-    for outside in filter(None, seen):
-        needed |= outside.listed
-        for path in sorted(outside.written):
-            is_listed = os.path.dirname(path) in needed and stamp_of(path) is not None  # noqa: PTH120
+    for effects in filter(None, seen):
+        needed |= effects.listed
+        for path in sorted(effects.changed):
+            is_listed = os.path.dirname(path) in needed and version_of(path) is not None  # noqa: PTH120
             if path in needed or is_listed:
                 return Conflict(_shared(path), _OVERTAKEN)
-        needed.update(outside.read)
+        needed.update(effects.read)
     return None
 
 

@@ -253,7 +253,7 @@ class Dispatcher:
             entries: The total length of its traces.
         """
         meter = self._meter
-        count = len(result.outside)
+        count = len(result.effects)
         if not self._returned:
             self._first_result_s = runtime.monotonic()
         self._returned += count

@@ -13,9 +13,11 @@ from contextlib import ExitStack, suppress
 from dataclasses import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.effects import Effects
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.engine.tracking import hooks
-from mpreg_lab.engine.tracking.outside import Outside, OutsideLedger
+from mpreg_lab.engine.tracking.observer import Observer
+from mpreg_lab.engine.tracking.watch import observing
 from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.policy import Decision, RemainingCosts
 from mpreg_lab.parallel_loops.runtime.preparing.nodes import POLL_S, LoopNodes, sharing_the_interpreter
@@ -43,12 +45,12 @@ class HeadStart:
         self._context = context
         self._is_undisturbed = is_undisturbed
         self._send = send
-        self._ledger = OutsideLedger()
+        self._ledger = Observer()
         self._ended = runtime.Event()
         self._sending = runtime.Lock()
         self._began_s = runtime.monotonic()
 
-    def run(self, body: Callable[[], object]) -> Outside | None:
+    def run(self, body: Callable[[], object]) -> Effects | None:
         """Run the iteration. Return what it has done to files since the nodes began."""
         __tracebackhide__ = True
         if self._costs.left > 1:
@@ -79,7 +81,7 @@ class HeadStart:
                 # Classes, modules and settings are sent as they are now, in the middle of the iteration.
                 if self._ended.is_set() or not self._is_undisturbed():
                     return
-                stack.enter_context(self._ledger.watching())
+                stack.enter_context(observing(self._ledger))
                 self._send()
             while not self._ended.wait(POLL_S):
                 with self._sending:

@@ -26,7 +26,8 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext
-from mpreg_lab.engine.tracking.outside import OutsideLedger
+from mpreg_lab.engine.tracking.observer import Observer
+from mpreg_lab.engine.tracking.watch import observing
 from mpreg_lab.errors import (
     ClusterStoppedError,
     NodeLostError,
@@ -401,7 +402,7 @@ class ParallelRun:
             dispatcher.remove_notes(raised)
         dispatcher.progress.steps += 1
         if call.is_hit:
-            self._conflicts.files.stamp_anew(result.outside)
+            self._conflicts.files.stamp_anew(result.effects)
         found = iterations_of(result, error, [iteration.inputs for iteration in iterations], self._prepared)
         self._returned += found
         if call.is_hit:
@@ -418,7 +419,7 @@ class ParallelRun:
         if returned.failure is not None:
             self._go_back(_cannot_be_sent(returned.failure), has_begun=False, are_later_valid=True)
         if returned.batch is not None:
-            effects = (each.irreversible for each in returned.batch.outside if each and each.irreversible)
+            effects = (each.irreversible for each in returned.batch.effects if each and each.irreversible)
             self._irreversible = self._irreversible or next((f"it has {effect}" for effect in effects), "")
             if (conflict := self._conflicts.in_batch(returned.batch)) is not None:
                 self._goes_on(conflict)
@@ -435,7 +436,7 @@ class ParallelRun:
             return
         conflict = self._with_inputs(iteration, actual)
         if conflict is None and (returned.error is None or not returned.deserves_second_try(self._prepared)):
-            conflict = self._conflicts.in_iteration(returned.outside, returned.trace)
+            conflict = self._conflicts.in_iteration(returned.effects, returned.trace)
         if conflict is not None:
             self._goes_on(conflict)
         if returned.viewed and returned.trace is not None and not self._has_named_view:
@@ -479,14 +480,14 @@ class ParallelRun:
             self._collect()
         iteration = self.waiting[0]
         self._returned.popleft()
-        ledger = OutsideLedger()
+        ledger = Observer()
         self._logbook.begin(variables)
         stopwatch = Stopwatch()
         try:
             with ExitStack() as stack:
                 stack.enter_context(self.reader.in_turn(draws_again=True))
                 if self._has_failed:
-                    stack.enter_context(ledger.watching())
+                    stack.enter_context(observing(ledger))
                 self._course.body(variables)()
         except BaseException as error:
             self._add_notes(error)
@@ -500,7 +501,7 @@ class ParallelRun:
             if reason.variable or returned.is_locked_out:  # Any other error may have been chance.
                 self.learned = reason
             self._go_back(reason, has_begun=True, are_later_valid=True, first=iteration)
-        self._conflicts.after_run_here(ledger.take() or returned.outside)
+        self._conflicts.after_run_here(ledger.take() or returned.effects)
         if self._returned and self._returned[0].trace is not None:
             changed = self.reader.reason if self.reader.draws.outdated else None
             if (changed := changed or self._prepared.changed_here(has_run_work=True)) is not None:
@@ -513,9 +514,9 @@ class ParallelRun:
             return False
         returned = self._playing
         reason = None
-        if returned.outside is not None:
+        if returned.effects is not None:
             removed = {path for event, value in returned.trace or () if event == Event.REMOVAL for path in value[1]}
-            for path in {*outdated_reads(returned.outside)} - removed:
+            for path in {*outdated_reads(returned.effects)} - removed:
                 reason = Reason(0, f"reads {short(path)}, which a line in the notebook writes", Cause.DEPENDENT)
         if name := self._player.drawn_since_work():  # The work below this line has not seen that draw.
             self._goes_on(Conflict(drawn_in_order(f"<{name}>"), _TOO_LATE))
@@ -624,7 +625,7 @@ class ParallelRun:
             first: The iteration that has just had its turn, if it is the cause.
         """
         self._collect()
-        if (spoiled := spoiled_input(returned.outside for returned in self._returned)) is not None:
+        if (spoiled := spoiled_input(returned.effects for returned in self._returned)) is not None:
             if not self._has_warned:
                 self._has_warned = self.is_explained = True
                 messages.say_may_differ(self._line, spoiled.reason, spoiled.is_too_late)
@@ -639,7 +640,7 @@ class ParallelRun:
                 returned.discard()
             elif not self._has_warned:
                 self._has_warned = True
-                messages.say_kept(self._line, reason, returned.irreversible)
+                messages.say_kept(self._line, reason, str(returned.irreversible))
         while self._returned and not self._returned[-1].is_needed:
             self._returned.pop()
 

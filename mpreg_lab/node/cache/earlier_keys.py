@@ -1,6 +1,7 @@
-"""The cache keys that 0.6.0 gave an iteration of `%%mpreg_parallel`. They are tried if its own key finds nothing.
+"""The cache keys that earlier releases gave a call. `earlier_keys` yields them if today's key finds nothing.
 
-They differ in three ways:
+1.0.0 read the settings in another way. For 0.5.0, all cookies count; for 0.4.0, the unused labels of a group; and for
+0.2.0, lazy attributes. The keys of 0.6.0 for an iteration of `%%mpreg_parallel` differ in three ways:
 
 - All settings count, and so does the place of a counter in its cell.
 - On a node process, the methods of the notebook's classes had other copies of the notebook's functions than the loop
@@ -23,15 +24,19 @@ from mpreg_lab.engine.calling.guards import is_checked
 from mpreg_lab.engine.calling.loop_batches import LoopBatch
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.key_settings import settings_in_earlier_key
-from mpreg_lab.node.cache.call_keys import CallKey, NotComparableError, key_of, read_arguments
-from mpreg_lab.protocol.messages import Call
+from mpreg_lab.protocol.messages import Caching, Call
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.comparing.fingerprint import fingerprint
+from mpreg_lab.values.comparing.http_clients import counting_all_cookies, were_cookies_left_out
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.lazy_attributes import keeping_lazy_attributes, were_left_out
 from mpreg_lab.values.inspection.libraries import is_importable
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.steps.blocks import with_globals
+
+from .call_keys import CallKey, NotComparableError, key_of, read_arguments, shared_arguments_of
+from .draws import key_of_draw, number_of_draw
 
 _duplicates = WeakKeyDictionary[FunctionType, FunctionType]()
 """Kept while the loop is loaded, because the variables of a new function would be read again for each iteration."""
@@ -42,24 +47,75 @@ class EarlierKey(NamedTuple):
 
     Attributes:
         has_other_seed: Whether its result was computed with another seed than that of the call.
+        is_only_stored: Whether only a store can have it, so that the other nodes need not be asked.
     """
 
     key: str
     has_other_seed: bool = False
+    is_only_stored: bool = False
 
 
-def keys_of_iteration(
-    run: RunId,
-    call: Call,
-    function: Callable[..., Any],
-    values: Mapping[StepName, Payload],
-    settings: str,
-    *,
-    batch: LoopBatch,
-    key: CallKey,
-    shared: bool,
+class KeyInputs(NamedTuple):
+    """What the key of a call is made from. See `key_of`."""
+
+    run: RunId
+    call: Call
+    function: Callable[..., Any]
+    values: Mapping[StepName, Payload]
+    settings: str
+    shared: bool
+
+
+def earlier_keys(
+    inputs: KeyInputs, key: CallKey, key_in_cache: str, *, batch: LoopBatch | None, is_narrowed: bool
 ) -> Iterator[EarlierKey]:
-    """Yield the keys that differ from the current `key` of a call. Most iterations have none."""
+    """Yield the keys of earlier releases that differ from today's. Most calls have none.
+
+    Args:
+        key_in_cache: Today's key, or that of its draw if a fan-out has several equal calls.
+        is_narrowed: See `ReadArguments`.
+    """
+    is_unnumbered = key_in_cache == key_of_draw(key.key, inputs.call.step)
+    if key.earlier_key and not is_unnumbered:
+        yield EarlierKey(key_of_draw(key.earlier_key, number_of_draw(key.key, key_in_cache)), is_only_stored=True)
+    if key.key != key_in_cache:
+        return
+    if batch is not None:
+        yield from _keys_of_iteration(inputs, batch, key)
+    elif found := _key_of_call(inputs, key.key, is_narrowed=is_narrowed):
+        yield EarlierKey(found)
+
+
+def _key_of_call(inputs: KeyInputs, today: str, *, is_narrowed: bool) -> str:
+    """Return the key of 0.5.0 or earlier for a call that is no iteration. Empty: it is today's."""
+    run, call, function, values, settings, shared = inputs
+    if is_narrowed:
+        read = read_arguments(call, function, values, shared=shared, narrows=False)
+        with suppress(NotComparableError):
+            return key_of(run, call, function, values, settings, shared=shared, arguments=read).key
+    if were_cookies_left_out():
+        with counting_all_cookies(), suppress(NotComparableError):
+            if (key := _key_by_rules_of("0.5.0", inputs)) != today:
+                return key
+    if were_left_out():
+        with keeping_lazy_attributes(), suppress(NotComparableError):
+            if (key := _key_by_rules_of("0.2.0", inputs)) != today:
+                return key
+    return ""
+
+
+def _key_by_rules_of(release: str, inputs: KeyInputs) -> str:
+    """Return the key by the rules of a release, which the caller has set. Shared values are read once for it."""
+    _, call, function, values, settings, shared = inputs
+    run = RunId(f"{inputs.run}/{release}")
+    is_in_loop = shared and call.loop is not None
+    of_loop = shared_arguments_of(run, (call.caching or Caching()).batch) if is_in_loop else None
+    read = read_arguments(call, function, values, shared=shared, of_loop=of_loop)
+    return key_of(run, call, function, values, settings, shared=shared, arguments=read).key
+
+
+def _keys_of_iteration(inputs: KeyInputs, batch: LoopBatch, key: CallKey) -> Iterator[EarlierKey]:
+    run, call, function, values, settings, shared = inputs
     earlier_settings, assigned = settings_in_earlier_key(settings)
     work = next(filter(is_checked, key.references), None)
     if work is None:

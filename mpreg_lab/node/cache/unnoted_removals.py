@@ -7,7 +7,7 @@ result would stay a hit for good, while the lines below it append to the file.
 from __future__ import annotations
 
 import dis
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from types import CodeType, FunctionType
 
 from mpreg_lab.libraries import conventions
@@ -26,15 +26,22 @@ def may_have_missed_removal(parts: Parts, function_name: str, noted: Collection[
     """Whether a call has a removal that goes on if its path is missing."""
     if conventions.removes_files(function_name) and not any(each.is_output for each in noted):
         return True
+    return any(_removes(code, parts) and _ignores_missing_path(code) for code in _own_code(parts))
+
+
+def names_removal(parts: Parts) -> bool:
+    """Whether the code of a call has any removal."""
+    return any(_removes(code, parts) for code in _own_code(parts))
+
+
+def _own_code(parts: Parts) -> Iterator[CodeType]:
+    """Yield the user's code, unless it makes a temporary path, which has a new name in each run."""
     functions = [each for each in parts.references if type(each) is FunctionType]
     own = [each for each in functions if not is_library(each.__globals__.get("__name__"))]
     for code in (code for function in own for code in with_inner(function.__code__)):
-        # A temporary path has a new name in each run, and the call has created it.
-        if any(map(conventions.makes_temporary_folder, code.co_names)) or _TEMPORARY_FILES.intersection(code.co_names):
-            continue
-        if _removes(code, parts) and _ignores_missing_path(code):
-            return True
-    return False
+        names = code.co_names
+        if not any(map(conventions.makes_temporary_folder, names)) and _TEMPORARY_FILES.isdisjoint(names):
+            yield code
 
 
 def _removes(code: CodeType, parts: Parts) -> bool:

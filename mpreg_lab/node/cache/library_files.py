@@ -75,4 +75,5 @@ def _given_path(following: Sequence[Instruction], function: FunctionType) -> str
         value = function.__globals__.get(value)
     elif operation != "LOAD_CONST":
         return None
-    return os.path.realpath(value) if isinstance(value, str | PurePath) and os.path.isfile(value) else None
+    is_file = isinstance(value, str | PurePath) and os.path.isfile(value)  # noqa: PTH113  # It raises for no text.
+    return os.path.realpath(value) if is_file else None
