@@ -68,6 +68,11 @@ class ServiceWatch:
                     self._reach = Reach.CLIENT
             self._next_look_s = runtime.monotonic() + _REST_S
 
+    def may_have_used_driver(self) -> bool:
+        """Whether the call that is running may have made a request in native code so far."""
+        self.look()
+        return self._reach is Reach.CLIENT
+
 
 # --- the code ---
 

@@ -3,7 +3,7 @@
 The work may remove what its iteration has made. Any other call of `os.remove`, `shutil.move` and the like is put off:
 it becomes an entry of the trace, and the notebook makes the call at its place. An iteration that could notice that,
 because it uses the path again, is ended, and the notebook runs it. So is one that bypasses the replaced functions: its
-audit event comes before the effect.
+audit event comes before the effect. One that may have used a database must not run twice, so it makes its calls itself.
 """
 
 
@@ -21,6 +21,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from pkgutil import resolve_name
 from typing import Any, NamedTuple, NoReturn
 
 from mpreg_lab.effects import Effect, Effects, Version
@@ -56,12 +57,14 @@ class GuardingObserver(Observer):
 
     Attributes:
         refused: Why the notebook must run the current iteration, such as "removes 'a.txt'". Empty: it need not.
+        must_finish: Tells whether the current iteration may have done what the notebook must not repeat.
     """
 
     def __init__(self, recorder: Recorder) -> None:
         super().__init__()
         self._recorder = recorder
         self.refused = ""
+        self.must_finish: Callable[[], bool] = bool
         self._made: dict[str, int] = {}
         """The paths that did not exist before the iteration, each with `Recorder.handovers` at that time."""
         self._overwritten: set[str] = set()
@@ -90,8 +93,22 @@ class GuardingObserver(Observer):
         self._overwritten.clear()
         return super().take()
 
-    def refuse(self, reason: str) -> NoReturn:
-        """End the iteration."""
+    def refuse(self, reason: str) -> None:
+        """End the iteration because of a removal. If it must finish here, make the calls that were put off instead."""
+        if not self.must_finish():
+            self.end_iteration(reason)
+        keep_out_of_cache("it removes or moves a file")
+        positions = sorted({each.position for each in self._put_off.values()})
+        self._put_off = {}
+        trace = self._recorder.trace
+        for position in positions:
+            function, names, options = trace[position][1]
+            trace[position] = Event.STDOUT.value, ""  # The recorder knows other entries by their positions.
+            super().remove(names[0], own=True)
+            resolve_name(function)(*names, **options)  # Inside a report, it is not put off.
+
+    def end_iteration(self, reason: str) -> NoReturn:
+        """Leave the iteration to the notebook."""
         self.refused = self.refused or reason
         raise NeedsNotebook(reason)
 
@@ -267,7 +284,7 @@ def _refusing_signal(original: Callable[..., Any]) -> Callable[..., Any]:
                     and origin is not None
                     and (origin.own or getattr(args[0], "name", "") == "SIGALRM")
                 ):
-                    ledger.refuse("handles a signal, which only the main thread can do")
+                    ledger.end_iteration("handles a signal, which only the main thread can do")
             raise
 
     return signal

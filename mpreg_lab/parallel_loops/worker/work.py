@@ -223,6 +223,7 @@ class _Running:
         services.look()
         ledger = GuardingObserver(self._recorder)
         recorder = self._recorder
+        ledger.must_finish = services.may_have_used_driver
         error = None
         with (
             self._recording(ledger, batch.mpreg_hints),

@@ -145,6 +145,25 @@ def test_no_doubt_about_an_iteration_repeats_it(notebook, bookings, doubt):
         notebook.start_nodes()
 
 
+@pytest.mark.parametrize(
+    "lines",
+    [
+        "os.rename(name, name + '.done')\n    return os.path.getsize(name + '.done')",
+        "os.remove(name)\n    return 1 + os.path.exists(name)",
+        "return 1 + os.system(f'rm {name}')",
+    ],
+    ids=["moved and read", "removed and tested", "a program"],
+)
+def test_an_iteration_that_needs_its_removal_at_once_finishes_on_its_node(notebook, bookings, lines):
+    notebook.run(f"{SQLALCHEMY}def process(n):\n    book(n)\n    name = f'order{{n}}.txt'\n    {lines}")
+    notebook.run("from pathlib import Path\nfor n in range(4):\n    Path(f'order{n}.txt').write_text('1')")
+
+    notebook.run("%%mpreg_parallel --always\ndone = [process(n) for n in range(4)]")
+
+    assert bookings() == [0, 1, 2, 3]
+    assert notebook.run("print(done, list(Path().glob('order*.txt')))") == "[1, 1, 1, 1] []"
+
+
 def test_a_computation_keeps_its_second_try_and_gets_no_mark_beside_a_driver(notebook):
     notebook.run(WAYS["a pool"])
     notebook.run("""
