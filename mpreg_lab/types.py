@@ -1,4 +1,4 @@
-"""Distinct types for strings with different meanings, sets of simple types, and the type variables of results."""
+"""Distinct types for strings and times, sets of simple types, and the type variables of results."""
 
 from typing import TYPE_CHECKING, Any, Never, NewType, TypeVar
 
@@ -11,6 +11,25 @@ if TYPE_CHECKING:
 if not TYPE_CHECKING:
     Result = TypeVar("Result")
     Fallback = TypeVar("Fallback")
+
+if TYPE_CHECKING:
+
+    class ClockTime:
+        """A reading of a monotonic clock, whose origin is arbitrary. At run time, it is a float.
+
+        For type checkers, it is none. So it cannot be compared with a duration or a time since the start of a run,
+        which are floats, or be passed as one. The difference of two readings is a float. It has no order, because
+        mypy would then accept `max` of both kinds.
+        """
+
+        def __init__(self, seconds: float) -> None: ...
+        def __float__(self) -> float: ...
+        def __add__(self, seconds: float) -> "ClockTime": ...
+        def __sub__(self, earlier: "ClockTime") -> float: ...
+
+
+if not TYPE_CHECKING:
+    ClockTime = float
 
 ClusterId = NewType("ClusterId", str)
 NodeName = NewType("NodeName", str)

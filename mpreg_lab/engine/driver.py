@@ -10,6 +10,7 @@ import msgspec
 
 from mpreg_lab.errors import MpregError
 from mpreg_lab.system import loops
+from mpreg_lab.types import ClockTime
 from mpreg_lab.workflow.record import FaultNote
 from mpreg_lab.workflow.scheduling.events import Abort, Cancel, Event, Execute, Tick
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
@@ -64,7 +65,7 @@ class Driver:
         self._loop = loop or asyncio.get_running_loop()
         self._clock = loops.exact_clock(self._loop)
         self._origin_s = self._clock()
-        self.began_s = self._origin_s if self._clock == self._loop.time else self._loop.time()
+        self.began_s = ClockTime(self._origin_s if self._clock == self._loop.time else self._loop.time())
         """When the run began, on the clock of the loop."""
         self._over = False
         self._published = 0
@@ -106,7 +107,7 @@ class Driver:
         There is no delay as for other changes, because the node that reports the fault may be about to end.
         """
         if not self._over:
-            self.scheduler.note(msgspec.structs.replace(fault, now_s=fault.now_s - self.began_s))
+            self.scheduler.note(msgspec.structs.replace(fault, now_s=ClockTime(fault.now_s) - self.began_s))
             self._publish_changes()
 
     def limit(self, timeout_s: float, cause: Callable[[], MpregError]) -> None:
@@ -118,7 +119,7 @@ class Driver:
 
         def start() -> None:
             if not self._over:
-                self._limit = self._loop.call_at(self.began_s + timeout_s, expire)
+                self._limit = self._loop.call_at(float(self.began_s + timeout_s), expire)
 
         self._on_loop(start)
 
@@ -160,7 +161,7 @@ class Driver:
             self._alarm.cancel()
             self._alarm = None
         if self._due_s is not None and not self._over:
-            self._alarm = self._loop.call_at(self.began_s + self._due_s, self._tick, self._due_s)
+            self._alarm = self._loop.call_at(float(self.began_s + self._due_s), self._tick, self._due_s)
 
     def _tick(self, due_s: float) -> None:
         # The event loop may call this slightly early, but the scheduler expects the time that it requested.

@@ -110,8 +110,8 @@ MEMBERS = {
         partial skipped status steps summary title
     """,
     "workflow.record.StepRecord": """
-        attempts because cache earlier ended_s failure fallback gone known_s name node notices plan printed progress
-        queued_s ran_s ready_s sent_s started_s status travel_s usage waits_for
+        attempts because cache earlier ended_s failure fallback gone known_s latency_s name node notices plan printed
+        progress queued_s ran_s ready_s sent_s started_s status travel_s usage waits_for
     """,
     "workflow.record.Attempt": "ended_s failure node sent_s started_s",
     "workflow.record.Failure": "message traceback type_name",
@@ -120,7 +120,9 @@ MEMBERS = {
     "workflow.record.StepStatus": """
         CACHED CANCELLED DONE FAILED QUEUED RETRYING REUSED RUNNING SKIPPED WAITING ended succeeded
     """,
-    "workflow.record.Usage": "cpu_s failed_calls in_bytes kept_s memory_bytes out_bytes overhead processors set_ups",
+    "workflow.record.Usage": """
+        cpu_s failed_calls fetching_s in_bytes kept_s memory_bytes out_bytes overhead processors receiving_s set_ups
+    """,
     "workflow.record.Overhead": "after_s before_s packing_s total_s",
     # Errors
     "errors.MpregError": "step",

@@ -45,6 +45,22 @@ forest = train_forest(features, seed=2007)
 needs = importance(forest, features, neighbours, seed=2007)"""
 HELD = "%%mpreg_workflow -o run\nfound = [hold(n) | retries(2) for n in range(36)]\ntotal = sum(found)"
 
+SLOW_LINK = """
+%load_ext mpreg_lab
+%env MPREG_PROGRESS=on
+import time
+from mpreg_lab import LocalCluster
+cluster = LocalCluster({"near": [], "far": ["db"]}, slots=2)
+
+@cluster.function(resources=["db"])
+def look_up(): time.sleep(0.02)
+
+@cluster.function()
+def score(row, n): time.sleep(0.1)
+
+cluster.faults.slow("far", 0.2)
+"""
+
 
 def is_unclipped(view: Locator) -> bool:
     return bool(view.locator(".mpreg-pane").evaluate("pane => pane.scrollWidth <= pane.clientWidth"))
@@ -140,3 +156,20 @@ def test_the_graph_names_a_lost_node_continues_after_cancel_and_fits_a_narrow_wi
         expect(pipeline.locator(".mpreg-graph")).not_to_contain_text("…")
         assert is_unclipped(pipeline)
         lab.screenshot(f"pipeline_{width}", pipeline)
+
+
+def test_a_slow_link_is_transit_of_the_caller(lab: Lab):
+    cell = "%%mpreg_workflow\nrow = look_up()\nscores = [score(row, n) for n in range(12)]"
+    lab.open("slow_link.ipynb", notebook_of([SLOW_LINK, cell]))
+    assert lab.run_all()
+    view = lab.output(1).locator(".mpreg-run")
+
+    view.get_by_role("tab", name="Latency").click()
+    rows = view.locator(".mpreg-waited")
+    expect(rows.locator(".mpreg-lane-name")).to_have_text(["look_up", "score"])
+    expect(rows.first).to_contain_text(re.compile("on far: .* in transit .* in the function"))
+
+    view.get_by_role("button", name="By node").click()
+    expect(rows.locator(".mpreg-lane-name")).to_have_text(["look_up", "score", "near", "far"])
+    assert is_unclipped(view)
+    lab.screenshot("latency_slow_link", view)

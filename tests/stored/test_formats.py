@@ -94,8 +94,8 @@ def test_a_cached_result_of_a_newer_format_counts_as_missing(tmp_path):
 
 def test_a_json_file_of_a_newer_format_is_refused():
     file = json.loads((FIXTURES / "ede5bb9" / "run.json").read_bytes())
-    with pytest.raises(SavedRunError, match=r"has format 3.*Upgrade mpreg_lab"):
-        Run.from_json(json.dumps({"steps": "of another kind", "format": file["format"], "version": 3}))
+    with pytest.raises(SavedRunError, match=r"has format 4.*Upgrade mpreg_lab"):
+        Run.from_json(json.dumps({"steps": "of another kind", "format": file["format"], "version": 4}))
 
 
 def test_a_failure_file_names_its_format_and_a_newer_one_is_refused(tmp_path):

@@ -661,6 +661,8 @@ class DaskPool:
             if isinstance(outcome, BatchReturned):
                 self._forget(task, outcome.keys)
                 worker.ended += len(outcome.keys)
+                if outcome.arrived_s is not None:  # The wait for a worker is no transit.
+                    force_setattr(outcome, "arrived_s", outcome.arrived_s + -task.queued_s)
             elif outcome.key not in task.items and not (task.calls and outcome.key == task.calls[0].key):
                 deliver_discarded([outcome])
                 continue  # It was cancelled.

@@ -40,14 +40,14 @@ from mpreg_lab.protocol.messages import (
     Submit,
     Supply,
 )
-from mpreg_lab.types import POOL, NodeName, RunId, StepName
+from mpreg_lab.types import POOL, ClockTime, NodeName, RunId, StepName
 from mpreg_lab.values.items import SmallResult, payload_of, with_classes_once
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.columns import RepeatedStep, keys_where
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier, Plan, Reuse
 from mpreg_lab.workflow.ranges import RangeValues, overlap
-from mpreg_lab.workflow.record import FaultNote, RunRecord, StepStatus, StepTable
+from mpreg_lab.workflow.record import MEASURED_S, FaultNote, RunRecord, StepStatus, StepTable, Usage
 from mpreg_lab.workflow.scheduling.events import (
     Abort,
     Added,
@@ -175,7 +175,8 @@ class EntryRun:
             live=not self.report.shared,
             loop=lock.loop,
         )
-        permits.began_s = self._driver.began_s
+        permits.began_s = float(self._driver.began_s)
+        self._calls.began_s = self._driver.began_s
 
     @property
     def record(self) -> RunRecord:
@@ -386,13 +387,17 @@ class EntryRun:
         scheduler = self._scheduler
         if sent := scheduler.attempts.sent_to(node):
             outcomes = sorted(crash.outcomes(self.id, set(sent)), key=lambda outcome: outcome.key)
-            self.take_outcomes([(node, outcomes)])
-        began_s, sent_s = runtime.monotonic() - self._driver.now_s, self._calls.sent_s
+            self._driver.feed(self._events([(node, outcomes)], are_sent=False))
+        began_s, sent_s = self._began_in_journal_s(), self._calls.sent_s
         return frozenset(
             key
             for key in (scheduler.attempts.sent_to(node) if sent else ())
             if crash.has_not_started(self.id, key, scheduler.attempts.number[key], began_s + sent_s(key))
         )
+
+    def _began_in_journal_s(self) -> ClockTime:
+        """Return when the run began on the clock of journals, which need not be that of the loop."""
+        return ClockTime(runtime.monotonic() - self._driver.now_s)
 
     def _unreported(self, node: NodeName, journal: Crash) -> list[Event]:
         """Return the events for the calls that a node has ended or begun, according to its journal."""
@@ -401,13 +406,13 @@ class EntryRun:
         outcomes = [
             outcome for outcome in outcomes if self._scheduler.attempts.is_current(outcome.key, outcome.attempt)
         ]
-        events = self._events([(node, outcomes)])
+        events = self._events([(node, outcomes)], are_sent=False)
         ended = {outcome.key for outcome in outcomes}
         now_s = self._driver.now_s
         for key in sent:
             attempt = self._scheduler.attempts.number[key]
             if key not in ended and (began_s := journal.start_of(self.id, key, attempt)) is not None:
-                events.append(Began(now_s, key, attempt, now_s - (runtime.monotonic() - began_s)))
+                events.append(Began(now_s, key, attempt, began_s - self._began_in_journal_s()))
         return events
 
     def is_running_on(self, node: NodeName, journal: Crash) -> bool:
@@ -429,7 +434,7 @@ class EntryRun:
             if attempts.is_current(outcome.key, outcome.attempt):
                 begun.pop(outcome.key, None)
         now_s = self._driver.now_s
-        origin_s = runtime.monotonic() - now_s
+        origin_s = self._began_in_journal_s()
         return [Began(now_s, key, attempts.number[key], began_s - origin_s) for key, began_s in begun.items()]
 
     def time_out(self, key: int, attempt: int, ran_s: float) -> None:
@@ -446,7 +451,8 @@ class EntryRun:
         """Process the outcomes of calls, each with the node that has executed the call."""
         self._driver.feed(self._events(reported))
 
-    def _events(self, reported: Iterable[tuple[NodeName, Sequence[Outcome]]]) -> list[Event]:
+    def _events(self, reported: Iterable[tuple[NodeName, Sequence[Outcome]]], *, are_sent: bool = True) -> list[Event]:
+        """Convert outcomes to events. `are_sent`: whether they came in messages, and not from a journal."""
         now_s, keys = self._driver.now_s, len(self._rows.needs)
         events: list[Event] = []
         for node, outcomes in reported:
@@ -459,12 +465,12 @@ class EntryRun:
                     continue
                 elif isinstance(outcome, CallReturned):
                     self._keep_records(outcome)
-                    returned = self._calls.returned(node, outcome, now_s)
+                    returned = self._calls.returned(node, outcome, now_s, is_sent=are_sent)
                     if outcome.value is None and self._results.is_wanted(outcome.key) and outcome.key not in self._lazy:
                         self._lock.send(partial(self._start_copy, returned, returned.value))
                     else:
                         events.append(returned)
-                elif (event := self._calls.event(node, outcome, now_s)) is not None:
+                elif (event := self._calls.event(node, outcome, now_s, is_sent=are_sent)) is not None:
                     events.append(event)
                     if type(event) is Raised:
                         self._warn_of_failure(event)
@@ -508,7 +514,10 @@ class EntryRun:
                 now_s, key, attempt, returned.started_s, returned.ended_s, error, failure, returned.printed
             )
         else:
-            event = msgspec.structs.replace(returned, now_s=self._driver.now_s)
+            now_s, usage = self._driver.now_s, returned.usage
+            if (fetching_s := now_s - returned.now_s) >= MEASURED_S:
+                usage = msgspec.structs.replace(usage or Usage(), fetching_s=fetching_s)
+            event = msgspec.structs.replace(returned, now_s=now_s, usage=usage)
         with self._lock:
             if copy is not None and self._scheduler.attempts.is_current(key, returned.attempt):
                 self.values.keep_copy(key, copy)

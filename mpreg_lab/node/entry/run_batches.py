@@ -101,19 +101,21 @@ def item_for(
 
 
 def returned_many(
-    node: NodeName, outcome: BatchReturned, count: int, now_s: float, *, by_range: bool
+    node: NodeName, outcome: BatchReturned, count: int, now_s: float, one_way_s: float, *, by_range: bool
 ) -> list[ReturnedMany]:
     """Convert the outcome of a batch to events. There are none if it does not fit a run with so many steps.
 
     Args:
+        one_way_s: How long the transfer of the outcome took.
         by_range: Whether each range of consecutive keys has an event of its own.
     """
     values = with_classes_shared(outcome.values)
     if not _is_valid(outcome, count) or not _SMALL_RESULTS.issuperset(map(type, values)):
         return []
-    origin_s = now_s - outcome.now_s + outcome.origin_s
+    origin_s = now_s - one_way_s - (outcome.now_s - outcome.origin_s)
     started_s = Times.unpacked(origin_s, outcome.began)
     ended_s = Times.unpacked(origin_s, outcome.ended)
+    known_s = Times(origin_s + one_way_s, ended_s.offsets)
     size_bytes = size_of_results(values)
     size_bytes += sum(map(len, outcome.printed.values()))
     mean_s = (outcome.total_s + size_bytes / RESULT_BYTES_PER_S) / len(values)
@@ -127,7 +129,9 @@ def returned_many(
         usage = {key: outcome.usage[key] for key in keys if key in outcome.usage} if outcome.usage else {}
         times = started_s[part], ended_s[part]
         events.append(
-            ReturnedMany(now_s, keys, *times, values[part], total_s, payload_of, node, cached, printed, usage)
+            ReturnedMany(
+                now_s, keys, *times, values[part], total_s, payload_of, node, cached, printed, usage, known_s[part]
+            )
         )
         start = part.stop
     return events

@@ -41,7 +41,7 @@ from mpreg_lab.protocol.messages import (
     is_mpreg_server,
     spans_of,
 )
-from mpreg_lab.types import POOL, FunctionName, NodeName, StepName
+from mpreg_lab.types import POOL, ClockTime, FunctionName, NodeName, StepName
 from mpreg_lab.values.blocks import LARGEST_BYTES, InBlock, block_of, for_call
 from mpreg_lab.values.items import OWN_CALL, Item
 from mpreg_lab.values.payload import Payload
@@ -50,7 +50,7 @@ from mpreg_lab.workflow.columns import LazyColumn, are_all, compact, fill, read
 from mpreg_lab.workflow.model import Ref, Step, references
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.ranges import ranges_of
-from mpreg_lab.workflow.record import StepStatus
+from mpreg_lab.workflow.record import MEASURED_S, StepStatus, Usage
 from mpreg_lab.workflow.scheduling.events import (
     Abort,
     Began,
@@ -94,6 +94,9 @@ class RunCalls:
     Args:
         is_local: Whether the client is in this process. The arguments of other clients are not unpickled here.
     """
+
+    began_s: ClockTime
+    """When the run began, on the clock of the loop. The owner sets it before the first call is sent."""
 
     def __init__(
         self,
@@ -538,8 +541,12 @@ class RunCalls:
 
     # --- messages from nodes ---
 
-    def returned(self, node: NodeName, outcome: CallReturned, now_s: float) -> Returned:
-        """Note where a new result is, and return the event for the scheduler."""
+    def returned(self, node: NodeName, outcome: CallReturned, now_s: float, *, is_sent: bool = True) -> Returned:
+        """Note where a new result is, and return the event for the scheduler.
+
+        Args:
+            is_sent: Whether the outcome came in a message. One from a journal says nothing about the link.
+        """
         if self._notes is not None:
             self._notes.take(outcome, self._rows.steps)
         key, usage = outcome.key, outcome.usage
@@ -555,8 +562,10 @@ class RunCalls:
         if usage is not None:
             ended_s -= usage.overhead.packing_s
         was_sent = self._sent[key] is not _NOT_SENT
-        if was_sent:
-            ended_s -= self._one_way_s(node, outcome, now_s)
+        opening_s = 0.0
+        if was_sent and is_sent:
+            opening_s, one_way_s = self._transit_s(node, key, _on_node_s(outcome), now_s)
+            ended_s -= one_way_s
         may_be_large = outcome.ran_s > _TOO_BRIEF_S or outcome.value is None or outcome.cached
         if (was_sent or may_be_large) and self._scheduler.attempts.is_current(key, outcome.attempt):
             if usage is not None:
@@ -573,6 +582,8 @@ class RunCalls:
                 self._values.measure(key, value)
             if not self._rows.steps[key].retries:
                 self._arguments[key] = _NO_ARGUMENTS
+        if opening_s:
+            usage = _with_opening(usage, opening_s)
         started_s, printed = ended_s - outcome.ran_s, outcome.printed
         report_s = 0.0 if outcome.value is None else outcome.value.packed_bytes / RESULT_BYTES_PER_S
         report_s = min(report_s, _LONGEST_REPORT_S)
@@ -586,7 +597,11 @@ class RunCalls:
         if self._cell is not None and self._notes is not None:
             parts = [key for key in outcome.keys if 0 <= key < len(self._rows) and self._is_part_of_cached(key)]
             outcome = replace(outcome, cached=outcome.cached.union(parts))
-        events = returned_many(node, outcome, len(self._rows), now_s, by_range=self._scheduler.record.table.has_ranges)
+        one_way_s = 0.0
+        if outcome.arrived_s is not None and 0 <= outcome.key < len(self._sent):
+            _, one_way_s = self._transit_s(node, outcome.key, outcome.now_s - outcome.arrived_s, now_s)
+        by_range = self._scheduler.record.table.has_ranges
+        events = returned_many(node, outcome, len(self._rows), now_s, one_way_s, by_range=by_range)
         if self._notes is not None and events:
             self._notes.take_many(outcome.lookups, outcome.cached, self._rows)
         for event in events if self._with_items else ():
@@ -622,8 +637,8 @@ class RunCalls:
         """Return when a step was last sent in a message."""
         return self._sent[key][0]
 
-    def event(self, node: NodeName, outcome: Outcome, now_s: float) -> Event | None:
-        """Convert any other outcome to an event for the scheduler. None: it is outdated."""
+    def event(self, node: NodeName, outcome: Outcome, now_s: float, *, is_sent: bool = True) -> Event | None:
+        """Convert any other outcome to an event for the scheduler. None: it is outdated. See `returned`."""
         if self._notes is not None and type(outcome) is CallFailed:
             self._notes.take(outcome, self._rows.steps)
         key, attempt = outcome.key, outcome.attempt
@@ -642,7 +657,11 @@ class RunCalls:
             case CallFailed(error=error, failure=failure, usage=usage):
                 if usage is not None and not self._scheduler.done:
                     usage.in_bytes = self._received_bytes(key, node)
-                ended_s = now_s - outcome.idle_s - self._one_way_s(node, outcome, now_s)
+                ended_s = now_s - outcome.idle_s
+                if is_sent:
+                    opening_s, one_way_s = self._transit_s(node, key, _on_node_s(outcome), now_s)
+                    ended_s -= one_way_s
+                    usage = _with_opening(usage, opening_s) if opening_s else usage
                 began_s = None if outcome.ran_s is None else ended_s - outcome.ran_s
                 return Raised(
                     now_s,
@@ -691,16 +710,17 @@ class RunCalls:
         results = self._results
         return not results.released and not all(map(results.is_wanted, (key, *self._rows.inputs(key))))
 
-    def _one_way_s(self, node: NodeName, outcome: CallReturned | CallFailed, now_s: float) -> float:
-        """Estimate how long the transfer of an outcome took: half of the time that the call was not on its node."""
-        if node == self._sender.name or self._sent[outcome.key] is _NOT_SENT:
-            return 0.0
-        # If the call had to wait for its link to open, the transfer began at that moment.
-        sent_s = max(self._sent[outcome.key][0], self._sender.open_since_s(node))
-        on_node_s = outcome.waited_s + (outcome.ran_s or 0.0) + outcome.idle_s
-        if outcome.usage is not None:
-            on_node_s += outcome.usage.overhead.packing_s
-        return max(0.0, now_s - sent_s - on_node_s) / 2
+    def _transit_s(self, node: NodeName, key: int, on_node_s: float, now_s: float) -> tuple[float, float]:
+        """Return how long a call has waited for its link to open, and how long the transfer of its outcome took.
+
+        The clocks of nodes differ, so the second is an estimate: half of the time that the call was not on its node.
+        """
+        if node == self._sender.name or self._sent[key] is _NOT_SENT:
+            return 0.0, 0.0
+        sent_s = self._sent[key][0]
+        left_s = max(sent_s, self._sender.open_since_s(node) - self.began_s)
+        opening_s = left_s - sent_s
+        return opening_s if opening_s >= MEASURED_S else 0.0, max(0.0, now_s - left_s - on_node_s) / 2
 
     def _received_bytes(self, key: int, node: NodeName) -> int | None:
         """Return the size of the values that a node has received for a step. None if no bytes were sent.
@@ -719,6 +739,17 @@ class RunCalls:
 
     def _name(self, key: int) -> StepName:
         return self._rows.steps[key].name
+
+
+def _on_node_s(outcome: CallReturned | CallFailed) -> float:
+    """Return the time from the arrival of a call on its node until its outcome left."""
+    packing_s = 0.0 if outcome.usage is None else outcome.usage.overhead.packing_s
+    return outcome.waited_s + (outcome.ran_s or 0.0) + packing_s + outcome.idle_s
+
+
+def _with_opening(usage: Usage | None, opening_s: float) -> Usage:
+    usage = usage or Usage()
+    return replace(usage, receiving_s=usage.receiving_s + opening_s)
 
 
 def _seed_of(step: Step) -> tuple[int, int | None] | None:

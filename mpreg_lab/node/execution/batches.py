@@ -44,6 +44,7 @@ from mpreg_lab.node.loops.sent_function import SentFunction
 from mpreg_lab.protocol.messages import BatchReturned, Call, CallBatch, CallFailed, CallReturned, Chain, spans_of
 from mpreg_lab.step_context import enter_step, set_step
 from mpreg_lab.system import after_fork
+from mpreg_lab.types import ClockTime
 from mpreg_lab.values.blocks import Block, BlockKind, Blocks, InBlock, arguments_of, for_call, items_in
 from mpreg_lab.values.copies.copying import (
     Memo,
@@ -231,7 +232,7 @@ class BatchCalls(Sequence[Call]):
         """Take the calls that have not begun from this batch, and return their keys."""
         return list(map(self.keys.__getitem__, list(self.todo)))  # `list` takes all before another thread takes one.
 
-    def take_done(self) -> BatchReturned | None:
+    def take_done(self, arrived_s: float) -> BatchReturned | None:
         """Return the outcome of the calls in `done`, and remove them. Only one thread may do this at a time."""
         if not self.done:
             return None
@@ -243,7 +244,10 @@ class BatchCalls(Sequence[Call]):
         ended = pack_offsets(ended_s, origin_s)
         total_s = sum(map(sub, ended_s, began_s))
         values = with_classes_once(values)
-        done = BatchReturned(spans_of(keys), values, origin_s, began, ended, total_s, runtime.monotonic())
+        now_s = ClockTime(runtime.monotonic())
+        done = BatchReturned(
+            spans_of(keys), values, ClockTime(origin_s), began, ended, total_s, now_s, arrived_s=ClockTime(arrived_s)
+        )
         if self.printed:
             done = replace(done, printed={key: self.printed.pop(key) for key in keys if key in self.printed})
         if self.usage:

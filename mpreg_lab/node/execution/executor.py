@@ -43,7 +43,7 @@ from mpreg_lab.protocol.messages import (
     spans_of,
 )
 from mpreg_lab.step_context import cancel_started, enter_step
-from mpreg_lab.types import FunctionName, NodeName, RunId
+from mpreg_lab.types import ClockTime, FunctionName, NodeName, RunId
 from mpreg_lab.values.items import small_result_in
 from mpreg_lab.workflow.cell_lines import LEAST_ROOM_BYTES
 from mpreg_lab.workflow.record import MEASURED_S, Usage
@@ -54,7 +54,7 @@ from .dispatcher import TICK_S, Dispatcher
 from .jobs import Job, JobsByRun, Report
 from .journal import Journal, tag_of
 from .stack_probe import ProbedNode, running_stacks
-from .step_times import add_overhead
+from .step_times import add_overhead, add_receiving
 
 MAX_CHAINS = 100_000
 """The maximum number of chains on a node. It suffices for the largest workflows, and takes some hundred megabytes."""
@@ -185,7 +185,7 @@ class Executor:
             now_s = runtime.monotonic()
             for job in jobs:
                 if job.executor is not self:  # Otherwise, its chain continues.
-                    job.executor, job.arrived_s = self, now_s
+                    job.executor, job.arrived_s = self, now_s - job.receiving_s
                 self._schedule(job)
             self.start_waiting()
             self._dispatcher.observe(self)
@@ -195,13 +195,17 @@ class Executor:
         with self._lock:
             if not self.unfinished:
                 self._busy()
+            now_s = runtime.monotonic()
             for job in jobs:
+                job.arrived_s = now_s
                 self._without_slot.add(job)
 
     def submit_expected(self, jobs: Collection[Job]) -> None:
         """Start chains that were passed to `expect`, unless they were cancelled."""
         with self._lock:
+            now_s = runtime.monotonic()
             for job in jobs:
+                job.receiving_s = now_s - job.arrived_s
                 self._without_slot.remove(job)
             self.submit(*[job for job in jobs if job.calls[0].key not in job.dropped or _is_batch(job)])
 
@@ -418,9 +422,9 @@ class Executor:
 
     def _take_done(self, job: Job, calls: BatchCalls) -> None:
         """Store the plain results of a batch for the next report. The caller has the lock."""
-        if (done := calls.take_done()) is not None:
+        if (done := calls.take_done(job.arrived_s)) is not None:
             self._dispatcher.has_run(calls.function, done.total_s / len(done.values), len(done.values))
-            self._outbox.append((job, done, done.now_s))
+            self._outbox.append((job, done, float(done.now_s)))
 
     def _split(self, job: Job, calls: BatchCalls) -> None:
         """Hand the calls of a batch that have not begun back to the entry node, which knows where slots are free."""
@@ -567,6 +571,8 @@ class Executor:
         is_measured = not job.position and outcome.usage is not None and not job.pack
         if job.since_s is not None and runtime.monotonic() - job.since_s >= MEASURED_S:
             add_overhead(job, outcome, job.since_s, alone=self._was_alone(job.since_s))
+        if job.receiving_s:
+            add_receiving(job, outcome)
         if holding:
             attempt = job.run, job.calls[job.position].step, outcome.attempt
             if outcome.usage is not None and job.since_s is not None:
@@ -623,8 +629,8 @@ class Executor:
                 self.journal.ended(job.run, outcome)
         elif self.journal is not None:
             self.journal.returned(tag_of(job.run), outcome.key, outcome.ran_s, small)
-        if outcome.usage is not None and outcome.usage.overhead.total_s:
-            calls.usage[outcome.key] = Usage(overhead=outcome.usage.overhead)
+        if (usage := outcome.usage) is not None and (usage.overhead.total_s or usage.receiving_s):
+            calls.usage[outcome.key] = Usage(overhead=usage.overhead, receiving_s=usage.receiving_s)
         began_s, job.since_s, job.told = job.since_s, None, False
         calls.done.extend((outcome.key, began_s, began_s + outcome.ran_s, small))
         return True
@@ -648,7 +654,7 @@ class Executor:
                 # The entry node ignores those that were cancelled.
                 self.ended += len(outcome.values)
                 self.late += len(job.dropped.intersection(outcome.keys)) if job.dropped else 0
-                found.setdefault((job.run, job.report), []).append(replace(outcome, now_s=now_s))
+                found.setdefault((job.run, job.report), []).append(replace(outcome, now_s=ClockTime(now_s)))
                 continue
             if type(outcome) in _ENDS:
                 self.ended += 1

@@ -77,6 +77,7 @@ class Job(msgspec.Struct, eq=False):
     told: bool = False  # whether the start of the current call was reported
     dropped: frozenset[int] = frozenset()  # keys of cancelled calls
     unfetched: CallFailed | None = None  # the outcome of the first call whose input could not be fetched
+    receiving_s: float = 0.0  # how long it has waited for its inputs, until an outcome has reported that
     handed: Payload | None = None  # the result of the previous call, if the current one gets the object itself
     task: asyncio.Task[None] | None = None
     meter: Meter | None = None

@@ -25,7 +25,7 @@ import msgspec
 from mpreg_lab.errors import MpregError
 from mpreg_lab.protocol import codec
 from mpreg_lab.protocol.messages import CallFailed, CallReturned, CallsDone, Outcome
-from mpreg_lab.types import RunId
+from mpreg_lab.types import ClockTime, RunId
 from mpreg_lab.values.comparing.hashing import digest_of
 from mpreg_lab.values.items import SmallResult, payload_of
 from mpreg_lab.workflow.steps.text import whole
@@ -124,7 +124,7 @@ class Crash:
     def __init__(self, journal: bytes) -> None:
         self._journal, self._marker = journal, journal[:_MARKER_BYTES]
         starts = [start for start in _START.iter_unpack(journal[_MARKER_BYTES:_OUTCOMES_AT]) if start[2]]
-        self._started: defaultdict[int, dict[tuple[int, int], float]] = defaultdict(dict)
+        self._started: defaultdict[int, dict[tuple[int, int], ClockTime]] = defaultdict(dict)
         for tag, key, attempt, began_s in starts:
             self._started[tag][key, attempt] = began_s
         self.last_start_s = max([start[3] for start in starts], default=-math.inf)
@@ -132,11 +132,11 @@ class Crash:
         if len(starts) == _STARTS:  # Threads write slightly out of order, so the oldest ones do not count.
             self.since_s = sorted([start[3] for start in starts])[_STARTS // 8]
 
-    def has_not_started(self, run: RunId, key: int, attempt: int, sent_s: float) -> bool:
+    def has_not_started(self, run: RunId, key: int, attempt: int, sent_s: ClockTime) -> bool:
         """Whether it is certain that a call was not made, given when it was sent."""
-        return sent_s > self.since_s and (key, attempt) not in self._started[tag_of(run)]
+        return sent_s - ClockTime(self.since_s) > 0 and (key, attempt) not in self._started[tag_of(run)]
 
-    def start_of(self, run: RunId, key: int, attempt: int) -> float | None:
+    def start_of(self, run: RunId, key: int, attempt: int) -> ClockTime | None:
         """Return when a call began. None: it has not, or so long ago that the journal no longer has it."""
         return self._started[tag_of(run)].get((key, attempt))
 

@@ -44,3 +44,12 @@ def add_overhead(job: Job, outcome: CallReturned | CallFailed, began_s: float, *
             cpu_s = min(cpu_s, function_s)
         usage.cpu_s = None if function_s < MEASURED_S else min(usage.cpu_s, cpu_s)
     force_setattr(outcome, "usage", usage)  # It has not been sent yet.
+
+
+def add_receiving(job: Job, outcome: CallReturned | CallFailed) -> None:
+    """Add the wait for inputs from other nodes to the usage of the first call of a job."""
+    receiving_s, job.receiving_s = job.receiving_s, 0.0
+    if receiving_s >= MEASURED_S:
+        usage = outcome.usage or Usage()
+        usage.receiving_s = receiving_s
+        force_setattr(outcome, "usage", usage)  # It has not been sent yet.

@@ -33,7 +33,7 @@ from mpreg_lab.protocol.messages import (
 from mpreg_lab.protocol.version import PROTOCOL, mismatch
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.peer import Peer
-from mpreg_lab.types import NodeName
+from mpreg_lab.types import ClockTime, NodeName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.record import FaultKind, FaultNote
 
@@ -249,10 +249,10 @@ class ClusterPeers:
         self._schedule_check()
         return await self._link(name).request(message)
 
-    def open_since_s(self, name: NodeName) -> float:
+    def open_since_s(self, name: NodeName) -> ClockTime:
         """Return when this node opened its link to another one, in loop time. -inf if it did not open one."""
         link = self._links.get(name)
-        return -math.inf if link is None else link.open_since_s
+        return ClockTime(-math.inf) if link is None else link.open_since_s
 
     def name_of(self, peer: Peer) -> NodeName:
         """Return the name of the node at the other end of a connection."""
@@ -535,7 +535,7 @@ class Link:
         self.peer = peer
         self._peers = peers
         self._queue: deque[Message] = deque()
-        self.open_since_s = -math.inf
+        self.open_since_s = ClockTime(-math.inf)
         """When this node opened the connection, in loop time."""
         self._opening: asyncio.Task[Peer] | None = None
         if peer is None:
@@ -610,7 +610,7 @@ class Link:
             self._opening, self.refused = None, True
             self._peers.link_lost(self)
             raise ConnectError(f"node {self.name!r} cannot be reached: {exc}") from exc
-        self.open_since_s = asyncio.get_running_loop().time()
+        self.open_since_s = ClockTime(asyncio.get_running_loop().time())
         while self._queue:
             self._post(peer, self._queue.popleft())
         # Not earlier: other threads would pass messages to the node that overtake those in the queue.

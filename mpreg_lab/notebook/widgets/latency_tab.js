@@ -1,5 +1,6 @@
 // @ts-check
-// The tab Latency: a histogram or dots for each function, the calls of the chosen bar, and where the time went.
+// The tab Latency: a histogram or dots for each function, the calls of the chosen bar, what the caller waited,
+// and where the time went.
 // Python computes the chart (view/drawing/latency.py). Positions are percentages, so a new width needs no drawing.
 
 import { laneName, legendItem, percent } from "./chart_tabs.js";
@@ -7,7 +8,7 @@ import { createButton, createTable, element } from "./dom.js";
 import { capitalized, formatDuration } from "./text.js";
 
 /** @import { ScaleLabel, Distribution, Dot, FunctionLatency, HistogramBar } from "./run_messages.d.ts" */
-/** @import { CallRange, Latency, Scale, SlowStep } from "./run_messages.d.ts" */
+/** @import { CallRange, Latency, Scale, SlowStep, WaitBar } from "./run_messages.d.ts" */
 /** @import { RunView } from "./run_view.js" */
 
 const LISTED_CALLS = 10;
@@ -22,6 +23,13 @@ const PHASES = {
   computing: "The function used a processor",
   blocked: "The function had begun, and was held up by a service, a file, a lock or a busy processor",
   running: "The function ran, and its processor time is not known",
+};
+/** @type {Record<string, string>} */
+const PARTS = {
+  ...PHASES,
+  "earlier attempts": "Attempts that failed, and the pauses after them",
+  queued: "The step was ready, and waited for a slot, imports, a limit or a delay",
+  "in the function": "The function ran",
 };
 
 export class LatencyTab {
@@ -64,7 +72,12 @@ export class LatencyTab {
     const focused = this.controls.find((control) => control === document.activeElement)?.dataset.key;
     if (!latency) this.element.replaceChildren(this.run.createPending());
     else if (latency.functions.length)
-      this.element.replaceChildren(this.createChart(latency), ...createShares(latency), ...this.createSlowest());
+      this.element.replaceChildren(
+        this.createChart(latency),
+        ...createWaits(latency, this.isByNode),
+        ...createShares(latency),
+        ...this.createSlowest(),
+      );
     else this.element.replaceChildren(element("p", { class: "mpreg-muted" }, "No step has run yet."));
     this.focus(focused);
   }
@@ -149,7 +162,7 @@ export class LatencyTab {
           "div",
           {
             class: `mpreg-function${hasAxis ? " mpreg-with-axis" : ""}`,
-            style: `--mpreg-colour:${this.run.coloursOf(each.function).colour}`,
+            style: `--mpreg-colour:${this.run.coloursOf(each.function).colour ?? "var(--mpreg-computes)"}`,
           },
           ...rows,
           hasAxis ? createDurationAxis(scale) : null,
@@ -403,39 +416,88 @@ function createMarkLabels(marks, numbers) {
   });
 }
 
+/** @param {string} phase */
+function classOf(phase) {
+  return `mpreg-share-${phase.replaceAll(" ", "-")}`;
+}
+
+/**
+ * @param {Record<string, number>} parts The seconds of each phase.
+ * @param {number} max_s The length of the axis.
+ */
+function createStack(parts, max_s) {
+  const pieces = Object.entries(parts).map(([phase, phase_s]) =>
+    element("i", {
+      class: classOf(phase),
+      style: `width:${percent(phase_s, max_s)}`,
+      title: `${phase}: ${formatDuration(phase_s)}`,
+    }),
+  );
+  return element("div", { class: "mpreg-track mpreg-stack" }, ...pieces);
+}
+
+/**
+ * @param {string} title
+ * @param {string[]} phases
+ * @param {Record<string, string>} meanings
+ */
+function createHeading(title, phases, meanings) {
+  const legend = phases.map((phase) => Object.assign(legendItem(phase, classOf(phase)), { title: meanings[phase] }));
+  return element(
+    "div",
+    { class: "mpreg-head mpreg-section" },
+    element("b", {}, title),
+    element("div", { class: "mpreg-legend" }, ...legend),
+  );
+}
+
+/**
+ * The latency of each function: its mean in parts, and its percentiles.
+ *
+ * @param {Latency} latency
+ * @param {boolean} isByNode
+ */
+function createWaits({ waits, wait_parts, columns }, isByNode) {
+  if (!waits?.length) return [];
+  const bars = waits.flatMap((bar) => [bar, ...(isByNode && bar.nodes.length > 1 ? bar.nodes : [])]);
+  const max_s = Math.max(...bars.map((bar) => bar.mean_s));
+  /** @param {WaitBar} bar */
+  const createRow = ({ name, parts, text, numbers, nodes }) =>
+    latencyRow(
+      `mpreg-waited${nodes.length ? "" : " mpreg-waited-on-node"}`,
+      laneName(name || "no node"),
+      element("div", {}, createStack(parts, max_s), element("div", { class: "mpreg-waited-parts" }, text)),
+      createNumbers(columns, numbers),
+    );
+  const headings = latencyRow(
+    "mpreg-headings",
+    element("div"),
+    element("div", { class: "mpreg-legend" }, columns.length > 1 ? "mean of a call" : ""),
+    createNumbers(columns, Object.fromEntries(columns.map((heading) => [heading, heading]))),
+  );
+  return [
+    createHeading("What the caller waited", wait_parts, PARTS),
+    element("div", { class: "mpreg-chart mpreg-with-numbers" }, headings, ...bars.map(createRow)),
+  ];
+}
+
 /**
  * How the time of each function divides into phases.
  *
  * @param {Latency} latency
  */
 function createShares({ bars, phases }) {
-  /** @param {string} phase */
-  const classOf = (phase) => `mpreg-share-${phase.replaceAll(" ", "-")}`;
   const max_s = Math.max(...bars.map((bar) => bar.total_s));
-  const rows = bars.map(({ name, parts, text }) => {
-    const pieces = Object.entries(parts).map(([phase, phase_s]) =>
-      element("i", {
-        class: classOf(phase),
-        style: `width:${percent(phase_s, max_s)}`,
-        title: `${phase}: ${formatDuration(phase_s)}`,
-      }),
-    );
-    return element(
-      "div",
-      { class: "mpreg-lane mpreg-latency mpreg-phases" },
+  const rows = bars.map(({ name, parts, text }) =>
+    latencyRow(
+      "mpreg-phases",
       laneName(name),
-      element("div", { class: "mpreg-track mpreg-stack" }, ...pieces),
+      createStack(parts, max_s),
       element("span", { class: "mpreg-share-text" }, text),
-    );
-  });
-  const legend = phases.map((phase) => Object.assign(legendItem(phase, classOf(phase)), { title: PHASES[phase] }));
-  return [
-    element(
-      "div",
-      { class: "mpreg-head mpreg-section" },
-      element("b", {}, "Where the time went"),
-      element("div", { class: "mpreg-legend" }, ...legend),
     ),
+  );
+  return [
+    createHeading("Where the time went", phases, PHASES),
     element("div", { class: "mpreg-chart mpreg-with-numbers" }, ...rows),
   ];
 }

@@ -74,7 +74,7 @@ export function mergeSteps(base, changes) {
   });
   /** @type {StepColumns} */
   const steps = Object.fromEntries(columns);
-  const { ready_s, started_s, ended_s, known_s } = steps;
+  const { ready_s, sent_s, started_s, ended_s, known_s } = steps;
   /** @type {(from_s: number | null, to_s: number | null, less_s?: number) => number | null} */
   const between = (from_s, to_s, less_s = 0) =>
     from_s === null || to_s === null ? null : Math.max(0, to_s - from_s - less_s);
@@ -82,9 +82,13 @@ export function mergeSteps(base, changes) {
   const merged = { ...steps, queued_s: [], ran_s: [], travel_s: [] };
   for (const row of (base?.row ?? []).concat(changes.row)) {
     const back_s = started_s[row] === null ? null : between(ended_s[row], known_s[row], steps.after_s?.[row] ?? 0);
-    merged.queued_s[row] = between(ready_s[row], started_s[row], (back_s ?? 0) + (steps.before_s?.[row] ?? 0));
+    // As in `StepTable.transit_s`.
+    const before_s = steps.before_s?.[row] ?? 0;
+    const most_s = between(sent_s?.[row] ?? null, started_s[row], before_s) ?? Number.POSITIVE_INFINITY;
+    const there_s = back_s === null ? 0 : Math.min(back_s + (steps.receiving_s?.[row] ?? 0), most_s);
+    merged.queued_s[row] = between(ready_s[row], started_s[row], there_s + before_s);
     merged.ran_s[row] = between(started_s[row], ended_s[row]);
-    merged.travel_s[row] = back_s === null ? null : 2 * back_s;
+    merged.travel_s[row] = back_s === null ? null : there_s + back_s + (steps.fetching_s?.[row] ?? 0);
   }
   return merged;
 }

@@ -205,9 +205,9 @@ def _bars(table: StepTable, key: int, now_s: float) -> Iterable[tuple[NodeName |
         overhead = table.overhead(key)
         arrived_s = step.started_s - overhead.before_s
         packed_s = ended_s + overhead.after_s + overhead.packing_s
-        # The transit time is assumed to be the same in both directions, but the step cannot start before it was sent.
-        left_s = max(step.sent_s, arrived_s - (step.travel_s or 0.0) / 2)
-        known_s = ended_s if step.known_s is None else step.known_s
+        there_s, _ = table.transit_s(key) or (0.0, 0.0)
+        left_s = max(step.sent_s, arrived_s - there_s)
+        known_s = ended_s if step.known_s is None else step.known_s + step.usage.fetching_s
         spans = _spans(ready_s, step.sent_s, left_s, arrived_s, step.started_s, ended_s, packed_s, known_s)
     ran_s = 0.0 if step.started_s is None else max(0.0, ended_s - step.started_s)
     yield step.node, Bar(name, key, function, step.attempts, step.status, spans, ran_s, set_ups=_set_ups(step, ended_s))

@@ -1,4 +1,4 @@
-"""The latencies of a run as data: the distribution of each function's calls, and how the time of the slots divides.
+"""The latencies of a run as data: the times of each function, what its caller waited, and the time of the slots.
 
 All positions are shares of an axis, so the page and the SVG of `latency_svg` draw the same chart at any width.
 """
@@ -8,19 +8,24 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from statistics import median
+from typing import TypeVar
 
 import msgspec
 
 from mpreg_lab.types import FunctionName, NodeName
 from mpreg_lab.view.formats.style import counted, duration, line
 from mpreg_lab.view.summaries.call_times import Call, Durations, all_calls, durations
+from mpreg_lab.view.summaries.cell_lines import by_calls
 from mpreg_lab.view.summaries.slot_times import Share, shares
 from mpreg_lab.view.summaries.step_states import MOST_LISTED
 from mpreg_lab.view.summaries.stretches import has_dependencies
+from mpreg_lab.view.summaries.waits import PARTS, Waits, waits
 from mpreg_lab.workflow.record import RunRecord, StepTable
 
 from .histograms import Scale, ScaleLabel, count_labels, height, percentile, scale_for
 from .layout import depths
+
+T = TypeVar("T")
 
 HISTOGRAM_FROM = 25
 """Fewer calls are dots."""
@@ -120,6 +125,25 @@ class TimeBar(msgspec.Struct, frozen=True):
     text: str
 
 
+class WaitBar(msgspec.Struct, frozen=True):
+    """A bar of "What the caller waited": the mean latency of a function's steps, on all nodes or on one.
+
+    Attributes:
+        name: The function, or the printable name of the node.
+        parts: The mean seconds of each part that has any. They add up to `mean_s`.
+        text: The parts that are large enough to be seen.
+        numbers: The percentiles of the latency, by the headings in `Latency.columns`.
+        nodes: The same for each node of a function.
+    """
+
+    name: str
+    mean_s: float
+    parts: dict[str, float]
+    text: str
+    numbers: dict[str, str]
+    nodes: tuple[WaitBar, ...] = ()
+
+
 class Latency(msgspec.Struct, frozen=True):
     """The latencies of a run. A function comes after those whose results it uses.
 
@@ -127,6 +151,7 @@ class Latency(msgspec.Struct, frozen=True):
         dot_scale: The axis that all dots share. It reaches to the slowest call of the run.
         columns: The headings of the numbers beside the chart.
         phases: Those that the bars have, for the legend.
+        wait_parts: The same for `waits`.
     """
 
     functions: tuple[FunctionLatency, ...]
@@ -135,29 +160,39 @@ class Latency(msgspec.Struct, frozen=True):
     columns: tuple[str, ...]
     bars: tuple[TimeBar, ...]
     phases: tuple[str, ...]
+    waits: tuple[WaitBar, ...]
+    wait_parts: tuple[str, ...]
 
 
 def latency(record: RunRecord) -> Latency:
     """Return the latencies of all calls that have ended."""
+    record, shown = by_calls(record)
     table = record.table
     place = _places_in_pipeline(table)
+    order = {node: position for position, node in enumerate(record.nodes)}
+    wait_bars = {name: _wait_bar_of_function(name, _in_order(nodes, order)) for name, nodes in waits(table).items()}
     by_node = dict(sorted(durations(table).items(), key=lambda pair: place.get(pair[0], (0, 0))))
     wholes = {name: Durations.joined(nodes.values()) for name, nodes in by_node.items()}
     few = {name for name, whole in wholes.items() if len(whole.all_s) < HISTOGRAM_FROM}
-    calls = _calls_of(table, set(wholes) if len(table) <= MOST_LISTED else few)
+    calls = _calls_of(table, shown, set(wholes) if len(table) <= MOST_LISTED else few)
     longest_s = max((whole.all_s[-1] for whole in wholes.values()), default=0.0)
     dots_s = sorted([longest_s, *(each_s for name in few for each_s in wholes[name].all_s)])
     dot_scale = scale_for(dots_s, 50, from_zero=True)
-    order = {node: position for position, node in enumerate(record.nodes)}
     functions = []
     for name, nodes in by_node.items():
-        in_order = sorted(nodes, key=lambda node: (order.get(node or NodeName(""), len(order)), node or ""))
-        parts = {node: nodes[node] for node in in_order}
+        parts = _in_order(nodes, order)
         functions.append(_function(name, wholes[name], parts, calls.get(name, []), dot_scale if name in few else None))
     by_function = tuple(sorted(shares(record), key=lambda share: place.get(share.name, (0, 0))))
     bars = tuple(map(_time_bar, by_function))
     phases = tuple([phase for phase in PHASES if any(phase in bar.parts for bar in bars)])
-    return Latency(tuple(functions), by_function, dot_scale, _columns(functions), bars, phases)
+    waited = tuple([wait_bars[name] for name in by_node if name in wait_bars])
+    wait_parts = tuple([part for part in PARTS if any(part in bar.parts for bar in waited)])
+    return Latency(tuple(functions), by_function, dot_scale, _columns(functions), bars, phases, waited, wait_parts)
+
+
+def _in_order(nodes: Mapping[NodeName | None, T], order: Mapping[NodeName, int]) -> dict[NodeName | None, T]:
+    names = sorted(nodes, key=lambda node: (order.get(node or NodeName(""), len(order)), node or ""))
+    return {node: nodes[node] for node in names}
 
 
 def _places_in_pipeline(table: StepTable) -> dict[str, tuple[int, int]]:
@@ -169,11 +204,11 @@ def _places_in_pipeline(table: StepTable) -> dict[str, tuple[int, int]]:
     return {function: (depth, row) for depth, row, function in sorted(steps, reverse=True)}
 
 
-def _calls_of(table: StepTable, functions: set[FunctionName]) -> dict[FunctionName, list[Call]]:
+def _calls_of(table: StepTable, shown: Sequence[int], functions: set[FunctionName]) -> dict[FunctionName, list[Call]]:
     found: dict[FunctionName, list[Call]] = {function: [] for function in functions}
     for calls in all_calls(table) if functions else ():
         if calls.function in found:
-            found[calls.function] += calls.each()
+            found[calls.function] += calls.each(shown)
     for each in found.values():
         each.sort(key=lambda call: call.ran_s, reverse=True)
     return found
@@ -215,8 +250,7 @@ def _distribution(
     node: str | None, part: Durations, scale: Scale, most: int, dots: Sequence[Call], *, is_slow: bool
 ) -> Distribution:
     count, max_s = len(part.all_s), part.all_s[-1]
-    known = {f"p{rank}": percentile(part.all_s, rank) for rank, fewest in _FEWEST_CALLS.items() if count >= fewest}
-    times = {heading: duration(at_s) for heading, at_s in (known | {"max": max_s, "time": max_s}).items()}
+    known = _percentiles(part.all_s)
     marked = {heading: at_s for heading, at_s in known.items() if heading == "p50" or not dots}
     return Distribution(
         node=node,
@@ -229,9 +263,18 @@ def _distribution(
         bars=() if dots else histogram_bars(scale, part, most),
         dots=_dots(dots, scale),
         marks=tuple([ScaleLabel(scale.place(at_s), heading) for heading, at_s in marked.items()]),
-        numbers={"calls": f"{count:,}", **times},
+        numbers=_numbers(part.all_s),
         is_slow=is_slow,
     )
+
+
+def _percentiles(sorted_s: Sequence[float]) -> dict[str, float]:
+    return {f"p{rank}": percentile(sorted_s, rank) for rank, fewest in _FEWEST_CALLS.items() if len(sorted_s) >= fewest}
+
+
+def _numbers(sorted_s: Sequence[float]) -> dict[str, str]:
+    times = _percentiles(sorted_s) | {"max": sorted_s[-1], "time": sorted_s[-1]}
+    return {"calls": f"{len(sorted_s):,}"} | {heading: duration(at_s) for heading, at_s in times.items()}
 
 
 def histogram_bars(scale: Scale, part: Durations, most: int) -> tuple[HistogramBar, ...]:
@@ -275,6 +318,26 @@ def _columns(functions: Sequence[FunctionLatency]) -> tuple[str, ...]:
         return ("time",)
     headings = "calls", "p50", "p90", "p99", "max"
     return tuple([heading for heading in headings if any(heading in function.numbers for function in functions)])
+
+
+def _wait_bar_of_function(name: FunctionName, nodes: Mapping[NodeName | None, Waits]) -> WaitBar:
+    bars = tuple([_wait_bar(line(node or ""), each) for node, each in nodes.items()])
+    if len(bars) > 1:
+        return msgspec.structs.replace(_wait_bar(name, Waits.joined(nodes.values())), nodes=bars)
+    (only,) = bars
+    text = f"on {line(only.name, 30)}: {only.text}" if only.name else only.text
+    return msgspec.structs.replace(only, name=name, text=text, nodes=bars)
+
+
+def _wait_bar(name: str, waited: Waits) -> WaitBar:
+    waited.all_s.sort()
+    count = len(waited.all_s)
+    parts = {part: sum_s / count for part, sum_s in zip(PARTS, waited.parts_s, strict=True) if sum_s > 0}
+    mean_s = sum(parts.values())
+    # A long queue must not hide the other parts, so these are compared with the rest.
+    least_s = _LEAST_SHARE * (mean_s - parts.get("queued", 0.0))
+    texts = [f"{duration(part_s)} {part}" for part, part_s in parts.items() if part_s > least_s]
+    return WaitBar(name, mean_s, parts, " + ".join(texts) or duration(mean_s), _numbers(waited.all_s))
 
 
 def _time_bar(share: Share) -> TimeBar:

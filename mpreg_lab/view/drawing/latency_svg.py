@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from mpreg_lab.view.formats.style import PALETTE, function_colours, line, text_width
 from mpreg_lab.view.summaries.joined_names import with_main_lines
 from mpreg_lab.view.summaries.stretches import value_counts
+from mpreg_lab.view.summaries.waits import PARTS
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 
 from .charts import INK, LEFT, OVERHEAD_COLOUR, ROW, WIDTH, Chart
 from .histograms import Scale
-from .latency import PHASES, Distribution, FunctionLatency, Latency, TimeBar, latency
+from .latency import PHASES, Distribution, FunctionLatency, Latency, TimeBar, WaitBar, latency
 
 _TEXT_PX = 11.0
 _NUMBERS_PX = 270
@@ -26,17 +27,19 @@ _FAILED = PALETTE[StepStatus.FAILED].light.stroke
 _PHASE_COLOURS = dict(
     zip(PHASES, ("#a9b2bd", "#e69f00", OVERHEAD_COLOUR, "#0072b2", "#7fb9dd", "#009e73"), strict=True)
 )
+_PART_COLOURS = dict(zip(PARTS, ("#d55e00", "#a9b2bd", "#e69f00", OVERHEAD_COLOUR, "#0072b2"), strict=True))
+_WAIT_PX = 36
 
 
 def latency_svg(record: RunRecord, *, by_node: bool = False) -> str:
-    """Draw the durations of each function's calls, and how the time of its steps divides.
+    """Draw the durations of each function's calls, what the caller waited, and how the time of the slots divides.
 
     Args:
         by_node: Whether all functions have a row for each node. Otherwise, only those with a slow node have.
     """
     record = with_main_lines(record)
     drawn = latency(record)
-    colours = function_colours(value_counts(record.table.functions))
+    colours = function_colours([*value_counts(record.table.functions), *(each.function for each in drawn.functions)])
     right = WIDTH - _NUMBERS_PX
     widest_px = max((text_width(line(bar.name), _TEXT_PX) for bar in drawn.bars), default=0.0)
     # The names are bold, and so a tenth wider.
@@ -53,6 +56,8 @@ def latency_svg(record: RunRecord, *, by_node: bool = False) -> str:
         if function.scale is not None or following is None or following.scale is not None:
             _draw_axis(chart, function.scale or drawn.dot_scale, axis_top, top)
             top = axis_top = top + _AXIS_PX
+    if drawn.waits:
+        top = _draw_waits(chart, drawn, top + 22, by_node=by_node)
     top += 22
     chart.add("text", "Where the time went", class_="b", x=0, y=top)
     chart.legend({phase: _PHASE_COLOURS[phase] for phase in drawn.phases}, top)
@@ -167,11 +172,36 @@ def _draw_mark_labels(chart: Chart, row: Distribution, y: float) -> None:
         least_x = x + _MARK_LABEL_PX
 
 
+def _draw_waits(chart: Chart, drawn: Latency, top: float, *, by_node: bool) -> float:
+    """Draw the section "What the caller waited", and return its bottom."""
+    chart.add("text", "What the caller waited", class_="b", x=0, y=top)
+    chart.legend({part: _PART_COLOURS[part] for part in drawn.wait_parts}, top)
+    rows: list[tuple[WaitBar, int]] = []
+    for bar in drawn.waits:
+        rows.append((bar, 0))
+        rows += [(node, 12) for node in bar.nodes if by_node and len(bar.nodes) > 1]
+    longest_s = max(bar.mean_s for bar, _ in rows)
+    top += 10
+    for bar, indent in rows:
+        chart.label(line(bar.name) or "no node", top, indent)
+        _draw_stack(chart, bar.parts, _PART_COLOURS, top, longest_s)
+        _draw_numbers(chart, [bar.numbers.get(heading, "") for heading in drawn.columns], top)
+        chart.add("text", bar.text, x=chart.left, y=top + 31)
+        top += _WAIT_PX
+    return top
+
+
+def _draw_stack(
+    chart: Chart, parts: Mapping[str, float], colours: Mapping[str, str], top: float, longest_s: float
+) -> None:
+    left = float(chart.left)
+    for part, part_s in parts.items():
+        width = (chart.right - chart.left) * part_s / longest_s
+        chart.add("rect", x=round(left, 1), y=top + 4, width=round(width, 1), height=14, fill=colours[part])
+        left += width
+
+
 def _draw_time_bar(chart: Chart, bar: TimeBar, top: float, longest_s: float) -> None:
     chart.label(line(bar.name), top)
-    left = chart.left
-    for phase, part_s in bar.parts.items():
-        width = (chart.right - chart.left) * part_s / longest_s
-        chart.add("rect", x=round(left, 1), y=top + 4, width=round(width, 1), height=14, fill=_PHASE_COLOURS[phase])
-        left += width
+    _draw_stack(chart, bar.parts, _PHASE_COLOURS, top, longest_s)
     chart.add("text", bar.text, x=chart.right + 12, y=top + 15)

@@ -59,7 +59,7 @@ class _Title(msgspec.Struct):
 
 
 class _File(_Title):
-    version: Literal[1, 2]
+    version: Literal[1, 2, 3]
     name: str
     status: RunStatus
     now_s: float
@@ -81,7 +81,7 @@ def to_json(record: RunRecord, results: Mapping[str, object]) -> str:
     fields = ("name", "status", "now_s", "duration_s", "nodes", "groups", "faults", "began_at", "earlier_s")
     file = _File(
         format="mpreg_lab run",
-        version=2,
+        version=3,
         steps=[
             _Step(plan=table.plan(key), after=_awaited(table, key), **msgspec.structs.asdict(table.state(key)))
             for key in range(len(table))
@@ -139,9 +139,9 @@ def from_json(text: str | bytes) -> tuple[RunRecord, dict[str, object]]:
         ValueError: If the text does not contain a run.
     """
     try:
-        if (version := msgspec.json.decode(text, type=_Title).version) > 2:
+        if (version := msgspec.json.decode(text, type=_Title).version) > 3:
             raise ValueError(
-                f"the saved run has format {version}, and this version of mpreg_lab knows formats up to 2. "
+                f"the saved run has format {version}, and this version of mpreg_lab knows formats up to 3. "
                 "Upgrade mpreg_lab"
             )
         file = msgspec.json.decode(text, type=_File)

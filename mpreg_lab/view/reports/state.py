@@ -459,7 +459,7 @@ def detail(
     latencies = latency(record) if wants("Latency") else None
     has_several = latencies is not None and any(function.count > 1 for function in latencies.functions)
     chosen = None if latencies is None else wanted.calls
-    chosen_calls = [] if chosen is None else slowest_calls(table, min(chosen.limit, _MOST_CALLS), chosen)
+    chosen_calls = [] if chosen is None else slowest_calls(record, min(chosen.limit, _MOST_CALLS), chosen)
     found = RunDetail(
         steps={str(row): found for row, found in steps.items() if found is not None},
         reasons=reasons_line(record),
@@ -471,7 +471,7 @@ def detail(
         latency=latencies,
         events=tuple(map(_printable, events, repeat(Mask()))) or None,
         earlier_events=earlier_events,
-        slowest=_named(record, slowest_calls(table, _SLOWEST), shown_step) if has_several else [],
+        slowest=_named(record, slowest_calls(record, _SLOWEST), shown_step) if has_several else [],
         chosen=chosen,
         chosen_calls=_named(record, chosen_calls, shown_step),
         fan_outs={} if scene is None else {str(row): facts for row, facts in box_facts(record, scene).items()},

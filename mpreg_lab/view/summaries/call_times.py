@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from heapq import heappop, heappush
 from itertools import chain, compress
 from typing import NamedTuple
@@ -17,8 +17,9 @@ import msgspec
 
 from mpreg_lab.types import FunctionName, NodeName
 from mpreg_lab.view.formats.style import line
-from mpreg_lab.workflow.record import StepStatus, StepTable
+from mpreg_lab.workflow.record import RunRecord, StepStatus, StepTable
 
+from .cell_lines import by_calls
 from .stretches import stretches
 
 
@@ -55,9 +56,10 @@ class Calls(NamedTuple):
     rows: range
     ran_s: Iterable[float]
 
-    def each(self) -> Iterator[Call]:
+    def each(self, shown: Sequence[int]) -> Iterator[Call]:
+        """Yield the calls. `shown` has the row that views show for each row of the table."""
         node = line(self.node or "")
-        return (Call(row, ran_s, node, self.failed) for row, ran_s in zip(self.rows, self.ran_s, strict=True))
+        return (Call(shown[row], ran_s, node, self.failed) for row, ran_s in zip(self.rows, self.ran_s, strict=True))
 
 
 def all_calls(table: StepTable) -> Iterator[Calls]:
@@ -109,13 +111,14 @@ def durations(table: StepTable) -> dict[FunctionName, dict[NodeName | None, Dura
     return dict(found)
 
 
-def slowest_calls(table: StepTable, count: int, within: CallRange | None = None) -> list[Call]:
+def slowest_calls(record: RunRecord, count: int, within: CallRange | None = None) -> list[Call]:
     """Return the slowest calls, the slowest first. `within` selects some of them. None: all."""
     if count < 1:
         return []
+    calls, shown = by_calls(record)
     low_s, high_s = (-math.inf, math.inf) if within is None else (within.low_s, within.high_s)
     found: list[tuple[float, int, bool, str]] = []  # A heap. Once it is full, only slower calls are looked at.
-    for function, node, failed, rows, durations_s in all_calls(table):
+    for function, node, failed, rows, durations_s in all_calls(calls.table):
         if within is not None and (function != within.function or within.node not in (None, line(node or ""))):
             continue
         ran_s = list(durations_s)
@@ -127,4 +130,4 @@ def slowest_calls(table: StepTable, count: int, within: CallRange | None = None)
                 if len(found) > count:
                     heappop(found)
                     low_s = math.nextafter(found[0][0], math.inf)
-    return [Call(-row, each_s, line(node), failed) for each_s, row, failed, node in sorted(found, reverse=True)]
+    return [Call(shown[-row], each_s, line(node), failed) for each_s, row, failed, node in sorted(found, reverse=True)]

@@ -7,12 +7,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from mpreg_lab.types import StepName
+from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.view.formats.cells import Cell
 from mpreg_lab.view.formats.values import is_picture, is_rich
 from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.model import SENT_FUNCTION, Step
-from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus, StepTable
+from mpreg_lab.workflow.record import MEASURED_S, RunRecord, StepRecord, StepStatus, StepTable
 from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.output_codec import has_pictures, has_warning
@@ -30,6 +30,8 @@ class LinesRecord(RunRecord):
 
     item_results: Mapping[str, Mapping[str, Cell]] = {}
     """The results that the tables of loops can show, by the names of the steps. Whoever draws them loads them."""
+    with_helpers: tuple[StepTable, _Lines] | None = None
+    """If helpers compute arguments, the table in which all steps have their own times. See `by_calls`."""
 
     def title(self, step: StepName) -> str:
         code = code_of(self, step)
@@ -72,11 +74,42 @@ def by_lines(record: RunRecord) -> RunRecord:
     shown = LinesRecord()
     vars(shown).update(vars(still))
     if lines.hidden:
+        if lines.owners:
+            shown.with_helpers = table.copy(), lines
         _lend_to_owners(table, lines.owners)
         shown.table = table.selected(lines.kept, lines.needs.copy())
         shown.table.after = lines.after.copy()
         shown.groups = tuple([group for group in still.groups if lines.hidden.isdisjoint(group.steps)])
     return shown
+
+
+def by_calls(record: RunRecord) -> tuple[RunRecord, Sequence[int]]:
+    """Return a record in which each call has its own time, and for each of its rows that of the line in `record`.
+
+    In `by_lines`, the line `top(eigvals(a))` has the times of its longer step. Here, `top` has its own times, and the
+    argument is a function that is named after its code, unless it is too brief to be measured.
+    """
+    if not isinstance(record, LinesRecord) or record.with_helpers is None or record.cell is None:
+        return record, range(len(record.table))
+    whole, lines = record.with_helpers
+    position = {row: index for index, row in enumerate(lines.kept)}
+    owners = dict(lines.owners)
+    measured = {line_of(whole.names[row]) for row in owners if (StepRecord(whole, row).ran_s or 0.0) >= MEASURED_S}
+    keys, rows = list(lines.kept), list(range(len(lines.kept)))
+    functions, needs = list(record.table.functions), list(lines.needs)
+    for helper, owner in lines.owners:
+        line = record.cell.of(whole.names[helper])
+        shown = position.get(owners.get(owner, owner))
+        if line is not None and shown is not None and line_of(whole.names[helper]) in measured:
+            needs[shown] += (len(keys),)
+            needs.append(lines.needs[shown])
+            functions.append(FunctionName(line.label))
+            keys.append(helper)
+            rows.append(shown)
+    calls = RunRecord()
+    vars(calls).update(vars(record), table=whole.selected(keys, needs))
+    calls.table.functions = functions
+    return calls, rows
 
 
 def _reword(table: StepTable, cell: CellLines) -> None:

@@ -138,7 +138,8 @@ class IterationsRecord(RunRecord):
         if position:
             table.ready_s[row] = table.sent_s[row] = started_s
         if len(batch.numbers) > 1:
-            table.known_s[row] = ended_s
+            _, back_s = batch.table.transit_s(batch.key) or (0.0, 0.0)
+            table.known_s[row] = ended_s + back_s
             if step.usage.cpu_s is not None:
                 table.usage[row] = Usage((ended_s - started_s) * step.usage.cpu_s / step.ran_s)
 

@@ -58,12 +58,13 @@ class Share(msgspec.Struct):
 
 
 class _Stay(NamedTuple):
-    """The time in which an attempt or a stretch has occupied a slot. `way_s` is the transit in one direction."""
+    """The time in which an attempt or a stretch has occupied a slot. The ways are its transit."""
 
     start_s: float
     end_s: float
     ready_s: float
     way_s: float
+    way_back_s: float
     function: str
 
 
@@ -89,7 +90,7 @@ def _count_attempts(record: RunRecord, stretch: Stretch, share: Share) -> Iterat
         if attempt.started_s is not None:
             share.running_s += attempt.ended_s - attempt.started_s
             share.unmeasured_s += attempt.ended_s - attempt.started_s
-            yield attempt.node, _Stay(attempt.started_s, attempt.ended_s, ready_s, 0.0, stretch.function)
+            yield attempt.node, _Stay(attempt.started_s, attempt.ended_s, ready_s, 0.0, 0.0, stretch.function)
         ready_s = attempt.ended_s
     if step.earlier and step.attempts <= len(step.earlier):
         return  # It waits for a retry, and still has the times of the last attempt.
@@ -114,14 +115,15 @@ def _count_attempts(record: RunRecord, stretch: Stretch, share: Share) -> Iterat
     share.overhead_s += overhead.total_s
     start_s -= overhead.before_s
     end_s += overhead.after_s + overhead.packing_s
-    yield stretch.node, _Stay(start_s, end_s, ready_s, (step.travel_s or 0.0) / 2, stretch.function)
+    ways_s = record.table.transit_s(stretch.rows[0]) or (0.0, 0.0)
+    yield stretch.node, _Stay(start_s, end_s, ready_s, *ways_s, stretch.function)
 
 
 def _count_gaps(stays: Sequence[_Stay], found: dict[str, Share]) -> None:
     """Add the time between the stays on a node to the shares of the steps that were ready or in transit then."""
     slots = [(-math.inf, 0.0, stays[0].function)] * _slots_in_use(stays)
     for stay in stays:
-        free_s, way_back_s, previous = heapreplace(slots, (stay.end_s, stay.way_s, stay.function))
+        free_s, way_back_s, previous = heapreplace(slots, (stay.end_s, stay.way_back_s, stay.function))
         way_back_s = min(way_back_s, max(0.0, stay.start_s - free_s))
         found[previous].travelling_s += way_back_s
         gap_s = max(0.0, stay.start_s - max(stay.ready_s, free_s + way_back_s))

@@ -29,7 +29,8 @@ class StepColumns(msgspec.Struct, frozen=True):
     """The state of some steps. One list per field is smaller than one struct per step.
 
     The lists that the graph does not need can be empty.
-    `before_s` and `after_s` are the overhead on both sides of the function.
+    `before_s` and `after_s` are the overhead on both sides of the function. `receiving_s` and `fetching_s` are those
+    of `Usage`.
     """
 
     row: list[int]
@@ -43,6 +44,8 @@ class StepColumns(msgspec.Struct, frozen=True):
     known_s: list[float | None] = []
     before_s: list[float] = []
     after_s: list[float] = []
+    receiving_s: list[float] = []
+    fetching_s: list[float] = []
 
 
 def step_columns(table: StepTable, rows: Sequence[int] | None = None) -> StepColumns:
@@ -148,4 +151,7 @@ def _of_rows(table: StepTable, columns: Mapping[str, Sequence[Any]], rows: Seque
         # Most are zero, which is shorter as an integer.
         found["before_s"] = [round(each.before_s, 5) or 0 for each in overheads]
         found["after_s"] = [round(each.after_s + each.packing_s, 5) or 0 for each in overheads]
+        usages = list(map(table.usage.get, rows))
+        found["receiving_s"] = [0 if each is None else round(each.receiving_s, 5) or 0 for each in usages]
+        found["fetching_s"] = [0 if each is None else round(each.fetching_s, 5) or 0 for each in usages]
     return StepColumns(list(rows), **found)

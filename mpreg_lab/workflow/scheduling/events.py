@@ -114,6 +114,8 @@ class ReturnedMany(_Event, frozen=True):
     """The output of those that have any."""
     usage: dict[int, Usage] = {}
     """The usage of those that have an overhead."""
+    known_s: Sequence[float] | None = None
+    """When each result would have arrived by itself, without the time for its packing. None: `ended_s`."""
 
 
 class Raised(_Event, frozen=True):

@@ -443,9 +443,11 @@ class RunScheduler:
         table.printed.update(event.printed)  # Before the status, as in `_returned`.
         write(table.started_s, keys, event.started_s)
         write(table.ended_s, keys, event.ended_s)
-        write(table.known_s, keys, event.ended_s)
+        known_s = event.known_s or event.ended_s
+        write(table.known_s, keys, known_s)
         for key, usage in event.usage.items():
             table.set_usage(key, usage)
+            table.known_s[key] = min(now_s, (table.known_s[key] or 0.0) + usage.overhead.packing_s)
         fill(table.status, keys, _DONE)
         for cached in ranges_of(event.cached):
             fill(table.status, cached, StepStatus.CACHED)
@@ -453,7 +455,7 @@ class RunScheduler:
             for column in (table.sent_s, table.started_s, table.ended_s):
                 fill(column, cached, None)
         self.attempts.end_batch(keys)
-        self.record.changed_many(keys, event.ended_s[-1])
+        self.record.changed_many(keys, known_s[-1])
         self._left -= len(keys)
         if self.ended is not None:
             self.ended += [cast("range", keys)] if is_range else keys
@@ -476,8 +478,8 @@ class RunScheduler:
 
     def _return_singly(self, event: ReturnedMany) -> None:
         cached = set(event.cached)
-        for key, started_s, ended_s, value in zip(
-            event.keys, event.started_s, event.ended_s, event.values, strict=True
+        for key, started_s, ended_s, known_s, value in zip(
+            event.keys, event.started_s, event.ended_s, event.known_s or event.ended_s, event.values, strict=True
         ):
             timeout_s = self._steps[key].timeout_s
             if timeout_s is not None and ended_s - started_s > timeout_s and self.attempts.is_current(key, 1):
@@ -488,8 +490,10 @@ class RunScheduler:
                 result = event.load(value)
                 printed = event.printed.get(key, "")
                 usage = event.usage.get(key)
+                if usage is not None:
+                    known_s = min(event.now_s, known_s + usage.overhead.packing_s)
                 self._returned(
-                    Returned(event.now_s, key, 1, started_s, ended_s, result, printed, ended_s, key in cached, usage)
+                    Returned(event.now_s, key, 1, started_s, ended_s, result, printed, known_s, key in cached, usage)
                 )
 
     def _pass_on(self, dependents: Iterable[int], now_s: float, follower: int = -1) -> None:

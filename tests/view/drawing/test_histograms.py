@@ -116,7 +116,7 @@ def test_each_bar_lists_exactly_its_calls():
     for row in (function, *function.nodes):
         for bar in row.bars:
             chosen = CallRange("lookup", edges_s[bar.index], edges_s[bar.index + 1], row.node)
-            assert len(slowest_calls(record.table, 500, chosen)) == bar.count, chosen
+            assert len(slowest_calls(record, 500, chosen)) == bar.count, chosen
 
 
 def test_the_kernel_lists_a_bar_of_a_large_loop_with_the_values_of_its_items():

@@ -259,7 +259,7 @@ GOOD = json.loads(to_json(runs.pipeline(), {}))
         b"\x80\x04K\x01.",
         "nothing",
         "[" * 100_000,
-        json.dumps(GOOD | {"version": 3}),
+        json.dumps(GOOD | {"version": 4}),
         json.dumps(GOOD | {"format": "another"}),
         json.dumps(GOOD | {"steps": [{}]}),
         json.dumps(GOOD | {"status": "lost"}),
