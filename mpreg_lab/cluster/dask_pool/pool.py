@@ -58,7 +58,7 @@ from mpreg_lab.protocol.messages import (
     RemoteResult,
 )
 from mpreg_lab.support.weak_set import WeakSet
-from mpreg_lab.types import POOL, FunctionName, NodeName, RunId, StepName
+from mpreg_lab.types import POOL, ClockTime, FunctionName, NodeName, RunId, StepName
 from mpreg_lab.values.inspection.libraries import unimportable
 from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.values.shared_memory import SHARED_BYTES
@@ -741,7 +741,7 @@ class DaskPool:
         for task in [task for task in self._submitted.values() if task.worker is worker]:
             attempts = task.attempts
             noted = [each for each in crash.outcomes(task.run, {*attempts}) if each.attempt == attempts[each.key]]
-            since_s = prepared_s.get(task.key[2], -math.inf)
+            since_s = ClockTime(prepared_s.get(task.key[2], -math.inf))
             self._take(task, noted, {})
             unstarted = [key for key in task.items if crash.has_not_started(task.run, key, 1, since_s)]
             self._take(task, [CallHandedBack(key, 1, task.number) for key in unstarted], {})

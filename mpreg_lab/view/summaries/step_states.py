@@ -30,7 +30,7 @@ class StepColumns(msgspec.Struct, frozen=True):
 
     The lists that the graph does not need can be empty.
     `before_s` and `after_s` are the overhead on both sides of the function. `receiving_s` and `fetching_s` are those
-    of `Usage`.
+    of `Usage`, and empty if all are zero.
     """
 
     row: list[int]
@@ -152,6 +152,7 @@ def _of_rows(table: StepTable, columns: Mapping[str, Sequence[Any]], rows: Seque
         found["before_s"] = [round(each.before_s, 5) or 0 for each in overheads]
         found["after_s"] = [round(each.after_s + each.packing_s, 5) or 0 for each in overheads]
         usages = list(map(table.usage.get, rows))
-        found["receiving_s"] = [0 if each is None else round(each.receiving_s, 5) or 0 for each in usages]
-        found["fetching_s"] = [0 if each is None else round(each.fetching_s, 5) or 0 for each in usages]
+        if any(each is not None and (each.receiving_s or each.fetching_s) for each in usages):
+            found["receiving_s"] = [0 if each is None else round(each.receiving_s, 5) or 0 for each in usages]
+            found["fetching_s"] = [0 if each is None else round(each.fetching_s, 5) or 0 for each in usages]
     return StepColumns(list(rows), **found)

@@ -100,3 +100,11 @@ test("the time in the queue excludes the way to the node, which is assumed to eq
 
   assert.deepEqual([steps.queued_s, steps.ran_s, steps.travel_s], [[2], [5], [2]]);
 });
+
+test("large values count as transit, and a step of a chain has no way to its node", () => {
+  const times = { row: [0, 1], ready_s: [0, 4], sent_s: [0, 4], started_s: [4, 4], ended_s: [9, 9], known_s: [10, 10] };
+  const steps = mergeSteps(null, { ...times, receiving_s: [2, 0], fetching_s: [5, 0] });
+
+  assert.deepEqual(steps.queued_s, [1, 0]);
+  assert.deepEqual(steps.travel_s, [9, 1]);
+});
