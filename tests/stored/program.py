@@ -383,11 +383,21 @@ def notices():
         run.to_json("written/run.json")
 
 
+def transit():
+    """Export a run whose large result has crossed a slow link. From format 3 of JSON files on."""
+    with LocalCluster({"near": [], "far": []}, transport="ws") as cluster:
+        cluster.register(array)
+        cluster.faults.slow("far", 0.1)
+        cluster.run(Workflow([Step("large", "array", (50_000,), node="far")], returns=["large"])).to_json(
+            "written/run.json"
+        )
+
+
 PARTS = {
     part.__name__: part
     for part in (
         *(values, errors, code, json, failure, cached, maps, ranges, applies, cached_map, loops, pickles),
-        *(iterations, logs, notices),
+        *(iterations, logs, notices, transit),
     )
 }
 

@@ -62,12 +62,12 @@ export function indexScene({ steps, nodes }, plans = steps) {
  * @returns {StepStates}
  */
 export function mergeSteps(base, changes) {
-  const columns = Object.keys(changes).map((name) => {
+  const columns = Object.keys({ ...base, ...changes }).map((name) => {
     /** @type {unknown[]} */
     const column = [];
     for (const part of [base, changes]) {
       part?.row.forEach((row, i) => {
-        column[row] = part[/** @type {keyof StepColumns} */ (name)][i] ?? null;
+        column[row] = part[/** @type {keyof StepColumns} */ (name)]?.[i] ?? null;
       });
     }
     return [name, column];

@@ -30,7 +30,7 @@ class StepColumns(msgspec.Struct, frozen=True):
 
     The lists that the graph does not need can be empty.
     `before_s` and `after_s` are the overhead on both sides of the function. `receiving_s` and `fetching_s` are those
-    of `Usage`, and empty if all are zero.
+    of `Usage`, and left out if all are zero.
     """
 
     row: list[int]
@@ -44,8 +44,8 @@ class StepColumns(msgspec.Struct, frozen=True):
     known_s: list[float | None] = []
     before_s: list[float] = []
     after_s: list[float] = []
-    receiving_s: list[float] = []
-    fetching_s: list[float] = []
+    receiving_s: list[float] | msgspec.UnsetType = msgspec.UNSET
+    fetching_s: list[float] | msgspec.UnsetType = msgspec.UNSET
 
 
 def step_columns(table: StepTable, rows: Sequence[int] | None = None) -> StepColumns:
