@@ -165,7 +165,7 @@ def test_a_slow_link_is_transit_of_the_caller(lab: Lab):
     view = lab.output(1).locator(".mpreg-run")
 
     view.get_by_role("tab", name="Latency").click()
-    rows = view.locator(".mpreg-waited")
+    rows = view.locator(".mpreg-caller")
     expect(rows.locator(".mpreg-lane-name")).to_have_text(["look_up", "score"])
     expect(rows.first).to_contain_text(re.compile("on far: .* in transit .* in the function"))
 

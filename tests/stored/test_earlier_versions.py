@@ -250,3 +250,10 @@ def test_notices_and_processors_load_from_a_store_and_a_json_file(tmp_path):
             usage = run.record.steps["rows"].usage
             assert [(notice.kind, notice.values) for notice in run.notices] == [("lost change", ("rows",))]
             assert (usage.processors, usage.overhead.packing_s) == (2, 0.0238820750018931)
+
+
+def test_the_transit_of_a_large_result_loads_from_a_json_file():
+    step = Run.from_json((FIXTURES / "json-3" / "run.json").read_bytes()).record.steps["large"]
+
+    assert (step.usage.receiving_s, step.usage.fetching_s) == (0.20844906999991508, 0.20946309900000415)
+    assert step.latency_s == pytest.approx(step.known_s + step.usage.fetching_s - step.ready_s)

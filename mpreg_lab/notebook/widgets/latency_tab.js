@@ -461,12 +461,14 @@ function createWaits({ waits, wait_parts, columns }, isByNode) {
   if (!waits?.length) return [];
   const bars = waits.flatMap((bar) => [bar, ...(isByNode && bar.nodes.length > 1 ? bar.nodes : [])]);
   const max_s = Math.max(...bars.map((bar) => bar.mean_s));
+  /** @param {string} sum Lines break only between its terms. */
+  const terms = (sum) => sum.split(/ (?=\+ )/).flatMap((term) => [element("span", {}, term), " "]);
   /** @param {WaitBar} bar */
   const createRow = ({ name, parts, text, numbers, nodes }) =>
     latencyRow(
-      `mpreg-waited${nodes.length ? "" : " mpreg-waited-on-node"}`,
+      `mpreg-caller${nodes.length ? "" : " mpreg-caller-on-node"}`,
       laneName(name || "no node"),
-      element("div", {}, createStack(parts, max_s), element("div", { class: "mpreg-waited-parts" }, text)),
+      element("div", {}, createStack(parts, max_s), element("div", { class: "mpreg-caller-parts" }, ...terms(text))),
       createNumbers(columns, numbers),
     );
   const headings = latencyRow(
