@@ -222,7 +222,7 @@ def test_a_fan_out_is_a_table_and_its_latency_reads_at_a_glance(lab: Lab, tmp_pa
     texts = chart.locator(".mpreg-lane-name, .mpreg-share-text, .mpreg-name")
     assert texts.evaluate_all("all => all.every((each) => each.scrollWidth <= each.clientWidth)")
     percentage, phase = re.search(r"(\d+)% ([a-z ]+)", chart.locator(".mpreg-share-text").first.inner_text()).groups()
-    bar = chart.locator(".mpreg-stack").first
+    bar = chart.locator(".mpreg-phases .mpreg-stack").first
     widths = dict(bar.locator("i").evaluate_all("all => all.map((i) => [i.title.split(':')[0], i.offsetWidth])"))
     assert 100 * widths[phase] / sum(widths.values()) == pytest.approx(int(percentage), abs=3)
     assert widths.keys() <= set(chart.locator(".mpreg-section .mpreg-legend span").all_inner_texts())

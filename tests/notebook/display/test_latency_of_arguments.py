@@ -7,8 +7,8 @@ from mpreg_lab.view.drawing.latency_svg import latency_svg
 from mpreg_lab.view.summaries.call_times import CallRange, slowest_calls
 from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.workflow.record import MEASURED_S, RunRecord
-from tests.notebook.test_cell_views import cell  # noqa: F401
-from tests.notebook.test_magics import run, shell  # noqa: F401
+from tests.notebook.display.test_cell_views import cell  # noqa: F401
+from tests.notebook.magics.test_magics import run, shell  # noqa: F401
 
 SET_UP = "import statistics\ndef load(): return [1, 2, 4]\ndef show(value, n=0): return str(value)"
 ARGUMENT = "statistics.stdev(rows)"
