@@ -109,7 +109,13 @@ class RoutingError(MpregError, LookupError):
 
 
 class UnknownFunctionError(RoutingError):
-    """No node of the cluster has a function of that name."""
+    """No node of the cluster has a function of that name.
+
+    Attributes:
+        gone_nodes: The nodes that had it, and are dead, stopped or cut off.
+    """
+
+    gone_nodes: tuple[str, ...] = ()
 
 
 class RunError(MpregError):

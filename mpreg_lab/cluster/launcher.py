@@ -90,6 +90,12 @@ def _authkey() -> Secret:
     return Secret(multiprocessing.current_process().authkey.hex())
 
 
+_REUNITE_S = 5.0
+_REUNITE_CHECK_S = 0.01
+_CHECKS_PER_PROBE = 25
+"""A probe can be lost, on a link that drops frames or in a connection that was being opened."""
+
+
 class Handle(Protocol):
     """A launched node. Must be used on the launcher's loop, except for `member`, `alive` and `log`.
 
@@ -287,6 +293,26 @@ class Launcher(Protocol):
         """Apply the current network faults to all nodes, and wait until the connections that they cut are closed."""
         faults = self.network.network_faults
         await asyncio.gather(self.network.settled(), *(handle.apply_faults(faults) for handle in self.alive))
+
+    async def reunite(self, names: Collection[str]) -> None:
+        """Wait a few seconds at most until the nodes of this process reach these nodes, whose links were healed.
+
+        Nodes that have ended or are paused, and those behind a link that is still cut, are not waited for.
+        """
+        for turn in range(int(_REUNITE_S / _REUNITE_CHECK_S)):
+            others = [handle.spec.name for handle in self.alive if handle.spec.name in names and not handle.paused]
+            apart = [
+                (node, other)
+                for node in self.nodes_here
+                for other in others
+                if other != node.name and self.network.is_open(node.name, other) and not node.peers.reaches(other)
+            ]
+            if not apart:
+                return
+            if not turn % _CHECKS_PER_PROBE:
+                for node, other in apart:
+                    node.peers.probe(other)
+            await asyncio.sleep(_REUNITE_CHECK_S)
 
     def note_pause(self, handle: Handle) -> None:
         """Let the cluster detect that a node was paused."""

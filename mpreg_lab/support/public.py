@@ -127,6 +127,7 @@ MEMBERS = {
     # Errors
     "errors.MpregError": "step",
     "errors.CycleError": "steps",
+    "errors.UnknownFunctionError": "gone_nodes",
     "errors.NotationError": "column end_column line text",
     "errors.RemoteError": "type_name",
     "errors.RunError": "run",

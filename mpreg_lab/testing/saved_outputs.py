@@ -40,6 +40,7 @@ PATTERNS = {
     r"replaced by (?:'<left out>'|&#x27;&lt;left out&gt;&#x27;)": "left out",
     r" \(sent function\)(?= on node )": "",
     r"Node \S+ had it, but is gone\. ": "",
+    r"\. Nodes? \S+(?:, \S+)* could run it, but \w+ dead, stopped or cut off\. .*?its (?:links|connection)": "",
     r"\b(?:line \d+|lines [\d, ]+(?: are one step, which)?)(?= has (?:left a fig|a cached|changed a copy)|: in Py)": "",
     r"(belongs to a workflow cell, and is not a variable\.) To use it, .*": r"\1",
     r"(characters\. To see all output): .*": r"\1",

@@ -105,7 +105,8 @@ class StatusSummary:
         node, look = self.nodes[name], self.looks[name]
         match look:
             case NodeState.SUSPECTED:
-                return f"suspected by {_few(self.status.thinking(name, *_DOUBTS))}"
+                doubters = self.status.thinking(name, *_DOUBTS)
+                return f"suspected by {_few([each for each in doubters if self.looks[each] is not NodeState.LOST])}"
             case NodeState.LOST:
                 return f"lost by {_few(self.status.thinking(name, Belief.LOST))}"
             case NodeState.SLOW:

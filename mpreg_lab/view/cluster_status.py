@@ -43,7 +43,7 @@ class NodeState(StrEnum):
     SLOW = "slow"
     """All its links are slow. Only views distinguish this from UP."""
     SUSPECTED = "suspected"
-    """At least one other node suspects it or considers it lost."""
+    """At least one other node, which is not lost itself, suspects it or considers it lost."""
     LOST = "lost"
     """More than half of the other nodes consider it lost. It may still be running on the other side of a partition."""
     PAUSED = "paused"
@@ -158,6 +158,19 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     def states(self) -> dict[NodeName, NodeState]:
         """The state of each node. The knowledge of the launcher takes precedence over the views of other nodes."""
         judges = [node for node in self.nodes if node.speaks]
+        states = self._states(judges)
+        if NodeState.LOST not in states.values():
+            return states
+        # A node that is cut off suspects all others, which says nothing about them.
+        doubts = {Belief.SUSPECTED, Belief.LOST}
+        trusted = [judge for judge in judges if states[judge.name] is not NodeState.LOST]
+        for node in self.nodes:
+            is_doubted = any(judge.beliefs.get(node.name) in doubts for judge in trusted)
+            if states[node.name] is NodeState.SUSPECTED and not is_doubted:
+                states[node.name] = _state(node, [])
+        return states
+
+    def _states(self, judges: list[NodeStatus]) -> dict[NodeName, NodeState]:
         return {
             node.name: _state(node, [judge.beliefs.get(node.name) for judge in judges if judge is not node])
             for node in self.nodes

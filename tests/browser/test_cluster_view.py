@@ -103,7 +103,7 @@ def test_nodes_and_links_are_shown_and_changed_by_mouse_and_keyboard(lab: Lab):
     lab.page.keyboard.press("Escape")
 
     assert lab.run_cell(2)
-    expect(headline(lab)).to_contain_text("4 suspected, 1 lost")
+    expect(headline(lab)).to_contain_text("4 up, 1 lost")
     expect(view(lab)).to_contain_text("3 steps running")
     lab.screenshot("cluster_partition", view(lab))
     dark(lab)

@@ -288,3 +288,20 @@ def test_the_picture_is_in_the_html():
 
     assert found is not None
     assert base64.b64decode(found[1]).decode() == cluster_svg(three())
+
+
+def test_a_node_that_only_a_lost_node_suspects_is_up():
+    alone = node("d", beliefs={"a": Belief.LOST, "b": Belief.SUSPECTED, "c": Belief.LOST})
+    others = [node(name, beliefs={"d": Belief.LOST}) for name in "bc"]
+    doubter = node("a", beliefs={"c": Belief.SUSPECTED, "d": Belief.LOST})
+
+    summary = StatusSummary(status(doubter, *others, alone))
+
+    assert summary.status.states == {"a": "up", "b": "up", "c": "suspected", "d": "lost"}
+    assert summary.line("c") == "suspected by a"
+
+
+def test_both_halves_of_an_even_partition_are_lost():
+    halves = [node("a", beliefs={"b": Belief.LOST}), node("b", beliefs={"a": Belief.LOST})]
+
+    assert status(*halves).states == {"a": "lost", "b": "lost"}

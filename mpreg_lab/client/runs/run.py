@@ -869,12 +869,13 @@ class Run(SavedRun):
 
     def _suggest_function(self, error: Exception) -> None:
         """Name the function of the notebook that the user meant. The nodes only know those that they have received."""
-        if not isinstance(error, UnknownFunctionError):
+        if not isinstance(error, UnknownFunctionError) or error.gone_nodes:
             return
         key = self._plan.keys.get(StepName(error.step or ""), -1)
         wanted = "" if key < 0 else self.record.table.functions[key]
         program = [name for name, value in vars(sys.modules["__main__"]).copy().items() if callable(value)]
-        hint = did_you_mean(wanted, [name for name in program if self._owner.function(FunctionName(name))], "")
+        others = [name for name in program if name != wanted and self._owner.function(FunctionName(name))]
+        hint = did_you_mean(wanted, others, "")
         if hint.endswith("?"):
             error.args = (unknown_function(error.step or "", wanted, hint),)
         elif self.can_define and self._owner.function(FunctionName(wanted)) is None:

@@ -187,6 +187,10 @@ class ClusterPeers:
         """Probe a node immediately, because it may have stopped answering."""
         self._gossip.ask(name)
 
+    def reaches(self, name: NodeName) -> bool:
+        """Whether a node is a member that this one neither suspects nor has found unreachable."""
+        return Belief(name, NodeState.ALIVE) in self.beliefs and self._link_monitor.reaches(name)
+
     def process_ended(self, member: Member) -> None:
         """Mark a node as lost immediately, because its process has ended."""
         self._gossip.ended(member.name, member.generation, NodeState.LOST)
