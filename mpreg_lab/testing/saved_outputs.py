@@ -36,6 +36,8 @@ PATTERNS = {
     r"( on node (?:'|&#x27;)node-)\d+": r"\1",
     r'<span data-rounded="([^"]*)">[^<]*</span>': r"\1",
     FIRST_LINE: r"\1",
+    # Comparisons of earlier releases lack it.
+    r"( in both(?:, [\d,]+ [a-z ]+)*); [\d,]+ results? changed": r"\1",
     # Messages whose words have changed.
     r"replaced by (?:'<left out>'|&#x27;&lt;left out&gt;&#x27;)": "left out",
     r" \(sent function\)(?= on node )": "",

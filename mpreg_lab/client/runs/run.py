@@ -81,7 +81,7 @@ from .failed_items import debug_note, set_note
 from .rerun import Rerun, warn_if_outdated
 from .reuse import Origins, Reuse
 from .run_errors import RunErrors
-from .run_results import RunResults, Taken
+from .run_results import RunResults, Taken, is_modified
 from .run_review import RunReview
 from .saved_run import SavedRun, Unavailable
 from .stuck import NotedWait
@@ -256,6 +256,19 @@ class Run(SavedRun):
             return payload.copy() if payload is not None and self._is_large(payload) else self._result(step)
         except Exception as error:  # noqa: BLE001  # a view must appear, also if the step has failed when it ran again
             return Unavailable(error)
+
+    def _names_to_compare(self) -> Iterable[str]:
+        # Also those that the caller has fetched, such as the variables that a cell assigns.
+        payloads, cell = self._arrived.payloads, self.record.cell
+        fetched = [StepName(name) for name in tuple(self.taken) if isinstance(name, str)]
+        fetched += [name for name in tuple(payloads) if not name.endswith("]")]
+        fetched = [name for name in fetched if cell is None or name.isidentifier() or not cell.is_helper(name)]
+        here = [name for name in fetched if name in payloads or all(map(payloads.__contains__, self._steps_of(name)))]
+        return dict.fromkeys([*self._names_here(), *[name for name in here if not name.endswith("]")]])
+
+    def _is_modified(self, name: str) -> bool:
+        names = {name, *self._steps_of(StepName(name))}.intersection(self.taken)
+        return any(is_modified(self._item(each), self.taken[each]) for each in names)
 
     def _assigned_part(self, step: StepName) -> Payload | None:
         """Return the variable of the notebook for a result that takes long to load. It must not be modified."""

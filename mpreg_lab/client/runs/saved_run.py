@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import warnings
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import copy_context
 from decimal import Decimal
 from os import PathLike
@@ -296,14 +296,29 @@ class SavedRun:
     def compare(self, other: SavedRun) -> Comparison:
         """Compare this run with another one: steps that are slower or faster, added or removed, or have another status.
 
+        The results that both runs have returned are compared too: see `changed_results`.
+
         Raises:
             TypeError: If `other` is not a run.
         """
-        from mpreg_lab.view.reports.compare import Comparison
+        from mpreg_lab.view.reports.compare import NOT_KEPT, Comparison
 
         if not isinstance(other, SavedRun):
             raise TypeError(f"expected a run to compare with, not {type(other).__name__}")
-        return Comparison(by_lines(self.record), by_lines(other.record))
+
+        def as_returned(run: SavedRun, name: str) -> Any:
+            value = run._shown(name)
+            is_kept = not isinstance(value, Unavailable) and not run._is_modified(name)
+            if is_kept and type(value) is list:  # That of a fan-out can have gaps.
+                is_kept = not any(isinstance(item, Unavailable) for item in value)
+            return value if is_kept else NOT_KEPT
+
+        def results() -> Iterator[tuple[str, Any, Any]]:
+            others = set(other._names_to_compare())
+            for name in filter(others.__contains__, self._names_to_compare()):
+                yield str(name), as_returned(other, name), as_returned(self, name)
+
+        return Comparison(by_lines(self.record), by_lines(other.record), results)
 
     # --- debugging ---
 
@@ -559,6 +574,14 @@ class SavedRun:
 
     def _shown(self, name: str) -> Any:
         return self._results[name]
+
+    def _names_to_compare(self) -> Iterable[str]:
+        """Return the steps and fan-outs whose results `compare` reads. It fetches and computes none."""
+        return self._names_here()
+
+    def _is_modified(self, name: str) -> bool:
+        """Whether the caller may have modified a result since the run has returned it."""
+        return False
 
     def _fan_out(self, name: str) -> Group:
         name = self.record.known(name)

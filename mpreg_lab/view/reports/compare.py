@@ -3,21 +3,31 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cached_property
+from heapq import nlargest
 from html import escape
+from numbers import Number
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from mpreg_lab.errors import require
-from mpreg_lab.types import FunctionName, StepName
+from mpreg_lab.types import ATOMS, FunctionName, StepName
+from mpreg_lab.values.comparing.differing_parts import DifferingPart, first_difference
+from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.view.drawing.charts import INK, LEFT, ROW, WIDTH, Chart
 from mpreg_lab.view.drawing.graph import EDGE
 from mpreg_lab.view.formats.style import MARK, counted, duration, line, listed
-from mpreg_lab.view.formats.values import data_uri
+from mpreg_lab.view.formats.values import ShownResult, data_uri
+from mpreg_lab.view.summaries.cell_lines import variable_of, visible_results
 from mpreg_lab.view.summaries.tables import data_frame
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
+from mpreg_lab.workflow.steps.masking import Mask
+from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.text import whole
 
-from .html import html_table, timing, without_math
+from .html import added_part, html_table, timing, without_math
 
 if TYPE_CHECKING:
     from pandas import DataFrame
@@ -27,12 +37,25 @@ MOST = 40
 _MIN_DIFFERENCE_S = 0.001
 _MIN_DIFFERENCE_SHARE = 0.1
 """Smaller differences are ignored as noise, in seconds and as a share of the longer time."""
+_FEWEST_FOR_SCATTER = 5
+"""The differences of fewer calls of a function do not show how much its times scatter."""
+_MANY_FOR_SCATTER = 10
+"""From so many calls on, one of them may have truly changed without counting as scatter."""
+_SCATTER_FACTOR = 2
+"""A change must be this multiple of the scatter."""
+_MOST_RESULTS = 20
+NOT_KEPT: Any = object()
+"""Stands for a result that a run no longer has as it was returned."""
 _COLOURS = {"slower": "#d55e00", "faster": "#0072b2", "same": EDGE}
 """The position of the dot relative to the ring shows the same information."""
 
 
 class StepPair(NamedTuple):
-    """A step in both runs. Values are None if the run does not have the step, or the step did not run."""
+    """A step in both runs. Values are None if the run does not have the step, or the step did not run.
+
+    Attributes:
+        scatter_s: How far other calls of its function have moved in the opposite direction. 0: there are too few.
+    """
 
     name: StepName
     function: FunctionName
@@ -40,6 +63,7 @@ class StepPair(NamedTuple):
     other_status: StepStatus | None
     ran_s: float | None
     other_ran_s: float | None
+    scatter_s: float = 0.0
 
     @property
     def difference_s(self) -> float | None:
@@ -55,7 +79,8 @@ class StepPair(NamedTuple):
     def change(self) -> Literal["slower", "faster", "same"]:
         """How the run time has changed. Noise, and steps with a different final status, are ignored."""
         difference_s, longer_s = self.difference_s or 0.0, max(self.ran_s or 0.0, self.other_ran_s or 0.0)
-        if self.changed or abs(difference_s) < max(_MIN_DIFFERENCE_S, _MIN_DIFFERENCE_SHARE * longer_s):
+        least_s = max(_MIN_DIFFERENCE_S, _MIN_DIFFERENCE_SHARE * longer_s, _SCATTER_FACTOR * self.scatter_s)
+        if self.changed or abs(difference_s) < least_s:
             return "same"
         return "slower" if difference_s > 0 else "faster"
 
@@ -63,13 +88,20 @@ class StepPair(NamedTuple):
 class Comparison:
     """The comparison of a run with another one. Steps are matched by name.
 
+    Args:
+        results: Returns the two results of each name that both runs have returned: that of the other run first. It is
+            called when they are first needed, because results can be large.
+
     Attributes:
         pairs: The steps of this run in order, followed by those that only the other run has.
     """
 
-    def __init__(self, record: RunRecord, other: RunRecord) -> None:
+    def __init__(
+        self, record: RunRecord, other: RunRecord, results: Callable[[], Iterable[tuple[str, Any, Any]]] = tuple
+    ) -> None:
         names = dict.fromkeys([*record.steps, *other.steps])
-        self.pairs = tuple(_pair(record.steps.get(name), other.steps.get(name)) for name in names)
+        self.pairs = _with_scatter([_pair(record.steps.get(name), other.steps.get(name)) for name in names])
+        self._records, self._results = (record, other), results
         self._took_s = record.duration_s, other.duration_s
         self._ran_s = _running_s(record), _running_s(other)
 
@@ -97,6 +129,31 @@ class Comparison:
     def changed(self) -> dict[str, tuple[str, str]]:
         """Steps with a different final status, as (status in the other run, status in this run)."""
         return {str(pair.name): (str(pair.other_status), str(pair.status)) for pair in self.pairs if pair.changed}
+
+    @property
+    def changed_results(self) -> dict[str, DifferingPart]:
+        """The returned results that differ, each with the `path`, `old` and `new` of its first differing part."""
+        return {name: part for name, part in self._differences.items() if part is not None}
+
+    @property
+    def uncompared_results(self) -> tuple[str, ...]:
+        """Results that may differ: one of them was modified or is no longer available, or they cannot be compared."""
+        return tuple([name for name, part in self._differences.items() if part is None])
+
+    @cached_property
+    def _differences(self) -> dict[str, DifferingPart | None]:
+        """The results that are not known to be equal. None: they are not known to differ either."""
+        found: dict[str, DifferingPart | None] = {}
+        for name, old, new in self._results():
+            try:
+                if any(value is NOT_KEPT or isinstance(value, ShownResult) for value in (old, new)):
+                    found[name] = None
+                elif (part := first_difference(old, new)) is not None:
+                    is_unknown = type(part.old) is type(part.new) and fingerprint(part.new).unknown
+                    found[name] = None if is_unknown else part
+            except Exception:  # noqa: BLE001  # It compares objects of the user.
+                found[name] = None
+        return found
 
     @property
     def difference_s(self) -> float | None:
@@ -161,7 +218,8 @@ class Comparison:
         both = len(self.pairs) - len(self.added) - len(self.gone)
         named = (("added", self.added), ("gone", self.gone), ("with another status", self.changed))
         parts = [f"{both:,} in both", *(f"{len(steps):,} {name}" for name, steps in named if steps)]
-        return f"Comparison({counted(len(self.pairs), 'step')}: {', '.join(parts)})"
+        results = f"; {counted(len(self.changed_results), 'result')} changed" if self.changed_results else ""
+        return f"Comparison({counted(len(self.pairs), 'step')}: {', '.join(parts)}{results})"
 
     def _repr_html_(self) -> str:
         """Return tables and a figure. Times are marked, so that comparisons of notebook outputs can ignore them."""
@@ -170,6 +228,8 @@ class Comparison:
         parts += [_named("Only in this run", self.added), _named("Only in the other run", self.gone)]
         if changed := [pair for pair in self.pairs if pair.changed]:
             parts.append(html_table(("Step", "State", "In the other run"), map(_states, changed), ["left"] * 3))
+        if self._differences:
+            parts.append(added_part(self._results_html()))
         if timed := self._timed():
             picture = data_uri(self.to_svg())
             parts.append(f'<div><img class="mpreg-timing" alt="Times of the steps in both runs" src="{picture}"></div>')
@@ -177,6 +237,21 @@ class Comparison:
             rows = html_table(columns, map(_times, timed[:200]), align, heads=["left"] * 4)
             parts.append(f"<details><summary>Steps</summary>{rows}</details>")
         return f'<div class="mpreg-comparison">{without_math("".join(parts))}</div>'
+
+    def _results_html(self) -> str:
+        record, _ = self._records
+        changed = self.changed_results
+        # Values that a cell only assigns can be secrets, which its view keeps out of the notebook too.
+        shown: Mapping[str, object] = changed
+        for each in self._records:
+            shown = visible_results(each, shown, has_output=False)
+        rows = [
+            _changed_result(variable_of(record, name), part if name in shown else None)
+            for name, part in list(changed.items())[:_MOST_RESULTS]
+        ]
+        table = html_table(("Changed result", "In this run", "In the other run"), rows, ["left"] * 3) if rows else ""
+        uncompared = [variable_of(record, name) for name in self.uncompared_results]
+        return table + _named("Results that cannot be compared", uncompared)
 
     def _with_change(self, change: str) -> dict[str, float]:
         found = {str(pair.name): pair.difference_s or 0.0 for pair in self.pairs if pair.change == change}
@@ -196,6 +271,55 @@ def _pair(step: StepRecord | None, other: StepRecord | None) -> StepPair:
     return StepPair(either.name, either.plan.function, status, other_status, ran_s, other_ran_s)
 
 
+def _with_scatter(pairs: list[StepPair]) -> tuple[StepPair, ...]:
+    """Add the scatter to the steps of each function.
+
+    Chance makes as many calls slower as faster, and by as much. So the calls that have become faster show how much
+    slower one can be by chance, and the other way round. That holds however much the items differ from each other.
+    """
+    groups: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
+    for position, pair in enumerate(pairs):
+        if pair.difference_s is not None and not pair.changed:
+            fan_out = line_of(pair.name)
+            groups[pair.function, "" if fan_out == pair.name else fan_out].append(position)
+    for positions in groups.values():
+        if len(positions) < _FEWEST_FOR_SCATTER:
+            continue
+        differences_s = [pairs[position].difference_s or 0.0 for position in positions]
+        rank = 2 if len(positions) >= _MANY_FOR_SCATTER else 1
+        up_s = max(0.0, nlargest(rank, differences_s)[-1])
+        down_s = max(0.0, nlargest(rank, [-each_s for each_s in differences_s])[-1])
+        for position, difference_s in zip(positions, differences_s, strict=True):
+            pairs[position] = pairs[position]._replace(scatter_s=down_s if difference_s > 0 else up_s)
+    return tuple(pairs)
+
+
+def _changed_result(name: str, part: DifferingPart | None) -> list[str]:
+    """Return the cells of a result. Without a part, its values are withheld."""
+    if part is None:
+        return [escape(line(name, 60)), "", ""]
+    place = name + part.path
+    keys = re.findall(r"\w+", place)
+    new, old = _value_text(part.new, keys), _value_text(part.old, keys)
+    if new == old:
+        new, old = f"another {new}", old
+    return [escape(line(place, 60)), escape(new), escape(old)]
+
+
+def _value_text(value: Any, names: Sequence[str]) -> str:
+    """Describe a part of a result, without what is a secret under one of the names on its path."""
+    kind = type(value)
+    if kind in (list, tuple, dict, set):
+        return f"{kind.__name__} of {counted(len(value), 'item')}"
+    is_number = isinstance(value, Number)
+    if not is_number and kind not in ATOMS:
+        return kind.__name__
+    mask = Mask()
+    for name in names:
+        value = mask(value, name)
+    return line(str(value) if is_number else repr(value), 80)
+
+
 def _running_s(record: RunRecord) -> float:
     return math.fsum(step.ran_s or 0.0 for step in record.steps.values())
 
@@ -212,7 +336,7 @@ def _total(what: str, seconds: float | None, other: float | None) -> str:
     return f"<div>{timing(told)}</div>"
 
 
-def _named(head: str, steps: Sequence[StepName]) -> str:
+def _named(head: str, steps: Sequence[str]) -> str:
     if not steps:
         return ""
     return f"<div>{head}: {escape(listed((line(name, 60) for name in steps), 20, 'step'))}</div>"

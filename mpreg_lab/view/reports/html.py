@@ -228,7 +228,7 @@ def alerts_html(found: Sequence[Alert]) -> str:
         f'<div class="mpreg-alert" style="{_WARNING}" title="{escape(each.details)}">{mark} {escape(each.text)}</div>'
         for each in found
     )
-    return _added("".join(lines)) if found else ""
+    return added_part("".join(lines)) if found else ""
 
 
 def timing(text: str) -> str:
@@ -248,7 +248,7 @@ def notebook_html(record: NotebookRecord, pictures: Mapping[RunRecord, str]) -> 
         summary = ", ".join(filter(None, (f"{title}: {cell.state}", cell.outdated)))
         parts.append(_folded(summary, pictures.get(cell.record, "")) if cell.record is not None else "")
     return single_line(
-        f'<div class="mpreg-run-static">{_added(without_math("".join(parts)))}{HIDE_WIDGET_ERRORS}</div>'
+        f'<div class="mpreg-run-static">{added_part(without_math("".join(parts)))}{HIDE_WIDGET_ERRORS}</div>'
     )
 
 
@@ -329,7 +329,7 @@ def _shown(name: str, value: object, *, rich: bool, has_additions: bool) -> str:
     return _result(name, preview, spreads=spreads, rounded=rounded) + _pictures(name, value)
 
 
-def _added(html: str) -> str:
+def added_part(html: str) -> str:
     """Mark a part that nbval does not compare. Such parts cannot be nested."""
     return f'<section class="mpreg-added">{html}</section>'
 
@@ -343,7 +343,7 @@ def _variables(saved: SavedVariables) -> str:
     )
     table = html_table(("Variable", "Type", "Size"), rows, ["left", "left", "right"]) + _more(saved.omitted, "variable")
     count = len(saved.variables) + saved.omitted
-    return _added(table if count <= _UNSCROLLED else _folded(counted(count, "variable"), table))
+    return added_part(table if count <= _UNSCROLLED else _folded(counted(count, "variable"), table))
 
 
 def _lack(status: StepStatus) -> str:
@@ -356,14 +356,14 @@ def _sweep(name: str, chart: SweepChart | None, *, has_title: bool = False) -> s
         return ""
     title = f'<div style="margin-top:8px"><b>{escape(line(name))}</b></div>' if has_title else ""
     told = escape(f"{line(name)}: {chart.title}. {chart.summary} {chart.note}".strip())
-    return _added(f'{title}<img alt="{told}" src="{data_uri(sweep_svg(chart))}">')
+    return added_part(f'{title}<img alt="{told}" src="{data_uri(sweep_svg(chart))}">')
 
 
 def _unplotted(names: Sequence[str], *, is_report: bool) -> str:
     if not names:
         return ""
     remedy = "" if is_report else " The tab Results and run.to_html() have it."
-    return _added(f"<small>The chart of {escape(listed(names, 8))} would take too long to save.{remedy}</small>")
+    return added_part(f"<small>The chart of {escape(listed(names, 8))} would take too long to save.{remedy}</small>")
 
 
 def _spread(spread: Spread | None) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import re
 from typing import Any
 from xml.etree import ElementTree
@@ -132,3 +133,53 @@ def test_a_comparison_can_be_displayed_as_a_figure():
 
     assert figure._repr_png_()[0].startswith(b"\x89PNG")
     assert repr(figure) == "RunFigure(comparison, 5 steps)"
+
+
+def compared(after_s: list[float], before_s: list[float]) -> Comparison:
+    """Compare two runs in which the calls of one function took these times."""
+    records = runs.fan(len(after_s)), runs.fan(len(after_s))
+    for record, times_s in zip(records, (after_s, before_s), strict=True):
+        for name, ran_s in zip(record.groups[0].steps, times_s, strict=True):
+            write(record, name, started_s=0.0, ended_s=ran_s)
+    return Comparison(*records)
+
+
+def test_two_draws_of_one_distribution_differ_in_hardly_any_step():
+    chance = random.Random(1)
+    draws = {
+        "uniform": lambda: chance.uniform(0.01, 0.1),
+        "exponential": lambda: chance.expovariate(20),
+        "lognormal": lambda: chance.lognormvariate(-3, 1),
+        "a tenth is slow": lambda: chance.uniform(0.01, 0.02) + (chance.random() < 0.1),
+    }
+    for name, draw in draws.items():
+        found = compared([draw() for _ in range(200)], [draw() for _ in range(200)])
+
+        assert len(found.slower) + len(found.faster) <= 4, name
+
+
+def test_changes_beyond_the_scatter_are_found_however_much_the_items_differ():
+    chance = random.Random(1)
+    before_s = [0.01 * (1 + item) for item in range(100)]
+    after_s = [each_s * chance.uniform(0.8, 1.2) for each_s in before_s]
+    after_s[7] += 2
+    before_s[9] += 5
+
+    found = compared(after_s, before_s)
+
+    assert (list(found.slower), list(found.faster)) == (["scores[7]"], ["scores[9]"])
+    assert len(compared([2 * each_s for each_s in after_s], after_s).slower) == 100
+
+
+@pytest.mark.parametrize(
+    ("differences_s", "slower"),
+    [
+        ([0.9, -0.5, 0, 0], 1),  # Four calls show no scatter.
+        ([0.9, -0.5, 0, 0, 0], 0),
+        ([1.1, -0.5, 0, 0, 0], 1),
+        ([0.9, -0.5, *[0] * 7], 0),
+        ([0.9, -0.5, *[0] * 8], 1),  # Among ten, one may have truly changed.
+    ],
+)
+def test_the_scatter_needs_enough_calls_and_a_change_must_be_twice_as_large(differences_s, slower):
+    assert len(compared([1.0 + each_s for each_s in differences_s], [1.0] * len(differences_s)).slower) == slower
