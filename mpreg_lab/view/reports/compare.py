@@ -14,12 +14,10 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from mpreg_lab.errors import require
 from mpreg_lab.types import ATOMS, FunctionName, StepName
-from mpreg_lab.values.comparing.differing_parts import DifferingPart, first_difference
-from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.view.drawing.charts import INK, LEFT, ROW, WIDTH, Chart
 from mpreg_lab.view.drawing.graph import EDGE
 from mpreg_lab.view.formats.style import MARK, counted, duration, line, listed
-from mpreg_lab.view.formats.values import ShownResult, data_uri
+from mpreg_lab.view.formats.values import data_uri
 from mpreg_lab.view.summaries.cell_lines import variable_of, visible_results
 from mpreg_lab.view.summaries.tables import data_frame
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
@@ -44,8 +42,6 @@ _MANY_FOR_SCATTER = 10
 _SCATTER_FACTOR = 2
 """A change must be this multiple of the scatter."""
 _MOST_RESULTS = 20
-NOT_KEPT: Any = object()
-"""Stands for a result that a run no longer has as it was returned."""
 _COLOURS = {"slower": "#d55e00", "faster": "#0072b2", "same": EDGE}
 """The position of the dot relative to the ring shows the same information."""
 
@@ -85,11 +81,23 @@ class StepPair(NamedTuple):
         return "slower" if difference_s > 0 else "faster"
 
 
+class ChangedResult(NamedTuple):
+    """The first part of a result that differs.
+
+    Attributes:
+        path: Such as `['noise'][3]`. Empty for the result itself.
+    """
+
+    path: str
+    old: Any
+    new: Any
+
+
 class Comparison:
     """The comparison of a run with another one. Steps are matched by name.
 
     Args:
-        results: Returns the two results of each name that both runs have returned: that of the other run first. It is
+        results: Returns the results that are not known to be equal. None: they are not known to differ either. It is
             called when they are first needed, because results can be large.
 
     Attributes:
@@ -97,7 +105,7 @@ class Comparison:
     """
 
     def __init__(
-        self, record: RunRecord, other: RunRecord, results: Callable[[], Iterable[tuple[str, Any, Any]]] = tuple
+        self, record: RunRecord, other: RunRecord, results: Callable[[], dict[str, ChangedResult | None]] = dict
     ) -> None:
         names = dict.fromkeys([*record.steps, *other.steps])
         self.pairs = _with_scatter([_pair(record.steps.get(name), other.steps.get(name)) for name in names])
@@ -131,7 +139,7 @@ class Comparison:
         return {str(pair.name): (str(pair.other_status), str(pair.status)) for pair in self.pairs if pair.changed}
 
     @property
-    def changed_results(self) -> dict[str, DifferingPart]:
+    def changed_results(self) -> dict[str, ChangedResult]:
         """The returned results that differ, each with the `path`, `old` and `new` of its first differing part."""
         return {name: part for name, part in self._differences.items() if part is not None}
 
@@ -141,19 +149,12 @@ class Comparison:
         return tuple([name for name, part in self._differences.items() if part is None])
 
     @cached_property
-    def _differences(self) -> dict[str, DifferingPart | None]:
-        """The results that are not known to be equal. None: they are not known to differ either."""
-        found: dict[str, DifferingPart | None] = {}
-        for name, old, new in self._results():
-            try:
-                if any(value is NOT_KEPT or isinstance(value, ShownResult) for value in (old, new)):
-                    found[name] = None
-                elif (part := first_difference(old, new)) is not None:
-                    is_unknown = type(part.old) is type(part.new) and fingerprint(part.new).unknown
-                    found[name] = None if is_unknown else part
-            except Exception:  # noqa: BLE001  # It compares objects of the user.
-                found[name] = None
-        return found
+    def _differences(self) -> dict[str, ChangedResult | None]:
+        return self._results() if hasattr(self, "_results") else {}  # Pickles of 1.3.0 lack it.
+
+    def __getstate__(self) -> dict[str, Any]:
+        # The runs stay behind.
+        return vars(self) | {"_differences": self._differences, "_results": dict}
 
     @property
     def difference_s(self) -> float | None:
@@ -294,7 +295,7 @@ def _with_scatter(pairs: list[StepPair]) -> tuple[StepPair, ...]:
     return tuple(pairs)
 
 
-def _changed_result(name: str, part: DifferingPart | None) -> list[str]:
+def _changed_result(name: str, part: ChangedResult | None) -> list[str]:
     """Return the cells of a result. Without a part, its values are withheld."""
     if part is None:
         return [escape(line(name, 60)), "", ""]

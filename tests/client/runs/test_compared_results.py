@@ -1,5 +1,6 @@
 """`compare` finds the results that have changed, and claims nothing about those that it cannot compare."""
 
+import pickle
 import re
 
 import numpy as np
@@ -71,3 +72,9 @@ def test_nbval_passes_a_comparison_that_was_saved_without_results(returning):
     before = returning(total=1, old=0)
 
     assert sanitized(returning(total=2).compare(before)) == sanitized(returning(total=1).compare(before))
+
+
+def test_a_comparison_can_be_pickled_with_its_changed_results(returning):
+    found = returning(total=2).compare(returning(total=1))
+
+    assert pickle.loads(pickle.dumps(found)).changed_results == {"total": ("", 1, 2)}
