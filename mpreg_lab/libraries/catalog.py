@@ -190,6 +190,8 @@ of_database_file = _fact(r"_?(sqlite3|dbm|shelve)\..*")
 opens_duckdb = _fact()
 appends_table = _fact()
 of_sessions = _fact()
+builds_sql = _fact()
+"""Libraries whose `select`, `update` and the like return a statement, and take its tables as objects."""
 """The sessions of an ORM, which write the changes of their objects when they commit."""
 of_records = _fact()
 """The bases of classes whose methods use their database."""
@@ -377,7 +379,11 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         (appends_table, r"duckdb\.append"),
     ),
     "aiosqlite": (of_database, (of_database_file, r"_?aiosqlite\..*")),
-    "sqlalchemy sqlmodel": (of_database, (of_sessions, r"sql(alchemy|model)\..*(Session|sessionmaker|scoped_session)")),
+    "sqlalchemy sqlmodel": (
+        of_database,
+        (of_sessions, r"sql(alchemy|model)\..*(Session|sessionmaker|scoped_session)"),
+        (builds_sql, r"sql(alchemy|model)\..*"),
+    ),
     "peewee": (of_database, (of_records, r"peewee\.Model"), (of_database, r"playhouse\..*")),
     "django": (
         loads_drivers,

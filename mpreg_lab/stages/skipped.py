@@ -47,7 +47,7 @@ class SkippedStages:
                 "from that result if they draw random numbers, or if their inputs have changed"
             )
             computed: Run = cluster.submit(self._workflow_of(run, stage, needed))
-            computed._has_output = True  # The cell has shown what these calls log.
+            computed.cell_has_output = True  # The cell has shown what these calls log.
             self._runs[stage] = computed.wait()
         return self._runs[stage]
 

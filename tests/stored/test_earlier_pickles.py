@@ -5,6 +5,7 @@ import pickle
 import pytest
 
 from mpreg_lab.client.history import SavedRun
+from mpreg_lab.notebook.display.run_display import WorkflowPreview
 from tests.stored.copies import FIXTURES
 
 
@@ -20,3 +21,7 @@ def test_the_pickled_runs_of_a_release_have_all_attributes_and_views(release):
             assert list(run.frame()["status"]) == ["done"] * steps
             assert "square" in run._repr_mimebundle_()["text/html"]
     assert pairs[1][1]["a"] == 16
+
+
+def test_the_module_that_a_pickled_dry_run_of_1_3_0_names_has_its_class():
+    assert pickle.loads(b"cmpreg_lab.notebook.run_display\nWorkflowPreview\n.") is WorkflowPreview

@@ -99,7 +99,7 @@ class TableReader(Reader):
             url = text_of(argument(call, 1, "con", "uri", "connection"))
             addresses = {each.address for each in handles} or {self._address(call, url, call.node.args[1:2])}
             self._note(_of_table_call(call), addresses)
-        elif call.origin.startswith(("sqlalchemy.", "sqlmodel.")) and call.name in _EXPRESSIONS:
+        elif call.name in _EXPRESSIONS and catalog.builds_sql(call.origin):
             self._note(_of_expression(call), {""})
         elif handles or conventions.runs_sql(call.name) or conventions.may_run_sql(call.name):
             is_default = catalog.queries_files(catalog.system_of(call.origin))  # `duckdb.sql` stays in its process.

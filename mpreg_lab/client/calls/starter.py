@@ -16,7 +16,6 @@ from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext
-from mpreg_lab.protocol.messages import Member
 from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.support.remarks import doubts_of_submission
 from mpreg_lab.transport.single_call import SingleCall
@@ -49,10 +48,6 @@ class Starter(Submitter):
     def latest(self, name: FunctionName) -> Callable[..., Any] | None:
         """See `Owner.function`."""
         return RunOwner(self.aio).function(name)
-
-    def members(self) -> tuple[Member, ...]:
-        """Return the nodes of the cluster."""
-        return self.call(self.aio.members(), "members()")
 
     def start(
         self,

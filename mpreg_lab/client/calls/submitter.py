@@ -34,7 +34,7 @@ from mpreg_lab.errors import (
     UnserialisableArgumentError,
     WorkflowError,
 )
-from mpreg_lab.protocol.messages import Each, NewSteps, OfLoop, SharedArgument
+from mpreg_lab.protocol.messages import Each, Member, NewSteps, OfLoop, SharedArgument
 from mpreg_lab.step_context import has_seed, is_in_step
 from mpreg_lab.support.loop_thread import LoopThread, uninterrupted
 from mpreg_lab.support.weak_set import WeakSet
@@ -564,6 +564,10 @@ class Submitter:
                 raise UnserialisableArgumentError(f"{text}. Create such objects inside the function") from None
         elif aio._functions is not None and not have_plain_arguments(steps):
             aio._functions.capture(payloads)
+
+    def members(self) -> tuple[Member, ...]:
+        """Return the nodes of the cluster."""
+        return self.call(self.aio.members(), "members()")
 
     def check_open(self, coroutine: Coroutine[Any, Any, Any]) -> None:
         """Close a coroutine and raise ConnectionLostError if the client was closed."""

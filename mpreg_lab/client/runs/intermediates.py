@@ -53,5 +53,5 @@ def computed_again(run: Run, name: StepName) -> Any:
     }
     again = Workflow([with_references(step, resolved) for step in steps.values()], [name], cell=CellLines(lines))
     repeated: Run = run._owner.look_up(validate(again), None).result()
-    repeated._has_output = True  # The cell has shown what these steps log.
+    repeated.cell_has_output = True  # The cell has shown what these steps log.
     return repeated.wait()[name]

@@ -177,7 +177,7 @@ class Run(SavedRun):
         """The text of the workflow cell in a notebook, and the line of each step in it."""
         self.constants: Mapping[str, Any] = {}
         """The names of that cell that are no steps, such as imports and constants."""
-        self._assigned_parts: Mapping[StepName, Ref] = {}
+        self.assigned_parts: Mapping[StepName, Ref] = {}
         """The steps that take a variable out of another result, if the cell assigns it from there."""
         self.raised = False
         """Whether a method has raised an exception of this run."""
@@ -272,7 +272,7 @@ class Run(SavedRun):
 
     def _assigned_part(self, step: StepName) -> Payload | None:
         """Return the variable of the notebook for a result that takes long to load. It must not be modified."""
-        place, payload = self._assigned_parts.get(step), self._arrived.payloads.get(step)
+        place, payload = self.assigned_parts.get(step), self._arrived.payloads.get(step)
         if place is None or payload is None or not payload.has_many_objects or self._owner.here:
             return None
         with suppress(Exception):  # The other result is gone, or cannot be unpickled.
@@ -539,7 +539,7 @@ class Run(SavedRun):
 
     def _deliver_records(self) -> None:
         """Pass what the steps have logged to the handlers. A cell that waits does that as it writes their output."""
-        if (printed := self.record.table.printed) and not self._has_output:
+        if (printed := self.record.table.printed) and not self.cell_has_output:
             for _, text in sorted(printed.copy().items()):
                 deliver(text)
 

@@ -110,11 +110,11 @@ class SavedRun:
     __dir__ = public_dir
 
     # These are defaults of the class, because runs that earlier releases have pickled lack them.
-    _has_output = False
+    cell_has_output = False
     """Whether the current cell has the output of the steps and the last value, which its view then leaves out."""
     _earlier_output: Mapping[StepName, str] = {}
     """The output of each step in the run which this one repeats."""
-    _is_folded = False
+    is_folded = False
     """Whether a notebook shows only the first line of its view, if it has succeeded."""
 
     _run_with_stage: Callable[[Any, str], SavedRun | None] | None = None
@@ -301,7 +301,9 @@ class SavedRun:
         Raises:
             TypeError: If `other` is not a run.
         """
-        from mpreg_lab.view.reports.compare import NOT_KEPT, Comparison
+        from mpreg_lab.view.reports.compare import Comparison
+
+        from .changed_results import NOT_KEPT, changed_results
 
         if not isinstance(other, SavedRun):
             raise TypeError(f"expected a run to compare with, not {type(other).__name__}")
@@ -318,7 +320,7 @@ class SavedRun:
             for name in filter(others.__contains__, self._names_to_compare()):
                 yield str(name), as_returned(other, name), as_returned(self, name)
 
-        return Comparison(by_lines(self.record), by_lines(other.record), results)
+        return Comparison(by_lines(self.record), by_lines(other.record), lambda: changed_results(results()))
 
     # --- debugging ---
 
@@ -508,20 +510,18 @@ class SavedRun:
         from mpreg_lab.view.reports.text import run_text
 
         record = self._drawn
-        return run_text(record, visible_results(record, self.shown_results(), has_output=self._has_output))
+        return run_text(record, visible_results(record, self.shown_results(), has_output=self.cell_has_output))
 
     def _html_bundle(self) -> dict[str, str]:
         from mpreg_lab.view.reports.html import run_html
 
         record = self._drawn
-        results = visible_results(record, self.shown_results(), has_output=self._has_output)
+        results = visible_results(record, self.shown_results(), has_output=self.cell_has_output)
         # pytest may lack our plugin, which hides the additions. The notebooks of 0.7.0 must pass there too.
         has_additions = not is_in_nbval()
         variables = self._saved_variables(record, is_report=False) if has_additions else None
         with DRAWING:
-            html = run_html(
-                record, results, is_folded=self._is_folded, has_additions=has_additions, variables=variables
-            )
+            html = run_html(record, results, is_folded=self.is_folded, has_additions=has_additions, variables=variables)
         return {"text/plain": repr(self), "text/html": html}
 
     def _saved_variables(self, record: RunRecord, *, is_report: bool) -> SavedVariables | None:

@@ -158,7 +158,7 @@ class RunDisplay:
             self._run = run
             self._variables = RunVariables(run)
             guard_of(run, default=self.guard)
-            self.guard.draw(self._start_feed, has_output=has_output or run._has_output)
+            self.guard.draw(self._start_feed, has_output=has_output or run.cell_has_output)
 
     def _start_feed(self, *, has_output: bool) -> None:
         self.view.has_output = has_output
@@ -333,12 +333,12 @@ class RunDisplay:
         if vars(self).get("_run") is not run:  # The cell has run again meanwhile.
             return
         output = StepOutput(run, cell_names(self._names).outcome_of(run), self._names)
-        run._has_output = True
-        run._is_folded = settings.current.finished == "folded"
+        run.cell_has_output = True
+        run.is_folded = settings.current.finished == "folded"
         try:
             static = _bundle(run, warning if self.earlier_outputs is not None else warning or "Re-run")
         finally:
-            run._has_output = False  # Other cells can display it too.
+            run.cell_has_output = False  # Other cells can display it too.
         if self.earlier_outputs is None:
             self._again.show(static)
             output.write_rest(run.record.table.printed.copy())
@@ -753,11 +753,11 @@ def watch(
     from mpreg_lab.notebook.output.step_output import StepOutput, exit_of
 
     run.plain, run.cell = notebook.plain, cell
-    run._is_folded = settings.current.finished == "folded"
+    run.is_folded = settings.current.finished == "folded"
     if detach:
         run.on_end(run._deliver_records)  # There may never be a wait for it.
     else:
-        run._has_output = True
+        run.cell_has_output = True
         with_output.add(run)
     outcome = cell_names(notebook.names).outcome_of(run)
     undo_if_refused = _keep_in(notebook.names, out, run) if out else lambda: None
@@ -820,7 +820,7 @@ def _take_place_of(first: Run, run: Run, names: dict[str, Any], out: str | None)
     """Make a run that continues the first one of a cell the run of that cell."""
     from mpreg_lab.notebook.lineage.cell_names import cell_names
 
-    run.plain, run._is_folded, run._has_output = first.plain, first._is_folded, True
+    run.plain, run.is_folded, run.cell_has_output = first.plain, first.is_folded, True
     with_output.add(run)
     cell_names(names).switch(first, run)
     if out:

@@ -88,7 +88,7 @@ def begin_cell(cell: str | None, text: str) -> list[Released]:
     next_request(cell)
     # A view in this cell cannot leave the last value to the output of an earlier one.
     for run in tuple(with_output):
-        run._has_output = False
+        run.cell_has_output = False
         with_output.discard(run)
     released = []
     for turn, (key, views) in tuple(_views.items()):

@@ -146,7 +146,7 @@ class CellNames:
             self._cells[run] = cell
             run.record.add_notices(as_notices(NoticeKind.CODE, cell.doubts))
             run.record.add_notices(as_notices(NoticeKind.OUTDATED, cell.outdated))
-            run._assigned_parts = cell.outcome.parts() if cell.assigns else {}
+            run.assigned_parts = cell.outcome.parts() if cell.assigns else {}
 
     def add_rerun(self, first: Run, rerun: Run) -> None:
         """Note that a run has started again. Has no effect unless it is that of a cell."""

@@ -151,7 +151,7 @@ class LoopFailures:
                 return ""
             timeout = None if run.status is RunStatus.FAILED else _AFTER_CANCEL_S
             shown = run._owner.look_up(validate(rest), timeout).result()
-            shown._has_output = True  # Its log records have their turns among those of the stages.
+            shown.cell_has_output = True  # Its log records have their turns among those of the stages.
             shown.join()
         except MpregError as error:  # A node with results has been lost. The error of the run itself matters more.
             terminal.say(f"The output of the loop in line {run.cell[1][name]} is incomplete: {error}")

@@ -153,7 +153,7 @@ class CellGraph:
             self._logged.record = record
         run = ObservedRun(record, self._variables, self._text)
         run.plain = self._is_plain
-        run._is_folded = settings.current.finished == "folded"
+        run.is_folded = settings.current.finished == "folded"
         guard_of(run, default=self._guard)
         if self._out in record.writers:
             terminal.say(
