@@ -2,7 +2,7 @@
 // The tab Timeline, and the parts that all charts over time share.
 // Positions are percentages of the axis, so nothing is drawn again when the width changes.
 
-import { createButton, element, statusMark, svgElement } from "./dom.js";
+import { createButton, element, redraw, statusMark, svgElement } from "./dom.js";
 import { formatDuration } from "./text.js";
 
 /** @import { Bar, FaultBand, Lane, LoadLayer, Outage, Span, Tick } from "./run_messages.d.ts" */
@@ -151,12 +151,12 @@ export class TimelineTab {
     this.hint.textContent = isMerged ? "Narrow bars are merged. Click one, or drag, to zoom." : "";
     this.zoomOut.disabled = this.fit.disabled = !this.wanted.window;
     if (!timeline) {
-      this.content.replaceChildren(this.run.createPending());
+      redraw(this.content, this.run.createPending());
       return;
     }
     if (!timeline.lanes.length) {
       const text = this.wanted.window ? "No step ran in this time." : "No step has been sent yet.";
-      this.content.replaceChildren(element("p", { class: "mpreg-muted" }, text));
+      redraw(this.content, element("p", { class: "mpreg-muted" }, text));
       return;
     }
     const { lines, labels } = createAxis(timeline.ticks, timeline.end_s);
@@ -164,15 +164,7 @@ export class TimelineTab {
     const lanes = timeline.lanes.map((lane) => this.createLane(lane, timeline.end_s));
     const chart = element("div", { class: "mpreg-chart" }, lines, faults, ...lanes);
     const axis = element("div", { class: "mpreg-axis" }, labels, this.createLegend(timeline));
-    const { scrollTop } = this.element;
-    const focused = this.foldButtons.findIndex((button) => button.matches(":focus"));
-    this.content.replaceChildren(chart, axis);
-    this.element.scrollTop = scrollTop;
-    this.foldButtons[focused]?.focus({ preventScroll: true });
-  }
-
-  get foldButtons() {
-    return [...this.element.querySelectorAll("button")].filter((button) => button.hasAttribute("aria-expanded"));
+    redraw(this.content, chart, axis);
   }
 
   /** @param {Lane} lane */
@@ -281,7 +273,7 @@ export class TimelineTab {
           .map((setUp) => this.createSetUp(setUp, isFolded ? 0 : bar.row, end_s)),
       ),
     );
-    return element("div", { class: "mpreg-lane" }, this.createLaneName(lane), track);
+    return element("div", { class: "mpreg-lane", "data-key": `lane ${lane.node}` }, this.createLaneName(lane), track);
   }
 
   /**
@@ -367,6 +359,7 @@ export class TimelineTab {
         "aria-label": title,
         type: "button",
         tabindex: "-1",
+        "data-key": `bar ${bar.key} ${bar.attempt}`,
         onclick: (event) => (step ? this.run.openStep(bar.key) : zoomIn(event)),
       },
       hasMark ? statusMark(scene.marks, bar.status) : null,

@@ -2,7 +2,7 @@
 // The panel beside the picture of a cluster: one node, one link, or the form for a new node.
 
 import { hasFault, linkState, orderedLink } from "./cluster_selection.js";
-import { createButton, createFacts, element, setText, svgElement } from "./dom.js";
+import { createButton, createFacts, element, hasFocus, redraw, setText, svgElement } from "./dom.js";
 
 /** @import { Child } from "./dom.js" */
 /** @import { Action, ActionRequest } from "./cluster_messages.d.ts" */
@@ -33,10 +33,14 @@ export class ClusterPanel {
     this.shown = key;
     if (!opened) return;
     this.updateHead(opened);
-    if (opened.isForm) {
-      // What the user has typed so far stays.
-      if (!isSame) this.body.replaceChildren(this.createForm());
-    } else this.replaceContent(this.createContent(opened), isSame);
+    const hadFocus = hasFocus(this.body);
+    if (!isSame) {
+      this.body.replaceChildren();
+      this.body.scrollTop = 0;
+    }
+    redraw(this.body, ...this.createContent(opened));
+    // The focused button may be gone, and without focus Esc would not close the panel.
+    if (hadFocus && !hasFocus(this.body)) this.firstControl.focus({ preventScroll: true });
   }
 
   /** @param {Selection} opened */
@@ -53,26 +57,6 @@ export class ClusterPanel {
     this.markPath.setAttribute("d", look ? scene.marks[look] : NO_STATUS);
   }
 
-  /**
-   * Replaces the content. If it is about the same thing, focus, scroll position and open lists stay as they are.
-   *
-   * @param {Child[]} content
-   * @param {boolean} isSame
-   */
-  replaceContent(content, isSame) {
-    const { activeElement } = document;
-    const focused = isSame && this.body.contains(activeElement) ? activeElement?.getAttribute("data-action") : null;
-    const open = new Set(isSame ? [...this.body.querySelectorAll("details[open]")].map((list) => list.className) : []);
-    const { scrollTop } = this.body;
-    this.body.replaceChildren(...content.filter((child) => child !== null && child !== undefined));
-    for (const list of this.body.querySelectorAll("details")) list.open = open.has(list.className);
-    this.body.scrollTop = isSame ? scrollTop : 0;
-    if (!focused) return;
-    const buttons = [...this.body.querySelectorAll("button")].filter((button) => button.dataset.action);
-    const next = buttons.find((button) => button.dataset.action === focused) ?? buttons[0] ?? this.closeButton;
-    next.focus({ preventScroll: true });
-  }
-
   /** The element that gets the focus when the panel opens. */
   get firstControl() {
     /** @type {HTMLElement | null} */
@@ -86,7 +70,7 @@ export class ClusterPanel {
    */
   createContent({ node, link }) {
     if (node !== undefined) return this.createNode(node);
-    return link ? this.createLink(link) : [];
+    return link ? this.createLink(link) : [this.createForm()];
   }
 
   /**
@@ -123,7 +107,7 @@ export class ClusterPanel {
     const actions = this.linkActions(link).filter((action) => action.verb === verb);
     return element(
       "div",
-      { class: `mpreg-link-row mpreg-link-${state.state}` },
+      { class: `mpreg-link-row mpreg-link-${state.state}`, "data-key": scene.nodes[to].key },
       createButton("mpreg-link", scene.nodes[to].name, () => this.view.open({ link })),
       element("span", { class: "mpreg-muted" }, state.words),
       this.createActions(actions, { node: scene.nodes[from].key, other: scene.nodes[to].key }),
@@ -172,6 +156,7 @@ export class ClusterPanel {
       return createButton("mpreg-button", label, () => this.view.send({ ...target, verb }), {
         title,
         "data-action": key,
+        "data-key": key,
       });
     });
     return element("div", { class: "mpreg-actions" }, ...buttons);
@@ -179,17 +164,16 @@ export class ClusterPanel {
 
   createForm() {
     const add = () => {
+      const [name, resources] = this.body.querySelectorAll("input");
       const node = name.value.trim();
       const names = resources.value.split(",").map((resource) => resource.trim());
       if (node) this.view.send({ verb: "add", node, resources: names.filter(Boolean) });
     };
-    const [name, nameField] = createField("Name", "worker-2", add);
-    const [resources, resourcesField] = createField("Resources", "gpu, big-memory", add);
     return element(
       "div",
       { class: "mpreg-form" },
-      nameField,
-      resourcesField,
+      createField("Name", "worker-2", add),
+      createField("Resources", "gpu, big-memory", add),
       createButton("mpreg-button", "Add", add),
       createNote("It offers the functions that its resources allow."),
     );
@@ -217,7 +201,6 @@ function createList(noun, items) {
  * @param {string} label
  * @param {string} placeholder
  * @param {() => void} submit
- * @returns {[HTMLInputElement, HTMLLabelElement]}
  */
 function createField(label, placeholder, submit) {
   const input = element("input", {
@@ -228,5 +211,5 @@ function createField(label, placeholder, submit) {
     spellcheck: "false",
     onkeydown: (event) => event.key === "Enter" && submit(),
   });
-  return [input, element("label", { class: "mpreg-field" }, element("span", {}, label), input)];
+  return element("label", { class: "mpreg-field" }, element("span", {}, label), input);
 }

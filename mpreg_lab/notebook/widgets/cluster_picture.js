@@ -1,7 +1,7 @@
 // @ts-check
 // The picture of a cluster: its nodes, the links between them, and which node suspects which.
 
-import { arrowHeads, onActivationKey, setText, svgElement } from "./dom.js";
+import { arrowHeads, onActivationKey, permanent, redraw, setText, svgElement } from "./dom.js";
 
 /** @import { Doubt, Rect, SceneLink, SceneNode } from "./cluster_messages.d.ts" */
 /** @import { ClusterView } from "./cluster_view.js" */
@@ -44,10 +44,7 @@ export class ClusterPicture {
       this.labels,
       ...this.nodes.map((node) => node.group),
     );
-    const focused = document.activeElement?.closest(".mpreg-node")?.getAttribute("data-key");
-    pane.replaceChildren(this.svg);
-    const index = scene.nodes.findIndex((node) => node.key === focused);
-    this.nodes[index]?.group.focus({ preventScroll: true });
+    redraw(pane, permanent(this.svg));
     this.resize();
   }
 
@@ -120,16 +117,14 @@ export class ClusterPicture {
       setText(node.title, words);
     });
     const suspicions = scene.doubts.filter((doubt) => doubt.path);
-    this.suspicions.replaceChildren(...suspicions.map((doubt) => this.createSuspicion(doubt)));
+    redraw(this.suspicions, ...suspicions.map((doubt) => this.createSuspicion(doubt)));
     for (const link of scene.links) {
       const line = this.lines.get(`${link.a} ${link.b}`);
       line?.group.setAttribute("class", `mpreg-cluster-link mpreg-link-${link.state}`);
       const names = `${scene.nodes[link.a].name} and ${scene.nodes[link.b].name}`;
       if (line) setText(line.title, `${names}: ${link.words}`);
     }
-    this.labels.replaceChildren(
-      ...scene.links.flatMap((link) => (link.label ? [this.createLabel(link, link.label)] : [])),
-    );
+    redraw(this.labels, ...scene.links.flatMap((link) => (link.label ? [this.createLabel(link, link.label)] : [])));
     this.showOpened();
   }
 
@@ -149,6 +144,7 @@ export class ClusterPicture {
       "g",
       {
         class: `mpreg-link-label mpreg-link-${state}`,
+        "data-key": `link ${a} ${b}`,
         onclick: () => this.view.open({ link: [a, b] }),
       },
       svgElement("rect", { x, y, width, height, rx: height / 2 }),

@@ -9,6 +9,7 @@ import { ClusterUsage } from "./cluster_usage.js";
 import { createButton, element, setText } from "./dom.js";
 import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
 import { tolerateSlowPage } from "./slow_page.js";
+import { ViewInput } from "./view_input.js";
 
 /** @import * as messages from "./cluster_messages.d.ts" */
 /** @import { Selection } from "./cluster_selection.js" */
@@ -63,10 +64,8 @@ export class ClusterView {
     this.main = element("div", { class: "mpreg-main" }, this.pane, this.panel.element, this.usage.element);
     this.root = element(
       "div",
-      // JupyterLab would handle Enter and the arrow keys itself.
       {
         class: "mpreg-cluster tex2jax_ignore mathjax_ignore",
-        "data-lm-suppress-shortcuts": "true",
         onkeydown: (event) => this.handleKey(event),
       },
       element(
@@ -81,9 +80,10 @@ export class ClusterView {
       this.notice,
     );
     parent.append(this.root);
+    this.input = new ViewInput(this.root);
 
     this.scheduleUpdate = () => {
-      this.frame ||= requestAnimationFrame(() => this.update());
+      this.frame ||= requestAnimationFrame(() => this.input.afterPress(() => this.update()));
     };
     // After a restart of the kernel the buttons do nothing. Show the saved picture instead, if there is one.
     this.handleRestart = () => {
@@ -100,6 +100,7 @@ export class ClusterView {
 
   dispose() {
     this.stopListening();
+    this.input.dispose();
     this.model.off("comm_live_update", this.handleRestart);
     cancelAnimationFrame(this.frame);
     this.resizeObserver.disconnect();

@@ -1,5 +1,5 @@
 // @ts-check
-// Creates elements from plain values. Text from users becomes textContent, never markup.
+// Creates elements from plain values, and updates those of the page. Text from users becomes textContent, never markup.
 
 /** @import { Alert } from "./run_messages.d.ts" */
 
@@ -7,6 +7,11 @@ const SVG = "http://www.w3.org/2000/svg";
 // A name in a reason. Other backticks are text of the user, as in the name of a file. Also in view/reports/html.py.
 const NAME =
   /(?<=^|[;:] |[`)], |argument )`([^`]+)`(?= changed| (?:was|is|are|may|cannot|discards) | \(\d|, `| and \d)/m;
+
+/** @type {WeakMap<EventTarget, Record<string, (event: any) => unknown>>} The listeners of elements, by type. */
+const LISTENERS = new WeakMap();
+/** @type {WeakSet<Node>} */
+const PERMANENT = new WeakSet();
 
 /**
  * Attributes by name; functions are event listeners. An attribute that is null, undefined or false is left out.
@@ -100,12 +105,158 @@ export function svgElement(name, attributes = {}, ...children) {
 function fill(target, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {
     if (typeof value === "function")
-      target.addEventListener(name.slice("on".length), /** @type {EventListener} */ (value));
+      setListeners(target, { ...LISTENERS.get(target), [name.slice("on".length)]: value });
     else if (value === true) target.setAttribute(name, "");
     else if (value !== null && value !== undefined && value !== false) target.setAttribute(name, String(value));
   }
   target.append(...children.filter((child) => child !== null && child !== undefined));
   return target;
+}
+
+/**
+ * @param {Element} target
+ * @param {Record<string, (event: any) => unknown>} listeners They replace those that it has.
+ */
+function setListeners(target, listeners) {
+  LISTENERS.set(target, listeners);
+  for (const type of Object.keys(listeners)) target.addEventListener(type, callListener);
+}
+
+/** @param {Event} event */
+function callListener(event) {
+  if (!event.currentTarget || (event instanceof KeyboardEvent && isNotebookKey(event))) return;
+  LISTENERS.get(event.currentTarget)?.[event.type]?.(event);
+}
+
+/**
+ * Whether a key is a shortcut of the notebook, like Ctrl+S and Shift+Enter. Views do not handle these.
+ *
+ * @param {KeyboardEvent} event
+ */
+export function isNotebookKey({ key, target, ctrlKey, metaKey, altKey, shiftKey }) {
+  if (key === "Enter") return ctrlKey || metaKey || altKey || shiftKey;
+  // In a field, Ctrl+A and Ctrl+Backspace edit the text, and Alt types characters.
+  if (target instanceof HTMLInputElement) return (ctrlKey || metaKey) && !altKey && /^s$/i.test(key);
+  return ctrlKey || metaKey || altKey;
+}
+
+/**
+ * Like `replaceChildren`, but the elements on the page stay, and with them focus, selected text, scroll positions,
+ * tooltips, typed text and open lists.
+ *
+ * A new element updates the old one that has its tag and its `data-key`, or else its first class. Those that are alike
+ * pair up in order. The new element is then discarded, so a listener must use `event.currentTarget` to reach its
+ * element. Give a `data-key` to controls and rows whose order can change.
+ *
+ * @param {Element} parent
+ * @param {Child[]} children One that is already in `parent` stays as it is.
+ */
+export function redraw(parent, ...children) {
+  const focused = hasFocus(parent) ? document.activeElement : null;
+  const given = children.filter((child) => child !== null && child !== undefined);
+  mergeChildren(
+    parent,
+    given.map((child) => (typeof child === "string" ? new Text(child) : child)),
+  );
+  if (!focused || hasFocus(parent)) return;
+  // An element loses the focus when it is moved.
+  const successor = findAgain(focused, parent);
+  if (successor instanceof HTMLElement || successor instanceof SVGElement) successor.focus({ preventScroll: true });
+}
+
+/**
+ * Marks an element that code refers to later. `redraw` inserts and removes it, but does not merge it with another.
+ *
+ * @template {Element} Marked
+ * @param {Marked} target
+ */
+export function permanent(target) {
+  PERMANENT.add(target);
+  return target;
+}
+
+/**
+ * Whether keys go to a part of an element.
+ *
+ * @param {Element} parent
+ */
+export function hasFocus(parent) {
+  return parent.contains(document.activeElement) && !document.activeElement?.matches(":disabled");
+}
+
+/**
+ * An element if it is still on the page, or else the one in `parent` that has its `data-key`.
+ *
+ * @param {Element} target
+ * @param {Element} parent
+ */
+export function findAgain(target, parent) {
+  if (target.isConnected) return target;
+  const key = target.getAttribute("data-key");
+  return key === null ? null : parent.querySelector(`[data-key="${CSS.escape(key)}"]`);
+}
+
+/** @param {Node} node */
+function identityOf(node) {
+  if (!(node instanceof Element)) return node.nodeName;
+  // A frame must not load a second page: see `withTheme`.
+  const name = node.getAttribute("data-key") ?? node.getAttribute("srcdoc") ?? node.classList[0] ?? "";
+  return `${node.nodeName} ${name}`;
+}
+
+/**
+ * @param {Element} parent
+ * @param {Node[]} children
+ */
+function mergeChildren(parent, children) {
+  const given = new Set(children);
+  const before = [...parent.childNodes];
+  /** @type {Map<string, Node[]>} The old children by identity, the first one last. */
+  const available = new Map();
+  for (const child of before.toReversed()) {
+    if (given.has(child) || PERMANENT.has(child)) continue;
+    const identity = identityOf(child);
+    const alike = available.get(identity) ?? [];
+    alike.push(child);
+    available.set(identity, alike);
+  }
+  const after = children.map((child) => {
+    const old = child.parentNode === parent || PERMANENT.has(child) ? null : available.get(identityOf(child))?.pop();
+    if (old) mergeNode(old, child);
+    return old ?? child;
+  });
+  const staying = new Set(after);
+  for (const child of before) if (!staying.has(child)) child.remove();
+  let next = parent.firstChild;
+  for (const child of after) {
+    if (child === next) next = next.nextSibling;
+    else parent.insertBefore(child, next);
+  }
+}
+
+/**
+ * @param {Node} old
+ * @param {Node} fresh
+ */
+function mergeNode(old, fresh) {
+  if (!(old instanceof Element && fresh instanceof Element)) {
+    if (old.nodeValue !== fresh.nodeValue) old.nodeValue = fresh.nodeValue;
+    return;
+  }
+  for (const name of old.getAttributeNames()) {
+    // The user has opened it.
+    if (name !== "open" && !fresh.hasAttribute(name)) old.removeAttribute(name);
+  }
+  for (const name of fresh.getAttributeNames()) {
+    const value = fresh.getAttribute(name) ?? "";
+    if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+  }
+  const listeners = LISTENERS.get(fresh);
+  if (listeners) setListeners(old, listeners);
+  else LISTENERS.delete(old);
+  const chosen = fresh instanceof HTMLSelectElement ? fresh.value : "";
+  if (old.firstChild || fresh.firstChild) mergeChildren(old, [...fresh.childNodes]);
+  if (old instanceof HTMLSelectElement && old.value !== chosen) old.value = chosen;
 }
 
 /**
@@ -130,9 +281,7 @@ export function showAlerts(target, alerts) {
   target.dataset.shown = key;
   target.hidden = !alerts.length;
   target.closest(".mpreg-run, .mpreg-wait")?.classList.toggle("mpreg-alerted", alerts.length > 0);
-  target.replaceChildren(
-    ...alerts.map(({ text, details }) => element("span", { class: "mpreg-alert", title: details }, text)),
-  );
+  redraw(target, ...alerts.map(({ text, details }) => element("span", { class: "mpreg-alert", title: details }, text)));
 }
 
 /**

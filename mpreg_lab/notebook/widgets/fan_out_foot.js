@@ -2,7 +2,7 @@
 // The foot of a folded fan-out in the graph: a small histogram, its time and its retries. Python computes them, in
 // view/drawing/fan_outs.py.
 
-import { svgElement } from "./dom.js";
+import { redraw, svgElement } from "./dom.js";
 
 /** @import { FanOutFacts, PictureNode, Tiles } from "./run_messages.d.ts" */
 
@@ -23,7 +23,7 @@ export function createFoot(node, tiles) {
       const key = JSON.stringify(facts ?? null);
       if (shown === key) return;
       shown = key;
-      group.replaceChildren(...(facts ? footParts(node, tiles, facts) : []));
+      redraw(group, ...(facts ? footParts(node, tiles, facts) : []));
     },
   };
 }

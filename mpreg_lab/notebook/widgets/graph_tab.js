@@ -1,7 +1,18 @@
 // @ts-check
 // The tab with the dependency graph. Python computes where everything is; this draws it, and marks what is pointed at.
 
-import { arrowHeads, createButton, element, onActivationKey, setText, statusMark, svgElement } from "./dom.js";
+import {
+  arrowHeads,
+  createButton,
+  element,
+  isNotebookKey,
+  onActivationKey,
+  permanent,
+  redraw,
+  setText,
+  statusMark,
+  svgElement,
+} from "./dom.js";
 import { createFoot } from "./fan_out_foot.js";
 import { edgesAlong, linksOf, nextBox, related, scrollInto } from "./graph_geometry.js";
 import { LoopTableView } from "./loop_table.js";
@@ -128,6 +139,7 @@ export class GraphTab {
       toolButton("Fit", "Show the whole graph", () => this.fitAll()),
       toolButton("+", "Zoom in (Ctrl and the wheel)", () => this.zoom(ZOOM_STEP), { "aria-label": "Zoom in" }),
     );
+    permanent(this.toolbar);
     this.criticalNote = element("div", { class: "mpreg-note", role: "status" });
     this.failures = element("div", { class: "mpreg-failures", hidden: true });
     this.legend = element("div", { class: "mpreg-legend" });
@@ -379,7 +391,7 @@ export class GraphTab {
    * @param {number} box
    */
   handleBoxKey(event, box) {
-    if (event.ctrlKey || event.metaKey || event.altKey) return;
+    if (isNotebookKey(event)) return;
     const { key } = event;
     if (key === "Enter" || key === " ") this.activate(box);
     else if (key === "f") this.run.toggleFold(box);
@@ -393,7 +405,7 @@ export class GraphTab {
 
   /** @param {KeyboardEvent} event */
   handleZoomKey(event) {
-    if (event.ctrlKey || event.metaKey || event.altKey) return;
+    if (isNotebookKey(event)) return;
     if (event.key === "+") this.zoom(ZOOM_STEP);
     else if (event.key === "-") this.zoom(1 / ZOOM_STEP);
     else if (event.key === "0") this.fitAll();
@@ -745,7 +757,7 @@ export class GraphTab {
       const tile = hasTiles ? svgElement("svg", { width: 10, height: 10, "aria-hidden": "true" }, square) : null;
       return element("span", {}, statusMark(marks, status), tile, legend[status]);
     });
-    this.legend.replaceChildren(...items);
+    redraw(this.legend, ...items);
   }
 
   /** One line for each group of equal errors. */
@@ -763,7 +775,13 @@ export class GraphTab {
     const rows = shown.map(({ step, more, text }) =>
       element(
         "button",
-        { class: "mpreg-failure", type: "button", title: text, onclick: () => this.run.openStep(step) },
+        {
+          class: "mpreg-failure",
+          type: "button",
+          title: text,
+          "data-key": `failure ${step}`,
+          onclick: () => this.run.openStep(step),
+        },
         statusMark(this.scene.marks, "failed"),
         element("b", {}, this.run.index.plans[step]?.name + (more ? ` and ${more.toLocaleString("en")} more` : "")),
         element("span", {}, text),
@@ -772,7 +790,7 @@ export class GraphTab {
     if (groups.length > MAX_FAILURES) {
       rows.push(createButton("mpreg-failure mpreg-link", "Show all errors", () => this.run.selectTab("Results")));
     }
-    this.failures.replaceChildren(element("div", {}, ...rows), panel.createRerunFailed());
+    redraw(this.failures, element("div", {}, ...rows), panel.createRerunFailed());
   }
 
   tick() {
@@ -801,7 +819,7 @@ function boxAt({ target }) {
  * @param {Record<string, string>} attributes
  */
 function toolButton(text, title, onclick, attributes = {}) {
-  return createButton("mpreg-quiet", text, onclick, { title, ...attributes });
+  return createButton("mpreg-quiet", text, onclick, { title, "data-key": text, ...attributes });
 }
 
 /**

@@ -2,7 +2,7 @@
 // A fan-out in the tab Results: a table with a row for each item, and its chart. Python filters and sorts: see
 // view/summaries/item_tables.py.
 
-import { createButton, createTable, element, setText, statusMark, svgElement } from "./dom.js";
+import { createButton, createTable, element, permanent, redraw, setText, statusMark, svgElement } from "./dom.js";
 import { createRendered } from "./results.js";
 import { SweepPlot } from "./sweep_chart.js";
 import { createExportTools, createRowFilter, makeSortable } from "./table_tools.js";
@@ -56,8 +56,6 @@ export class ItemTable {
     this.texts = { columns: [], rows: [] };
     /** @type {SweepChart | null} */
     this.chart = null;
-    /** @type {Map<number, HTMLTableRowElement>} The rows by the numbers of their items. */
-    this.lines = new Map();
     /** Whether the selected row has yet to be scrolled into sight. */
     this.mustReveal = false;
     const filter = createRowFilter(name, (words) => this.change({ words, selected: [] }));
@@ -84,7 +82,7 @@ export class ItemTable {
     const head = element("div", { class: "mpreg-head" }, element("b", {}, name), this.note, this.all, filter, ...tools);
     const table = element("div", { class: "mpreg-beside-chart" }, this.body, this.more);
     const row = element("div", { class: "mpreg-sweep-row" }, table, this.plot.element);
-    this.element = element("section", { class: "mpreg-items" }, head, this.figures, row);
+    this.element = permanent(element("section", { class: "mpreg-items" }, head, this.figures, row));
   }
 
   /** @param {Partial<ItemTable["query"]>} changes */
@@ -105,7 +103,7 @@ export class ItemTable {
     if (this.chart) this.plot.show(this.chart, selected);
     this.plot.element.hidden = !this.chart;
     this.all.hidden = selected.length < 2;
-    const line = selected.length === 1 ? this.lines.get(selected[0]) : undefined;
+    const line = selected.length === 1 ? this.body.querySelector(`[data-key="item ${selected[0]}"]`) : null;
     this.body.querySelector("[aria-current]")?.removeAttribute("aria-current");
     line?.setAttribute("aria-current", "true");
     if (!line || !this.mustReveal) return;
@@ -133,14 +131,14 @@ export class ItemTable {
       const caption = element("figcaption", {}, this.run.createStepLink(step));
       return element("figure", {}, createRendered({ image, html: "", height_px: 0 }), caption);
     };
-    this.figures.replaceChildren(...figures.map(createFigure));
+    redraw(this.figures, ...figures.map(createFigure));
   }
 
   /** @param {ItemPage} page */
   showRows(page) {
     const { columns, numeric, rows, spreads } = page;
-    this.lines = new Map(rows.map((row) => [row.number, this.createRow(row, numeric)]));
-    const table = createTable("", ["", ...columns], [false, ...numeric], [...this.lines.values()]);
+    const lines = rows.map((row) => this.createRow(row, numeric));
+    const table = createTable("", ["", ...columns], [false, ...numeric], lines);
     const buttons = columns.map((name, i) =>
       makeSortable(
         table.rows[0].cells[i + 1],
@@ -151,9 +149,7 @@ export class ItemTable {
     spreads.forEach((spread, i) => {
       if (spread) buttons[i].after(createSpread(spread));
     });
-    const focused = this.body.querySelector(".mpreg-sort:focus")?.textContent;
-    this.body.replaceChildren(table);
-    buttons.find((button) => button.textContent === focused)?.focus({ preventScroll: true });
+    redraw(this.body, table);
     setText(this.note, page.note);
     this.more.hidden = !page.has_more || this.query.limit >= MOST_ITEMS;
     this.texts = { columns, rows: rows.map((row) => row.texts) };
@@ -173,6 +169,11 @@ export class ItemTable {
     );
     // A click on a row shows its mark. The table stays as it is if it shows the items of a mark.
     const onclick = () => this.chart && this.query.selected.length < 2 && this.change({ selected: [number] });
-    return element("tr", { onclick }, element("td", {}, statusMark(this.run.scene.marks, status)), ...cells);
+    return element(
+      "tr",
+      { "data-key": `item ${number}`, onclick },
+      element("td", {}, statusMark(this.run.scene.marks, status)),
+      ...cells,
+    );
   }
 }

@@ -4,7 +4,7 @@
 // Python computes the chart (view/drawing/latency.py). Positions are percentages, so a new width needs no drawing.
 
 import { laneName, legendItem, percent } from "./chart_tabs.js";
-import { createButton, createTable, element } from "./dom.js";
+import { createButton, createTable, element, redraw } from "./dom.js";
 import { capitalized, formatDuration } from "./text.js";
 
 /** @import { ScaleLabel, Distribution, Dot, FunctionLatency, HistogramBar } from "./run_messages.d.ts" */
@@ -46,22 +46,10 @@ export class LatencyTab {
     /** @type {{ calls?: CallRange }} The bar that the user has chosen. Python names its calls. */
     this.wanted = {};
     this.chosenCount = 0;
-    // A click is lost if its button is replaced between press and release, as it would be during a run.
-    this.isPressed = false;
-    this.element.addEventListener("pointerdown", () => {
-      this.isPressed = true;
-      const pressed = new AbortController();
-      const release = () => {
-        pressed.abort();
-        this.isPressed = false;
-        setTimeout(() => this.update());
-      };
-      for (const end of ["pointerup", "pointercancel"]) addEventListener(end, release, { signal: pressed.signal });
-    });
   }
 
   update() {
-    if (this.shown !== this.run.detail.latency && !this.isPressed) this.draw();
+    if (this.shown !== this.run.detail.latency) this.draw();
   }
 
   draw() {
@@ -69,26 +57,16 @@ export class LatencyTab {
     this.shown = latency;
     const longest = Math.max(0, ...(latency?.bars ?? []).map(({ name }) => name.length));
     this.element.style.setProperty("--longest-name", `${7 * longest + 12}px`);
-    const focused = this.controls.find((control) => control === document.activeElement)?.dataset.key;
-    if (!latency) this.element.replaceChildren(this.run.createPending());
+    if (!latency) redraw(this.element, this.run.createPending());
     else if (latency.functions.length)
-      this.element.replaceChildren(
+      redraw(
+        this.element,
         this.createChart(latency),
         ...createWaits(latency, this.isByNode),
         ...createShares(latency),
         ...this.createSlowest(),
       );
-    else this.element.replaceChildren(element("p", { class: "mpreg-muted" }, "No step has run yet."));
-    this.focus(focused);
-  }
-
-  get controls() {
-    return [...this.element.querySelectorAll("button")];
-  }
-
-  /** @param {string | undefined} key */
-  focus(key) {
-    if (key) this.controls.find((control) => control.dataset.key === key)?.focus({ preventScroll: true });
+    else redraw(this.element, element("p", { class: "mpreg-muted" }, "No step has run yet."));
   }
 
   /**
@@ -121,9 +99,9 @@ export class LatencyTab {
   }
 
   closeList() {
-    const bar = this.controls.find((control) => control.matches('.mpreg-column[aria-pressed="true"]'));
+    const bar = this.element.querySelector('.mpreg-column[aria-pressed="true"]');
     this.choose(undefined);
-    this.focus(bar?.dataset.key);
+    if (bar instanceof HTMLElement) bar.focus({ preventScroll: true });
   }
 
   // --- the chart ---
@@ -162,6 +140,7 @@ export class LatencyTab {
           "div",
           {
             class: `mpreg-function${hasAxis ? " mpreg-with-axis" : ""}`,
+            "data-key": `function ${each.function}`,
             style: `--mpreg-colour:${this.run.coloursOf(each.function).colour ?? "var(--mpreg-computes)"}`,
           },
           ...rows,
@@ -195,7 +174,7 @@ export class LatencyTab {
     );
     const buttons = owner.scale
       ? row.bars.map((bar) => this.createBar(owner, row, scale, bar))
-      : row.dots.map((dot, i) => this.createDot(dot, JSON.stringify([owner.function, row.node, i])));
+      : row.dots.map((dot) => this.createDot(dot, JSON.stringify([owner.function, row.node, dot.call.row])));
     // A row is one stop of the Tab key.
     const stop = buttons.find((button) => button.getAttribute("aria-pressed") === "true") ?? buttons[0];
     stop?.setAttribute("tabindex", "0");
@@ -332,12 +311,11 @@ export class LatencyTab {
    * @param {SlowStep[]} calls
    */
   createCalls(className, calls) {
-    const rows = calls.map(({ row, name, value, ran_s, node, failed }, i) => {
+    const rows = calls.map(({ row, name, value, ran_s, node, failed }) => {
       const link = this.run.createStepLink(row, name);
-      link.dataset.key = `${className} ${i}`;
       return element(
         "tr",
-        {},
+        { "data-key": `call ${row}` },
         element("td", { class: "mpreg-name" }, link),
         element("td", { class: "mpreg-number" }, formatDuration(ran_s)),
         element("td", {}, node, failed ? element("span", { class: "mpreg-call-failed" }, "failed") : null),

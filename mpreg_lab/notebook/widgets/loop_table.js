@@ -215,7 +215,6 @@ export class LoopTableView {
    * @param {KeyboardEvent} event
    */
   handleKey(event) {
-    if (event.ctrlKey || event.metaKey || event.altKey) return;
     const lengths = this.grid.map((parts) => parts.length);
     const next = nextCell(lengths, this.place, event.key);
     if (next) {

@@ -1,10 +1,11 @@
 // @ts-check
 // One line with the progress of a wait. Python computes its texts (see view/summaries/progress.py), and adds the full view below.
 
-import { createButton, element, setText, showAlerts, statusMark } from "./dom.js";
+import { createButton, element, redraw, setText, showAlerts, statusMark } from "./dom.js";
 import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
 import { keepSavedOutput } from "./saved_output.js";
 import { tolerateSlowPage } from "./slow_page.js";
+import { ViewInput } from "./view_input.js";
 
 /** @import { Model } from "./notebook_page.js" */
 /** @import { Alert, ProgressLine, RunStatus } from "./run_messages.d.ts" */
@@ -68,11 +69,10 @@ function createLine(model, parent) {
   const stuck = element("div", { class: "mpreg-stuck" }, item, toggle, stack);
   const bar = element("div", { class: "mpreg-progress", "aria-hidden": "true" }, done, failed);
   const parts = element("div", { class: "mpreg-loop-parts" });
-  const showParts = () =>
-    parts.replaceChildren(...createParts(model.get("loop"), (title) => send({ kind: "loop", title })));
+  const showParts = () => redraw(parts, ...createParts(model.get("loop"), (title) => send({ kind: "loop", title })));
   const root = element(
     "div",
-    { class: "mpreg-wait tex2jax_ignore mathjax_ignore", "data-lm-suppress-shortcuts": "true" },
+    { class: "mpreg-wait tex2jax_ignore mathjax_ignore" },
     earlier,
     element("div", { class: "mpreg-header" }, mark, headline, pace, alerts, details, cancel),
     stuck,
@@ -106,9 +106,11 @@ function createLine(model, parent) {
   parent.append(root);
   update();
   showParts();
+  const input = new ViewInput(root);
   const stops = [
-    onChange(model, ["loop"], showParts),
-    onChange(model, ["line", "alerts", "is_open", "stack"], update),
+    () => input.dispose(),
+    onChange(model, ["loop"], () => input.afterPress(showParts)),
+    onChange(model, ["line", "alerts", "is_open", "stack"], () => input.afterPress(update)),
     followTheme(root),
     hideSavedOutputs(root, "mpreg-wait").show,
   ];

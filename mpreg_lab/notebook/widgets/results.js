@@ -1,7 +1,7 @@
 // @ts-check
 // How results and errors are shown.
 
-import { createTable, element } from "./dom.js";
+import { createTable, element, redraw } from "./dom.js";
 import { withTheme } from "./notebook_page.js";
 import { SweepPlot } from "./sweep_chart.js";
 import { copyText, createExportTools } from "./table_tools.js";
@@ -30,15 +30,16 @@ export function createSection(title, copied, ...content) {
 
 /** @param {() => string} read */
 export function copyButton(read) {
-  const button = element("button", { class: "mpreg-quiet", type: "button", "aria-label": "Copy" }, "Copy");
-  button.addEventListener("click", async () => {
+  /** @param {MouseEvent} event */
+  const onclick = async (event) => {
+    const button = /** @type {HTMLElement} */ (event.currentTarget);
     await copyText(read());
     button.textContent = "Copied";
     setTimeout(() => {
       button.textContent = "Copy";
     }, 1200);
-  });
-  return button;
+  };
+  return element("button", { class: "mpreg-quiet", type: "button", "aria-label": "Copy", onclick }, "Copy");
 }
 
 /**
@@ -147,7 +148,7 @@ export class LastResult {
     if (this.shown === detail && this.key === key) return;
     this.shown = detail;
     this.key = key;
-    this.element.replaceChildren(...results.map((result) => createResult(this.run, result)));
+    redraw(this.element, ...results.map((result) => createResult(this.run, result)));
   }
 
   /**

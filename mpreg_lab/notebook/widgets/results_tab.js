@@ -2,7 +2,7 @@
 // The tab Results: the variables of the cell, and the chosen one. The kernel sends both on request: see
 // view/reports/results_tab.py. Without a kernel, the tab lists the results whose previews are in the state of the widget.
 
-import { createButton, element, statusMark } from "./dom.js";
+import { createButton, element, redraw, statusMark } from "./dom.js";
 import { ItemTable } from "./item_tables.js";
 import { copyButton, createError, createRendered, createResult } from "./results.js";
 import { previewText } from "./text.js";
@@ -87,8 +87,9 @@ export class ResultsTab {
     this.tables = new Map();
     /** @type {Map<string, ValueTable>} */
     this.valueTables = new Map();
-    /** @type {Map<string, { facts: string, button: HTMLElement }>} */
-    this.entries = new Map();
+    /** @type {string[]} The keys of the variables in the list. */
+    this.listed = [];
+    this.shownList = "";
     /** @type {RunDetail | null} */
     this.shownDetail = null;
     this.shownFacts = "";
@@ -136,15 +137,7 @@ export class ResultsTab {
       table.show(page.items, page.chart);
       if (page.version !== this.requests.version || !page.version) table.showFigures(page.figures);
     } else if (variable && (page.value || page.note)) {
-      const focused = this.section?.querySelector(":focus");
-      this.section = this.createValue(variable, page.value, page.note);
-      this.value.replaceChildren(this.section);
-      for (const control of this.section.querySelectorAll("button, input")) {
-        const isSame =
-          control === focused ||
-          (control.hasAttribute("title") && control.getAttribute("title") === focused?.getAttribute("title"));
-        if (isSame && control instanceof HTMLElement) control.focus({ preventScroll: true });
-      }
+      this.section = this.drawValue(variable, page.value, page.note);
     }
     this.requests.version = page.version;
   }
@@ -164,7 +157,7 @@ export class ResultsTab {
       isDisconnected,
       this.run.runCount,
     ]);
-    if (this.shownErrors !== errors) this.errors.replaceChildren(...this.createErrors());
+    if (this.shownErrors !== errors) redraw(this.errors, ...this.createErrors());
     this.shownErrors = errors;
 
     const saved = detail.results.map(savedVariable);
@@ -175,9 +168,8 @@ export class ResultsTab {
     const received = page?.items ? this.tables.get(page.key)?.element : page?.key ? this.section : null;
     this.value.classList.toggle("mpreg-stale", isLive && page !== null && page.key !== key);
     if (received && (page?.key === key || isLive) && (!error || isDisconnected)) {
-      // The filter would lose the focus if its table were inserted again.
-      if (this.value.firstChild !== received) this.value.replaceChildren(received);
-    } else if (isChanged) this.value.replaceChildren(...this.createFallback(isLive ? "" : key));
+      redraw(this.value, received);
+    } else if (isChanged) redraw(this.value, ...this.createFallback(isLive ? "" : key));
   }
 
   /**
@@ -207,43 +199,41 @@ export class ResultsTab {
    */
   showList(variables, chosen, omitted) {
     this.list.hidden = variables.length < 2;
-    const before = this.entries;
-    this.entries = new Map();
-    for (const variable of variables) {
-      const { key } = variable;
-      const entry = before.get(key) ?? {
-        facts: "",
-        button: createButton("mpreg-variable", "", () => this.choose(key), { role: "option" }),
-      };
-      const facts = JSON.stringify(variable);
-      if (entry.facts !== facts) entry.button.replaceChildren(...this.createEntry(variable));
-      entry.facts = facts;
-      entry.button.setAttribute("aria-selected", String(key === chosen));
-      entry.button.tabIndex = key === chosen ? 0 : -1;
-      this.entries.set(key, entry);
-    }
-    if (JSON.stringify([...before.keys()]) === JSON.stringify([...this.entries.keys()])) return;
-    const hadFocus = this.list.contains(document.activeElement);
-    this.list.replaceChildren(...[...this.entries.values()].map(({ button }) => button));
-    if (omitted) this.list.append(element("p", { class: "mpreg-muted" }, `and ${omitted.toLocaleString("en")} more`));
-    if (hadFocus) this.entries.get(chosen)?.button.focus({ preventScroll: true });
+    const shown = JSON.stringify([variables, chosen, omitted]);
+    if (this.shownList === shown) return;
+    this.shownList = shown;
+    this.listed = variables.map(({ key }) => key);
+    const buttons = variables.map((variable) => this.createEntry(variable, variable.key === chosen));
+    const rest = omitted ? element("p", { class: "mpreg-muted" }, `and ${omitted.toLocaleString("en")} more`) : null;
+    redraw(this.list, ...buttons, rest);
   }
 
-  /** @param {Variable} variable */
-  createEntry({ name, status, type_name, size }) {
+  /**
+   * @param {Variable} variable
+   * @param {boolean} isChosen
+   */
+  createEntry({ key, name, status, type_name, size }, isChosen) {
     const hasValue = Boolean(type_name || size);
-    return [
+    const button = createButton("mpreg-variable", "", () => this.choose(key), {
+      role: "option",
+      "aria-selected": String(isChosen),
+      tabindex: isChosen ? 0 : -1,
+      "data-key": `variable ${key}`,
+    });
+    button.append(
       statusMark(this.run.scene.marks, status),
       element("b", { title: name }, name),
       element("span", { class: "mpreg-variable-type", title: type_name }, hasValue ? type_name : status),
       element("span", { class: "mpreg-variable-size", title: size }, size),
-    ];
+    );
+    return button;
   }
 
   /** @param {KeyboardEvent} event */
   handleKey(event) {
-    const keys = [...this.entries.keys()];
-    const current = [...this.entries.values()].findIndex(({ button }) => button === event.target);
+    const keys = this.listed;
+    const buttons = [...this.list.querySelectorAll("button")];
+    const current = buttons.indexOf(/** @type {HTMLButtonElement} */ (event.target));
     const [before, after] = [current - 1, current + 1];
     const moves = {
       ArrowUp: before,
@@ -258,7 +248,7 @@ export class ResultsTab {
     event.preventDefault();
     if (!(next in keys)) return;
     this.choose(keys[next]);
-    this.entries.get(keys[next])?.button.focus();
+    buttons[next].focus();
   }
 
   // --- a value ---
@@ -268,16 +258,15 @@ export class ResultsTab {
    * @param {Excerpt | null} value
    * @param {string} note Why there is no value.
    */
-  createValue({ key, name, step }, value, note) {
+  drawValue({ key, name, step }, value, note) {
     const preview = value?.preview;
     const hasTable = Boolean(preview?.rows.length || preview?.columns.length);
     const table = this.valueTables.get(key) ?? new ValueTable(this.run, key, name, (row) => this.choose(key, row));
     this.valueTables.set(key, table);
     const copy = preview && (hasTable || !value.image) ? copyButton(() => previewText(preview)) : null;
     const about = [value?.type_name, preview?.note];
-    const head = element(
-      "div",
-      { class: "mpreg-head" },
+    redraw(
+      table.head,
       element("b", {}, name),
       element("span", { class: "mpreg-muted" }, about.filter(Boolean).join(", ")),
       step === null ? null : this.run.createStepLink(step, "Open its step"),
@@ -297,7 +286,8 @@ export class ResultsTab {
     }
     const body = element("div", { class: value?.image && hasTable ? "mpreg-matrix" : null }, ...parts);
     const remark = element("p", { class: "mpreg-muted" }, note || value?.note);
-    return element("section", { class: "mpreg-result" }, head, body, remark);
+    redraw(table.element, table.head, body, remark);
+    return table.element;
   }
 
   createErrors() {

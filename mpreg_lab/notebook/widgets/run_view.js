@@ -4,7 +4,7 @@
 // custom messages.
 
 import { percent, TimelineTab } from "./chart_tabs.js";
-import { createButton, element, setText, showAlerts, statusMark, withCode } from "./dom.js";
+import { createButton, element, findAgain, redraw, setText, showAlerts, statusMark, withCode } from "./dom.js";
 import { GraphTab, pageWidth } from "./graph_tab.js";
 import { LatencyTab } from "./latency_tab.js";
 import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
@@ -16,6 +16,7 @@ import { StepPanel } from "./step_panel.js";
 import { indexScene, mergeSteps, PROGRESS, runStatus } from "./steps.js";
 import { EventsTab, StepsTab } from "./table_tabs.js";
 import { capitalized, formatClock, formatTimeLeft } from "./text.js";
+import { ViewInput } from "./view_input.js";
 
 /** @import { Model } from "./notebook_page.js" */
 /** @import { StepStates } from "./steps.js" */
@@ -205,10 +206,8 @@ export class RunView {
     this.main = element("div", { class: "mpreg-main" }, this.tabPanel, this.panel.element);
     this.root = element(
       "div",
-      // JupyterLab would handle Enter and the arrow keys itself.
       {
         class: "mpreg-run tex2jax_ignore mathjax_ignore",
-        "data-lm-suppress-shortcuts": "true",
         onkeydown: (event) => this.handleKey(event),
       },
       element(
@@ -235,13 +234,15 @@ export class RunView {
       this.lastResult.element,
     );
     parent.append(this.root);
+    this.input = new ViewInput(this.root);
 
     this.scheduleUpdate = () => {
-      this.frame ||= requestAnimationFrame(() => this.update());
+      this.frame ||= requestAnimationFrame(() => this.input.afterPress(() => this.update()));
     };
     /** @param {{ kind?: string, id?: number } & Answer} content */
     this.handleMessage = (content) => {
-      if (content.kind === "answer" && content.id) this.handleAnswer(content.id, content);
+      const { kind, id } = content;
+      if (kind === "answer" && id) this.input.afterPress(() => this.handleAnswer(id, content));
     };
     this.checkKernel = () => {
       this.ask("alive", 0, ({ hint }) => {
@@ -277,6 +278,7 @@ export class RunView {
 
   dispose() {
     this.stopListening();
+    this.input.dispose();
     this.model.off("msg:custom", this.handleMessage);
     this.model.off("comm_live_update", this.checkKernel);
     for (const { timeout } of this.questions.values()) clearTimeout(timeout);
@@ -394,13 +396,13 @@ export class RunView {
     // The triangle is a warning sign.
     const hasOutdatedCell = this.isNotebook && this.state.outdated.length > 0;
     const warns = partial || (status === "done" && (alerts.length > 0 || hasOutdatedCell));
-    this.statusMark.replaceChildren(statusMark(this.scene.marks, warns ? "outdated" : runStatus(this.state)));
+    redraw(this.statusMark, statusMark(this.scene.marks, warns ? "outdated" : runStatus(this.state)));
     setText(this.partial, partial);
     this.partial.hidden = !partial;
     setText(this.headline, headline);
     setText(this.incidents, this.state.incidents);
     this.incidents.hidden = !this.state.incidents;
-    if (this.reasonsText !== this.detail.reasons) this.reasons.replaceChildren(withCode(this.detail.reasons));
+    if (this.reasonsText !== this.detail.reasons) redraw(this.reasons, withCode(this.detail.reasons));
     this.reasonsText = this.detail.reasons;
     this.reasons.hidden = !this.reasonsText;
     this.cancelButton.classList.toggle("mpreg-invisible", !isRunning || !this.actions.includes("cancel"));
@@ -455,7 +457,7 @@ export class RunView {
   }
 
   tick() {
-    if (document.hidden || !this.root.offsetParent) return;
+    if (document.hidden || this.input.isPressed || !this.root.offsetParent) return;
     const { at_least, left_s, now_s } = this.state;
     const now = this.now_s();
     setText(this.clock, formatClock(now + this.state.start_s));
@@ -570,7 +572,7 @@ export class RunView {
     this.graph.toolbar.hidden = this.graph.element.hidden = previous.element.hidden;
     // Before it is on the page: boxes without a status would be black for a moment.
     this.graph.update();
-    previous.toolbar.replaceWith(this.graph.toolbar);
+    redraw(this.bar, this.bar.firstChild, this.graph.toolbar);
     previous.element.before(this.graph.element);
     if (this.foldedStep === null) {
       this.graph.scrollAs(previous);
@@ -631,9 +633,7 @@ export class RunView {
     this.panel.update();
     this.graph.resize();
     this.graph.showOpened();
-    // A tab that was drawn again meanwhile has a new control with the same key.
-    const key = this.focusBefore?.isConnected ? null : this.focusBefore?.getAttribute("data-key");
-    if (key) this.focusBefore = this.tab.element.querySelector(`[data-key="${CSS.escape(key)}"]`);
+    this.focusBefore &&= findAgain(this.focusBefore, this.tab.element);
     if (this.focusBefore instanceof HTMLElement || this.focusBefore instanceof SVGElement) {
       this.focusBefore.focus({ preventScroll: true });
     }
@@ -653,7 +653,7 @@ export class RunView {
    * @param {string} text
    */
   createStepLink(step, text = this.index.plans[step]?.name ?? "") {
-    return createButton("mpreg-link", text, () => this.openStep(step));
+    return createButton("mpreg-link", text, () => this.openStep(step), { "data-key": `step ${step}` });
   }
 
   // --- messages to the kernel ---

@@ -1,7 +1,18 @@
 // @ts-check
 // The panel beside the tabs: everything about one step, or the steps of one box.
 
-import { createButton, createFacts, createTable, element, setText, statusMark, withCode, withoutMarks } from "./dom.js";
+import {
+  createButton,
+  createFacts,
+  createTable,
+  element,
+  hasFocus,
+  redraw,
+  setText,
+  statusMark,
+  withCode,
+  withoutMarks,
+} from "./dom.js";
 import { createError, createPreview, createRendered, createResultSection, createSection } from "./results.js";
 import { boxStatus, countStatuses, firstOpenStatus, SUCCEEDED } from "./steps.js";
 import { countsText, failureText, formatClock, formatDuration, formatKnownDuration, previewTitle } from "./text.js";
@@ -14,7 +25,7 @@ const MAX_LINKS = 200;
 const MAX_GROUP_ROWS = 500;
 
 /**
- * A part of the panel. It is created again only when `facts` have changed: the user may be selecting text in it.
+ * A part of the panel. It is drawn again only when `facts` have changed, because results can be large.
  *
  * @typedef {{ name: string, facts: unknown, create: () => Element }} Section
  */
@@ -33,7 +44,6 @@ export class StepPanel {
     this.answers = new Map();
     this.answerCount = 0;
     this.askedAbout = "";
-    this.clock = element("span");
     this.title = element("b", { class: "mpreg-panel-title" });
     this.mark = element("span");
     const names = { "aria-label": "Close", title: "Close (Esc)" };
@@ -53,7 +63,7 @@ export class StepPanel {
     const { plans } = this.run.index;
     if (!steps.every((step) => step in plans)) {
       setText(this.title, "");
-      this.showSections([{ name: "pending", facts: null, create: () => this.run.createPending() }]);
+      this.showSections([{ name: "pending", facts: null, create: () => this.run.createPending() }], false);
       return;
     }
     const isGroup = steps.length > 1;
@@ -65,35 +75,40 @@ export class StepPanel {
     setText(this.title, title);
     this.title.title = title;
     const isSame = this.steps === steps;
-    if (!isSame) this.sections.clear();
     this.steps = steps;
-    this.showSections(isGroup ? this.groupSections(steps) : this.stepSections(steps[0]));
+    this.showSections(isGroup ? this.groupSections(steps) : this.stepSections(steps[0]), isSame);
     if (!isSame) this.body.scrollTop = 0;
   }
 
-  /** @param {Section[]} sections */
-  showSections(sections) {
-    const hadFocus = this.body.contains(document.activeElement);
-    const elements = sections.map(({ name, facts, create }) => {
-      const key = JSON.stringify([facts]);
+  /**
+   * @param {Section[]} sections
+   * @param {boolean} isSame Whether they are about the steps that are shown.
+   */
+  showSections(sections, isSame) {
+    const hadFocus = hasFocus(this.body);
+    if (!isSame) {
+      this.sections.clear();
+      this.body.replaceChildren();
+    }
+    const keys = sections.map(({ facts }) => JSON.stringify([facts]));
+    const elements = sections.map(({ name, create }, i) => {
       const shown = this.sections.get(name);
-      if (shown?.key === key) return shown.element;
+      if (shown?.key === keys[i]) return shown.element;
       const created = create();
-      this.sections.set(name, { key, element: created });
+      created.setAttribute("data-key", name);
       return created;
     });
-    elements.forEach((section, i) => {
-      if (this.body.children[i] !== section) this.body.insertBefore(section, this.body.children[i] ?? null);
-    });
-    while (this.body.children.length > elements.length) this.body.lastChild?.remove();
+    redraw(this.body, ...elements);
+    this.sections = new Map(sections.map(({ name }, i) => [name, { key: keys[i], element: this.body.children[i] }]));
     // The focused button may be gone, and without focus Esc would not close the panel.
-    if (hadFocus && !this.body.contains(document.activeElement)) this.closeButton.focus({ preventScroll: true });
+    if (hadFocus && !hasFocus(this.body)) this.closeButton.focus({ preventScroll: true });
   }
 
   tick() {
     const { openedSteps: steps, state } = this.run;
     if (steps?.length !== 1 || state.steps.status[steps[0]] !== "running") return;
-    setText(this.clock, formatClock(this.run.elapsed_s(steps[0])));
+    const clock = this.body.querySelector(".mpreg-ran");
+    if (clock) setText(clock, formatClock(this.run.elapsed_s(steps[0])));
   }
 
   // --- a step ---
@@ -181,7 +196,7 @@ export class StepPanel {
     const { index: relations, state } = this.run;
     const step = relations.plans[index];
     const { status, node, attempts, ran_s } = state.steps;
-    this.clock = element("span", {}, formatKnownDuration(ran_s[index]));
+    const clock = element("span", { class: "mpreg-ran" }, formatKnownDuration(ran_s[index]));
     /** @param {number[]} steps */
     const links = (steps) => {
       const shown = steps.slice(0, MAX_LINKS).map((other) => this.run.createStepLink(other));
@@ -200,7 +215,7 @@ export class StepPanel {
       ["Attempts", attempts[index] > 1 ? String(attempts[index]) : null],
       ["After", fault],
       ["Progress", progressText(state.progress[index])],
-      ["Ran", status[index] === "running" || ran_s[index] !== null ? this.clock : null],
+      ["Ran", status[index] === "running" || ran_s[index] !== null ? clock : null],
       ...(usage ?? []),
     ]);
   }
@@ -451,6 +466,7 @@ export class StepPanel {
     return createButton("mpreg-button mpreg-small-button", label, () => this.ask(question, step), {
       title: isDisconnected ? disconnectedText : title,
       disabled: isWaiting || isDisconnected,
+      "data-key": `${question} ${step}`,
     });
   }
 

@@ -1,7 +1,7 @@
 // @ts-check
 // The chart of a sweep. Python computes its marks as shares of the plot, so it fits any width: see view/drawing/sweeps.py.
 
-import { element, setText, svgElement } from "./dom.js";
+import { element, permanent, redraw, setText, svgElement } from "./dom.js";
 
 /** @import { Axis, ColourScale, Mark, SweepChart } from "./run_messages.d.ts" */
 
@@ -27,7 +27,9 @@ export class SweepPlot {
     this.picture = element("div", { class: "mpreg-sweep-picture" });
     this.caption = element("div", { class: "mpreg-sweep-caption" });
     this.note = element("div", { class: "mpreg-muted" });
-    this.element = element("div", { class: "mpreg-sweep" }, this.choices, this.picture, this.caption, this.note);
+    this.element = permanent(
+      element("div", { class: "mpreg-sweep" }, this.choices, this.picture, this.caption, this.note),
+    );
     /** @type {{ mark: Mark, button: HTMLButtonElement }[]} */
     this.marks = [];
     this.shownChart = "";
@@ -60,7 +62,6 @@ export class SweepPlot {
    * @param {(choice: ChartQuery) => void} onChoose
    */
   showChoices({ columns, selectors }, onChoose) {
-    const focused = this.choices.querySelector(":focus")?.getAttribute("aria-label");
     /**
      * @param {ChartRole} role
      * @param {string} label
@@ -69,58 +70,45 @@ export class SweepPlot {
      */
     const createSelect = (role, label, names, none = "") => {
       const options = names.map((name) => element("option", { value: name }, name || none));
-      /** @type {HTMLSelectElement} */
-      const select = element(
-        "select",
-        { "aria-label": label, onchange: () => onChoose({ [role]: select.value }) },
-        ...options,
-      );
-      select.value = columns[role];
-      return select;
+      return createChoice(label, options, columns[role], (value) => onChoose({ [role]: value }));
     };
     const { first, parameters, results } = columns;
     const others = parameters.filter((name) => name !== first);
-    this.choices.replaceChildren(
+    /** @type {(HTMLElement | string)[]} */
+    const choices = [
       createSelect("result", "Plotted result", results),
       "by",
       createSelect("first", "First parameter", [...parameters, ""], "(histogram)"),
-    );
+    ];
     if (first && others.some((name) => name !== "#" || name === columns.second))
-      this.choices.append("and", createSelect("second", "Second parameter", ["", ...others], "(nothing)"));
+      choices.push("and", createSelect("second", "Second parameter", ["", ...others], "(nothing)"));
     for (const { name, values, chosen } of selectors) {
-      /** @type {HTMLSelectElement} */
-      const select = element(
-        "select",
-        { "aria-label": `Value of ${name}`, onchange: () => onChoose({ fixed: { [name]: select.value } }) },
-        ...values.map((value) => element("option", { value }, value)),
+      const options = values.map((value) => element("option", { value }, value));
+      const select = createChoice(`Value of ${name}`, options, chosen, (value) =>
+        onChoose({ fixed: { [name]: value } }),
       );
-      select.value = chosen;
-      this.choices.append(element("label", {}, `${name} = `, select));
+      choices.push(element("label", {}, `${name} = `, select));
     }
-    for (const select of this.choices.querySelectorAll("select"))
-      if (select.getAttribute("aria-label") === focused) select.focus({ preventScroll: true });
+    redraw(this.choices, ...choices);
   }
 
   /** @param {SweepChart} chart */
   draw(chart) {
-    const focused = this.marks.find(({ button }) => button === document.activeElement)?.mark.items[0];
-    this.marks = [];
-    const panels = [chart, ...chart.panels].map((each) => this.createPanel(each));
+    const charts = [chart, ...chart.panels];
     this.picture.style.setProperty("--left", `${chart.left_px}px`);
-    this.picture.replaceChildren(
-      element("div", { class: "mpreg-sweep-panels" }, ...panels),
-      ...(chart.legend ? [createColourScale(chart.legend)] : []),
+    redraw(
+      this.picture,
+      element("div", { class: "mpreg-sweep-panels" }, ...charts.map((each) => this.createPanel(each))),
+      chart.legend ? createColourScale(chart.legend) : null,
     );
+    const buttons = [...this.picture.querySelectorAll("button")];
+    this.marks = charts.flatMap(({ marks }) => marks).map((mark, i) => ({ mark, button: buttons[i] }));
     // The chart is one stop of the key Tab.
-    const again = this.marks.find(({ mark }) => focused !== undefined && mark.items.includes(focused));
-    (again ?? this.marks[0])?.button.setAttribute("tabindex", "0");
-    again?.button.focus({ preventScroll: true });
+    (buttons.find((button) => button === document.activeElement) ?? buttons[0])?.setAttribute("tabindex", "0");
   }
 
   /** @param {SweepChart} chart */
   createPanel(chart) {
-    const marks = chart.marks.map((mark) => ({ mark, button: this.createMark(mark, chart) }));
-    this.marks.push(...marks);
     const plot = element(
       "div",
       {
@@ -135,7 +123,7 @@ export class SweepPlot {
       ...createAxisLabels(chart.x, "x"),
       ...createAxisLabels(chart.y, "y"),
       ...(chart.kind === "bars" ? chart.marks.map(createBarLabel) : []),
-      ...marks.map(({ button }) => button),
+      ...chart.marks.map((mark) => this.createMark(mark, chart)),
     );
     return element(
       "div",
@@ -161,8 +149,12 @@ export class SweepPlot {
     else if (legend && !colour) classes.push("mpreg-plot-empty");
     const point = () => setText(this.caption, mark.text);
     const leave = () => setText(this.caption, this.restingText);
-    /** @type {HTMLButtonElement} */
-    const button = element(
+    /** @param {MouseEvent} event */
+    const select = (event) => {
+      const button = /** @type {HTMLElement} */ (event.currentTarget);
+      this.onSelect(button.getAttribute("aria-pressed") === "true" ? [] : mark.items);
+    };
+    return element(
       "button",
       {
         class: classes.join(" "),
@@ -170,7 +162,8 @@ export class SweepPlot {
         tabindex: -1,
         "aria-label": mark.text,
         style: colour ? `${place};--mark:${colour};color:${mark.is_dark ? "#fff" : "#111"}` : place,
-        onclick: () => this.onSelect(button.getAttribute("aria-pressed") === "true" ? [] : mark.items),
+        "data-key": `mark ${mark.items[0]}`,
+        onclick: select,
         onmouseenter: point,
         onfocus: point,
         onmouseleave: leave,
@@ -178,7 +171,6 @@ export class SweepPlot {
       },
       mark.is_failed ? "✕" : kind === "bars" ? null : mark.label,
     );
-    return button;
   }
 
   /** @param {KeyboardEvent} event */
@@ -200,6 +192,22 @@ export class SweepPlot {
     this.marks[next].button.tabIndex = 0;
     this.marks[next].button.focus();
   }
+}
+
+/**
+ * @param {string} label
+ * @param {HTMLOptionElement[]} options
+ * @param {string} chosen
+ * @param {(value: string) => void} onChoose
+ */
+function createChoice(label, options, chosen, onChoose) {
+  const select = element(
+    "select",
+    { "aria-label": label, "data-key": label, onchange: (event) => onChoose(event.currentTarget.value) },
+    ...options,
+  );
+  select.value = chosen;
+  return select;
 }
 
 /**

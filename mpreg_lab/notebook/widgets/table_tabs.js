@@ -1,7 +1,7 @@
 // @ts-check
 // The tabs with tables: the steps of a run and its events.
 
-import { createButton, createTable, element, setText, statusMark, withoutMarks } from "./dom.js";
+import { createButton, createTable, element, permanent, redraw, setText, statusMark, withoutMarks } from "./dom.js";
 import { matcher, sortSteps } from "./steps.js";
 import { capitalized, failureText, formatClock, formatDuration, formatKnownDuration } from "./text.js";
 
@@ -156,7 +156,7 @@ export class StepsTab {
       element("td", { class: "mpreg-name" }, this.run.createStepLink(step)),
       ...cells,
     );
-    return { element: row, mark, cells, status: /** @type {StepStatus | null} */ (null) };
+    return { element: permanent(row), mark, cells, status: /** @type {StepStatus | null} */ (null) };
   }
 
   /** The steps that the filter accepts. */
@@ -183,7 +183,7 @@ export class StepsTab {
     const { rows: shown, matching } = page ?? { rows: [], matching: 0 };
     if (shown.join() !== [...this.rows.keys()].join()) {
       this.rows = new Map(shown.map((step) => [step, this.rows.get(step) ?? this.createRow(step)]));
-      this.table.tBodies[0].replaceChildren(...[...this.rows.values()].map((row) => row.element));
+      redraw(this.table.tBodies[0], ...[...this.rows.values()].map((row) => row.element));
     }
     for (const [step, row] of this.rows) {
       const status = state.steps.status[step];
@@ -231,30 +231,30 @@ export class EventsTab {
     if (this.shown === events) return;
     this.shown = events;
     if (!events) {
-      this.element.replaceChildren(this.run.createPending());
+      redraw(this.element, this.run.createPending());
       return;
     }
     const { scrollTop, clientHeight, scrollHeight } = this.element;
     const wasAtEnd = scrollTop + clientHeight >= scrollHeight - 4;
-    const rows = events.map((event) => this.createRow(event));
-    this.element.replaceChildren();
-    if (earlier_events) {
-      const code = this.run.scene.noun === "step" ? "run.events()" : "%mpreg run --only events";
-      const text = `${earlier_events.toLocaleString("en")} earlier events are not shown: ${code} has all.`;
-      this.element.append(element("p", { class: "mpreg-muted mpreg-earlier" }, text));
-    }
+    const rows = events.map((event, i) => this.createRow(event, earlier_events + i));
+    const code = this.run.scene.noun === "step" ? "run.events()" : "%mpreg run --only events";
+    const text = `${earlier_events.toLocaleString("en")} earlier events are not shown: ${code} has all.`;
+    const note = earlier_events ? element("p", { class: "mpreg-muted mpreg-earlier" }, text) : null;
     const columns = ["Time", "What", capitalized(this.run.scene.noun), "Node", ""];
-    this.element.append(createTable("mpreg-steps mpreg-events", columns, [true], rows));
+    redraw(this.element, note, createTable("mpreg-steps mpreg-events", columns, [true], rows));
     // New events stay in sight during a run, unless the user has scrolled back.
     if (wasAtEnd && this.run.state.status === "running") this.element.scrollTop = this.element.scrollHeight;
   }
 
-  /** @param {EventRow} event */
-  createRow({ at_s, what, step, node, text }) {
+  /**
+   * @param {EventRow} event
+   * @param {number} number Its place among all events of the run.
+   */
+  createRow({ at_s, what, step, node, text }, number) {
     const index = this.run.index.stepOf.get(step);
     return element(
       "tr",
-      {},
+      { "data-key": `event ${number}` },
       element("td", { class: "mpreg-number" }, formatDuration(at_s)),
       element("td", {}, what),
       element("td", {}, index === undefined ? null : this.run.createStepLink(index)),

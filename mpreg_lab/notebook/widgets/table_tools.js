@@ -1,7 +1,7 @@
 // @ts-check
 // The controls that all tables of results have: a filter, headings that sort, Copy and CSV. Python does the work.
 
-import { createButton, element, setText } from "./dom.js";
+import { createButton, element, permanent, setText } from "./dom.js";
 import { tableText } from "./text.js";
 
 /** @import { Preview } from "./run_messages.d.ts" */
@@ -23,7 +23,7 @@ export function createRowFilter(name, onChange) {
     spellcheck: "false",
     oninput: () => onChange(filter.value),
   });
-  return filter;
+  return permanent(filter);
 }
 
 /**
@@ -81,7 +81,7 @@ export function createExportTools(run, name, readQuery, readShown) {
     createButton("mpreg-quiet", "Copy", () => take("clipboard"), { title: "Copy up to 100,000 rows with all digits" }),
     createButton("mpreg-quiet", "CSV", () => take("file"), { title: "Download all rows, up to 1,000,000 and 50 MB" }),
     note,
-  ];
+  ].map(permanent);
 }
 
 /**

@@ -2,7 +2,7 @@
 // A DataFrame, an array or a dict in the tab Results. Its node filters and sorts it, and sends one page: see
 // view/formats/excerpts.py.
 
-import { createButton, createTable, element } from "./dom.js";
+import { createButton, createTable, element, permanent } from "./dom.js";
 import { createSpread } from "./item_tables.js";
 import { createExportTools, createRowFilter, makeSortable } from "./table_tools.js";
 
@@ -23,6 +23,9 @@ export class ValueTable {
     this.query = { words: "", order: /** @type {number | null} */ (null), descending: false };
     /** @type {Pick<Preview, "columns" | "rows">} */
     this.shown = { columns: [], rows: [] };
+    // The head stays on the page, because the user may be typing in its filter.
+    this.head = element("div", { class: "mpreg-head" });
+    this.element = permanent(element("section", { class: "mpreg-result" }, this.head));
     this.tools = [
       createRowFilter(name, (words) => this.change({ words })),
       ...createExportTools(
