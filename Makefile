@@ -68,7 +68,7 @@ lite: install
 	$(RUN) scripts.lite build/lite
 
 # Measures for about 70 minutes, and writes the figures into the README and the manual. Nothing else should run.
-ONLY ?= cells everyday loops speed memory unchanged slow_link comparison
+ONLY ?= cells everyday loops speed socket_calls memory unchanged slow_link comparison
 bench: $(READY)
 	$(if $(filter cells,$(ONLY)),$(RUN) uv pip install --quiet --constraint constraints.txt statsmodels)
 	for part in $(ONLY); do $(RUN) benchmarks.$$part || exit; done

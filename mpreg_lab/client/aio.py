@@ -61,10 +61,12 @@ from mpreg_lab.workflow.scheduling.rows import NO_STEPS
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
 from .arguments import argument_payloads, check_arguments, check_wholly, have_plain_arguments, keeping
+from .blocking import wait_async
 from .history import Runs
 from .reconnection import FIRST_PAUSE_S, Dialer, pauses
 from .runs.rows import RowRun
-from .runs.run import Run, note_functions
+from .runs.run import Run, in_coroutine, note_functions
+from .sent_call import SentCall
 from .session import OVERDUE_S, Session, call_soon
 from .shares import Processors
 
@@ -250,12 +252,15 @@ class AsyncClient:
             waits: See `begin`.
         """
         peer = self._session.peer
-        if peer is None or not self._session.is_direct or references(step):
+        is_over_socket = self._session.accepts_runs and self._session.sends_bytes
+        if peer is None or not (is_over_socket or self._session.is_direct) or references(step):
             return None
         check_arguments((step,))
         if self._functions is not None and not self._functions.is_current((step,)):
             return None
         self.check_room()
+        if is_over_socket:
+            return self._send_call(step, is_trusted=peer.connection.trusted)
         if not (waits or self._share_values):
             args, kwargs = copied_arguments(step.args, step.kwargs)
             step = Step(step.name, step.function, args, kwargs)
@@ -266,6 +271,33 @@ class AsyncClient:
             self.check_assigned(context, (step,))
         self._session.start_call(call)
         return call
+
+    def _send_call(self, step: Step, *, is_trusted: bool) -> SentCall | None:
+        plan = validate(Workflow((step,)))
+        (arguments,), shared = argument_payloads(
+            plan.workflow.steps, None, partial(_unused_name, plan), self._may_share, are_pickled=True
+        )
+        if shared:
+            return None
+        try:
+            arguments.pack()
+        except CannotTravelError:
+            return None  # A run names the argument.
+        context = CallerContext()
+        if context.depends_on_libraries:
+            self.check_assigned(context, (step,))
+        cancel = partial(call_soon, self._session.loop, self._session.cancel)
+        call = SentCall(plan, arguments, context.settings if is_trusted else "", self._new_run, cancel)
+        contexts[call.id] = context
+        call.on_end(partial(contexts.pop, call.id, None))
+        self._session.send_call(call)
+        return call
+
+    def _new_run(self, run_id: RunId, plan: Plan, timeout: float | None = None) -> Run:
+        run = Run(run_id, plan, RunOwner(self), timeout=timeout)
+        run.copies_results = not self._share_values
+        run.can_define = self._functions is not None
+        return run
 
     def check_assigned(self, context: CallerContext, steps: Iterable[Step]) -> None:
         """Send other machines only the attributes of libraries that work has used there. Warn of missing ones."""
@@ -316,7 +348,7 @@ class AsyncClient:
 
     def has_id(self, run_id: RunId) -> bool:
         """Whether this client has started a run with this id."""
-        return self._session.releases.has_id(run_id)
+        return self._session.has_id(run_id)
 
     async def call(self, function: str, /, *args: Any, **kwargs: Any) -> Any:
         """Call a function on any node that has it, and return its result. Its output is printed here.
@@ -325,7 +357,12 @@ class AsyncClient:
             RoutingError: If no node has the function.
             Exception: The exception that the function raised.
         """
-        run = await self.begin(single_call(function, args, kwargs), None, [], waits=True, listed=False)
+        workflow = single_call(function, args, kwargs)
+        if self._session.sends_bytes and (call := self.call_now(workflow.steps[0], waits=True)) is not None:
+            await wait_async(call, call.on_end)
+            if call.answer is not None:
+                return result_in_coroutine(call)
+        run = await self.begin(workflow, None, [], waits=True, listed=False)
         return await result_of_call(run)
 
     async def request(self, commands: Iterable[RPCCommand], timeout: float | None = None) -> dict[str, Any]:
@@ -483,10 +520,9 @@ class AsyncClient:
         earlier, sources = self.earlier_steps(plan)
         if sources:
             plan = msgspec.structs.replace(plan, earlier={})  # Otherwise, each run would keep all runs before it.
-        run = Run(run_id, plan, RunOwner(self), timeout=timeout)
+        run = self._new_run(run_id, plan, timeout)
         run.inputs = {here: (source, there) for source, steps in earlier.items() for here, there in steps.items()}
-        run.copies_results, run.lazy = not self._share_values, lazy
-        run.can_define = self._functions is not None
+        run.lazy = lazy
         run.sent_functions = frozenset(objects or ())
         values: dict[int, Payload | RemoteResult] = {}
         plan = with_sent_functions(plan, objects) if objects else plan
@@ -829,6 +865,14 @@ async def _request_result(session: Session, request: Fetch) -> Fetched:
 def single_call(function: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Workflow:
     """Return a workflow that consists of one call."""
     return Workflow((Step(StepName(function), FunctionName(function), args, kwargs),))
+
+
+def result_in_coroutine(call: SingleCall) -> Any:
+    """Same as `call.result()`, for a coroutine, which cannot raise StopIteration."""
+    try:
+        return call.result()
+    except StopIteration as stop:
+        raise in_coroutine(stop) from stop
 
 
 async def result_of_call(run: Run) -> Any:

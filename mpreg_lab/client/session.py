@@ -25,7 +25,7 @@ from mpreg_lab.errors import (
     RunCancelledError,
     RunTimeoutError,
 )
-from mpreg_lab.protocol.messages import Append, Attach, Attached, Cancel, Message, RunDone, RunUpdate, Submit
+from mpreg_lab.protocol.messages import Append, Attach, Attached, Cancel, Forget, Message, RunDone, RunUpdate, Submit
 from mpreg_lab.protocol.version import PROTOCOL, mismatch
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.peer import Peer
@@ -39,6 +39,7 @@ from .reconnection import Dialer, Reconnection
 from .runs.releases import Releases
 from .runs.rows import RowRun
 from .runs.run import Run
+from .sent_call import SentCall
 from .weak import release_unused
 
 _WHY = "_mpreg_why"
@@ -51,6 +52,9 @@ _TOGETHER_S = 0.001
 """After this time, a thread stops starting runs, so that their steps can begin."""
 _FORGET_S = 0.5
 """How often a client reports which runs it has deleted. It also does so before each new run."""
+_MOST_UNCONFIRMED = 64
+_MOST_UNCONFIRMED_BYTES = 4096
+"""The answers of calls are confirmed together, unless they are so many, or one of them is so large."""
 
 
 @dataclass(slots=True, eq=False)
@@ -128,6 +132,9 @@ class Session:
         self._contact: _Contact | None = None
         self._active: dict[RunId, _ActiveRun] = {}
         self._calls: dict[RunId, SingleCall] = {}
+        self._sent: dict[RunId, tuple[SentCall, _Contact]] = {}
+        """The calls over a socket that are no runs yet, with their connections."""
+        self._unconfirmed: list[RunId] = []
         self._name = runtime.token_hex(16)
         self._numbers = count()
         self.releases = Releases()
@@ -135,17 +142,22 @@ class Session:
 
     def __len__(self) -> int:
         """The number of active runs and calls."""
-        return len(self._active) + len(self._calls)
+        return len(self._active) + len(self._calls) + len(self._sent)
 
     def uses(self, function: FunctionName) -> bool:
-        return any(active.run._uses(function) for active in list(self._active.values())) or any(
-            call.step.function == function for call in list(self._calls.values())
+        calls = [*list(self._calls.values()), *[call for call, _ in list(self._sent.values())]]
+        return any(call.step.function == function for call in calls) or any(
+            active.run._uses(function) for active in list(self._active.values())
         )
+
+    def has_id(self, run_id: RunId) -> bool:
+        """Whether a run or a call over a socket has this id."""
+        return run_id in self._sent or self.releases.has_id(run_id)
 
     @property
     def is_busy(self) -> bool:
         """Whether a run or a call has not ended. Can be read on any thread."""
-        return bool(self._calls) or not all(active.run.done for active in list(self._active.values()))
+        return bool(self._calls or self._sent) or not all(active.run.done for active in list(self._active.values()))
 
     @property
     def peer(self) -> Peer | None:
@@ -183,7 +195,7 @@ class Session:
         """
         async with self._dialling:
             if self._contact is None or self._contact.peer.closed:
-                contact = self.take(await self._reconnection.dial(has_runs=bool(self._active)))
+                contact = self.take(await self._reconnection.dial(has_runs=bool(self._active or self._sent)))
                 try:
                     await _check_greeting(contact)
                 except BaseException:
@@ -195,6 +207,7 @@ class Session:
     def take(self, connection: Connection) -> _Contact:
         """Use this connection from now on, and subscribe to all active runs."""
         settled = asyncio.Event()
+        self._make_runs_of_calls()
 
         def on_close(peer: Peer) -> None:
             settled.set()
@@ -270,6 +283,59 @@ class Session:
     def _deliver_call(self, call: SingleCall) -> None:
         if self._contact is None or not self._contact.peer.deliver(call):
             call.end(None)
+
+    def send_call(self, call: SentCall) -> None:
+        """Make a call over the socket. Can be called from any thread."""
+        if (contact := self._contact) is None:
+            call.end(None)
+            return
+        self._sent[call.id] = call, contact
+        if self._on_loop:
+            self._post_call(call)
+        elif not call_soon(self.loop, self._post_call, call):
+            self._sent.pop(call.id, None)
+            call.end(ConnectionLostError(_STOPPED))
+
+    def _post_call(self, call: SentCall) -> None:
+        _, contact = self._sent.get(call.id, (None, None))
+        if contact is not None and contact is self._contact and not contact.peer.closed:
+            with suppress(MpregError):  # The run reports it.
+                contact.peer.post(call.submit)
+                call.is_sent = True
+                return
+        self._make_run_of(call.id)
+        if (active := self._active.get(call.id)) is not None:
+            self._send_late(active)
+
+    def _answer_call(self, message: RunUpdate | RunDone) -> bool:
+        """End a call with a message that has only its result. Otherwise, make a run of it, and return False."""
+        call, _ = self._sent[message.u]
+        if not call.take(message):
+            self._make_run_of(call.id)
+            return False
+        del self._sent[call.id]
+        self._reconnection.unproven_since_s = -math.inf
+        self._unconfirmed.append(call.id)
+        if len(self._unconfirmed) >= _MOST_UNCONFIRMED or call.result_bytes > _MOST_UNCONFIRMED_BYTES:
+            self._confirm_answers()
+        return True
+
+    def _confirm_answers(self) -> None:
+        runs, self._unconfirmed = self._unconfirmed, []
+        if runs:
+            self._post(Forget(runs[0], also=tuple(runs[1:])))
+
+    def _make_run_of(self, run_id: RunId) -> None:
+        """Treat a call as the run that it is to its node. Has no effect on other ids."""
+        if run_id in self._sent:
+            call, contact = self._sent[run_id]
+            active = self._add(call.as_run(), call.submit, (), contact)
+            active.unsent = not call.is_sent
+            del self._sent[run_id]
+
+    def _make_runs_of_calls(self) -> None:
+        for run_id in list(self._sent):
+            self._make_run_of(run_id)
 
     def _start_soon(self, start: Callable[[], object]) -> None:
         """Start a run or call on a worker thread. If the threads have ended, all runs and calls end with an error."""
@@ -411,6 +477,7 @@ class Session:
 
     def cancel(self, run_id: RunId) -> None:
         """Request the cancellation of a run, now or after reconnecting."""
+        self._make_run_of(run_id)
         active = self._active.get(run_id)
         if active is not None:
             active.cancelled = True
@@ -422,6 +489,7 @@ class Session:
             self._next_tick.cancel()
         self._next_tick = self.loop.call_later(_FORGET_S, self._tick)
         release_unused()
+        self._confirm_answers()
         self._send_forgotten()
         for active in list(self._active.values()):
             if isinstance(active.run, RowRun):
@@ -462,6 +530,8 @@ class Session:
                 # For example, the server returns each frame.
                 peer.unreadable = ProtocolError(f"a node does not send {type(message).__name__} to a new client")
                 peer.abort()
+            return
+        if message.u in self._sent and self._answer_call(message):
             return
         active = self._active.get(message.u)
         if active is None:
@@ -537,6 +607,7 @@ class Session:
 
     def _on_close(self, peer: Peer) -> None:
         if len(self) and self._contact is not None and self._contact.peer is peer:
+            self._make_runs_of_calls()
             for active in list(self._active.values()):
                 if isinstance(active.run, RowRun):
                     if active.run.give_up_if_idle():
@@ -548,6 +619,7 @@ class Session:
                 self._reconnection.start(self.connect, self._lose_all)
 
     def _lose_all(self, why: str) -> None:
+        self._make_runs_of_calls()
         for run_id in list(self._active):
             self._lose(run_id, why)
         for call in list(self._calls.values()):

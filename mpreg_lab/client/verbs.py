@@ -15,7 +15,7 @@ from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import Fallback
 from mpreg_lab.workflow.model import GrowingWorkflow, Keep, Step, Workflow
 
-from .aio import result_of_call
+from .aio import result_in_coroutine, result_of_call
 from .arguments import keeping
 from .blocking import async_variant, checking_arguments, hide_internal_frames, in_a_thread, wait, wait_async
 from .cache.cache_check import CacheCheck, check_cache
@@ -33,7 +33,7 @@ from .loop.mapping import MapLoop, MapResults
 from .loop.settings import jobs_among
 from .options import CallOptions
 from .runs.rerun import started_run
-from .runs.run import Run, in_coroutine
+from .runs.run import Run
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -399,10 +399,7 @@ class Verbs(Executor, ABC):
         if (call := self.submitter.call_now(step, waits=False)) is not None:
             await wait_async(call, call.on_end)
             if call.answer is not None:
-                try:
-                    return call.result()
-                except StopIteration as stop:
-                    raise in_coroutine(stop) from stop
+                return result_in_coroutine(call)
         return await result_of_call(await self.submitter.start_async(Workflow((step,)), listed=False))
 
     outdated_async = async_variant(outdated)

@@ -59,7 +59,7 @@ INNER_LEVELS = {
     "view": ("formats", "summaries", "drawing", "reports", "*"),
     "engine": ("*", "settings", "set_ups", "calling", "per_node driver inline"),
     "client": (
-        *("*", "runs", "session stored_runs history aio watch"),
+        *("*", "runs", "sent_call session stored_runs history aio watch"),
         *("calls", "cache", "loop", "keywords options verbs sync"),
     ),
     "node": ("*", "peers", "cache", "loops", "execution", "entry", "mpreg", "node"),

@@ -23,6 +23,7 @@ INTEGRATION = (
 CENTRAL = (
     "client/runs/test_run.py",
     "client/test_clients.py",
+    "client/test_sent_calls.py",
     "client/test_verbs.py",
     "cluster/cache/test_cache.py",
     "cluster/faults/test_faults.py",

@@ -57,6 +57,7 @@ from mpreg_lab.workflow.record import FaultNote, RunRecord, lasting
 from mpreg_lab.workflow.scheduling.ready import Demand
 from mpreg_lab.workflow.scheduling.rows import NO_STEPS
 
+from .answered_calls import AnsweredCalls
 from .appends import MOST_EARLY, check_each, problems
 from .entry_run import EntryRun
 from .permits import PermitKeeper
@@ -87,6 +88,7 @@ class _Served:
     run: EntryRun
     peer: Peer | None
     """None: the connection was lost, and no client has attached to the run since."""
+    is_call: bool = False
 
     def post(self, message: Message) -> None:
         """Send a message to the client, if it is connected."""
@@ -137,6 +139,7 @@ class ClientRuns:
         self._runs_by_peer: dict[Peer, set[RunId]] = {}
         self._disconnected: OrderedDict[RunId, asyncio.TimerHandle] = OrderedDict()
         self._past = PastRuns()
+        self._answered = AnsweredCalls()
         self._early: dict[Peer, list[Append]] = {}
         """Messages that have overtaken the Submit of their run."""
         self._outcomes: dict[RunId, list[tuple[NodeName, Sequence[Outcome]]]] = {}
@@ -299,6 +302,10 @@ class ClientRuns:
         """Handle the end of a connection. If it was lost, kept runs wait for their client. Others are cancelled."""
         with self._lock:
             self._early.pop(peer, None)
+            if self._answered and peer.lost and not self._stopped:
+                self._forget_answers_later(peer)
+            else:
+                self._answered.forget_all_of(peer)
             for run_id in self._runs_by_peer.pop(peer, set()):
                 served = self._served.get(run_id)
                 if served is None:
@@ -344,7 +351,9 @@ class ClientRuns:
 
     def _on_submit(self, peer: Peer, submit: Submit) -> None:
         served = self._served.get(submit.u)
-        if served is None and submit.u not in self._past:
+        if submit.u in self._answered:
+            self._answer_again(peer, submit.u)
+        elif served is None and submit.u not in self._past:
             # A direct client sends each Submit once, so no duplicate can arrive on another thread in the meantime.
             self.begin(peer, submit)
         elif served is None or (served.peer is not peer and not self._sent_again(peer, submit)):
@@ -355,6 +364,11 @@ class ClientRuns:
         elif served.run.report.done is not None:
             self._lock.send(partial(_answer, peer, served.run.report.done, served.run.record))
         # Otherwise, the run continues, and its RunDone is the reply to both messages.
+
+    def _answer_again(self, peer: Peer, run_id: RunId) -> None:
+        with self._lock:
+            if (done := self._answered.attach(run_id, peer)) is not None:
+                self._lock.send(partial(_post, peer, done))
 
     def _sent_again(self, peer: Peer, submit: Submit) -> bool:
         """Whether a client has reconnected and sent its run again, before the first message had arrived."""
@@ -382,12 +396,15 @@ class ClientRuns:
 
     def _on_attach(self, peer: Peer, message: Attach) -> None:
         missed: list[tuple[Message, RunRecord]] = []
+        answers: list[RunDone] = []
         unknown: list[RunId] = []
         past: list[RunId] = []
         with self._lock:
             for run_id, seen in message.runs.items():
                 log = self._attach(peer, run_id) or self._past.log(run_id)
-                if log is not None:
+                if (done := self._answered.attach(run_id, peer)) is not None:
+                    answers.append(done)
+                elif log is not None:
                     missed += [(each, log.record) for each in log.since(seen)]
                 else:
                     (past if run_id in self._past else unknown).append(run_id)
@@ -396,6 +413,8 @@ class ClientRuns:
             self._lock.send(partial(peer.post, Attached(message.u, self._life, tuple(unknown), tuple(past))))
             for each, record in missed:
                 self._lock.send(partial(_answer, peer, each, record))
+            for done in answers:
+                self._lock.send(partial(_post, peer, done))
 
     def _on_cancel(self, peer: Peer, message: Cancel) -> None:
         with self._lock:
@@ -439,15 +458,20 @@ class ClientRuns:
 
     def _on_forget(self, peer: Peer, message: Forget) -> None:
         with self._lock:
-            served = self._of(peer, message.run)
-            if message.steps:
-                if served is not None:
-                    served.run.forget(message.steps)
-                return
-            if served is not None and not served.run.over:
-                served.run.cancel(RunCancelledError("the run was forgotten before its end"))
-            if served is not None or peer.connection.trusted:
-                self._forget(message.run)
+            if not message.steps:
+                for run_id in (message.run, *message.also):
+                    self._forget_for(peer, run_id)
+            elif (served := self._of(peer, message.run)) is not None:
+                served.run.forget(message.steps)
+
+    def _forget_for(self, peer: Peer, run_id: RunId) -> None:
+        if self._answered.forget(run_id):
+            return
+        served = self._of(peer, run_id)
+        if served is not None and not served.run.over:
+            served.run.cancel(RunCancelledError("the run was forgotten before its end"))
+        if served is not None or peer.connection.trusted:
+            self._forget(run_id)
 
     def _on_calls_done(self, peer: Peer, message: CallsDone) -> None:
         self.take_outcomes(message.run, self._peers.name_of(peer), message.outcomes)
@@ -480,7 +504,7 @@ class ClientRuns:
             else:
                 self._lock.send(partial(send, message))
             if isinstance(message, RunDone):
-                self._keep_ended(served)
+                self._keep_ended(served, message)
 
         sources = {run: known.run for run in submit.earlier if (known := self._of(peer, run)) is not None}
         run = EntryRun(
@@ -502,7 +526,7 @@ class ClientRuns:
         if submit.local is None:
             started = (observe(run.id, peer.name, run.record) for observe in self._observers)
             observers.extend(observer for observer in started if observer is not None)
-        served = self._served[run.id] = _Served(run, peer)
+        served = self._served[run.id] = _Served(run, peer, submit.is_call)
         self._runs_by_peer.setdefault(peer, set()).add(run.id)
         return run
 
@@ -545,13 +569,16 @@ class ClientRuns:
         if message.cancelled_from is not None:
             run.drop_from(message.cancelled_from)
 
-    def _keep_ended(self, served: _Served) -> None:
+    def _keep_ended(self, served: _Served, done: RunDone) -> None:
         if self._served.get(served.run.id) is not served:
             return  # The run was forgotten while its results were fetched.
         kept = served.run.report.kept
         ended = self._ended[kept]
         ended[served.run.id] = None
-        if served.peer is not None and served.peer.foreign:
+        if served.is_call and self._is_whole(done) and served.peer is not None:
+            self._answered.add(done, served.peer)
+            self._forget(served.run.id)
+        elif served.peer is not None and served.peer.foreign:
             # MPREG nodes cannot request results after the end.
             self._forget(served.run.id)
         elif len(ended) > (MOST_KEPT_RUNS if kept else KEPT_RUNS):
@@ -560,6 +587,10 @@ class ClientRuns:
             self._forget(oldest)
             if log.kept:
                 self._past.add(oldest, log)
+
+    def _is_whole(self, done: RunDone) -> bool:
+        """Whether a message has all that is known of its run, and there is room to keep it."""
+        return bool(done.results) and not done.changes.since and len(self._answered) < MOST_KEPT_RUNS
 
     def _forget(self, run_id: RunId) -> None:
         served = self._served.pop(run_id, None)
@@ -625,6 +656,13 @@ class ClientRuns:
         self._disconnected[run_id] = timer
         if len(self._disconnected) > MOST_ALONE:
             self._give_up(next(iter(self._disconnected)))
+
+    def _forget_answers_later(self, peer: Peer) -> None:
+        def forget() -> None:
+            with self._lock:
+                self._answered.forget_all_of(peer)
+
+        asyncio.get_running_loop().call_later(KEEP_S, forget)
 
     def _give_up(self, run_id: RunId) -> None:
         with self._lock:

@@ -1,0 +1,88 @@
+"""SentCall: a single call over a socket. Its client builds a run only if something unusual happens."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextvars import Context
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from mpreg_lab import runtime
+from mpreg_lab.protocol.messages import CallReturned, Message, RunDone, Submit
+from mpreg_lab.support.deprecation import user_line
+from mpreg_lab.transport.single_call import SingleCall
+from mpreg_lab.types import RunId
+from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.plan import Plan, shape_of
+
+from .runs.run import Run
+
+_SEE_RUN = CallReturned(0, 1, 0.0, 0.0, 0.0)
+"""The answer of a call whose outcome is that of its run."""
+
+
+class SentCall(SingleCall):
+    """A call that is a run of one step to its entry node, so it can wait for a slot and outlast a connection.
+
+    Output, errors, progress and the loss of the connection are all left to `Run`.
+
+    Args:
+        arguments: `(args, kwargs)`, already pickled.
+        new_run: Returns a run with this id and this plan.
+
+    Attributes:
+        submit: The message that starts it.
+        is_sent: Whether that message has left.
+        result_bytes: The size of the result that `take` has found.
+        run: None until `as_run` has been called.
+    """
+
+    def __init__(
+        self,
+        plan: Plan,
+        arguments: Payload,
+        settings: str,
+        new_run: Callable[[RunId, Plan], Run],
+        cancel: Callable[[RunId], object],
+    ) -> None:
+        (step,) = plan.workflow.steps
+        super().__init__(RunId(runtime.token_hex(16)), step, cancel)
+        workflow = replace(plan.workflow, steps=(replace(step, args=(), kwargs={}),))
+        self.submit = Submit(
+            self.id, workflow, plan.needs, (arguments,), (shape_of(step),), keep=True, settings=settings, is_call=True
+        )
+        self.is_sent = False
+        self.result_bytes = 0
+        self.run: Run | None = None
+        self._plan = plan
+        self._new_run = new_run
+        self._user_line = user_line()
+
+    def take(self, message: Message) -> bool:
+        """End the call if the first message about it has nothing but its result. Otherwise, return False."""
+        if not isinstance(message, RunDone) or message.changes.since or message.errors or message.refused:
+            return False
+        value, row = message.results.get(self.step.name), message.changes.rows.get(0)
+        if value is None or row is None or row.printed:
+            return False
+        self.result_bytes = value.packed_bytes
+        self.end(CallReturned(0, 1, 0.0, 0.0, 0.0, value))
+        return True
+
+    def as_run(self) -> Run:
+        """Build the run that the call is from now on."""
+        # In an empty context, because the current one is not that of the caller, and may belong to a step.
+        run = self.run = Context().run(self._new_run, self.id, self._plan)
+        run._user_line = self._user_line
+        run.at_end(partial(self.end, _SEE_RUN))
+        return run
+
+    def result(self) -> Any:
+        if self.run is None or self.answer is not _SEE_RUN:
+            return super().result()
+        try:
+            return self.run.wait().single_result()
+        finally:
+            self.run.print_output()
