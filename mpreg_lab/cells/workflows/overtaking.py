@@ -31,11 +31,25 @@ Files = dict[str, set[Effect]]
 
 @dataclass
 class _Visit:
-    """How and when the steps of a line have used a file."""
+    """How and when the steps of a line have used a file.
+
+    Attributes:
+        of_hits, first_hit_s: What its cached steps had done when they ran, and when the first was looked up.
+    """
 
     how: set[Effect] = field(default_factory=set)
     started_s: float = math.inf
     ended_s: float = -math.inf
+    of_hits: set[Effect] = field(default_factory=set)
+    first_hit_s: float = math.inf
+
+    def has_overtaken(self, earlier: _Visit) -> bool:
+        """Whether the result can depend on the order of the two."""
+        if self.started_s < earlier.ended_s and is_race(earlier.how | self.how):
+            return True
+        # A hit has found the file as it needs it, but the earlier line has changed it afterwards.
+        has_changed = not all(POLICY[effect].can_share for effect in earlier.how)
+        return has_changed and self.first_hit_s < earlier.ended_s and bool(self.of_hits)
 
 
 def overtaking_warnings(
@@ -64,12 +78,14 @@ def overtaking_warnings(
         lines.setdefault(use.group, []).append(use)
     warned = set()
     for path, visits in _visits(uses, files, record).items():
-        if all(visit.how == _READ for visit in visits.values()):
+        if all(visit.how <= _READ for visit in visits.values()):
             continue
         for first, second in combinations(sorted(visits), 2):
-            how = visits[first].how | visits[second].how
-            is_early = visits[second].started_s < visits[first].ended_s and uses.may_overtake(second, first)
-            if is_early and is_race(how) and second not in warned:
+            if (
+                visits[second].has_overtaken(visits[first])
+                and uses.may_overtake(second, first)
+                and second not in warned
+            ):
                 warned.add(second)
                 yield _warning(lines[first], lines[second], path)
 
@@ -208,12 +224,19 @@ def _matches(path: str, pattern: str) -> bool:
 def _visits(uses: Uses, files: Mapping[str, Files], record: RunRecord) -> dict[str, dict[int, _Visit]]:
     """Return the visits of each file, by their groups."""
     visits: dict[str, dict[int, _Visit]] = {}
+    steps = {name: record.steps[StepName(name)] for name in files}
+    computed = {step.cache.key for step in steps.values() if step.cache and step.status is not StepStatus.CACHED}
     for name, of_step in files.items():
-        group = uses.groups.get(name, uses.groups.get(line_of(name)))
-        if group is None or (step := record.steps[StepName(name)]).status is StepStatus.CACHED:
+        group, step = uses.groups.get(name, uses.groups.get(line_of(name))), steps[name]
+        is_hit = step.status is StepStatus.CACHED
+        if group is None or (is_hit and step.cache and step.cache.key in computed):  # It has waited for an equal step.
             continue
         for path, how in of_step.items():
             visit = visits.setdefault(path, {}).setdefault(group, _Visit())
+            if is_hit:
+                visit.of_hits |= how
+                visit.first_hit_s = min(visit.first_hit_s, step.started_s or step.ended_s or 0.0)
+                continue
             visit.how |= how
             visit.started_s = min(visit.started_s, step.started_s or 0.0)
             visit.ended_s = max(visit.ended_s, step.ended_s or 0.0)
