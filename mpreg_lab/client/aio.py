@@ -45,9 +45,7 @@ from mpreg_lab.protocol.mpreg import RPCCommand, workflow_of
 from mpreg_lab.support.deprecation import warn_caller, warn_deprecated
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.support.remarks import doubts_of_submission
-from mpreg_lab.transport import websocket
-from mpreg_lab.transport.auth import token_for
-from mpreg_lab.transport.base import OPEN_TIMEOUT_S, Connection
+from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.types import FunctionName, RunId, Secret, StepName
@@ -60,6 +58,7 @@ from mpreg_lab.workflow.ranges import RangeValues
 from mpreg_lab.workflow.scheduling.rows import NO_STEPS
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
+from .addresses import Addresses
 from .arguments import argument_payloads, check_arguments, check_wholly, have_plain_arguments, keeping
 from .blocking import wait_async
 from .history import Runs
@@ -80,15 +79,14 @@ OTHER_CLUSTER = "the workflow refers to a result of a run on another cluster. Pa
 
 Results = Mapping[StepName, Payload | None]
 
-_TRIES = 4
-_ANSWER_S = 5.0
-"""How long a new client waits for a node to accept its connection."""
 _ACCEPTED_S = 5.0
 """How long a rerun waits for the entry node to accept it. Afterwards, it counts as accepted."""
 
 
 class AsyncClient:
     """A connection to one node of a cluster, through which workflows run on all nodes.
+
+    If that node ends, its runs are lost, and later ones use another node.
 
     Use it on a single event loop: `async with AsyncClient(url, token=...) as client:`.
 
@@ -105,8 +103,8 @@ class AsyncClient:
         self.url = url
         self.runs = Runs()
         """The last runs of this client, newest last. Single calls are not included."""
-        self._address = _Address(url, None if token is None else Secret(token), tls)
-        self._session = Session(self._address)
+        self._address = Addresses(url, None if token is None else Secret(token), tls)
+        self._session = Session(self._address, on_addresses=self._address.note)
         self._share_values = False
         self._functions: LocalFunctions | None = None
         self._processors: Processors | None = None
@@ -671,7 +669,7 @@ class AsyncClient:
 
 
 class LocalFunctions(Protocol):
-    """The functions of a cluster that was launched in this process."""
+    """The functions of this process, for a cluster that it has launched or is connected to."""
 
     clients: WeakSet[AsyncClient]
     """The clients whose steps use them."""
@@ -721,37 +719,6 @@ class LocalFunctions(Protocol):
         """Return the latest version of a function. None if there is no such function. Can be called on any thread."""
 
 
-class _Address:
-    """Connects to a node at a fixed address. Implements Dialer."""
-
-    def __init__(self, url: str, token: Secret | None, tls: TlsLike | None) -> None:
-        self._url, self._token, self._tls = url, token, tls
-
-    async def dial(self) -> Connection:
-        # If many clients connect at once, the node answers late, and closes connections that block others.
-        for _, pause_s in zip(range(_TRIES), pauses(), strict=False):
-            try:
-                return await self.reconnect(_ANSWER_S)
-            except ConnectError as error:
-                if not isinstance(error.__cause__, ConnectionResetError):
-                    raise
-                await asyncio.sleep(pause_s)
-        return await self.reconnect(_ANSWER_S)
-
-    async def reconnect(self, timeout_s: float = OPEN_TIMEOUT_S) -> Connection:
-        if not self._url:
-            raise ConnectionLostError("the connection was closed")
-        return await self.connect(self._url, timeout_s)
-
-    async def connect(self, url: str, timeout_s: float = OPEN_TIMEOUT_S) -> Connection:
-        """Connect to an address of the same cluster."""
-        token = token_for(url) if self._token is None else self._token
-        return await websocket.connect(url, token=token, tls=self._tls, timeout_s=timeout_s)
-
-    def ended(self) -> bool:
-        return False
-
-
 class RunOwner:
     """The methods of the client that a run calls, from any thread. Implements Owner."""
 
@@ -770,7 +737,7 @@ class RunOwner:
     @property
     def has_lasting_cache(self) -> bool:
         """Whether cached results remain when this process ends: in a store, or on nodes that it has not started."""
-        return self._client.runs.stored is not None or self._client._functions is None
+        return self._client.runs.stored is not None or self._client._functions is None or bool(self._client.url)
 
     def open(self, run: RowRun) -> bool:
         return self._client._open(run)

@@ -25,7 +25,19 @@ from mpreg_lab.errors import (
     RunCancelledError,
     RunTimeoutError,
 )
-from mpreg_lab.protocol.messages import Append, Attach, Attached, Cancel, Forget, Message, RunDone, RunUpdate, Submit
+from mpreg_lab.protocol.messages import (
+    Append,
+    Attach,
+    Attached,
+    Cancel,
+    Describe,
+    Described,
+    Forget,
+    Message,
+    RunDone,
+    RunUpdate,
+    Submit,
+)
 from mpreg_lab.protocol.version import PROTOCOL, mismatch
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.peer import Peer
@@ -66,6 +78,10 @@ class _Contact:
     """Set when the other end has identified itself as a node, or when the connection has ended."""
     life: str | None = None
     """The value of `Attached.life`. None until the node has sent it."""
+    addresses_u: str | None = None
+    """Marks the lists of the nodes that accept clients."""
+    node: str = ""
+    """The name of the node, if such a list has arrived."""
 
 
 @dataclass(slots=True, eq=False)
@@ -113,6 +129,7 @@ class Session:
     Args:
         dialer: Opens connections.
         workers: The threads of the node, if it is in this process.
+        on_addresses: Called with the nodes that accept clients, after connecting and whenever they change.
 
     Attributes:
         loop: The event loop, after the first connection.
@@ -121,7 +138,13 @@ class Session:
 
     loop: asyncio.AbstractEventLoop
 
-    def __init__(self, dialer: Dialer, workers: WorkerThreads | None = None) -> None:
+    def __init__(
+        self,
+        dialer: Dialer,
+        workers: WorkerThreads | None = None,
+        on_addresses: Callable[[Described], object] | None = None,
+    ) -> None:
+        self._on_addresses = on_addresses
         self._reconnection = Reconnection(dialer)
         self._workers = workers
         self._waiting: deque[Callable[[], object]] = deque()
@@ -218,6 +241,9 @@ class Session:
         self._tick()
         seen = {run_id: active.seen for run_id, active in self._active.copy().items()}
         kept = tuple(run_id for run_id in self.releases.kept() if run_id not in seen)
+        if self._on_addresses is not None and connection.protocol == PROTOCOL:
+            contact.addresses_u = contact.peer.next_u()
+            contact.peer.post(Describe(contact.addresses_u, addresses=True))
         contact.peer.post(Attach(contact.peer.next_u(), seen, kept))
         for run_id, active in self._active.copy().items():
             if active.cancelled:
@@ -525,6 +551,11 @@ class Session:
             if self._contact is not None and self._contact.peer is peer:
                 self._on_attached(self._contact, message)
             return
+        if isinstance(message, Described) and self._on_addresses is not None:
+            if self._contact is not None and self._contact.peer is peer and message.u == self._contact.addresses_u:
+                self._contact.node = message.node
+                self._on_addresses(message)
+            return
         if not isinstance(message, RunUpdate | RunDone):
             if self._contact is not None and not self._contact.settled.is_set():
                 # For example, the server returns each frame.
@@ -597,7 +628,8 @@ class Session:
         if active.unsent:
             return
         if active.submit is None or active.contact.life != contact.life:
-            self._lose(active.run.id, "the node that coordinated the run has ended")
+            name = f" ({active.contact.node!r})" if active.contact.node else ""
+            self._lose(active.run.id, f"the node that coordinated the run has ended{name}")
         elif active.cancelled:
             self._end_run(active, RunCancelledError("the run was cancelled before it began", run=active.run))
         elif active.contact is not contact:

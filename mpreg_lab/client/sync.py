@@ -32,7 +32,8 @@ _ANSWER_S = 1.0
 class Client(Verbs):
     """A connection to one node of a cluster, through which workflows run on all nodes. Can be used from any thread.
 
-    It is also an executor, as in `concurrent.futures`.
+    It is also an executor, as in `concurrent.futures`. If its node ends, the runs there are lost, and later ones use
+    another node.
 
     Args:
         url: The address of the node: `ws://host:port`, or `wss://host:port` for an encrypted connection.
@@ -55,7 +56,7 @@ class Client(Verbs):
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Another process on this machine connects a client of its own, and finds the token by the address."""
-        return Client, (self._aio.url,)
+        return Client, (self._aio._address.url,)
 
     @classmethod
     def on(cls, loop: LoopThread, client: AsyncClient) -> Self:
@@ -133,9 +134,9 @@ class Client(Verbs):
 
     async def _watching(self) -> StatusWatch:
         if self._watch is None:
-            watch = RemoteWatch(self._aio)
-            await watch.find()
-            self._watch = watch
+            self._watch = RemoteWatch(self._aio)
+        if not self._watch.is_active:  # The nodes that it knows may have ended since.
+            await self._watch.find()
         return self._watch
 
     # --- async variants, for any event loop ---

@@ -50,6 +50,11 @@ class StatusWatch(ABC):
         self.closed = False
         """Whether the cluster was stopped."""
 
+    @property
+    def is_active(self) -> bool:
+        """Whether it has listeners."""
+        return bool(self._listeners)
+
     def add(self, listener: Callable[[ClusterStatus], object]) -> None:
         """Add a listener. It is called with the status soon, after each change, and when the watch is closed."""
         self._listeners[listener] = None
@@ -122,7 +127,8 @@ class StatusWatch(ABC):
         remembered = {
             name for node in self._subscriptions.values() if node.latest for name, _ in node.latest.beliefs or ()
         }
-        for name in self._elsewhere.keys() - remembered:
+        has_news = any(node.is_live for node in self._subscriptions.values())
+        for name in self._elsewhere.keys() - remembered if has_news else ():
             if not any(node.is_live for (of, _), node in self._subscriptions.items() if of == name):
                 del self._elsewhere[name]
         wanted = {_life(member): member for member in (*self._elsewhere.values(), *self.members())}
@@ -167,38 +173,41 @@ class StatusWatch(ABC):
 
 
 class RemoteWatch(StatusWatch):
-    """Watches a cluster that was started elsewhere, beginning with the node that the client is connected to."""
+    """Watches a cluster that was started elsewhere, beginning with the nodes that the client knows."""
 
     def __init__(self, client: AsyncClient) -> None:
         super().__init__(client.look)
         self._name = ""
         self._client = client
-        self._first: tuple[Member, ...] = ()
 
     async def find(self) -> None:
-        """Find the node to begin with.
+        """Find the nodes to begin with, including those that have just ended.
 
         Raises:
-            MpregError: If the connected node cannot be reached.
+            MpregError: If no node can be reached, and none was before.
         """
-        described = await self._client.describe()
+        try:
+            described = await self._client.describe()
+        except MpregError:
+            if self._name:
+                return
+            raise
         # MPREG servers have no generation, and send no status.
-        members = tuple(member for member in described.members if member.generation)
-        # The members do not include a node that executes no steps. In this case, begin with all members.
-        self._first = tuple(member for member in members if member.name == described.node) or members
-        self._name = self._first[0].name if self._first else described.node
+        members = {member.name: member for member in described.members if member.generation}
+        gone = {name: member for name, member in self._client._address.gone.items() if member.slots}
+        self._elsewhere = gone | self._elsewhere | members
+        # The members do not include a node that executes no steps.
+        self._name = self._name or (
+            described.node if described.node in members else next(iter(members), described.node)
+        )
 
     def members(self) -> Iterable[Member]:
-        """Return the first node. The others are found through it."""
-        return self._first
+        """Return no nodes, because all were started elsewhere."""
+        return ()
 
     def status(self) -> ClusterStatus:
-        nodes = []
-        for member in self.members():
-            status = self.heard(member) or node_status(Watched("", member), heard=False)
-            nodes.append(msgspec.structs.replace(status, life=Life.ELSEWHERE))
-        nodes += self.other_nodes({node.name for node in nodes})
-        return ClusterStatus(self._name, "Client", not self.closed, tuple(sorted(nodes, key=lambda node: node.name)))
+        nodes = sorted(self.other_nodes(()), key=lambda node: node.name)
+        return ClusterStatus(self._name, "Client", not self.closed, tuple(nodes))
 
 
 def _complete(status: ClusterStatus) -> bool:

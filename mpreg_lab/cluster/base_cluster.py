@@ -1,4 +1,4 @@
-"""What LocalCluster and DaskCluster share: launching and stopping, functions, and their display as text and HTML."""
+"""What all kinds of cluster share: launching and stopping, functions, and their display as text and HTML."""
 
 from __future__ import annotations
 
@@ -45,6 +45,7 @@ from mpreg_lab.workflow.steps.text import plain
 from .launcher import EntryDialer, Launcher, ListenConfig, all_done
 from .loop_threads import LoopThreads
 from .sending.functions import FunctionRegistry
+from .sending.guest_functions import GuestFunctions
 from .sending.sent_functions import Registration
 from .spec import resource_names
 
@@ -62,7 +63,7 @@ _launches = count()
 
 
 class BaseCluster(Verbs):
-    """A cluster that this process has launched, with a client of its entry node.
+    """A cluster that this process has launched or is connected to, with a client of its entry node.
 
     A running cluster of the same type and name is stopped first. A subclass sets `_launcher` and calls `_open`.
     """
@@ -71,6 +72,7 @@ class BaseCluster(Verbs):
     """The running clusters of this type by name, the newest last."""
     _finalizer: weakref.finalize[..., Any]
     _launcher: Launcher
+    _registry: FunctionRegistry | GuestFunctions
     _is_inherited = False
     """Whether this process is a fork of the one that has launched the cluster, and lacks its threads."""
     _fit: Callable[..., int | None] | None = None
@@ -79,7 +81,13 @@ class BaseCluster(Verbs):
     def __init_subclass__(cls) -> None:
         cls._clusters = weakref.WeakValueDictionary()
 
-    def __init__(self, name: str, stored_runs: StoredRuns | None = None, cluster_id: str | None = None) -> None:
+    def __init__(
+        self,
+        name: str,
+        stored_runs: StoredRuns | None = None,
+        cluster_id: str | None = None,
+        loop: LoopThread | None = None,
+    ) -> None:
         if (older := self._clusters.pop(name, None)) is not None and not older._is_inherited:
             older.stop()
         self.name = name
@@ -92,7 +100,7 @@ class BaseCluster(Verbs):
         self._number = next(_launches)
         self._other_runs = Runs()
         self._stopping = runtime.Lock()
-        self._loop = LoopThread(f"mpreg-{name}")
+        self._loop = loop or LoopThread(f"mpreg-{name}")
 
     def _open(
         self,
@@ -124,6 +132,10 @@ class BaseCluster(Verbs):
             cleanup.pop_all()
         self._keep_token()
         self._client = Client.on(self._loop, self._aio)
+        self._serve(cache=cache)
+
+    def _serve(self, *, cache: bool) -> None:
+        """Submit work through `_client` from now on, and become the newest cluster."""
         self.submitter = self._client.submitter
         self.submitter.caches, self.submitter.cluster = bool(cache), weakref.ref(self)
         if self._stored_runs is not None:
@@ -348,8 +360,8 @@ class BaseCluster(Verbs):
     def _finalize(self) -> None:
         # Calling a finalizer has no effect after those that were left at exit have run.
         if (pending := self._finalizer.detach()) is not None:
-            _, _, parts, _ = pending
-            _shut_down(*parts)
+            _, end, parts, _ = pending
+            end(*parts)
 
     @classmethod
     async def launch_async(cls, *args: Any, **kwargs: Any) -> Self:

@@ -25,6 +25,7 @@ from .base_cluster import BaseCluster, open_store
 from .draining import check_count, check_timeout, new_names, own_node, surplus
 from .faults import Action, FaultLog, Faults, Kill, Pause, Restart, Resume
 from .launcher import CLIENT, ListenConfig, cluster_token
+from .sending.functions import FunctionRegistry
 from .spec import MAX_NODES, NodeSpec, check_name, memory_limit_bytes, node_spec, node_specs
 
 if TYPE_CHECKING:
@@ -76,6 +77,7 @@ class DaskCluster(BaseCluster):
     Use it in a `with` statement, or call `stop()`. Both only end the workers that this cluster has launched.
     """
 
+    _registry: FunctionRegistry
     _launcher: DaskLauncher
     _watch: PoolWatch
 

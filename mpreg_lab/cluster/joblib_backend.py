@@ -58,6 +58,7 @@ from mpreg_lab.workflow.parameters import arguments_of, candidate_of
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.steps.wrappers import name_of, wrapper
 
+from .connected import ConnectedCluster
 from .dask import DaskCluster
 from .local import Launched, find_cluster
 
@@ -373,7 +374,8 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         """Let an array be a part of the function of items, if each batch then carries only a reference to it."""
         if self._remote:
             # The class of a subclass would have to be sent. A node that has joined may be on another machine.
-            if module_of(type(array.value)) != "numpy" or self._cluster._launcher.joined:
+            is_elsewhere = isinstance(self._cluster, ConnectedCluster) or self._cluster._launcher.joined
+            if module_of(type(array.value)) != "numpy" or is_elsewhere:
                 return
             head, buffers = Payload(array.source).pack()
             try:

@@ -20,6 +20,7 @@ from mpreg_lab.types import ClusterId, FunctionName, NodeName
 from .inprocess import InProcessLauncher
 from .launcher import EntryDialer, ListenConfig, all_done, cluster_token
 from .sending.functions import FunctionRegistry
+from .sending.guest_functions import GuestFunctions
 from .sending.sent_functions import Registration
 from .sending.versions import functions_of_program
 from .spec import NodeSpec
@@ -54,7 +55,7 @@ class LoopThreads:
         with release_slot(), self._lock:
             return self._acting_for(cluster).submitter
 
-    def client_for(self, cluster: Starter, registry: FunctionRegistry) -> Client:
+    def client_for(self, cluster: Starter, registry: FunctionRegistry | GuestFunctions) -> Client:
         """Like `submitter_for`, for workflows. They call functions by name, so the node gets those of the cluster."""
         with release_slot(), self._lock:
             client = self._acting_for(cluster)

@@ -12,6 +12,7 @@ from typing import Any
 from mpreg_lab.errors import FunctionError
 from mpreg_lab.protocol.messages import FunctionInfo, Parameter, ParameterKind
 from mpreg_lab.types import FunctionName, Resource
+from mpreg_lab.values.comparing.code_digest import code_digest
 from mpreg_lab.workflow.steps.attributes import attribute_of, signature_of
 from mpreg_lab.workflow.steps.names import normal_name
 from mpreg_lab.workflow.steps.text import has_surrogates, whole
@@ -98,10 +99,11 @@ def describe(function: Function, name: FunctionName, resources: Iterable[Resourc
     """Describe a function for other nodes."""
     doc = whole(inspect.getdoc(function) or "")
     takes_slot = not is_async(function)
+    digest = code_digest(function)
     try:
         signature = signature_of(function)
     except (TypeError, ValueError):
-        return FunctionInfo(name, tuple(sorted(resources)), None, "(...)", doc, takes_slot)
+        return FunctionInfo(name, tuple(sorted(resources)), None, "(...)", doc, takes_slot, digest)
     parameters = tuple(
         Parameter(
             p.name, ParameterKind(int(p.kind)), p.default is p.empty and p.kind not in (p.VAR_KEYWORD, p.VAR_POSITIONAL)
@@ -112,7 +114,7 @@ def describe(function: Function, name: FunctionName, resources: Iterable[Resourc
         kinds = {p.kind for p in parameters}
         more = [Parameter(name, kind, False) for name, kind in _ANY_ARGUMENTS.items() if kind not in kinds]
         parameters = tuple(sorted([*(Parameter(p.name, p.kind, False) for p in parameters), *more], key=_kind_of))
-    return FunctionInfo(name, tuple(sorted(resources)), parameters, _readable(signature), doc, takes_slot)
+    return FunctionInfo(name, tuple(sorted(resources)), parameters, _readable(signature), doc, takes_slot, digest)
 
 
 def _has_exact_signature(function: Any) -> bool:

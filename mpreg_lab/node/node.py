@@ -8,6 +8,8 @@ from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.memory import Memory
@@ -130,6 +132,7 @@ class Node:
         generation = runtime.time_ns() // 1000
         itself = Member(name, "", tuple(sorted(resources)), self._functions.infos(), slots, 1, generation, process)
         self.watchers = Watchers(self._condition, self._is_busy)
+        self._addresses_sent: dict[Peer, Described] = {}
         self._connections = Connections(cluster_id, dial, self._on_message, self._on_close)
         # Each part receives the parts above it. Functions lead to those that are created after it.
         events = PeerEvents(
@@ -307,6 +310,17 @@ class Node:
         """Called when a node has joined, left or changed. This includes the node itself."""
         self.mpreg.changed()
         self.watchers.changed()
+        for peer, sent in tuple(self._addresses_sent.items()):
+            self._send_addresses(peer, sent.u)
+
+    def _send_addresses(self, peer: Peer, u: str) -> None:
+        """Tell a client which nodes it can use if this one ends, unless it knows them."""
+        others = [member for member in self.peers.own_members if member.name != self.name]
+        members = tuple([replace(member, functions=(), version=0) for member in (self.member, *others)])
+        described = Described(u, self.cluster_id, self.name, members)
+        if self._addresses_sent.get(peer) != described:
+            self._addresses_sent[peer] = described
+            peer.post(described)
 
     @property
     def loading_s(self) -> float:
@@ -354,6 +368,7 @@ class Node:
         handler(peer, message)
 
     def _on_close(self, peer: Peer) -> None:
+        self._addresses_sent.pop(peer, None)
         self.watchers.closed(peer)
         self.mpreg.closed(peer)
         self.runs.closed(peer)
@@ -361,6 +376,9 @@ class Node:
         self.peers.closed(peer)
 
     def _on_describe(self, peer: Peer, message: Describe) -> None:
+        if message.addresses:
+            self._send_addresses(peer, message.u)
+            return
         members = (self.member,) if message.only_itself else self.members
         # After the messages about runs: clients ask for this reply to learn that a run was not refused.
         self._lock.send(partial(peer.post, Described(message.u, self.cluster_id, self.name, members)))

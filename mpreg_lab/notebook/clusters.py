@@ -10,12 +10,16 @@ import shlex
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
+from mpreg_lab import terminal
 from mpreg_lab.client.history import Runs, SavedRun
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.automatic_cluster import automatic_cluster
+from mpreg_lab.cluster.connected import ConnectedCluster
 from mpreg_lab.cluster.local import AUTOMATIC, AUTOMATIC_THREADS, Launched, LocalCluster, find_cluster, running_clusters
+from mpreg_lab.cluster.sending.guest_functions import difference, offers_of
 from mpreg_lab.errors import MagicError, NoClusterError, RoutingError
 from mpreg_lab.protocol.messages import Member
+from mpreg_lab.types import FunctionName
 from mpreg_lab.workflow.cache_options import every_step
 from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.plan import did_you_mean
@@ -76,6 +80,32 @@ def cluster_for(workflow: Workflow, running: AnyCluster | None) -> AnyCluster:
     return running if running is not None else automatic_cluster()
 
 
+def warn_of_other_functions(workflow: Workflow, cluster: AnyCluster, variables: dict[str, Any]) -> None:
+    """Warn of each function of the notebook for which the cluster of a Client has another. A Client sends none."""
+    if not isinstance(cluster, Client):
+        return
+    own = sorted({step.function for step in every_step(workflow) if callable(variables.get(step.function))})
+    offers = offers_of(cluster.members()) if own else {}
+    for name in own:
+        function = variables[name]
+        if (
+            name in offers
+            and (text := difference(name, function, offers[name]))
+            and not _shares(cluster, name, function)
+        ):
+            terminal.warn(f"{text}. To call the notebook's, use %mpreg connect in place of a Client")
+
+
+def _shares(client: Client, name: FunctionName, function: object) -> bool:
+    """Whether a client leads to threads of this notebook that have this very function, with its current variables."""
+    urls = {member.url for member in client.members()}
+    for cluster in running_clusters():
+        placed = cluster._registry.placed.get(name)
+        if placed is not None and placed.function is function and has_only_threads(cluster) and cluster.url in urls:
+            return True
+    return False
+
+
 class Notebook(NamedTuple):
     """The notebook in which a magic command runs."""
 
@@ -99,7 +129,7 @@ class Notebook(NamedTuple):
         return find_cluster(wanted)
 
     def local_cluster(self, wanted: str | None) -> Launched:
-        """Like `cluster`, but only accept clusters that this notebook has launched."""
+        """Like `cluster`, but refuse a Client. A connected cluster says itself what it cannot do."""
         cluster = self.cluster(wanted)
         if not isinstance(cluster, Launched):
             raise MagicError(
@@ -114,7 +144,7 @@ class Notebook(NamedTuple):
         """Return a run by variable, or by its number in the history of a cluster."""
         if word.removeprefix("-").isdecimal():
             number, runs, owner = int(word), self.runs(cluster), self.cluster(cluster)
-            if number >= len(runs) and isinstance(owner, Launched):
+            if number >= len(runs) and isinstance(owner, Launched) and not isinstance(owner, ConnectedCluster):
                 runs += owner.other_runs  # in the order of %mpreg runs --all
             try:
                 return runs[number]
@@ -130,7 +160,7 @@ class Notebook(NamedTuple):
         raise MagicError(f"there is no run {word!r}. Name a variable, or its number in %mpreg runs. {near}".rstrip())
 
 
-_started: dict[str, LocalCluster] = {}
+_started: dict[str, Launched] = {}
 """The clusters that magic commands have started, by name. They run until they are stopped, even without a variable."""
 
 
@@ -143,14 +173,10 @@ def start(notebook: Notebook, line: str, variable: str, name: str, **options: An
     """
     older = [cluster for cluster in running_clusters() if cluster.name == name]
     had_store = any(cluster.store is not None for cluster in older)
-    held = notebook.names.get(variable)
-    if held is not None and not isinstance(held, Launched):
-        raise MagicError(
-            f"the variable {variable!r} holds a value of type {type(held).__name__}. "
-            f"Choose another for the cluster: {line} --as my_cluster"
-        )
+    check_variable(notebook, line, variable)
     cluster = LocalCluster(name=name, **options)
-    notebook.names[variable] = _started[name] = cluster
+    stop(each for each in older if isinstance(each, ConnectedCluster))
+    keep(notebook, variable, cluster)
     if older:
         text = f"The cluster {name!r} was stopped and replaced."
         text += " If you had registered functions on it, register them again."
@@ -161,6 +187,21 @@ def start(notebook: Notebook, line: str, variable: str, name: str, **options: An
             )
         notebook.say(text)
     return cluster
+
+
+def check_variable(notebook: Notebook, line: str, variable: str) -> None:
+    """Refuse to replace a value of the user by a cluster. See `start` for the line."""
+    held = notebook.names.get(variable)
+    if held is not None and not isinstance(held, Launched):
+        raise MagicError(
+            f"the variable {variable!r} holds a value of type {type(held).__name__}. "
+            f"Choose another for the cluster: {line} --as my_cluster"
+        )
+
+
+def keep(notebook: Notebook, variable: str, cluster: Launched) -> None:
+    """Assign a cluster to a variable, and keep it running until it is stopped."""
+    notebook.names[variable] = _started[cluster.name] = cluster
 
 
 def stop(clusters: Iterable[Launched]) -> None:

@@ -194,6 +194,7 @@ class Command:
         examples: Lines, and what they do.
         commands: The commands that may appear on the line, separated by semicolons. The function is given all words
             that are not options of its own.
+        on_mistake: Replaces the errors about the words of a line, which could repeat a secret.
         parameters: What differs from PARAMETERS.
 
     Attributes:
@@ -210,8 +211,10 @@ class Command:
         examples: Mapping[str, str] | None = None,
         more: Callable[[], str] | None = None,
         commands: Mapping[str, Command] | None = None,
+        on_mistake: str = "",
         **parameters: Parameter,
     ) -> None:
+        self.on_mistake = on_mistake
         self.magic = magic
         self.function = function
         self.examples = examples or {}
@@ -249,6 +252,8 @@ class Command:
         for word, following in pairwise(words):
             # `a=gpu, b=cpu` is two nodes. In `a=gpu, model`, the second resource would become a node.
             if word.endswith(",") and not ("=" in word and re.search("[=:]", following)) and following[:1] != "-":
+                if self.on_mistake:
+                    _Parser(self).error("")
                 raise MagicError(
                     f"{self.magic}: {word!r} ends with a comma. Remove the space after it to continue a list, or the "
                     "comma to separate words"
@@ -348,6 +353,7 @@ def _described(docstring: str) -> dict[str, str]:
 class _Parser(argparse.ArgumentParser):
     def __init__(self, command: Command) -> None:
         super().__init__(prog=command.magic, add_help=False, allow_abbrev=False)
+        self._on_mistake = command.on_mistake
         self._flags = [flag for option in command.options for flag in option.flags]
         for argument in command.arguments:
             if command.commands and not argument.flags:
@@ -364,6 +370,8 @@ class _Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         """Called by argparse if the line is invalid."""
+        if self._on_mistake:
+            raise MagicError(f"{self.prog}: {self._on_mistake}. {self.prog} --help lists the options") from None
         unknown = message.removeprefix("unrecognized arguments: ").split()
         near = difflib.get_close_matches(unknown[0], self._flags, 1) if unknown and unknown[0].startswith("-") else []
         if "--jobs" in self._flags and unknown and _MEANS_JOBS.match(unknown[0]):

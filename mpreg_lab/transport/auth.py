@@ -271,7 +271,7 @@ class TokenFile:
     """The token file of one cluster in this process. If it cannot be written, users must pass the token themselves."""
 
     def __init__(self, cluster_id: ClusterId, token: Secret) -> None:
-        self._token = token
+        self.token = token
         self._pid = os.getpid()
         self._name = f"{quote(cluster_id, safe='')[:150]}.{self._pid}-{id_space()}.json"
         self._path: Path | None = None
@@ -280,7 +280,7 @@ class TokenFile:
         """Store which addresses the token is valid for."""
         if runtime.network is not None:
             return  # There are no sockets that other programs could connect to.
-        kept = msgspec.json.encode(_Kept(str(self._token), sorted(map(_plain, urls))))
+        kept = msgspec.json.encode(_Kept(str(self.token), sorted(map(_plain, urls))))
         try:
             folder = runtime_folder(create=True)
             _remove_orphans(folder)

@@ -24,7 +24,7 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.support.deprecation import warn_deprecated
 from mpreg_lab.support.public import public_dir
-from mpreg_lab.types import FunctionName, NodeName, StepName
+from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
 from mpreg_lab.workflow.steps.latest import latest_version
 
 from .chunks import arguments_per_call
@@ -139,13 +139,29 @@ def is_expression(code: CodeType) -> bool:
     return code.co_filename.startswith("<workflow")  # See `FILENAME` in syntax.py.
 
 
+class PlacedFunction(msgspec.Struct, frozen=True):
+    """A function that is sent with its steps, and that only nodes with some resources may run."""
+
+    function: Callable[..., Any]
+    resources: frozenset[Resource]
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        return self.function(*args, **kwargs)
+
+    def restrict(self, step: Step) -> Step:
+        """Return a step that requires the resources."""
+        return replace(step, resources=step.resources | self.resources)
+
+
 def with_sent_functions(plan: Plan, functions: Mapping[FunctionName, Callable[..., Any]]) -> Plan:
     """Return a plan whose steps contain these functions, so that the nodes do not need them."""
-    named = {name: named_function(name, function) for name, function in functions.items()}
-    steps = [
-        with_sent_function(step, named[step.function]) if step.function in named else step
-        for step in plan.workflow.steps
-    ]
+    placed = {name: function for name, function in functions.items() if type(function) is PlacedFunction}
+    bare = {**functions, **{name: each.function for name, each in placed.items()}}
+    named = {name: named_function(name, function) for name, function in bare.items()}
+    steps = list(plan.workflow.steps)
+    if placed:
+        steps = [placed[step.function].restrict(step) if step.function in placed else step for step in steps]
+    steps = [with_sent_function(step, named[step.function]) if step.function in named else step for step in steps]
     return replace(plan, workflow=replace(plan.workflow, steps=tuple(steps)))
 
 

@@ -159,7 +159,7 @@ class FunctionVersions:
         function = known.function
         named: Any = _of_program(name) if known.is_followed else None
         if type(named) in FUNCTIONS:
-            return named if named is function or not _uses_cluster(inspect.unwrap(named)) else function
+            return named if named is function or not uses_cluster(inspect.unwrap(named)) else function
         if known.is_alias or type(function) not in FUNCTIONS or function.__qualname__ != function.__name__:
             return function
         latest = namesake(function)
@@ -170,7 +170,7 @@ class FunctionVersions:
         others = [other.function for other in list(self._known.values())]
         twins = {id(other) for other in others if place_of(other) == place_of(function)}
         # Functions that one `def` creates in a loop do not replace each other.
-        return function if wraps or _uses_cluster(inspect.unwrap(latest)) or len(twins) > 1 else latest
+        return function if wraps or uses_cluster(inspect.unwrap(latest)) or len(twins) > 1 else latest
 
 
 def parts_to_compare(function: Function) -> Parts:
@@ -178,7 +178,7 @@ def parts_to_compare(function: Function) -> Parts:
     return parts_of(function, ReadOnce(Snapshots()))
 
 
-def _uses_cluster(function: Any) -> bool:
+def uses_cluster(function: Any) -> bool:
     """Whether a function may call its namesake on the cluster: `def add(a, b): return cluster.call("add", a, b)`."""
     if type(function) is not FunctionType:
         return False

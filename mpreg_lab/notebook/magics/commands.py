@@ -23,13 +23,14 @@ from mpreg_lab.client.history import Runs, SavedRun
 from mpreg_lab.client.runs import failed_items
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.client.sync import Client
+from mpreg_lab.cluster.connected import ConnectedCluster
 from mpreg_lab.cluster.faults import Action, Faults, Playing
 from mpreg_lab.cluster.local import Launched, LocalCluster, running_clusters
 from mpreg_lab.cluster.templates import template_libraries
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, require
-from mpreg_lab.notebook import settings
-from mpreg_lab.notebook.clusters import Notebook, members, start, stop
+from mpreg_lab.notebook import connecting, settings
+from mpreg_lab.notebook.clusters import Notebook, check_variable, keep, members, start, stop
 from mpreg_lab.notebook.command_line import PARAMETERS, Command, Parameter, delay, in_columns, names
 from mpreg_lab.notebook.display.run_display import watch
 from mpreg_lab.notebook.lineage.cell_names import cell_names
@@ -127,11 +128,64 @@ def _described(words: tuple[str, ...]) -> dict[str, list[str]]:
     return nodes
 
 
-@_command("stop", LocalCluster.stop, all=Parameter(text="Stop all clusters of this notebook"))
+@_command(
+    "connect",
+    url=Parameter("URL"),
+    token_file=Parameter("FILE"),
+    ca=Parameter("FILE"),
+    cluster_id=Parameter("ID"),
+    on_mistake=f"expected one address, and options. {connecting.NOT_IN_CELL}",
+    examples={
+        "%mpreg connect ws://127.0.0.1:9001": "your own cluster on this machine, or an MPREG server",
+        "%mpreg connect wss://lab:9001 --ask-token": "a cluster on another machine",
+    },
+)
+def _connect(
+    notebook: Notebook,
+    url: str,
+    *,
+    name: str = "connected",
+    as_: str = "cluster",
+    ask_token: bool = False,
+    token_file: str | None = None,
+    ca: str | None = None,
+    cluster_id: str | None = None,
+) -> ConnectedCluster:
+    """Use a cluster that runs elsewhere. %mpreg stop only disconnects from it.
+
+    Args:
+        url: The address of any node, or of an MPREG server
+        name: The name of the cluster in this notebook
+        ask_token: Ask for the token in a field that is not saved
+        token_file: A file with the token. Default: the token of your own cluster, or MPREG_TOKEN
+        ca: The certificates of trusted authorities, for wss://
+        cluster_id: For MPREG servers of 2025: the id of their cluster
+    """
+    check_variable(notebook, "%mpreg connect URL", as_)
+    if any(each.name == name and not isinstance(each, ConnectedCluster) for each in running_clusters()):
+        raise MagicError(f"%mpreg connect: this notebook has started a cluster {name!r}. Choose another --name")
+    cluster = connecting.connect(
+        url, name=name, token_file=token_file, ask_token=ask_token, ca=ca, cluster_id=cluster_id
+    )
+    keep(notebook, as_, cluster)
+    if not cluster.has_token:
+        notebook.say("Without a token, cells can only call the functions of the cluster, with values that JSON has.")
+    if settings.current.cluster not in (None, name, as_):
+        notebook.say(f"Cells still use {settings.current.cluster!r}. To change that: %mpreg config cluster {name}")
+    return cluster
+
+
+@_command("stop", all=Parameter(text="Stop all clusters of this notebook"))
 def _stop(notebook: Notebook, cluster: str | None = None, *, all: bool = False) -> None:
-    stopped = running_clusters() if all else (notebook.local_cluster(cluster),)
-    stop(stopped)
-    notebook.say(f"stopped {', '.join(cluster.name for cluster in stopped)}" if stopped else "no cluster is running")
+    """Stop the cluster. One that runs elsewhere is only disconnected."""
+    clusters = running_clusters() if all else (notebook.local_cluster(cluster),)
+    stop(clusters)
+    stopped = [each.name for each in clusters if not isinstance(each, ConnectedCluster)]
+    lines = [f"stopped {', '.join(stopped)}"] if stopped else []
+    lines += [
+        f"disconnected from {each.name!r} without stopping its nodes" for each in clusters if each.name not in stopped
+    ]
+    notebook.say("\n".join(lines) or "no cluster is running")
 
 
 @_command("status")

@@ -19,7 +19,7 @@ from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.runs.run_results import is_modified
 from mpreg_lab.errors import NotationError
 from mpreg_lab.notebook import settings
-from mpreg_lab.notebook.clusters import AnyCluster, client_of, cluster_for, members
+from mpreg_lab.notebook.clusters import AnyCluster, client_of, cluster_for, members, warn_of_other_functions
 from mpreg_lab.notebook.display.run_display import importing_widgets
 from mpreg_lab.notebook.earlier_runs import hint_for
 from mpreg_lab.notebook.kernel import current_cell
@@ -217,6 +217,8 @@ def _choose_cluster(read: ReadCell, workflow: Workflow, outcome: Outcome) -> Any
             f"{function!r} is a function of the cluster, but statements such as for and if call functions of "
             f"the notebook. Call it in a separate step, or write name = [{function}(x) for x in xs]"
         )
+    if not options.threads:
+        warn_of_other_functions(workflow, cluster, read.cell.variables)
     return cluster
 
 

@@ -121,8 +121,9 @@ class LoopNodes:
         cluster = self._options.running_cluster(self._globals)
         if cluster is None:
             return NodeState.ABSENT
-        registry = getattr(cluster, "_registry", None)  # A client of a cluster that runs elsewhere has none.
-        if registry is None or registry.imports.has(self._libraries):
+        # Nodes that were started elsewhere import a library when a call needs it.
+        imports = getattr(getattr(cluster, "_registry", None), "imports", None)
+        if imports is None or imports.has(self._libraries):
             return NodeState.READY
         return NodeState.STARTING
 

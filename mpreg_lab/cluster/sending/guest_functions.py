@@ -1,0 +1,181 @@
+"""The functions of a program that uses a cluster which it has not started.
+
+They are sent with each call and never registered, so they replace no function of another program.
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import weakref
+from collections.abc import Iterable, Mapping, Sequence
+from types import ModuleType
+
+from mpreg_lab.client.aio import AsyncClient
+from mpreg_lab.errors import FunctionError
+from mpreg_lab.node.functions import BUILTINS, Function
+from mpreg_lab.protocol.messages import FunctionInfo, Member
+from mpreg_lab.support.deprecation import user_line
+from mpreg_lab.support.weak_set import WeakSet
+from mpreg_lab.types import FunctionName
+from mpreg_lab.values.comparing.code_digest import code_digest, module_in
+from mpreg_lab.values.comparing.fingerprint import only_references
+from mpreg_lab.values.comparing.parts import parts_of
+from mpreg_lab.values.inspection.libraries import module_of, own_modules
+from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.model import Step, Workflow
+from mpreg_lab.workflow.plan import PlacedFunction
+
+from .sent_functions import Registration
+from .variables import FUNCTIONS, namesake, place_of
+from .versions import functions_of_program, uses_cluster
+
+_BUILTINS: dict[str, Function] = {builtin.__name__: builtin for builtin in BUILTINS}
+
+
+class GuestFunctions:
+    """Decides whether a name means a function of this program, or one of the cluster. Implements LocalFunctions.
+
+    Attributes:
+        placed: The functions that the program has registered. Only its own steps know them.
+    """
+
+    by_code = True
+    is_remote = True
+
+    def __init__(self) -> None:
+        self.clients: weakref.WeakSet[AsyncClient] = WeakSet[AsyncClient]()
+        self.placed: dict[FunctionName, Registration] = {}
+        self._of_cluster: set[FunctionName] = set()
+        """The names that both have, and for which the last step has called the function of the cluster."""
+        self._examined: dict[FunctionName, int] = {}
+        self._named_modules: set[str] = set()
+
+    async def place(self, name: FunctionName, placed: Registration) -> None:
+        """Give a function a name and a placement for the steps of this program."""
+        self.placed = self.placed | {name: placed}
+        self._of_cluster.discard(name)
+
+    async def remove(self, name: FunctionName) -> None:
+        """Undo `place`."""
+        self.placed = {other: placed for other, placed in self.placed.items() if other != name}
+
+    def offered(self, function: Function, *, waits: bool) -> FunctionName | Function:
+        return next((name for name in self.placed if self._own(name) is function), function)
+
+    def capture(self, arguments: Iterable[Payload]) -> None:
+        """Do nothing: the client pickles all arguments when they are submitted."""
+
+    def kept_argument(self, value: object) -> object:
+        return value
+
+    def name_of_kept(self, function: Function) -> None:
+        return None
+
+    def packed_once(self, function: Function) -> Function:
+        """Return the function, because the nodes may share no memory with this process."""
+        return function
+
+    def is_current(self, steps: Sequence[Step], *, uses_earlier: bool = False) -> bool:
+        return all(self._own(name) is None for name in {step.function for step in steps})
+
+    def latest(self, name: FunctionName) -> Function | None:
+        own = None if name in self._of_cluster else self._own(name)
+        return _BUILTINS.get(name) if own is None else own
+
+    async def refresh(
+        self, workflow: Workflow, client: AsyncClient, *, uses_earlier: bool
+    ) -> dict[FunctionName, Function]:
+        """Return the functions of this program that a workflow calls.
+
+        Raises:
+            FunctionError: If one must be sent, but the client has no token.
+        """
+        names = sorted({step.function for step in workflow.steps})
+        own = {name: function for name in names if (function := self._own(name)) is not None}
+        if not own:
+            return {}
+        can_send = (await client._session.connect()).connection.trusted
+        doubtful = [name for name in own if not can_send or self._may_mean_theirs(name, own[name])]
+        offers = offers_of(await client.members()) if doubtful else {}
+        sent: dict[FunctionName, Function] = {}
+        for name, function in own.items():
+            if name in doubtful and name in offers and not (can_send and _is_unrelated(name, function, offers[name])):
+                self._of_cluster.add(name)
+                if text := difference(name, function, offers[name]):
+                    user_line().warn(text)
+            elif name in doubtful and name in self._of_cluster and not _is_variable(name):
+                continue  # Its nodes are gone, which the error says. Python's function is no substitute.
+            elif can_send:
+                self._of_cluster.discard(name)
+                self._warn_of_modules(name, function)
+                placed = self.placed.get(name)
+                sent[name] = function if placed is None else PlacedFunction(function, placed.resources)
+            else:
+                raise FunctionError(
+                    f"the cluster has no function {name!r}, and accepts that of the notebook only with its token. "
+                    "Connect again with --ask-token or --token-file"
+                )
+        return sent
+
+    def _own(self, name: FunctionName) -> Function | None:
+        """Return what a name means in this program. A later `def` replaces a registered function."""
+        placed = self.placed.get(name)
+        if placed is None:
+            return functions_of_program((name,)).get(name)
+        function = placed.function
+        latest = namesake(function) if type(function) in FUNCTIONS else None
+        return latest if type(latest) in FUNCTIONS and place_of(latest) == place_of(function) else function
+
+    def _may_mean_theirs(self, name: FunctionName, function: Function) -> bool:
+        """Whether the name can stand for a function of the cluster, because the notebook has not written this one."""
+        return name not in self.placed and (module_of(function) != "__main__" or _calls_cluster(function))
+
+    def _warn_of_modules(self, name: FunctionName, function: Function) -> None:
+        """Say once that a module of the user is not sent with a function. The nodes can have another version of it."""
+        if self._examined.get(name) == id(function):
+            return
+        self._examined[name] = id(function)
+        used = parts_of(function, only_references).references
+        modules = {each.__name__ if type(each) is ModuleType else module_of(each) for each in (function, *used)}
+        for module in sorted(modules.intersection(own_modules()) - self._named_modules):
+            self._named_modules.add(module)
+            user_line().warn(
+                f"{name}() uses your module {module!r}, which is not sent to a connected cluster. The nodes import "
+                "it themselves, and do not see later edits. To send the code, define it in a cell"
+            )
+
+
+def offers_of(members: Iterable[Member]) -> Mapping[FunctionName, Sequence[FunctionInfo]]:
+    """Return the descriptions of each function, one for each node that has it."""
+    offers: dict[FunctionName, list[FunctionInfo]] = {}
+    for member in members:
+        for info in member.functions:
+            offers.setdefault(info.name, []).append(info)
+    return offers
+
+
+def difference(name: FunctionName, own: Function, theirs: Sequence[FunctionInfo]) -> str:
+    """Return a warning for steps that call the function of the cluster. Empty: it is the one that the user means."""
+    digest = code_digest(own)
+    digests = {info.digest for info in theirs}
+    if (digest and digests == {digest}) or _calls_cluster(own):
+        return ""
+    differs = "differs" if digest and digests - {digest, ""} else "may differ"
+    other = "the notebook's" if _is_variable(name) else "Python's"
+    return f"Steps call the cluster's function {name!r}, which {differs} from {other}"
+
+
+def _is_unrelated(name: FunctionName, own: Function, theirs: Sequence[FunctionInfo]) -> bool:
+    """Whether the notebook has imported a function, and that of the cluster is from another module."""
+    is_imported = _is_variable(name) and not _calls_cluster(own)
+    return is_imported and any(not info.digest or module_in(info.digest) != module_of(own) for info in theirs)
+
+
+def _is_variable(name: FunctionName) -> bool:
+    """Whether the program has assigned a name, unlike that of a built-in function."""
+    return name.partition(".")[0] in vars(sys.modules["__main__"])
+
+
+def _calls_cluster(function: Function) -> bool:
+    return type(function) in FUNCTIONS and uses_cluster(inspect.unwrap(function))

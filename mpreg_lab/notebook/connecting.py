@@ -1,0 +1,141 @@
+"""`%mpreg connect`: finds the token, and the kind of cluster at an address.
+
+A cell is saved with the notebook, so no token may stand in it, and no message may repeat one.
+"""
+
+from __future__ import annotations
+
+import getpass
+import os
+from contextlib import ExitStack
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from mpreg_lab.cluster.connected import ConnectedCluster
+from mpreg_lab.cluster.local import LocalCluster
+from mpreg_lab.cluster.spec import check_name
+from mpreg_lab.cluster.standalone import read_token
+from mpreg_lab.errors import ClusterSpecError, ConnectError, MagicError
+from mpreg_lab.support.loop_thread import LoopThread
+from mpreg_lab.transport import websocket
+from mpreg_lab.transport.auth import LOOPBACK, token_for
+from mpreg_lab.transport.tls import Tls
+from mpreg_lab.transport.tokens import trimmed
+from mpreg_lab.types import Secret
+
+TOKEN_SOURCES = "--ask-token, --token-file FILE, or the environment variable MPREG_TOKEN"
+NOT_IN_CELL = f"Never write a token in a cell, which is saved with the notebook. Use {TOKEN_SOURCES}"
+GATEWAY_NODE = "notebook"
+_ANSWER_S = 5.0
+
+
+class _Gateway(LocalCluster):
+    """A node in this process. It coordinates the runs on MPREG servers, and runs the functions of the notebook.
+
+    As a class of its own, it is not among the running clusters.
+    """
+
+
+def connect(
+    url: str, *, name: str, token_file: str | None, ask_token: bool, ca: str | None, cluster_id: str | None
+) -> ConnectedCluster:
+    """Connect to a node of mpreg_lab, or to an MPREG server.
+
+    Raises:
+        ConnectError: If neither answers at the address, or the token is wrong.
+    """
+    check_name(name, "the name of a cluster")
+    is_safe = _may_get_token(url)
+    token, origin = _token(url, token_file, asks=ask_token, uses_environment=is_safe)
+    tls = Tls(ca=ca) if ca else None
+    try:
+        if _is_our_node(url, token, tls):
+            return ConnectedCluster(url, name=name, token=token, tls=tls)
+    except ConnectError as error:
+        raise ConnectError(_with_remedy(str(error), origin)) from None
+    return _through_gateway(url, name, cluster_id)
+
+
+def _may_get_token(url: str) -> bool:
+    """Return whether a token can be sent to an address. Raises MagicError, without the address, if that is invalid."""
+    if "@" in url or "?" in url or "#" in url:
+        raise MagicError(f"%mpreg connect: an address has only a host and a port. {NOT_IN_CELL}")
+    try:
+        parts = urlsplit(url)
+        is_valid = parts.scheme in ("ws", "wss") and bool(parts.hostname) and parts.port is not None
+    except ValueError:
+        is_valid = False
+    if not is_valid:
+        raise MagicError(
+            "%mpreg connect: expected an address of the form ws://HOST:PORT or wss://HOST:PORT. "
+            "Another notebook has it in cluster.url, and mpreg-lab node prints it"
+        )
+    return parts.scheme == "wss" or parts.hostname in LOOPBACK
+
+
+def _token(url: str, file: str | None, *, asks: bool, uses_environment: bool) -> tuple[Secret | None, str]:
+    """Return the token for an address, and where it is from."""
+    if asks and file:
+        raise MagicError("%mpreg connect: --ask-token and --token-file contradict each other. Use one of them")
+    if file:
+        try:
+            return read_token(Path(file)), "--token-file"
+        except ClusterSpecError as error:
+            if isinstance(error.__cause__, OSError):  # The name can be a token.
+                raise MagicError(f"%mpreg connect: cannot read the --token-file: {error.__cause__.strerror}") from None
+            raise
+    if asks:
+        try:
+            return trimmed(getpass.getpass("Token of the cluster: ")) or None, "your input"
+        except (NotImplementedError, EOFError):  # IPython's StdinNotImplementedError is the first.
+            raise MagicError("%mpreg connect: this front end cannot ask. Use --token-file or MPREG_TOKEN") from None
+    if (token := token_for(url)) is not None:
+        return token, "a cluster that has run at this address"
+    token = trimmed(os.environ.get("MPREG_TOKEN", "")) if uses_environment else None
+    return (token, "MPREG_TOKEN") if token else (None, "")
+
+
+def _with_remedy(message: str, origin: str) -> str:
+    if message.endswith("wrong or missing token"):
+        problem = f"it rejects the token from {origin}" if origin else "it requires a token"
+        message = message.removesuffix("wrong or missing token") + problem
+        return f"{message}. Give the token of the cluster with {TOKEN_SOURCES}"
+    if message.endswith("nothing listens there"):
+        return f"{message}. Check that the cluster is running. It has a new port after each start"
+    return message
+
+
+def _is_our_node(url: str, token: Secret | None, tls: Tls | None) -> bool:
+    """Whether the handshake names a protocol of mpreg_lab. An MPREG server would log our first message as an error."""
+
+    async def announced() -> int | None:
+        connection = await websocket.connect(url, token=token, tls=tls, timeout_s=_ANSWER_S)
+        await connection.close()
+        return connection.protocol
+
+    loop = LoopThread("mpreg-connect")
+    try:
+        return loop.call(announced()) is not None
+    finally:
+        loop.stop()
+
+
+def _through_gateway(url: str, name: str, cluster_id: str | None) -> ConnectedCluster:
+    nodes: dict[str, list[str]] = {GATEWAY_NODE: []}
+    with ExitStack() as cleanup:
+        if cluster_id is None:
+            gateway = _Gateway(nodes, store="")
+        else:  # Servers of 2025 connect to the node, and have no token.
+            gateway = _Gateway(nodes, store="", token=None, cluster_id=cluster_id)
+        cleanup.callback(gateway.stop)
+        try:
+            gateway.join(url)
+        except ClusterSpecError:
+            raise ConnectError(
+                f"the MPREG server at {url} is from 2025, and only works with members of its cluster. "
+                "To become one, add --cluster-id with the cluster_id of its settings"
+            ) from None
+        token = gateway._token_file.token
+        connected = ConnectedCluster(gateway.url, name=name, token=token, gateway=gateway)
+        cleanup.pop_all()
+    return connected

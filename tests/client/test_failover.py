@@ -1,0 +1,48 @@
+"""A client whose entry node has ended uses another node, and repeats no call."""
+
+import threading
+
+import pytest
+
+from mpreg_lab import Client, ConnectError, ConnectionLostError, LocalCluster
+from tests.support.waiting import until
+
+
+def kill_entry(cluster: LocalCluster, client: Client, name: str) -> None:
+    cluster.kill(name)
+    until(lambda: not client._aio._session.is_connected or client._aio._address.url != cluster._handle(name).member.url)
+
+
+def test_later_calls_use_a_node_that_has_joined_after_the_client():
+    with LocalCluster({"a": []}) as cluster, Client(cluster.url) as client:
+        cluster.add("b")
+        cluster.add("c")
+        until(lambda: len(client._aio._address._members) == 3)
+
+        kill_entry(cluster, client, "a")
+        assert client.call("echo", 1) == 1
+        kill_entry(cluster, client, "b")
+        assert client.call("echo", 2) == 2
+        assert client.status().state("c") == "up"
+
+        kill_entry(cluster, client, "c")
+        with pytest.raises(ConnectError, match="nothing listens"):
+            client.call("echo", 3)
+
+
+def test_a_call_in_progress_fails_and_is_not_repeated():
+    calls, release = [], threading.Event()
+    with LocalCluster({"a": [], "b": ["work"]}) as cluster, Client(cluster.url) as client:
+        cluster.register(lambda n: (calls.append(n), n == 1 and release.wait(60)), name="charge", resources="work")
+        future = client.submit("charge", 1)
+        until(lambda: calls)
+
+        cluster.kill("a")
+        error = future.exception(60)
+        release.set()
+        client.call("charge", 2)
+
+    assert isinstance(error, ConnectionLostError)
+    assert "may or may not have run" in str(error)
+    assert "'a'" in str(error)
+    assert calls == [1, 2]
