@@ -15,7 +15,7 @@ from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from pathlib import PurePath
-from types import CodeType, FrameType
+from types import CodeType, FrameType, FunctionType
 from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
 
@@ -388,11 +388,24 @@ def _on_open(ledger: Observer, origin: Origin, file: Any, _mode: object, flags: 
     if not origin.through.isdisjoint(("rmtree", "logging")) or os.path.isdir(path):
         return
     own = origin.own or origin.is_data
-    if not flags & (os.O_TRUNC | os.O_EXCL) and access != os.O_WRONLY:
+    is_append = flags & os.O_APPEND and not flags & os.O_TRUNC
+    can_read = not flags & (os.O_TRUNC | os.O_EXCL) and access != os.O_WRONLY
+    # The mode "a+" reads nothing before a `seek`. That guess may spare a warning, but no result depends on it.
+    if can_read and (not is_append or ledger.needs_all_files or _may_seek(origin.frame)):
         ledger.read(path, own=own)
-    if access:
-        is_append = flags & os.O_APPEND and not flags & os.O_TRUNC
+    if "touch" in origin.through:
+        ledger.touch(path, own=own)
+    elif access:
         ledger.change(path, Effect.APPENDED if is_append else Effect.REPLACED, own=own)
+
+
+def _may_seek(frame: FrameType | None) -> bool:
+    """Whether the code of a frame, or a function that it names, moves the position in a file."""
+    if frame is None:
+        return True
+    named = map(frame.f_globals.get, mentions(frame.f_code).names)
+    codes = [frame.f_code, *(each.__code__ for each in named if type(each) is FunctionType)]
+    return any("seek" in mentions(code).names for code in codes)
 
 
 def _on_list(ledger: Observer, origin: Origin, folder: Any) -> None:

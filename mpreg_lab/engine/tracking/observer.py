@@ -62,6 +62,7 @@ class Observer:
         self._reached: dict[Effect, str] = {}
         self._rereads = False
         self._given: dict[str, Version] = {}  # paths that a program or native code can read or write
+        self._touched: set[str] = set()
         self._databases: dict[str, object] = {}
         self._paths: dict[tuple[str, bool, str], str] = {}
 
@@ -76,6 +77,10 @@ class Observer:
                 self._read[name] = version
             else:
                 self._changed[name] = Effect.REPLACED
+        while self._touched:
+            name = self._touched.pop()
+            if self._changed.get(name) is Effect.APPENDED and (version := version_of(name)) and not version[1]:
+                self._changed[name] = Effect.REPLACED  # It is only a marker, which a repetition leaves as it is.
         if not (self._read or self._listed or self._changed or self._reached):
             return None
         while self._databases:
@@ -147,6 +152,11 @@ class Observer:
         if name in self._read and earlier in (None, Effect.APPENDED, Effect.REMOVED):
             earlier = Effect.READ
         self._changed[name] = net_effect(earlier, effect)
+
+    def touch(self, path: str, *, own: bool = False) -> None:
+        """Note that `Path.touch` creates a file. Like an append, that keeps the rows of other calls."""
+        self.change(path, Effect.APPENDED, own=own)
+        self._touched.add(self._path(path, own=own))
 
     def write_all(self, path: str, *, own: bool = False) -> None:
         """Note that a file is written, or files below a folder."""

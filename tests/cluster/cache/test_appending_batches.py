@@ -36,6 +36,11 @@ def with_mode(k):
         file.write("k\n" * is_new + f"{k}\n")
 
 
+def after_touch(k):
+    Path("answers.csv").touch()
+    with_header_by_size(k)
+
+
 def with_pandas(k):
     import pandas as pd
 
@@ -58,7 +63,7 @@ def rows():
 
 
 @pytest.mark.parametrize(
-    "function", [plainly, with_header, with_header_by_size, with_header_first, with_mode, with_pandas]
+    "function", [plainly, with_header, with_header_by_size, with_header_first, with_mode, after_touch, with_pandas]
 )
 def test_only_the_missing_items_run(function):
     counts = [computed(function, count) for count in (3, 5, 5)]

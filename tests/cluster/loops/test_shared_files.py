@@ -40,6 +40,22 @@ def counting(k):
     return len(Path("scratch.txt").read_text())
 
 
+def seeking(k):
+    with Path("scratch.txt").open("a+") as file:
+        file.seek(0)
+        file.write(f"{len(file.read())}")
+
+
+def size_of(file):
+    file.seek(0)
+    return len(file.read())
+
+
+def seeking_in_helper(k):
+    with Path("scratch.txt").open("a+") as file:
+        file.write(f"{size_of(file)}")
+
+
 def only_last_writes(k):
     if k == 199:
         save("scratch.txt", k)
@@ -65,6 +81,16 @@ def temporary_folder(k):
 def appending(k):
     with Path("rows.txt").open("a") as file:
         file.write(f"{k}\n")
+
+
+def appending_with_plus(k):
+    with Path("rows.txt").open("a+") as file:
+        file.write(f"{k}\n")
+
+
+def appending_after_touch(k):
+    Path("rows.txt").touch()
+    appending(k)
 
 
 def logging_to_file(k):
@@ -98,7 +124,9 @@ def said(loop):
     return [str(each.message) for each in caught]
 
 
-@pytest.mark.parametrize("function", [through_scratch, through_copy, through_program, counting, awaiting])
+@pytest.mark.parametrize(
+    "function", [through_scratch, through_copy, through_program, counting, seeking, seeking_in_helper, awaiting]
+)
 def test_one_warning_names_the_shared_file(cluster, function):
     (warning,) = said(lambda: parallel_map(function, range(4)))
 
@@ -118,7 +146,10 @@ def test_cached_calls_get_the_warning_too(cluster):
     assert "'scratch.txt'" in warning
 
 
-@pytest.mark.parametrize("function", [own_file, temporary_folder, appending, logging_to_file, inserting])
+@pytest.mark.parametrize(
+    "function",
+    [own_file, temporary_folder, appending, appending_with_plus, appending_after_touch, logging_to_file, inserting],
+)
 def test_calls_that_only_read_append_or_insert_get_none(cluster, function):
     assert said(lambda: parallel_map(function, range(4))) == []
 
