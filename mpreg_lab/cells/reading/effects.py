@@ -21,6 +21,7 @@ from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.support.global_generators import seeded_by_name
 from mpreg_lab.values.inspection.identity_tests import IDENTITY_FUNCTIONS
 
+from .handled import handled_by
 from .item_paths import OwnCall, is_of_one_item
 from .library_calls import ACTS_BY_NAME, FILE_ACTS, Act, LibraryCall
 from .objects import (
@@ -217,6 +218,7 @@ class Reader:
         self._loops = 0
         """How many loops are around what is being read."""
         self._choices = 0
+        self._handled: set[ast.AST] = set()
         """How many conditions are around what is being read."""
         self._with_access: set[Code] = set()
         self._clients: dict[str, Value] = {}
@@ -347,7 +349,7 @@ class Reader:
                 self.carries = Reason(Cause.FUNCTION_ASSIGNS, node.names[0])
             case ast.Assert() | ast.Raise():
                 self._act(Act.ASSERTS)
-                self._effects.checks = True
+                self._effects.checks |= node not in self._handled
                 self._children(node)
             case _:
                 is_choice = isinstance(node, ast.If | ast.Match)
@@ -374,6 +376,7 @@ class Reader:
             case ast.With() | ast.AsyncWith():
                 self._with(node)
             case ast.Try() | ast.TryStar():
+                self._handled.update(handled_by(node))
                 certain = self._branch([*node.body, *node.orelse])
                 for handler in node.handlers:
                     self._value(handler.type)
@@ -839,7 +842,9 @@ class Reader:
         passed = given.union(each for each in wrapped if not each.code)
         returned |= self._call_back(wrapped, [], keywords | {_ANY: passed})
         origin = min((each.origin for each in function if each.origin), default="")
-        self._effects.checks |= bool(conventions.checks(origin.rpartition(".")[2] or name))
+        self._effects.checks |= (
+            bool(conventions.checks(origin.rpartition(".")[2] or name)) and node not in self._handled
+        )
         if not (owner or function or name == "display"):
             self._effects.is_opaque = True
             return new()  # Only the cluster knows this function.

@@ -104,7 +104,7 @@ def _follow_checks(flow: Flow) -> None:
             others = [other for other in checks if not _are_peers(footprint(other), footprint(each))]
             _wait_for_checks(each, others, earlier, flow)
         earlier.add(each)
-        if each.effects.checks:
+        if each.effects.checks or _is_bare_check(each):
             checks.append(each)
 
 
@@ -158,8 +158,13 @@ def _has_key_of_block(statement: Statement, checks: Sequence[Statement], flow: F
             return False
     elif not any(access.writes for access in effects.accesses):
         return False
-    bare = [each for each in checks if isinstance(each.node, ast.Expr) and Act.ASSERTS in each.effects.acts]
-    return any(not each.effects.writing for each in bare)
+    return any(map(_is_bare_check, checks))
+
+
+def _is_bare_check(statement: Statement) -> bool:
+    """Whether a line is like `validate(table)`. For its cache keys, it counts even if it handles its errors."""
+    effects = statement.effects
+    return isinstance(statement.node, ast.Expr) and Act.ASSERTS in effects.acts and not effects.writing
 
 
 class _Earlier:

@@ -108,6 +108,11 @@ CHECKS = [
     "ok = pd.Series(rows).apply(only_small)",
     "report = Report()\nok = report.valid",
     "if checked(rows): pass",
+    "def f(n):\n try: raise KeyError(later(n))\n except ValueError: pass\nok = f(rows)",
+    "def f(n):\n try: raise KeyError(later(n))\n except KeyError: raise\nok = f(rows)",
+    "def f(n):\n try: sys.exit(later(n))\n except Exception: pass\nok = f(rows)",
+    "def f(n):\n try: later(n)\n except Exception: pass\n else: raise KeyError\nok = f(rows)",
+    "def f(n):\n try:\n  def g(): raise KeyError(later(n))\n except Exception: pass\n g()\nok = f(rows)",
 ]
 
 
@@ -223,6 +228,9 @@ def test_the_write_of_a_text_waits(notebook, check, in_notebook):
         "n = total(old)\nlast = publish(old)",
         "n = np.allclose(old, old)\nlast = publish(old)",
         "def check_size(values): return len(values)\nn = check_size(old)\nlast = publish(old)",
+        "def f(n):\n try: raise ValueError(n)\n except (KeyError, ValueError): pass\nn = f(1)\nlast = publish(old)",
+        "def f(n):\n try: assert n\n except AssertionError: pass\nn = f(1)\nlast = publish(old)",
+        "def f(n):\n try: n.raise_for_status()\n except Exception: pass\nn = f(1)\nlast = publish(old)",
         "last = publish(old)\nn = checked(old)",
         "first = export(old, 'a.txt')\nlast = export(old, 'b.txt')",
         "first = fetch('http://localhost/text')\nlast = translate('hello')",
