@@ -52,9 +52,9 @@ lock: $(READY)
 # Nothing else should run on the machine, because the pictures show times. An entry is SCREENSHOT:IMAGE, or one name for both.
 IMAGES := readme_stages readme_sweep readme_latency latency_tail readme_slow_cell:slow_cell first_loop first_workflow first_results first_timeline \
 	first_step loop_stages loop_light_done_results:loop_results pipeline_light_edited_graph:pipeline faults_timeline \
-	cluster_partition:cluster_view notebook-graph:notebook_graph
+	cluster_partition:cluster_view notebook-graph:notebook_graph load_levels_light_1280:load_levels
 images: $(READY)
-	$(RUN) pytest -q $(patsubst %,tests/browser/test_%.py,first_workflow stages latency loops items pipeline faults cluster_view notebook_graph)
+	$(RUN) pytest -q $(patsubst %,tests/browser/test_%.py,first_workflow stages latency loops items pipeline faults cluster_view notebook_graph load)
 	cp build/screenshots/readme_graph.gif docs/images/
 	for names in $(IMAGES); do cp build/screenshots/$${names%:*}.png docs/images/$${names#*:}.png || exit; done
 
@@ -68,7 +68,7 @@ lite: install
 	$(RUN) scripts.lite build/lite
 
 # Measures for about 70 minutes, and writes the figures into the README and the manual. Nothing else should run.
-ONLY ?= cells everyday loops speed socket_calls memory unchanged slow_link comparison
+ONLY ?= cells everyday loops speed socket_calls memory unchanged slow_link load comparison
 bench: $(READY)
 	$(if $(filter cells,$(ONLY)),$(RUN) uv pip install --quiet --constraint constraints.txt statsmodels)
 	for part in $(ONLY); do $(RUN) benchmarks.$$part || exit; done

@@ -45,6 +45,8 @@ if TYPE_CHECKING:
         RunFailedError,
         WorkflowError,
     )
+    from mpreg_lab.load.result import LoadResult
+    from mpreg_lab.load.running import load_test, load_test_async
     from mpreg_lab.protocol.mpreg import RPCCommand
     from mpreg_lab.stages.parsing import parse_workflow
     from mpreg_lab.step_context import CurrentStep, current_step
@@ -65,6 +67,7 @@ __all__ = [
     "DaskCluster",
     "Group",
     "InlineEngine",
+    "LoadResult",
     "LocalCluster",
     "MapResults",
     "MpregError",
@@ -92,6 +95,8 @@ __all__ = [
     "find_cluster",
     "levels",
     "load_ipython_extension",
+    "load_test",
+    "load_test_async",
     "options",
     "parallel_map",
     "parse_workflow",
@@ -122,6 +127,8 @@ _MODULES = {
     "cluster.local": ("LocalCluster", "find_cluster", "running_clusters"),
     "engine.inline": ("InlineEngine",),
     "engine.per_node": ("per_node", "per_thread"),
+    "load.result": ("LoadResult",),
+    "load.running": ("load_test", "load_test_async"),
     "protocol.mpreg": ("RPCCommand",),
     "step_context": ("CurrentStep", "current_step"),
     "store": ("Store",),
@@ -136,7 +143,7 @@ _MODULES = {
 
 
 def load_ipython_extension(shell: InteractiveShell) -> None:
-    """Add the magic commands `%%mpreg_parallel`, `%%mpreg_workflow`, `%%mpreg_functions` and `%mpreg`."""
+    """Add the magics `%%mpreg_parallel`, `%%mpreg_workflow`, `%%mpreg_functions`, `%%mpreg_load` and `%mpreg`."""
     from mpreg_lab.errors import require
 
     libraries = ("anywidget", "ipykernel", "ipywidgets", "nest_asyncio2")

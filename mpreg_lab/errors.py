@@ -278,6 +278,20 @@ class NoStepError(MpregError, RuntimeError):
     """`current_step()` was called outside a step."""
 
 
+class InvalidLoadError(MpregError, ValueError):
+    """An option or the work of a load test is invalid. Nothing was sent."""
+
+
+class LoadTestError(MpregError):
+    """A load test has missed a limit, or could not go on.
+
+    Attributes:
+        load: The LoadResult with what it has measured.
+    """
+
+    load: Any = None
+
+
 class MagicError(MpregError):
     """A %mpreg line, or one of its options, is invalid."""
 

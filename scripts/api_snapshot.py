@@ -191,8 +191,7 @@ def commands() -> Snapshot:
     """Describe the magics, their settings, the options of steps and the command line."""
     from mpreg_lab.notebook.extension import MpregMagics
     from mpreg_lab.notebook.magics.commands import COMMANDS, FAULTS
-    from mpreg_lab.notebook.magics.dispatch import FUNCTIONS, WORKFLOW
-    from mpreg_lab.notebook.parallel.magic import PARALLEL
+    from mpreg_lab.notebook.magics.dispatch import CELL_MAGICS
     from mpreg_lab.notebook.settings import SETTINGS
     from mpreg_lab.workflow.steps.step_options import (
         LOOP_OPTIONS,
@@ -205,9 +204,14 @@ def commands() -> Snapshot:
     snapshot: Snapshot = {}
     for kind, prefix in (("line", "%"), ("cell", "%%")):
         snapshot |= {prefix + name: {"kind": "command"} for name in MpregMagics.magics[kind]}
-    for command in (WORKFLOW, PARALLEL, FUNCTIONS, *COMMANDS.values(), *FAULTS.values()):
+    for command in (*CELL_MAGICS.values(), *COMMANDS.values(), *FAULTS.values()):
         arguments = [
-            (each.flags, each.nargs if each.placeholder else "0", each.default, each.choices)
+            (
+                each.flags,
+                "+" if each.takes_several else each.nargs if each.placeholder else "0",
+                each.default,
+                each.choices,
+            )
             for each in command.arguments
         ]
         if command.magic.split()[0] in snapshot:

@@ -12,6 +12,7 @@ from mpreg_lab.client.keywords import KEYWORDS
 from mpreg_lab.notebook.command_line import Command
 from mpreg_lab.notebook.magics.commands import COMMANDS
 from mpreg_lab.notebook.magics.dispatch import FUNCTIONS, WORKFLOW
+from mpreg_lab.notebook.magics.load_cell import LOAD
 from mpreg_lab.notebook.parallel.magic import PARALLEL
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS
 
@@ -92,6 +93,7 @@ _PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "workflow": lambda: _command(WORKFLOW),
     "parallel": lambda: _command(PARALLEL),
     "functions": lambda: _command(FUNCTIONS),
+    "load": lambda: _command(LOAD),
     "commands": _commands,
 }
 

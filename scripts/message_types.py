@@ -15,7 +15,7 @@ from mpreg_lab.view import cluster
 from mpreg_lab.view.drawing import graph
 from mpreg_lab.view.formats import values
 from mpreg_lab.view.reports import results_tab, state
-from mpreg_lab.view.summaries import alerts, progress
+from mpreg_lab.view.summaries import alerts, load, progress
 
 __all__ = ["declarations", "main"]
 
@@ -27,6 +27,7 @@ MESSAGES: dict[str, tuple[type[msgspec.Struct], ...]] = {
         state.RunState,
         state.RunDetail,
         values.Rendered,
+        load.LoadState,
         progress.ProgressLine,
         results_tab.ResultsPage,
     ),

@@ -66,6 +66,12 @@ class Frontend(Protocol):
     def show_run(self, run: Any) -> bool:
         """Show a run and update that output when it ends. Returns False if it needs an ordinary output."""
 
+    def show_load(self, test: Any) -> Callable[[Any], object]:
+        """Display the live view of a load test. Return a function that displays its result. Needs `has_widgets`."""
+
+    def has_shown_load(self, result: Any) -> bool:
+        """Return whether the current cell has the view of this result of a load test."""
+
     def run_view(self, run: Any) -> object:
         """The widget of the live view of a run."""
 

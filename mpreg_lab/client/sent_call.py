@@ -16,6 +16,7 @@ from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.types import RunId
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.plan import Plan, shape_of
+from mpreg_lab.workflow.record import RecordChanges, RunRecord
 
 from .runs.run import Run
 
@@ -56,6 +57,7 @@ class SentCall(SingleCall):
         self.is_sent = False
         self.result_bytes = 0
         self.run: Run | None = None
+        self._changes: RecordChanges | None = None
         self._plan = plan
         self._new_run = new_run
         self._user_line = user_line()
@@ -68,8 +70,17 @@ class SentCall(SingleCall):
         if value is None or row is None or row.printed:
             return False
         self.result_bytes = value.packed_bytes
+        self._changes = message.changes
         self.end(CallReturned(0, 1, 0.0, 0.0, 0.0, value))
         return True
+
+    def record(self) -> RunRecord | None:
+        """Build the record that the entry node has sent with the result. None: `take` has not ended the call."""
+        if self._changes is None:
+            return None
+        record = self._plan.record()
+        record.apply(self._changes)
+        return record
 
     def as_run(self) -> Run:
         """Build the run that the call is from now on."""

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from mpreg_lab.client.history import OtherRun
     from mpreg_lab.client.runs.run import Run
     from mpreg_lab.client.sync import Client
+    from mpreg_lab.load.generator import LoadTest
+    from mpreg_lab.load.result import LoadResult
 
     from .display.cluster_display import ClusterDisplay
 
@@ -79,6 +81,19 @@ class NotebookFrontend:
             return show_in_place_of_note(run)
         show_running(run)
         return True
+
+    def show_load(self, test: LoadTest) -> Callable[[LoadResult], object]:
+        with importing_much():
+            from .display.load_display import LoadDisplay
+
+        return LoadDisplay(test).finish
+
+    def has_shown_load(self, result: LoadResult) -> bool:
+        if not self.has_widgets():
+            return False
+        from .display.load_display import is_in_cell
+
+        return is_in_cell(result)
 
     def run_view(self, run: Run) -> object:
         from .display.run_display import RunDisplay

@@ -102,6 +102,7 @@ class Parameter(NamedTuple):
         flags: `("-o", "--out")`; empty for a word without a flag. PARAMETERS has only the short form.
         nargs: As in argparse: "" for one word, "?" for at most one, "*" or "+" for several.
         name: The name of the parameter.
+        takes_several: Whether an option takes one or more words, and gives a list.
     """
 
     placeholder: str = ""
@@ -113,6 +114,7 @@ class Parameter(NamedTuple):
     nargs: str = ""
     name: str = ""
     default: Any = None
+    takes_several: bool = False
 
     def convert(self, word: str) -> Any:
         """Return the value of a word. Raises argparse.ArgumentTypeError if it is not allowed."""
@@ -125,7 +127,7 @@ class Parameter(NamedTuple):
         """As help shows it: `-o, --out NAME`."""
         value = self.placeholder
         if self.flags:
-            return f"{', '.join(self.flags)} {value}".rstrip()
+            return f"{', '.join(self.flags)} {value}{' ...' * self.takes_several}".rstrip()
         return {"": value, "?": f"[{value}]", "*": f"[{value} ...]", "+": f"{value} ..."}[self.nargs]
 
     @property
@@ -363,7 +365,7 @@ class _Parser(argparse.ArgumentParser):
                 continue
             how: dict[str, Any] = {"type": argument.convert}
             if argument.flags:
-                how |= {"dest": argument.name}
+                how |= {"dest": argument.name} | ({"nargs": "+", "action": "extend"} if argument.takes_several else {})
             else:
                 how |= {"metavar": argument.placeholder} | ({"nargs": argument.nargs} if argument.nargs else {})
             self.add_argument(*(argument.flags or (argument.name,)), default=argument.default, **how)

@@ -33,7 +33,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 _MAGICS = (
     *(("cell", "mpreg_workflow"), ("cell", "mpreg"), ("cell", "mpreg_parallel"), ("cell", "mpreg_functions")),
-    ("line", "mpreg"),
+    *(("cell", "mpreg_load"), ("line", "mpreg")),
 )
 _CELLS = tuple(f"%%{name}" for kind, name in _MAGICS if kind == "cell")
 
@@ -144,6 +144,16 @@ class MpregMagics(Magics):
             from .magics.dispatch import run_functions
 
         run_functions(self.shell, line, cell)
+
+    @_with_help("%%mpreg_load")
+    @cell_magic
+    def mpreg_load(self, line: str, cell: str) -> None:
+        """Run the workflow in the cell again and again, and show throughput and latency."""
+        hurry(cell, self.shell.user_ns)
+        with importing_much():
+            from .magics.dispatch import run_load
+
+        run_load(self.shell, line, cell)
 
     @_can_be_silenced
     @_with_help("%mpreg")

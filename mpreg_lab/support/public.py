@@ -11,7 +11,8 @@ from collections.abc import Iterable
 MODULES = {
     "errors": """
         ArgumentsError ClockError ClusterError ClusterSpecError ClusterStoppedError ConnectError ConnectionLostError
-        CycleError DebugError DuplicateStepError EmptyWorkflowError FunctionError InvalidStepError MagicError
+        CycleError DebugError DuplicateStepError EmptyWorkflowError FunctionError InvalidLoadError
+        InvalidStepError LoadTestError MagicError
         MissingLibraryError MpregError NoClusterError NoStepError NodeLostError NotCachedError NotEnoughMemoryError
         NotationError OverloadedError ProtocolError ReferenceValueError RemoteError RoutingError RunCancelledError
         RunError RunFailedError RunNotFinishedError RunTimeoutError SavedRunError StepNotFinishedError
@@ -24,6 +25,7 @@ MODULES = {
     "workflow.notation": "parse parse_workflow to_notation",
     # Programs receive instances of these.
     "client.history": "Runs",
+    "load.result": "LoadComparison",
     "protocol.messages": "Member",
     "view.cluster_status": "Belief ClusterStatus NodeStatus",
     "workflow.plan": "Plan",
@@ -31,7 +33,7 @@ MODULES = {
     # The tutorials use these.
     "examples": "data_pipeline load ml_inference monitoring offer order_processing",
     "examples.data_pipeline": "FUNCTIONS SPECIES clean_rows nodes parse_csv penguins_text",
-    "examples.ml_inference": "FUNCTIONS nodes",
+    "examples.ml_inference": "FUNCTIONS extract_features nodes",
     "examples.monitoring": "FUNCTIONS Limits nodes survey table",
     "examples.order_processing": "FUNCTIONS Payment PowerCut day_of_sales nodes open_shop report",
     "examples.performance": "measure table",
@@ -124,7 +126,11 @@ MEMBERS = {
         cpu_s failed_calls fetching_s in_bytes kept_s memory_bytes out_bytes overhead processors receiving_s set_ups
     """,
     "workflow.record.Overhead": "after_s before_s packing_s total_s",
+    # Load tests
+    "load.result.LoadResult": "compare errors faults figure finding first_errors frame requests slowest status",
+    "load.result.LoadComparison": "figure frame",
     # Errors
+    "errors.LoadTestError": "load",
     "errors.MpregError": "step",
     "errors.CycleError": "steps",
     "errors.UnknownFunctionError": "gone_nodes",

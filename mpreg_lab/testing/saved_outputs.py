@@ -28,6 +28,7 @@ PATTERNS = {
     r"a template process prepares the next nodes.*\n?": "",
     # Commands that the help of earlier releases lacks.
     r"  graph +Draw the (?:workflow )?cells.*\n": "",
+    r"%%mpreg_load +runs the workflow.*\n": "",
     # The setting `graph` and the flags for it, which they lack too.
     r"(?m)^ *graph +(?:o(?:n|ff) +off\b|whether parallel cells ).*\n": "",
     r" *<tr>\s*<th>graph</th>\s*<td>o(?:n|ff)<(?s:.*?)</tr>\n": "",
@@ -52,8 +53,9 @@ PATTERNS = {
 _WIDGET = "application/vnd.jupyter.widget-view+json"
 _PASSING = re.compile(
     r'<div class="mpreg-saved-note">'  # A progress line.
-    r'|<div class="mpreg-run-static"><section class="mpreg-added">'  # The graph of the notebook.
+    r'|<div class="mpreg-run-static"><section class="mpreg-added">'  # The graph of the notebook, or a load test.
 )
+_LOAD_TEST = re.compile(r"Load test(?: of .*)?: (?:[\d,]+ requests? in |nothing was measured)|Load tests compared: ")
 _PARALLEL = re.compile(r"^\s*%%mpreg_parallel\b", re.MULTILINE)
 _ON_NOTEBOOK = '<span class="mpreg-timing">notebook</span>'
 """The node of the lines in the graph of a parallel cell."""
@@ -136,7 +138,7 @@ class CellComparison:
         data = output.get("data", {})
         html: str = data.get("text/html", "")
         is_live_view = data.get("text/plain") == "" and data.keys() <= {"text/plain", _WIDGET}
-        if is_live_view or _PASSING.match(html):
+        if is_live_view or _PASSING.match(html) or _LOAD_TEST.match(data.get("text/plain", "")):
             return True
         if html.startswith('<div class="mpreg-cluster-static">'):  # Later cells update it.
             return not self._compares_steps

@@ -41,6 +41,7 @@ LEVELS = {
     "cluster": 6,
     "stages": 6,
     "parallel_loops": 7,
+    "load": 7,
     "notebook": 8,
     "testing": 8,
     "tutorials": 8,
@@ -147,6 +148,7 @@ PURE = (
     "cells",
     "parallel_loops.analysis",
     "parallel_loops.policy",
+    *("load.plan", "load.statistics", "load.findings", "load.charts", "load.reports"),
     "protocol",
     "node.router",
     "node.peers.membership",
@@ -180,7 +182,7 @@ STORED_NAMES = {
 RUNTIME = {"queue", "random", "secrets", "threading", "time"}
 RUNTIME_USERS = (
     *("client", "cluster", "engine", "node", "protocol", "transport", "values", "workflow"),
-    *("parallel_loops", "support.loop_thread", "step_context", "system"),
+    *("load", "parallel_loops", "support.loop_thread", "step_context", "system"),
 )
 """These parts must use `mpreg_lab.runtime` instead of the libraries in RUNTIME, so that tests can replace it."""
 

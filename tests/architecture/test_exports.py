@@ -112,5 +112,5 @@ def test_the_package_has_every_name_in_its_all():
     missing = [name for name in facade.__all__ if not hasattr(facade, name)]
 
     assert missing == []
-    assert 15 <= len(facade.__all__) <= 46
+    assert 15 <= len(facade.__all__) <= 49
     assert set(facade.__all__) <= set(dir(facade))

@@ -22,6 +22,7 @@ ABOUT_LIBRARIES = (
 """These may use internals. Tracking needs the ledger, which is above the level of the adapters."""
 USERS = ("view.", "notebook.", "examples.", "testing.", "cluster.pandas_apply.", "client.runs.saved_run.")
 USERS += ("parallel_loops.runtime.", "client.loop.apply.", "client.loop.table_parts.", "client.loop.table_results.")
+USERS += ("load.result.",)
 """These show values, or compute with the public functions of libraries."""
 MAY_NAME = {
     # They call adapters.

@@ -208,11 +208,14 @@ def start_growing(
     earlier: Earlier | None = None,
     fresh: tuple[StepName, ...] = (),
     stand_in: Callable[[Step], Step] | None = None,
+    *,
+    listed: bool = True,
 ) -> Future[Run]:
     """Start a workflow in a thread, because this waits for the cluster. The caller can be on any event loop.
 
     Args:
         earlier, fresh, stand_in: See GrowingRun.
+        listed: Whether to add the run to the history.
     """
     started: Future[Run] = Future()
     context = CallerContext()
@@ -220,7 +223,8 @@ def start_growing(
     def start() -> None:
         try:
             run = GrowingRun(client, workflow, timeout, earlier, context, fresh, stand_in)
-            client.aio.runs.add(run)
+            if listed:
+                client.aio.runs.add(run)
             started.set_result(run)
         except Exception as error:  # noqa: BLE001  # raised where the result is requested
             started.set_exception(error)

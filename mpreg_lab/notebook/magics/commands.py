@@ -797,6 +797,7 @@ def overview() -> str:
             "%%mpreg_workflow   runs the workflow in its cell",
             "%%mpreg_parallel   runs the slow loops of its cell in parallel",
             "%%mpreg_functions  registers the functions in its cell",
+            "%%mpreg_load       runs the workflow in its cell under load",
             "%mpreg COMMAND     runs one of these commands:",
             "",
             *lines,

@@ -27,6 +27,7 @@ from mpreg_lab.workflow.steps.step_options import CELL_OPTIONS, STEP_OPTIONS, op
 
 from .commands import COMMANDS
 from .dispatch import CELL_MAGICS, WORKFLOW
+from .load_cell import LOAD
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -516,7 +517,7 @@ def complete(shell: InteractiveShell, text: str, cursor: int) -> Completions | N
     first, _, body = text.partition("\n")
     magic = first.partition(" ")[0]
     if magic in CELL_MAGICS and cursor > len(first):
-        if CELL_MAGICS[magic] is not WORKFLOW:
+        if CELL_MAGICS[magic] not in (WORKFLOW, LOAD):
             return None
         return complete_cell(body, cursor - len(first) - 1, _known_names(shell, first))
     line = _MAGIC_LINE.match(text[:cursor].rpartition("\n")[2])
@@ -531,7 +532,7 @@ def complete(shell: InteractiveShell, text: str, cursor: int) -> Completions | N
 def describe(shell: InteractiveShell, text: str, cursor: int) -> str | None:
     """The description of the word at the cursor of a workflow cell; None if IPython should describe it."""
     first, _, body = text.partition("\n")
-    if CELL_MAGICS.get(first.partition(" ")[0]) is not WORKFLOW or cursor <= len(first):
+    if CELL_MAGICS.get(first.partition(" ")[0]) not in (WORKFLOW, LOAD) or cursor <= len(first):
         return None
     return described(body, cursor - len(first) - 1, _known_names(shell, first).members)
 

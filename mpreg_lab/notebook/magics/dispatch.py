@@ -30,6 +30,8 @@ from mpreg_lab.support.remarks import noting_doubts
 from mpreg_lab.workflow.steps.step_options import CELL_OPTIONS, signature
 from mpreg_lab.workflow.steps.text import plain as plain_text
 
+from .load_cell import LOAD, LoadCell
+
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
@@ -160,7 +162,7 @@ FUNCTIONS = Command(
         "%%mpreg_functions worker -r gpu": "on the node `worker`, which has the resource gpu",
     },
 )
-CELL_MAGICS = {magic.magic: magic for magic in (WORKFLOW, PARALLEL, FUNCTIONS)} | {"%%mpreg": WORKFLOW}
+CELL_MAGICS = {magic.magic: magic for magic in (WORKFLOW, PARALLEL, FUNCTIONS, LOAD)} | {"%%mpreg": WORKFLOW}
 
 
 def run_workflow(shell: InteractiveShell, line: str, cell: str) -> Any:
@@ -186,6 +188,12 @@ def run_functions(shell: InteractiveShell, line: str, cell: str) -> None:
     """Run `%%mpreg_functions`."""
     with _without_traceback():
         _run(FUNCTIONS, line, FunctionsCell(_notebook(shell, cell), cell, shell))
+
+
+def run_load(shell: InteractiveShell, line: str, cell: str) -> None:
+    """Run `%%mpreg_load`."""
+    with _without_traceback():
+        _run(LOAD, line, LoadCell(_notebook(shell, cell), cell))
 
 
 def run_command(shell: InteractiveShell, line: str) -> Any:
@@ -227,7 +235,7 @@ def _ends_with_semicolon(text: str) -> bool:
     return code[-1:] == [";"]
 
 
-def _run(magic: Command, line: str, target: Notebook | FunctionsCell) -> Any:
+def _run(magic: Command, line: str, target: Notebook | FunctionsCell | LoadCell) -> Any:
     words = magic.words(line)
     if "--help" in words:
         print(magic.commands.get(words[0], magic).help())

@@ -76,4 +76,4 @@ class Hints:
 def _may_be_ours(text: str, cursor: int) -> bool:
     """Whether the cursor is on the line of a magic, or in a workflow. Tab in plain Python should import nothing."""
     line = text[:cursor].rpartition("\n")[2]
-    return "%mpreg" in line or text.startswith(("%%mpreg_workflow", "%%mpreg ", "%%mpreg\n"))
+    return "%mpreg" in line or text.startswith(("%%mpreg_workflow", "%%mpreg_load", "%%mpreg ", "%%mpreg\n"))

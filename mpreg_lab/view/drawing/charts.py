@@ -263,11 +263,10 @@ class Outage(msgspec.Struct, frozen=True):
     end_s: float
 
 
-def fault_bands(record: RunRecord, end_s: float) -> tuple[FaultBand, ...]:
-    """Return the faults of a run until `end_s`, each in the first row with space for its text."""
+def fault_bands(record: RunRecord, end_s: float, width_px: float = 600.0) -> tuple[FaultBand, ...]:
+    """Return the faults of a run until `end_s`, each in the first row with space for its text on an axis this wide."""
     free_px = [0.0] * _MOST_ROWS
     bands: list[FaultBand] = []
-    width_px = 600.0  # The approximate width of the time axis.
     scale = width_px / end_s if end_s > 0 else 0.0
     for fault, until_s in _with_ends(consequential(record.faults), end_s):
         start_s = min(max(0.0, fault.now_s), end_s)
@@ -415,10 +414,10 @@ class Chart:
             self.add("text", name, x=x + 15, y=y)
             x += 32 + text_width(name, _TEXT_PX)
 
-    def document(self, height: float, title: str) -> str:
+    def document(self, height: float, title: str, width: float = WIDTH) -> str:
         return (
-            f'<svg xmlns="http://www.w3.org/2000/svg" role="img" width="{WIDTH}" height="{height:g}" '
-            f'viewBox="0 0 {WIDTH} {height:g}"><title>{escape(title)}</title><style>{_STYLE}</style>'
+            f'<svg xmlns="http://www.w3.org/2000/svg" role="img" width="{width:g}" height="{height:g}" '
+            f'viewBox="0 0 {width:g} {height:g}"><title>{escape(title)}</title><style>{_STYLE}</style>'
             f"{''.join(self._parts)}</svg>"
         )
 

@@ -68,9 +68,10 @@ def scale_for(sorted_s: Sequence[float], bars: int, *, from_zero: bool = False) 
     return _linear(0.0 if from_zero or low_s < high_s / 2 else low_s, high_s, bars)
 
 
-def percentile(sorted_s: Sequence[float], rank: int) -> float:
+def percentile(sorted_s: Sequence[float], rank: float) -> float:
     """Return a percentile, interpolated as NumPy does by default."""
-    below, share = divmod((len(sorted_s) - 1) * rank, 100)
+    whole, share = divmod((len(sorted_s) - 1) * rank, 100)
+    below = int(whole)
     return sorted_s[below] + (sorted_s[below + 1] - sorted_s[below]) * share / 100 if share else sorted_s[below]
 
 

@@ -149,7 +149,7 @@ def test_help_lists_all_options_and_the_notation(shell: InteractiveShell):
         assert word in shown.stdout
 
 
-@pytest.mark.parametrize("magic", ["%%mpreg_workflow", "%%mpreg_functions", "%mpreg"])
+@pytest.mark.parametrize("magic", ["%%mpreg_workflow", "%%mpreg_functions", "%%mpreg_load", "%mpreg"])
 def test_a_question_mark_shows_the_same_as_help(shell: InteractiveShell, magic: str):
     with capture_output() as asked:
         shell.run_cell(f"{magic} --help")

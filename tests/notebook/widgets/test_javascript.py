@@ -22,7 +22,7 @@ def run(module: str, folder: Path) -> object:
 
 
 @pytest.mark.parametrize(
-    ("name", "hooks"), [("run_view", ["initialize", "render"]), ("cluster_view", ["initialize", "render"])]
+    ("name", "hooks"), [(name, ["initialize", "render"]) for name in ("run_view", "cluster_view", "load_view")]
 )
 def test_a_widget_is_one_module_that_imports_nothing(name: str, hooks: list[str], tmp_path: Path):
     module = script(f"{name}.js").replace("export default", "const widget =")

@@ -1,0 +1,229 @@
+"""A load test as a table, as text for a terminal, and as HTML that a saved notebook shows without a kernel."""
+
+from __future__ import annotations
+
+import math
+import textwrap
+from collections.abc import Iterator, Mapping, Sequence
+from html import escape
+from typing import TYPE_CHECKING
+
+from mpreg_lab.view.drawing.charts import FAULT_MARK
+from mpreg_lab.view.formats.style import counted, duration, line, listed
+from mpreg_lab.view.formats.values import data_uri
+from mpreg_lab.view.reports.html import HIDE_WIDGET_ERRORS, added_part, html_table, single_line, without_math
+from mpreg_lab.view.summaries.tables import data_frame
+from mpreg_lab.workflow.record import RunStatus
+from mpreg_lab.workflow.steps.masking import Mask
+
+from .charts import course_svg, curve_svg, graph_svg
+from .findings import finding, latency_text, notes, per_second, share_text
+from .plan import Limit
+from .statistics import NOT_SENT, RANKS, TIMEOUT, Example, LevelFigures, Measurement, Requests
+
+if TYPE_CHECKING:
+    from pandas import DataFrame
+
+_WIDTH = 100
+_MOST_FAULTS = 12
+
+
+def headline(measured: Measurement) -> str:
+    """Return the title of a test."""
+    return f"Load test of {line(measured.name, 60)}" if measured.name else "Load test"
+
+
+def progress(measured: Measurement) -> str:
+    """Return how far the test is, or how much it has done."""
+    done = f"{counted(measured.calls, 'request')} in {duration(measured.now_s)}"
+    if measured.status is not RunStatus.RUNNING:
+        return done if measured.levels else "nothing was measured"
+    if measured.current is None:
+        return "warming up"
+    levels = measured.plan.levels
+    return f"{measured.current}, level {levels.index(measured.current) + 1} of {len(levels)} · {done}"
+
+
+def table(measured: Measurement) -> list[list[str]]:
+    """Return the names of the columns, and a row for each level."""
+    plan = measured.plan
+    first = "callers" if plan.levels[0].rate is None else "rate"
+    columns = [first, "requests", "failed", "per second", *(f"p{rank}" for rank in RANKS), "max"]
+    rows = [
+        [
+            f"{figures.level.amount:,g}",
+            f"{figures.calls:,}",
+            f"{figures.errors:,} ({share_text(figures.errors, figures.calls)})" if figures.errors else "0",
+            per_second(figures.calls_per_s),
+            *(latency_text(figures.latencies_s[rank]) + "*" * figures.has_too_few(rank) for rank in (*RANKS, 100)),
+        ]
+        for figures in measured.levels
+    ]
+    if not plan.limits:
+        return [columns, *rows]
+    verdicts = [_verdict(measured, figures) for figures in measured.levels]
+    return [[*columns, "limits"], *([*row, verdict] for row, verdict in zip(rows, verdicts, strict=True))]
+
+
+def _verdict(measured: Measurement, figures: LevelFigures) -> str:
+    if not figures.is_complete:
+        return ""
+    missed = figures.missed(measured.plan.limits)
+    return f"✕ {listed((limit.text for limit in missed), 2)}" if missed else "✓"
+
+
+def examples(measured: Measurement) -> list[tuple[str, Example]]:
+    """Return the requests that have a record, each after its title."""
+    found = []
+    if (slowest := measured.slowest) is not None:
+        found.append((f"Slowest request: {duration(slowest.latency_s)}", slowest))
+    for example in measured.failures:
+        message = f": {line(Mask()(example.message), 90)}" if example.message else ""
+        found.append((f"First {line(example.outcome, 40)}{message}", example))
+    return found
+
+
+def pictures(measured: Measurement) -> dict[str, str]:
+    """Return the charts as data URIs, by the texts that describe them."""
+    if not measured.levels:
+        return {}
+    faults = listed((line(fault.text) for fault in measured.faults), _MOST_FAULTS)
+    drawn = {
+        "Requests over time" + (f", with {faults}" if faults else ""): course_svg(measured),
+        "Latency against throughput": curve_svg({"": measured}) if len(measured.plan.levels) > 1 else "",
+        "Where requests wait": graph_svg(measured),
+    }
+    return {text: data_uri(svg) for text, svg in drawn.items() if svg}
+
+
+def _events(measured: Measurement) -> list[str]:
+    faults = measured.faults
+    lines = [f"{FAULT_MARK[each.kind]} {each.now_s:.1f} s: {line(each.text)}" for each in faults[:_MOST_FAULTS]]
+    if len(faults) > _MOST_FAULTS:
+        lines.append(f"and {counted(len(faults) - _MOST_FAULTS, 'more fault')}")
+    return lines + [title for title, example in examples(measured) if example is not measured.slowest]
+
+
+def text(measured: Measurement) -> str:
+    """Return the finding and the table."""
+    lines = [f"{headline(measured)}: {progress(measured)}", *textwrap.wrap(finding(measured), _WIDTH)]
+    if measured.levels:
+        lines += ["", *_aligned(table(measured))]
+    if below := notes(measured) + _events(measured):
+        lines += ["", *below]
+    return "\n".join(lines)
+
+
+def _aligned(rows: Sequence[Sequence[str]]) -> Iterator[str]:
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        yield "  ".join(cell.rjust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
+
+
+def html(measured: Measurement) -> str:
+    """Return all that the live view shows."""
+    head = f"<div><b>{escape(headline(measured))}</b> {escape(progress(measured))}</div>"
+    return _saved(head + _paragraph(finding(measured)) + _images(pictures(measured)) + _details(measured))
+
+
+def comparison_text(tests: Mapping[str, Measurement]) -> str:
+    """Return the change between two tests, and the text of each after its name."""
+    (before, first), (after, second) = tests.items()
+    return f"Load tests compared: {_change(tests)}\n\n{line(before)}\n{text(first)}\n\n{line(after)}\n{text(second)}"
+
+
+def comparison_html(tests: Mapping[str, Measurement]) -> str:
+    """Return the same with a chart of both."""
+    parts = [f"<div><b>Load tests compared:</b> {escape(_change(tests))}</div>"]
+    parts.append(_images({"Latency against throughput": data_uri(curve_svg(tests))}))
+    for name, measured in tests.items():
+        parts += [f'<div style="margin-top:8px"><b>{escape(line(name))}</b>: {escape(finding(measured))}</div>']
+        parts += [_details(measured)]
+    return _saved("".join(parts))
+
+
+def _change(tests: Mapping[str, Measurement]) -> str:
+    before, after = (max((each.calls_per_s for each in one.levels), default=0.0) for one in tests.values())
+    ratio = f", {after / before:.2f} times as much" if before and after else ""
+    return f"the highest throughput goes from {per_second(before)} to {per_second(after)} per second{ratio}."
+
+
+def _paragraph(words: str) -> str:
+    return f'<div style="margin:4px 0">{escape(words)}</div>'
+
+
+def _images(sources: Mapping[str, str]) -> str:
+    style = "max-width:100%;margin:4px 8px 4px 0;vertical-align:top"
+    images = (f'<img alt="{escape(told)}" style="{style}" src="{source}">' for told, source in sources.items())
+    return f"<div>{''.join(images)}</div>"
+
+
+def _details(measured: Measurement) -> str:
+    columns, *rows = table(measured)
+    cells = html_table(columns, (map(escape, row) for row in rows), ["right"] * len(columns)) if rows else ""
+    below = "".join(f"<div><small>{escape(each)}</small></div>" for each in notes(measured) + _events(measured))
+    return f'<div style="overflow:auto">{cells}</div>{below}'
+
+
+def _saved(body: str) -> str:
+    """Mark an output as one that nbval does not compare, and that the live view above it hides."""
+    inner = added_part(f'<div class="mpreg-load-test-static">{without_math(body)}</div>')
+    return single_line(f'<div class="mpreg-run-static">{inner}{HIDE_WIDGET_ERRORS}</div>')
+
+
+def levels_frame(tests: Mapping[str, Measurement]) -> DataFrame:
+    """Return the columns of `LoadResult.frame` after the name of the test."""
+    return data_frame(
+        (
+            (name, *_level_row(each, measured.plan.limits))
+            for name, measured in tests.items()
+            for each in measured.levels
+        ),
+        test="string",
+        callers="Int64",
+        rate="float64",
+        calls="int64",
+        errors="int64",
+        **dict.fromkeys(("calls_per_s", "p50_s", "p95_s", "p99_s", "max_s"), "float64"),
+        timeouts="int64",
+        not_sent="int64",
+        too_few="string",
+        generator_limited="bool",
+        complete="bool",
+        meets_limits="boolean",
+    )
+
+
+def _level_row(figures: LevelFigures, limits: Sequence[Limit]) -> tuple[object, ...]:
+    return (
+        *(figures.level.callers, figures.level.rate, figures.calls, figures.errors, figures.calls_per_s),
+        *(figures.latencies_s[rank] for rank in (*RANKS, 100)),
+        *(figures.failures.get(outcome, 0) for outcome in (TIMEOUT, NOT_SENT)),
+        " ".join(f"p{rank}" for rank in RANKS if figures.has_too_few(rank)),
+        figures.is_generator_limited,
+        figures.is_complete,
+        not figures.missed(limits) if limits and figures.is_complete else None,
+    )
+
+
+def requests_frame(measured: Measurement, requests: Requests) -> DataFrame:
+    """See `LoadResult.requests`."""
+
+    def rows() -> Iterator[tuple[object, ...]]:
+        for figures in measured.levels:
+            level = figures.level
+            for row in figures.rows:
+                ended_s, latency_s, late_s = requests.ended_s[row], requests.latency_s[row], requests.late_s[row]
+                began_s = ended_s - (late_s if math.isnan(latency_s) else latency_s)
+                outcome = requests.outcomes[requests.outcome[row]]
+                yield requests.number[row], level.callers, level.rate, began_s, latency_s, late_s, outcome
+
+    frame = data_frame(
+        rows(),
+        number="int64",
+        callers="Int64",
+        rate="float64",
+        **dict.fromkeys(("began_s", "latency_s", "late_s"), "float64"),
+        outcome=requests.outcomes,
+    )
+    return frame.sort_values("number", ignore_index=True)

@@ -1,0 +1,206 @@
+"""`load_test` and its async variant, and the two steps that `%%mpreg_load` shares with them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack
+from functools import partial
+from typing import Any
+
+from mpreg_lab.client.aio import AsyncClient
+from mpreg_lab.client.blocking import hide_internal_frames, hide_internal_frames_async, in_a_thread, wait, wait_async
+from mpreg_lab.client.frontend import frontend
+from mpreg_lab.client.sync import Client
+from mpreg_lab.cluster.base_cluster import BaseCluster
+from mpreg_lab.cluster.faults import Action, Script
+from mpreg_lab.engine.program import program
+from mpreg_lab.errors import InvalidLoadError, LoadTestError
+from mpreg_lab.view.formats.style import listed
+from mpreg_lab.workflow.steps.limits import limited
+
+from .findings import misses
+from .generator import LoadTest
+from .plan import LoadPlan, Numbers, load_plan
+from .requests import Args, Kwargs, Work, tasks_of
+from .result import LoadResult
+
+Show = Callable[[LoadTest], Callable[[LoadResult], object]]
+"""Begins to show a test, and returns the function that receives its result."""
+
+_AT_ONCE_S = 0.1
+"""How long to wait for a refusal before showing a test. One that never started needs no view."""
+
+
+@hide_internal_frames
+def load_test(
+    cluster: Any,
+    work: Work,
+    *,
+    args: Args = (),
+    kwargs: Kwargs = None,
+    callers: int | Iterable[int] | None = None,
+    rate: Numbers = None,
+    seconds: float | None = None,
+    warm_up: float = 0.5,
+    timeout: float = 30,
+    expect: str | Iterable[str] = (),
+    faults: Script = (),
+    name: str = "",
+) -> LoadResult:
+    """Put a cluster under load, and return its throughput and latency. A notebook shows the test live.
+
+    The work really runs, many times, with all its effects. See docs/guide/load.md.
+
+    Args:
+        cluster: A cluster, a client, or a server or client of the fixtures.
+        work: A function, its name, a workflow, or a list of workflows that the requests take in turn.
+        args: The arguments of the function, or a function that returns them for the number of a request, from 0.
+        kwargs: The same for keyword arguments.
+        callers: For each level, how many callers send a request as soon as they have the previous answer. Without
+            callers and rate, they double from 1 to twice the slots of the cluster, and at least to 16.
+        rate: For each level, how many requests are due each second, whether or not earlier ones are answered.
+        seconds: The duration of each level. None: about ten seconds for all.
+        warm_up: The seconds of load before the first level, which are not counted.
+        timeout: The seconds after which a request is cancelled, and counts as failed.
+        expect: Limits for each level, such as "p95<200ms" and "errors<1%".
+        faults: Faults with their seconds since the first level began, as for `cluster.faults.play`.
+        name: The name in views. Empty: that of the work.
+
+    Raises:
+        InvalidLoadError: If an argument is invalid. Nothing was sent.
+        RoutingError: If no node can run the work.
+        LoadTestError: If a level misses a limit, or the work only fails. Its `load` is the result.
+        KeyboardInterrupt: After an interrupt. Its `load` is the result so far.
+    """
+    plan = load_plan(callers, rate, seconds, warm_up, timeout, expect)
+    return run_test(prepare(cluster, work, args, kwargs, plan, faults, name), _live_view())
+
+
+@hide_internal_frames_async
+async def load_test_async(
+    cluster: Any,
+    work: Work,
+    *,
+    args: Args = (),
+    kwargs: Kwargs = None,
+    callers: int | Iterable[int] | None = None,
+    rate: Numbers = None,
+    seconds: float | None = None,
+    warm_up: float = 0.5,
+    timeout: float = 30,
+    expect: str | Iterable[str] = (),
+    faults: Script = (),
+    name: str = "",
+) -> LoadResult:
+    """Async variant of `load_test`. Works on any event loop. Cancelling the awaiting task ends the test."""
+    plan = load_plan(callers, rate, seconds, warm_up, timeout, expect)
+    preparing = asyncio.ensure_future(in_a_thread(partial(prepare, cluster, work, args, kwargs, plan, faults, name)))
+    try:
+        test = await asyncio.shield(preparing)
+    except asyncio.CancelledError:
+        await in_a_thread((await preparing).close)  # It may have a connection of its own.
+        raise
+    show, keep = _live_view(), None
+    with program:
+        try:
+            await in_a_thread(test.start)
+            keep = None if show is None else show(test)
+            await wait_async(test, test.on_end)
+        finally:
+            await in_a_thread(test.close)
+            result = LoadResult(test.measurement(), test.requests)
+            if keep is not None:
+                keep(result)
+    return _checked(test, result)
+
+
+def prepare(
+    cluster: Any, work: Work, args: Args, kwargs: Kwargs, plan: LoadPlan, faults: Script, name: str
+) -> LoadTest:
+    """Return a test that has not started. `run_test` must follow. See `load_test` for the arguments."""
+    with ExitStack() as cleanup:
+        if not isinstance(cluster, BaseCluster | Client):
+            cluster = _client_for(cluster)
+            cleanup.callback(cluster.close)
+        cluster._check_running()
+        own_name, task_for = tasks_of(cluster.submitter, work, args, kwargs)
+        test = LoadTest(
+            cluster, str(name or own_name), task_for, plan, _script(cluster, faults), closing := ExitStack()
+        )
+        closing.enter_context(cleanup.pop_all())
+    return test
+
+
+def run_test(test: LoadTest, show: Show | None) -> LoadResult:
+    """Run a test and wait for its end. It is shown and has its result before any exception is raised."""
+    keep: Callable[[LoadResult], object] | None = None
+    try:
+        with program:
+            try:
+                test.start()
+                test.ended.wait(_AT_ONCE_S)
+                if show is not None and not test.is_refused:
+                    keep = show(test)
+                wait(test, test.ended, None)
+            finally:
+                try:
+                    test.close()
+                finally:  # Users press Stop twice.
+                    result = LoadResult(test.measurement(), test.requests)
+                    if show is not None and (keep or not test.is_refused):
+                        (keep or show(test))(result)
+    except KeyboardInterrupt as interrupt:
+        vars(interrupt)["load"] = result = LoadResult(test.measurement(), test.requests)
+        if show is None:
+            interrupt.add_note(repr(result))
+        raise
+    return _checked(test, result)
+
+
+def _live_view() -> Show | None:
+    return frontend().show_load if frontend().has_widgets() else None
+
+
+def _checked(test: LoadTest, result: LoadResult) -> LoadResult:
+    """Return a result, unless the test has failed or has not shown that its limits hold."""
+    measured, error = result._measured, test.error
+    plan = measured.plan
+    if error is None and (missed := misses(measured)):
+        limits = {
+            limit.text: None for each in measured.levels if each.is_complete for limit in each.missed(plan.limits)
+        }
+        # The figures are notes, because nbval compares the message.
+        error = LoadTestError(f"the load test has missed {listed(limits, 8)}")
+        error.add_note("\n".join(missed))
+    elif error is None and plan.limits and sum(each.is_complete for each in measured.levels) < len(plan.levels):
+        error = LoadTestError("the load test has ended before all levels were checked against its limits")
+    if error is None:
+        return result
+    if isinstance(error, LoadTestError):
+        error.load = result
+    raise error
+
+
+def _client_for(target: Any) -> Client:
+    """Return a blocking client for the node of an async client, or of a server or client of the fixtures."""
+    if isinstance(target, AsyncClient):
+        return Client(target.url, token=target._address._token, tls=target._address._tls)
+    if any(kind.__module__.startswith("mpreg_lab.testing.") for kind in type(target).__mro__) and hasattr(
+        target, "url"
+    ):
+        return Client(target.url, token=getattr(target, "_token", None))
+    raise InvalidLoadError(f"the first argument must be a cluster or a client, not {target!r:.60}")
+
+
+def _script(cluster: BaseCluster | Client, faults: Script) -> list[tuple[float, Action]]:
+    """Check the faults now, because a script only logs its errors."""
+    script = list(limited(faults, "faults of a load test", InvalidLoadError))
+    if script and not hasattr(cluster, "faults"):
+        raise InvalidLoadError("faults need a cluster that this program has started, not a client")
+    for entry in script:
+        at_s, action = entry if isinstance(entry, tuple | list) and len(entry) == 2 else (None, None)
+        if not (isinstance(at_s, int | float) and at_s >= 0 and isinstance(action, Action)):
+            raise InvalidLoadError(f'a fault must be a pair such as (2.0, Kill("a")), not {entry!r:.60}')
+        cluster.faults._check(action)  # type: ignore[union-attr]
+    return script

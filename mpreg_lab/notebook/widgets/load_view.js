@@ -1,0 +1,101 @@
+// @ts-check
+// The view of a load test. Python computes its texts and draws its charts, and adds the run of a request below.
+
+import { createButton, createTable, element, redraw, setText, statusMark } from "./dom.js";
+import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
+import { keepSavedOutput } from "./saved_output.js";
+import { tolerateSlowPage } from "./slow_page.js";
+import { ViewInput } from "./view_input.js";
+
+/** @import { Model } from "./notebook_page.js" */
+/** @import { LoadState, RunStatus } from "./run_messages.d.ts" */
+
+/** @typedef {{ state: LoadState, pictures: [string, string][], marks: Record<RunStatus, string> }} LoadTraits */
+
+/**
+ * @param {Model<LoadTraits>} model
+ * @param {HTMLElement} parent
+ */
+function createLoadView(model, parent) {
+  const mark = element("span", { class: "mpreg-head-mark" });
+  const headline = element("span", { class: "mpreg-headline" });
+  const progress = element("span", { class: "mpreg-pace" });
+  /** @param {object} content */
+  const send = (content) => {
+    try {
+      sendMessage(model, content);
+    } catch {
+      setText(progress, "The kernel that ran this is gone.");
+    }
+  };
+  const cancel = createButton("mpreg-button", "Cancel", () => send({ kind: "cancel" }));
+  const done = element("i");
+  const finding = element("div", { class: "mpreg-load-finding", role: "status" });
+  const pictures = element("div", { class: "mpreg-load-pictures" });
+  const levels = element("div", { class: "mpreg-load-levels" });
+  const notes = element("div", { class: "mpreg-load-notes mpreg-muted" });
+  const runs = element("div", { class: "mpreg-load-runs" });
+  const root = element(
+    "div",
+    { class: "mpreg-wait mpreg-load-test tex2jax_ignore mathjax_ignore" },
+    element("div", { class: "mpreg-header" }, mark, headline, progress, cancel),
+    element("div", { class: "mpreg-progress", "aria-hidden": "true" }, done),
+    element("div", { class: "mpreg-load-body" }, finding, pictures, levels, notes, runs),
+  );
+
+  /** @param {string[]} texts */
+  const createRow = (texts) =>
+    element("tr", {}, ...texts.map((text) => element("td", { class: "mpreg-number" }, text)));
+  /** @param {[string, string]} run */
+  const createRunButton = ([outcome, title]) => {
+    const isOpen = outcome === model.get("state").opened;
+    return createButton("mpreg-button", title, () => send({ kind: "open", outcome: isOpen ? "" : outcome }), {
+      "aria-pressed": String(isOpen),
+      "data-key": outcome,
+    });
+  };
+  const update = () => {
+    const state = model.get("state");
+    redraw(mark, statusMark(model.get("marks"), state.status));
+    root.dataset.status = state.status;
+    setText(headline, state.headline);
+    setText(progress, state.progress);
+    cancel.hidden = state.status !== "running";
+    done.className = `mpreg-${state.status}`;
+    done.style.width = `${100 * state.share}%`;
+    setText(finding, state.finding);
+    const numeric = state.columns.map(() => true);
+    redraw(levels, state.rows.length ? createTable("", state.columns, numeric, state.rows.map(createRow)) : null);
+    setText(notes, state.notes.join("\n"));
+    redraw(runs, ...state.runs.map(createRunButton));
+    redraw(pictures, ...model.get("pictures").map(([alt, src]) => element("img", { alt, src })));
+  };
+  parent.append(root);
+  update();
+  const input = new ViewInput(root);
+  const stops = [
+    () => input.dispose(),
+    onChange(model, ["state", "pictures"], () => input.afterPress(update)),
+    followTheme(root),
+    hideSavedOutputs(root, "mpreg-load-test").show,
+  ];
+  return {
+    dispose() {
+      for (const stop of stops) stop();
+      root.remove();
+    },
+  };
+}
+
+/** @param {{ model: Model<LoadTraits> }} context */
+function initialize({ model }) {
+  tolerateSlowPage(model);
+  return keepSavedOutput(model);
+}
+
+/** @param {{ model: Model<LoadTraits>, el: HTMLElement }} context */
+function render({ model, el }) {
+  return createWhenReady(model, ["state"], () => createLoadView(model, el));
+}
+
+export default { initialize, render };

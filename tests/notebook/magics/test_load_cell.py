@@ -1,0 +1,138 @@
+"""`%%mpreg_load` in an IPython shell, and under nbval."""
+
+import subprocess
+import sys
+
+import nbformat
+import pytest
+from IPython.utils.capture import capture_output
+
+from mpreg_lab.errors import InvalidLoadError, LoadTestError, MagicError, NotationError, RoutingError
+from mpreg_lab.notebook.magics import load_cell
+from scripts.notebooks import METADATA, execute
+from tests.notebook.magics.test_magics import run
+from tests.notebook.magics.test_magics import shell as shell
+from tests.support.environments import ROOT
+
+SET_UP = """
+%mpreg start front=cpu back=gpu
+seen, rows, once = [], [{"x": 1}, {"x": 2}, {"x": 3}], (n for n in range(9))
+def extract(row): return row["x"]
+def predict(x): seen.append(x)
+"""
+LOAD = "%%mpreg_load --seconds 0.05 --warm-up 0 -o load"
+
+
+@pytest.fixture
+def names(shell):
+    run(shell, SET_UP)
+    return shell.user_ns
+
+
+def attempt(shell, cell):
+    """Return the error and the output of a cell."""
+    with capture_output() as output:
+        error = shell.run_cell(cell).error_in_exec
+    return error, output.stdout
+
+
+def test_requests_take_the_values_in_turn_and_assign_nothing(shell, names):
+    run(shell, "%mpreg config assign on\nrow = 'mine'")
+
+    error, shown = attempt(shell, f'{LOAD} --callers 1 4 --each row=rows\nx = extract(row) @ "cpu"\npredict(x) @ "gpu"')
+
+    assert error is None
+    assert list(names["load"].frame()["callers"]) == [1, 4]
+    assert sorted(names["seen"]) == sorted(1 + number % 3 for number in range(len(names["load"].requests()) + 1))
+    assert (names["row"], "x" in names, len(names["cluster"].runs)) == ("mine", False, 0)
+    assert shown == f"{names['load']!r}\n"
+
+
+def test_plain_python_gets_the_values_too(shell, names, monkeypatch):
+    monkeypatch.setattr(load_cell, "MOST_ITEMS", 2)
+
+    _, shown = attempt(shell, f'{LOAD} --callers 4 --each row=rows\nif row["x"]:\n    predict(10 * row["x"])')
+
+    assert set(names["seen"]) == {10, 20}
+    assert "the first 2 values of rows" in shown
+    assert "row" not in names
+
+
+def test_a_call_that_is_not_repeated_is_named(shell, names):
+    _, shown = attempt(shell, f"{LOAD} --rate 20\npredict(next(once))")
+
+    assert set(names["seen"]) == {0}
+    assert "next(once) ran in the notebook, before the load" in shown
+
+
+def test_a_missed_limit_raises_after_the_result_is_shown_and_assigned(shell, names):
+    error, shown = attempt(shell, f'{LOAD} --callers 1 --expect "errors<1%" "p50<1ns"\npredict(1)')
+
+    assert isinstance(error, LoadTestError)
+    assert error.load is names["load"]
+    assert shown.index("✕ p50<1ns") < shown.index("has missed p50<1ns")
+
+
+def test_stop_assigns_what_was_measured(shell, names):
+    run(
+        shell,
+        "import signal\ndef stop():\n    seen.append(1)\n    if len(seen) == 5: signal.raise_signal(signal.SIGINT)",
+    )
+
+    error, shown = attempt(shell, f"{LOAD} --callers 1 --seconds 600\nstop()")
+
+    assert isinstance(error, KeyboardInterrupt)
+    assert len(names["load"].requests()) >= 3
+    assert shown.count("The test was stopped") == 1
+
+
+def test_a_bad_cell_is_refused_before_any_load(shell, names):
+    for options, cell, kind, named in [
+        ("", "", MagicError, "no steps"),
+        ("", "x = 1", MagicError, "no steps"),
+        (
+            "",
+            "predict(1)\nfor x in once:\n    predict(x)",
+            MagicError,
+            "cannot be repeated on the cluster, because line 3",
+        ),
+        ("", "predict(missing)", NotationError, "missing"),
+        ("", 'predict(1) @ "tpu"', RoutingError, "tpu"),
+        ("--callers 0", "predict(1)", InvalidLoadError, "callers must be"),
+        ("--callers 1.5", "predict(1)", MagicError, "not a whole number"),
+        ("--callers 1 --rate 1", "predict(1)", InvalidLoadError, "not both"),
+        ("--expect p95", "predict(1)", InvalidLoadError, "not a limit"),
+        ("--each row", "predict(row)", MagicError, "such as row=rows"),
+        ("--each row=[]", "predict(row)", MagicError, "has none"),
+        ("--each row=3", "predict(row)", MagicError, "cannot list 3"),
+        ("--each row=rows", "predict(1)", MagicError, "does not use"),
+        ('--faults "at 1 kil back"', "predict(1)", MagicError, "Did you mean 'kill'"),
+    ]:
+        error, _ = attempt(shell, f"{LOAD} {options}\n{cell}")
+
+        assert isinstance(error, kind), (options, cell, error)
+        assert named in str(error)
+        assert (names["seen"], names.get("load")) == ([], None), (options, cell)
+
+
+@pytest.mark.slow
+def test_the_saved_view_needs_no_kernel_and_passes_bare_nbval(tmp_path):
+    sources = [
+        "%load_ext mpreg_lab\nfrom mpreg_lab import load_test\ncluster = %mpreg start 1",
+        f"{LOAD} --callers 1 2\necho(1)",
+        f"{LOAD} --callers 1 --plain\necho(1)",
+        "load_test(cluster, 'echo', args=(1,), rate=20, seconds=0.1, warm_up=0)",
+        "load",
+        "load.compare(load)",
+    ]
+    cells = list(map(nbformat.v4.new_code_cell, sources))
+    saved = execute(nbformat.v4.new_notebook(cells=cells, metadata=METADATA), tmp_path)
+    nbformat.write(saved, tmp_path / "load.ipynb")
+
+    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-p", "tests.support.kernel_ports", "--nbval"]
+    done = subprocess.run([*command, tmp_path / "load.ipynb"], cwd=ROOT, capture_output=True, text=True)
+
+    assert done.returncode == 0, done.stdout[-5000:]
+    pages = [[each.data["text/html"] for each in cell.outputs if "text/html" in each.data] for cell in saved.cells]
+    assert list(map(len, pages[1:])) == [1, 0, 1, 1, 1]
+    assert pages[1][0].count("<img") == 3
