@@ -62,6 +62,7 @@ from .addresses import Addresses
 from .arguments import argument_payloads, check_arguments, check_wholly, have_plain_arguments, keeping
 from .blocking import wait_async
 from .history import Runs
+from .placement import Placements
 from .reconnection import FIRST_PAUSE_S, Dialer, pauses
 from .runs.rows import RowRun
 from .runs.run import Run, in_coroutine, note_functions
@@ -110,6 +111,7 @@ class AsyncClient:
         self._processors: Processors | None = None
         """None: the nodes are no processes that this program has started."""
         self._sent_libraries: set[str] = set()
+        self._placements = Placements()
 
     @classmethod
     def over(

@@ -154,6 +154,7 @@ class BaseCluster(Verbs):
             workers=self._launcher.workers,
             functions=self._registry,
         )
+        self._aio._placements = self._registry.placements
         self._launcher.run_observers.append(partial(add_other_run, self._other_runs, self._aio.has_id))
 
     @property

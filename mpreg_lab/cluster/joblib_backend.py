@@ -262,7 +262,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         run = self._open_run()
         group = StepName(name) if run is None else self._group_in(run, name)
         # A limit sends each item alone. It is only needed where the entry node would do so anyway.
-        options = {} if self._travels_whole else self._options(tasks)
+        options = ({} if self._travels_whole else self._options(tasks)) | self._place(tasks)
         step = Step(group, SENT_FUNCTION, (client.offered(common),), **client.with_cache(options))
         items = self._loop.add(
             step, FlatArguments(values, width), run, stays_whole=self._is_limited, new_bytes=new_bytes
@@ -285,8 +285,9 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             batch = self._batch((packed[_identity(task[0])], task[1], task[2]), own)
             large += own
             sources = tuple([value.source for value in own])
+            place = self._place([task])
             with self._group(batch.__name__, task, len(tasks)):
-                calls.append(self._cluster._client.submitter.submit_call(batch, sources, {}, options))
+                calls.append(self._cluster._client.submitter.submit_call(batch, sources, {}, options | place))
 
     def _batch(self, task: Task, large: list[_Large]) -> _Batch:
         """Return the function of the call for a task, and add its large arguments to the list."""
@@ -312,6 +313,15 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         if not self._is_limited or len(tasks) == 1:
             return {}
         return {"limit": 1, "limit_key": f"n_jobs {runtime.token_hex(4)}"}
+
+    def _place(self, tasks: list[Task]) -> dict[str, Any]:
+        """Return the options that send tasks of one function to the nodes of the placed functions that they call."""
+        placements = self._cluster.submitter.placements
+        if not placements.places:
+            return {}
+        arguments = [value for _, args, kwargs in tasks for value in (*args, *kwargs.values())]
+        callees = placements.called_by(tasks[0][0], arguments)
+        return {"resources": placements.for_callees(Step("task", SENT_FUNCTION), callees).resources}
 
     @property
     def _travels_whole(self) -> bool:

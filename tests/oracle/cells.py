@@ -32,6 +32,16 @@ class Box_SEED:
         return self
 """
 
+_PLACED = {
+    "load": "def load_SEED(n): return check_place('load_SEED') or [n, 3, 1, n + 2]",
+    "double": "def double_SEED(n): return check_place('double_SEED') or 2 * n",
+    "loud": "def loud_SEED(n): return check_place('loud_SEED') or print('loud', n) or n + 1",
+    "same": "def same_SEED(value): return check_place('same_SEED') or value",
+}
+"""The same functions for programs that tie them to one node. They raise an error on any other."""
+_TIES = ("resources='gpu'", "nodes='lab'", "resources='gpu', nodes='lab'")
+_NODES_FOR_PLACED = "{'desk': [], 'lab': ['gpu']}"
+
 _PLACES = """import json, os, sqlite3, subprocess, sys, time, urllib.request
 def sql_SEED(text):
     with contextlib.closing(sqlite3.connect("shop_SEED.db")) as db, db:
@@ -319,6 +329,13 @@ class _Writer:
         return re.sub(r"<(=?\w+|\^)>", fill, self._draws.choice((STATEMENTS | _OF_PLACES)[kind]))
 
 
+def _ties(seed: int) -> dict[str, str]:
+    """Return the arguments of `register` for the functions that a program places. One program in three has some."""
+    draws = random.Random(f"placed {seed}")
+    names = draws.sample([*_PLACED], draws.randint(1, len(_PLACED))) if draws.random() < 1 / 3 else []
+    return {name: draws.choice(_TIES) for name in names}
+
+
 def generate(seed: int) -> Program:
     """Return a notebook that sets some variables, runs a cell with the magic, and looks at all variables.
 
@@ -366,6 +383,10 @@ def generate(seed: int) -> Program:
         return Cell(source.replace("SEED", str(seed)), (plain or source).replace("SEED", str(seed)), **options)
 
     cells = [cell(setup)]
+    if ties := _ties(seed):
+        defined = "\n".join(["from oracle.placed import check_place", *map(_PLACED.__getitem__, ties)])
+        registered = [f"cluster.register({name}_SEED, {tie})" for name, tie in ties.items()]
+        cells.append(cell("\n".join([defined, *registered]), defined))
     for text in map("\n".join, versions):
         # A function whose result comes from the cache does not print.
         prints_all = not (has_cache and "loud_" in text)
@@ -374,4 +395,8 @@ def generate(seed: int) -> Program:
     summary = "; ".join(
         ["ordinary cell", *dict.fromkeys(kinds), cluster.name, *["cache"] * has_cache, *["no assign"] * (not assigns)]
     )
-    return Program(seed, summary, cluster.launch, has_pyarrow=True, files={}, sessions=[cells])
+    launch = cluster.launch
+    if ties:
+        launch = launch.replace("(2", f"({_NODES_FOR_PLACED}")
+        summary += "; placed functions"
+    return Program(seed, summary, launch, has_pyarrow=True, files={}, sessions=[cells])

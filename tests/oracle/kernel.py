@@ -33,11 +33,15 @@ from IPython.utils.capture import capture_output
 from traitlets.config import Config
 
 from .describe import describe
+from .placed import calls_in_notebook
 from .reruns import BrokenPromiseError, check_plan
 from .service import start_service
 
 _HANGS_S = 180  # A pipeline on Dask can take a minute on a busy machine, and so can one import in Wine.
-_MESSAGE = re.compile(r"^(?:line \d+[: ]|The arguments took |The notebook keeps its old ).*\n", re.MULTILINE)
+_MESSAGE = re.compile(
+    r"^(?:line \d+[: ]|The arguments took |The notebook keeps its old |\w+\(\) needs the ).*\n", re.MULTILINE
+)
+_MISPLACED = re.compile(r"(\w+)\(\) needs the ")
 _ALARM = re.compile(r"^line \d+ has changed .*", re.MULTILINE)
 
 
@@ -74,6 +78,8 @@ class Outcome:
     error: BaseException | None
     warned: list[str]
     printed: str = ""
+    placed_here: frozenset[str] = frozenset()
+    """The placed functions that it has called in the notebook."""
 
 
 class Notebook:
@@ -94,11 +100,13 @@ class Notebook:
 
     def run(self, source: str) -> Outcome:
         self._observed = []
+        calls_in_notebook.clear()
         with capture_output() as output, warnings.catch_warnings(record=True) as warned:
             warnings.simplefilter("always")
             result = self.shell.run_cell(source, store_history=True)
         error = result.error_before_exec or result.error_in_exec
-        return Outcome(self._observed, error, [str(warning.message) for warning in warned], output.stdout)
+        texts = [str(warning.message) for warning in warned]
+        return Outcome(self._observed, error, texts, output.stdout, frozenset(calls_in_notebook))
 
     def require(self, source: str) -> None:
         if error := self.run(source).error:
@@ -146,6 +154,8 @@ def difference(cell: dict[str, Any], expected: Outcome, got: Outcome) -> str:
             return "\n".join([f"value {number} is wrong (- plain Python, + cluster)", *shown])
     if got.error is not None:
         return "" if _has_words(cell["error_words"], said) else _error_text(got.error)
+    if cell["source"].startswith("%%mpreg_") and (named := {*_MISPLACED.findall(got.printed)}) != got.placed_here:
+        return f"it has called {sorted(got.placed_here)} in the notebook, but warns of {sorted(named)}"
     if cell.get("compares_output") and (alarm := _ALARM.search(got.printed)):
         return f"it warns, although the translation follows all changes of these cells: {alarm[0]}"
     if cell.get("compares_output") and _MESSAGE.sub("", got.printed) != expected.printed:

@@ -123,7 +123,7 @@ def _prepare(folder: Path, programs: list[Program]) -> None:
     for name, text in files.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(text, encoding="utf-8")
-    for name in ("kernel.py", "describe.py", "reruns.py", "service.py"):
+    for name in ("kernel.py", "describe.py", "placed.py", "reruns.py", "service.py"):
         shutil.copy(HERE / name, folder / "site-packages" / "oracle")
     for name in ("oracle/override.py", "sitecustomize.py"):  # for the kernel, and for its nodes
         shutil.copy(override.__file__, folder / "site-packages" / name)

@@ -51,6 +51,15 @@ def test_each_version_of_a_replaced_value_stays_as_it_was(seeds):
     assert not run_batch(programs).failed, "python -m tests.oracle.search --versions --seed N"
 
 
+@pytest.mark.timeout(600)
+def test_cells_call_placed_functions_on_their_node_or_warn():
+    programs = [generate(seed) for seed in range(5, 400, 6)]
+    placed = [each for each in programs if "placed functions" in each.summary and "threads" in each.summary]
+
+    assert len(placed) >= 5
+    check(placed)
+
+
 @pytest.mark.weekly
 def test_programs_that_have_found_rare_faults_give_the_results_of_plain_python():
     seeds = (1222, 101449, 102583, 103248, 104991, 302320, 302700, 400338)

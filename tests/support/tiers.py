@@ -29,6 +29,7 @@ CENTRAL = (
     "cluster/faults/test_faults.py",
     "cluster/futures/test_futures.py",
     "cluster/runs/test_rerun.py",
+    "cluster/sending/test_placement.py",
     "cluster/test_local.py",
     "notebook/display/test_run_display.py",
     "notebook/lineage/test_cell_names.py",
@@ -36,6 +37,7 @@ CENTRAL = (
     "notebook/parallel/test_parallel_magic.py",
     "notebook/stages/test_items.py",
     "notebook/widgets/test_run_view.py",
+    "notebook/workflow/test_placement.py",
     "notebook/workflow/test_plain_python.py",
 )
 """The files in those folders that count as unit tests: the ordinary use of clients, clusters and both magics."""

@@ -55,7 +55,7 @@ from .outcome import Outcome
 from .passing import is_only_passed
 from .reused_items import warning_of_reuse
 from .statements import free_name, items_of
-from .syntax import INNER_STEP, ITEM, ITEMS, KNOWN, ONCE, PART, WITH_ITEMS, ZIP, Line, Source, show_source
+from .syntax import INNER_STEP, ITEM, ITEMS, KNOWN, ONCE, PART, PLACED_STEP, WITH_ITEMS, ZIP, Line, Source, show_source
 from .syntax import format_error as format_error
 from .translation import Cell, translate
 from .views import views_of
@@ -224,6 +224,7 @@ def parse(
     seeded: tuple[str, ...] | None = None,
     has_stages: bool = False,
     may_be_cached: bool = True,
+    is_placed: Callable[[str], bool] | None = None,
 ) -> Draft:
     """Parse the text of a cell without evaluating it.
 
@@ -233,7 +234,7 @@ def parse(
         earlier: The names in `namespace` that are from earlier workflow cells, so that no cluster finds them by name.
         unsendable: See `Rules`. Lines that use such a value run in the notebook.
         stays: Why all statements must run in the notebook. Empty: they need not.
-        defers_annotations, has_stages, may_be_cached: See `Source`.
+        defers_annotations, has_stages, may_be_cached, is_placed: See `Source`.
         seeded: See `Source`. None: no magic has observed them, so the history in `namespace` is the hint.
 
     Raises:
@@ -241,7 +242,7 @@ def parse(
     """
     source = Source(text, namespace)
     source.defers_annotations, source.has_stages = defers_annotations, has_stages
-    source.may_be_cached = may_be_cached
+    source.may_be_cached, source.is_placed = may_be_cached, is_placed
     if seeded is None and type(history := namespace.get("In")) is list:
         seeded = seeded_in(history, namespace)
     source.seeded = seeded or ()
@@ -312,6 +313,10 @@ def _inner_step(text: str, function: str | Callable[..., object], /, *args: Any,
     """Return a step, or the value of the expression if no loop variable in it represents a result."""
     if not isinstance(function, str) and not _uses_results(args):
         return function(*args)
+    return _InnerStep(text, function, args, kwargs)
+
+
+def _placed_step(text: str, function: str | Callable[..., object], /, *args: Any, **kwargs: Any) -> _InnerStep:
     return _InnerStep(text, function, args, kwargs)
 
 
@@ -460,7 +465,14 @@ class _Evaluation:
     def _add_line(self, made: _LineSteps, all_items: object = None) -> _LineSteps:
         """Evaluate a line, and return its steps or those of its `whole`."""
         line = made.line
-        local: dict[str, object] = {INNER_STEP: _inner_step, PART: _part, KNOWN: _known_value, ONCE: _once(), ZIP: zip}
+        local: dict[str, object] = {
+            INNER_STEP: _inner_step,
+            PLACED_STEP: _placed_step,
+            PART: _part,
+            KNOWN: _known_value,
+            ONCE: _once(),
+            ZIP: zip,
+        }
         local |= self._local(line) | {ITEMS: all_items}
         if self._prepare is not None:
             local |= self._prepare(line, partial(self._variables, line))

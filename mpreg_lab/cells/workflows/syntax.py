@@ -12,7 +12,7 @@ import tokenize
 import unicodedata
 import zlib
 from collections import ChainMap
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from types import CodeType, MappingProxyType, ModuleType
 from typing import Any, Literal, NamedTuple, NoReturn, Self, cast
@@ -47,6 +47,9 @@ _INDENT = "    "
 _FORBIDDEN = re.compile("[\0\ud800-\udfff]")
 _INVALID = re.compile(r"invalid .*character .*U\+([0-9A-F]+)")
 _MAGIC = re.compile(r"\s*(\w+\s*=\s*)?[%!]|.*\?\s*$")
+_APPLYING = ("apply", "map", "applymap", "progress_apply", "transform", "agg", "aggregate", "pipe")
+"""The methods that call their first argument."""
+_CONSUMERS = ("list", "tuple", "set", "dict", "sorted", "sum", "min", "max", "any", "all")
 _DRAWS = re.compile(r"rand|rng|sample|choice|permut|shuffle|uuid|^next$")
 """Parts of the names of functions and methods that give another value each time."""
 
@@ -68,6 +71,7 @@ class Source:
         has_stages: Whether its loops get stages, so that their lines can have options.
         seeded: The global generators that have a seed.
         may_be_cached: Whether its steps may use the cache. See `Reader`.
+        is_placed: Returns whether the function of a name may call one that only some nodes may run.
     """
 
     def __init__(self, text: str, namespace: Mapping[str, object] = MappingProxyType({})) -> None:
@@ -78,6 +82,7 @@ class Source:
         self.has_stages = False
         self.may_be_cached = True
         self.seeded: tuple[str, ...] = ()
+        self.is_placed: Callable[[str], bool] | None = None
         self.text = dedented(text)
         self.lines = re.split(r"\r\n?|\n", self.text)
 
@@ -243,6 +248,8 @@ WITH_ITEMS = "__with_items__"
 It is called for `run["x"]`, because results of earlier runs are sent as references."""
 INNER_STEP = "__inner_step__"
 """The name of a function that evaluates expressions in arguments that use results. See `notation._InnerStep`."""
+PLACED_STEP = "__placed_step__"
+"""The same for an expression that calls a placed function. It is a step even if it uses no result."""
 PART = "__part__"
 """The name of a function that returns a reference to a part of a result, or evaluates this part in a step."""
 KNOWN = "__known__"
@@ -339,7 +346,7 @@ class Line:
         self._file = FILENAME
         self.name = StepName("")
         self.text = self.loops = ""
-        self.is_group = self._is_plain = False
+        self.is_group = self._is_plain = self._is_unpacking = False
         self.inner_steps = 0
         self.body: list[ast.stmt] = []
         self.group: int | None = None
@@ -645,6 +652,8 @@ class Line:
                 return self._evaluated_once(node, item)
             case _ if self._has_result(node):
                 return self._inner_step(node)
+            case _ if self._calls_placed(node):
+                return self._inner_step(node, PLACED_STEP)
             case _:
                 self._note_names(node)
                 self._note_calls(node)
@@ -666,7 +675,17 @@ class Line:
         place = ast.Constant(f"{node.lineno}:{node.col_offset}")
         return ast.copy_location(ast.Call(ast.Name(ONCE, ast.Load()), [place, _function((), code)], []), node)
 
-    def _inner_step(self, node: ast.expr) -> ast.expr:
+    def _calls_placed(self, node: ast.expr) -> bool:
+        """Whether the notebook would call a placed function to evaluate an argument that can be a step instead."""
+        is_placed = self._source.is_placed
+        if is_placed is None or self._is_unpacking:
+            return False
+        if any(isinstance(part, ast.NamedExpr) for part in ast.walk(node)):
+            return False
+        outer = {id(name) for name in free_names(node) if name.id not in self._kinds}
+        return any(id(root_of(each)) in outer and is_placed(ast.unparse(each)) for each in _called_in(node))
+
+    def _inner_step(self, node: ast.expr, maker: str = INNER_STEP) -> ast.expr:
         """Return the expression for a part of an argument that uses results, and is therefore a step of its own."""
         self.inner_steps += 1
         keywords: list[ast.keyword] = []
@@ -680,7 +699,7 @@ class Line:
                 keywords.append(ast.keyword(keyword.arg, value))
         else:
             args = self._as_function(node)
-        return ast.copy_location(ast.Call(ast.Name(INNER_STEP, ast.Load()), [text, *args], keywords), node)
+        return ast.copy_location(ast.Call(ast.Name(maker, ast.Load()), [text, *args], keywords), node)
 
     def _part_or_step(self, node: ast.expr) -> ast.expr:
         """Return the expression for a part of a result such as `table[key]`, which is a step if the key is a list."""
@@ -737,7 +756,11 @@ class Line:
         whole = isinstance(node, ast.Name) and self._kinds.get(node.id) in ("group", "mixed")
         if not (whole or isinstance(node, (ast.List, ast.Tuple, ast.Set, ast.Dict))):
             self._note_plain(node)
-        return self._argument(node)
+        # The notebook must know the length, so this cannot be a step.
+        was_unpacking, self._is_unpacking = self._is_unpacking, True
+        argument = self._argument(node)
+        self._is_unpacking = was_unpacking
+        return argument
 
     # --- references ---
 
@@ -804,6 +827,24 @@ class Line:
 
     def _refuse(self, node: ast.expr, message: str) -> NoReturn:
         raise self._source.error(node, message, step=self.name or None)
+
+
+def _called_in(node: ast.AST, *, is_consumed: bool = False) -> Iterator[ast.expr]:
+    """Yield the functions that have been called when an expression has its value. `map` alone calls none yet."""
+    if isinstance(node, ast.Lambda):
+        return
+    consumes = False
+    if isinstance(node, ast.Call):
+        yield node.func
+        name = node.func.id if isinstance(node.func, ast.Name) else ""
+        consumes = name in _CONSUMERS
+        applied = [keyword.value for keyword in node.keywords if consumes and keyword.arg == "key"]
+        if getattr(node.func, "attr", "") in _APPLYING or (is_consumed and name in ("map", "filter")):
+            applied += node.args[:1]
+        for function in applied:
+            yield from _called_in(function.body) if isinstance(function, ast.Lambda) else [function]
+    for child in ast.iter_child_nodes(node):
+        yield from _called_in(child, is_consumed=consumes)
 
 
 def _unquoted(followers: list[tuple[ast.operator, ast.expr]]) -> str | None:

@@ -62,9 +62,9 @@ class Starter(Submitter):
         self.loop.check_not_here(doing, waits=options.get("waits", False))
         workflow = self.cached(workflow)
         if not isinstance(workflow, Workflow) or workflow.watch is None:
-            return self._start(workflow, timeout, started, context, doing, options)
+            return self._start(self._placed(workflow), timeout, started, context, doing, options)
         with doubts_of_submission() as doubts:
-            run = self._start(workflow, timeout, started, context, doing, options)
+            run = self._start(self._placed(workflow), timeout, started, context, doing, options)
         run.record.add_notices(as_notices(NoticeKind.CODE, doubts))
         return run
 
@@ -94,6 +94,10 @@ class Starter(Submitter):
     def cached(self, workflow: Workflow) -> Workflow:
         """Return a workflow whose steps use the cache, if the cluster caches all steps."""
         return with_cache(workflow) if self.caches and isinstance(workflow, Workflow) else workflow
+
+    def _placed(self, workflow: Workflow) -> Workflow:
+        is_needed = self.placements.places and isinstance(workflow, Workflow)
+        return self.placements.for_workflow(workflow) if is_needed else workflow
 
     def look_up(self, workflow: Workflow, timeout: float | None = None) -> RunRecord:
         """Run a workflow outside of the history and of open runs, and return its record."""
@@ -140,12 +144,15 @@ class Starter(Submitter):
 
     def call_now(self, step: Step, *, waits: bool) -> SingleCall | None:
         """Make a call without a run. Return None if that is not possible. See AsyncClient.call_now."""
+        if self.placements.places and self.placements.called_by(step.function, (*step.args, *step.kwargs.values())):
+            return None  # Only a run knows resources.
         # After a fork, this process has no thread that would pass on the answer.
         can_call = self.loop.alive and not step.cache and self.open_run() is None
         return self.aio.call_now(step, waits=waits) if can_call else None
 
     async def start_async(self, workflow: Workflow, timeout: float | None = None, **options: bool) -> Run:
         """Async variant of `start`, for a workflow that does not grow."""
+        workflow = self._placed(workflow)
         if (open_run := self.open_run()) is not None:
             add = partial(self._add_workflow, open_run, workflow, timeout, CallerContext(), "submit()", waits=False)
             if (added := await in_a_thread(add)) is not None:

@@ -110,6 +110,8 @@ class Submitter:
         """The submitted calls that have not ended, or whose callbacks run. A run contains those of `map`."""
         self.caches = False
         """Whether all steps and calls use the cache, except those with `always_run`."""
+        self.placements = client._placements
+        """The functions that only some nodes may run."""
         self._calls_run: Callable[[], FuturesRun | None] = lambda: None
         self._choosing = runtime.Lock()
         self._lock_owners = LockOwners()
@@ -132,6 +134,7 @@ class Submitter:
         self.outputs = other.outputs
         self.unfetched = other.unfetched
         self.caches = other.caches
+        self.placements = other.placements.for_threads()
         self.cluster = other.cluster
         self._releases_on = other.loop
 
@@ -190,6 +193,8 @@ class Submitter:
             warn_of_inner_call()
         if type(function) is MethodType:  # A later call can have its object as an argument.
             self._claim_locks(function.__self__)
+        # First, because the function and the arguments that are sent can be copies.
+        callees = self.placements.called_by(function, (*args, *kwargs.values())) if self.placements.places else None
         function = self.offered(function, waits=waits)
         if waits and (functions := self.aio._functions) is not None:
             args = tuple(map(functions.kept_argument, args))
@@ -205,6 +210,8 @@ class Submitter:
                 step = Step(name, SENT_FUNCTION, (function, *args), kwargs, cache=self.caches)
             if options:
                 step = Step(name, step.function, step.args, kwargs, **self.with_cache(options))
+            if callees:
+                step = self.placements.for_callees(step, callees)
             if after:
                 step = replace(step, after=tuple([ref for ref in map(_reference, after) if type(ref) is Ref]))
             self._add_call(future, with_futures_as_references(step) if needs else step, waits=waits)

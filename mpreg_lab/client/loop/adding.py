@@ -84,6 +84,7 @@ class ItemAdder:
     Attributes:
         notes: The warnings that the loop has shown, so that each appears once.
         locks: Must see the items before they are added.
+        finds_callees: Whether it looks for the placed functions that the calls reach. If not, call `place`.
     """
 
     def __init__(
@@ -101,6 +102,9 @@ class ItemAdder:
             self._of_loop = replace(self._of_loop, notes_files=True)
         self.notes: set[str] = set()
         self.locks = ItemLocks(star=call.settings.star)
+        self.finds_callees = True
+        self._callees: set[str] = set()
+        self._placed_options: dict[str, Any] = {}
 
     @property
     def notes_files(self) -> bool:
@@ -109,6 +113,10 @@ class ItemAdder:
 
     def add(self, calls: FlatArguments | TableBlocks) -> None:
         """Add the next items, and let them begin."""
+        placements = self._client.placements
+        if placements.places and self.finds_callees:
+            values = calls.values if isinstance(calls, FlatArguments) else []
+            self.place(placements.called_by(self.call.function, [values]))
         if self._of_loop.has_own_locks != self.locks.are_separate:
             self._of_loop = replace(self._of_loop, has_own_locks=self.locks.are_separate)
         if self.call.settings.star and isinstance(calls, FlatArguments):
@@ -119,10 +127,18 @@ class ItemAdder:
         else:
             self._add_calls(calls)
 
+    def place(self, callees: set[str]) -> None:
+        """Give all further steps the resources of these placed functions too."""
+        if not callees <= self._callees:
+            self._callees |= callees
+            self._placed_options = {}
+            placed = self._client.placements.for_callees(self.step(self.call.function), self._callees)
+            self._placed_options = {"resources": placed.resources}
+
     def step(self, function: str | Callable[..., Any]) -> Step:
         """Return what the next steps have in common. It has the name of the first one."""
         name = f"{self.fan_out.group}[{self.fan_out.count}]"
-        options = self._client.with_cache(self.call.options)
+        options = self._client.with_cache(self.call.options | self._placed_options)
         if isinstance(function, str):
             return Step(name, function, **options)
         return Step(name, SENT_FUNCTION, (function,), **options)

@@ -114,6 +114,7 @@ class Stream(MapLoop):
         super().__init__(client, packed or client.offered(function), iterables, **how)
         if packed is not None:  # It hides its classes and modules, so that they are only compared this once.
             client._prepare((self._adder.step(function),), uses_earlier=False, doing="map()")
+        self._adder.finds_callees = False  # The function also mentions variables that it never uses.
         fan_out = self._adder.fan_out
         fan_out.name = fan_out.group = StepName(name)
         fan_out.progress = self.progress = progress
@@ -137,6 +138,10 @@ class Stream(MapLoop):
         self._adder.add(FlatArguments(items, 1))
         run, keys = self._pending.ranges[-1]
         return [StreamedCall(run, key) for key in keys]
+
+    def place(self, callees: set[str]) -> None:
+        """Say which placed functions further items call."""
+        self._adder.place(callees)
 
     def take_back(self) -> None:
         """Let the next item have the position of the last one, and so its seed."""

@@ -63,7 +63,7 @@ def _with_variables_first(sent: SentFunctions) -> Pieces:
     large = [value for value in large if sizes[id(value)] > INLINE_BYTES]
     if not large:
         return []
-    whole: Any = sent.functions
+    whole: Any = sent.to_pickle
     for value in sorted(large, key=lambda value: sizes[id(value)]):
         # The largest one comes first. Each cut is a new object, because pickle would refer to an earlier one.
         whole = _After(value, bytes(bytearray(_CUT)), whole)

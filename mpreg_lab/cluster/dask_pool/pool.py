@@ -65,6 +65,7 @@ from mpreg_lab.values.shared_memory import SHARED_BYTES
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.scheduling.failures import lost_in_progress
+from mpreg_lab.workflow.steps.names import functions_among
 
 from .connection import Connection, internals
 from .empty_copies import empty_copy
@@ -532,9 +533,10 @@ class DaskPool:
             None if the chain has failed, or will be looked at again.
         """
         step, functions = task.sent_calls[0].step, {call.function for call in task.sent_calls}
-        resources: frozenset[str] = frozenset(task.chain.resources)
+        carried = functions_among(task.chain.resources)  # Dask does not know these resources.
+        resources: frozenset[str] = frozenset(task.chain.resources).difference(carried)
         names = None if task.chain.node is None else frozenset((str(task.chain.node),))
-        for function in functions:
+        for function in (*functions, *carried.values()):
             if (placed := self._members.functions.get(function)) is not None:
                 resources |= placed.resources
                 if placed.nodes is not None:

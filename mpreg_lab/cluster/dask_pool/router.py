@@ -13,6 +13,7 @@ from mpreg_lab.types import POOL, FunctionName, NodeName, Resource
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import DEFINE
 from mpreg_lab.workflow.scheduling.batch_sizes import can_be_batched
+from mpreg_lab.workflow.steps.names import functions_among
 
 _AHEAD, _AHEAD_PER_SLOT, _AHEAD_PER_S = 32, 4, 100
 """How many steps of one kind Dask has at most: in any case, for each slot, and for each second that the last one took.
@@ -171,7 +172,7 @@ class PoolRouter(Router):
         """Do nothing, because Dask chooses the worker."""
 
     def explain(self, step: Step) -> RoutingError:
-        needed = sorted(self._resources(step.function, step.resources))
+        needed = sorted(self._resources(step.function, step.resources) - functions_among(step.resources).keys())
         if step.function not in self._functions or any(set(needed) <= n.resources for n in self._nodes.values()):
             return super().explain(step)
         having = "; ".join(

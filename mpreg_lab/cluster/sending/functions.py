@@ -13,6 +13,7 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.client.aio import AsyncClient
+from mpreg_lab.client.placement import ANYWHERE, Place, Placements
 from mpreg_lab.cluster.launcher import Handle, Launcher, Location
 from mpreg_lab.errors import FunctionError, MpregError
 from mpreg_lab.node.functions import BUILTINS, Function, describe
@@ -24,6 +25,7 @@ from mpreg_lab.values.comparing.fingerprint import CONSTANTS, Fingerprint, ReadO
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.snapshots import Snapshots
 from mpreg_lab.values.inspection.libraries import is_importable
+from mpreg_lab.values.packing.shared_owners import shared_owner
 from mpreg_lab.values.payload import CannotTravelError, Payload, is_plain
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import EARLIER_RESULT, SENT_FUNCTION
@@ -77,11 +79,15 @@ class FunctionRegistry:
         self._late_location = LateLocation()
         self._joined = JoinedNodes(launcher)
         self._deleted = DeletedVariables(self._versions, self._release, self._collect)
+        self.placements = Placements(self.latest, self._resources_of_nodes)
 
     @property
     def placed(self) -> Mapping[FunctionName, Registration]:
         """The registered functions."""
         return self._placed
+
+    def _resources_of_nodes(self) -> dict[str, frozenset[str]]:
+        return {handle.spec.name: handle.spec.resources for handle in self._launcher.alive}
 
     @property
     def is_remote(self) -> bool:
@@ -168,6 +174,7 @@ class FunctionRegistry:
         await self._send(name, placed, parts, tuple(self._launcher.handles.values()))
         self._versions.forget(name)
         self._versions.note(name, placed.function, parts)
+        self.placements.note(name, Place(placed.resources, placed.nodes))
 
     async def _release(self, name: FunctionName) -> None:
         """Free the values that the variables of a function no longer have, here and on the nodes."""
@@ -182,6 +189,27 @@ class FunctionRegistry:
             await collect_garbage(self._launcher)
 
     async def _send(
+        self, name: FunctionName, placed: Registration, parts: Parts | None, handles: Sequence[Handle]
+    ) -> None:
+        """Send a function. A method joins the others of its object, or they all get the present state of that."""
+        owner = shared_owner(placed.function) if self.by_code else None
+        if owner is None:
+            await self._send_one(name, replace(placed, owner_token=""), parts, handles)
+            return
+        others = {other: each for other, each in self._placed.items() if shared_owner(each.function) is owner}
+        others.pop(name, None)
+        walked: dict[FunctionName, Parts] = {}
+        changed = self._versions.changed(others, walked)
+        tokens = [each.owner_token for other, each in others.items() if other not in changed]
+        token = tokens[0] if tokens else runtime.token_hex(16)
+        await self._send_one(name, replace(placed, owner_token=token), parts, handles)
+        for other, each in others.items():
+            if each.owner_token != token and other in walked:
+                await self._send_one(other, replace(each, owner_token=token), walked[other], handles)
+                if len(handles) == len(self._launcher.handles):
+                    self._versions.note(other, each.function, walked[other])
+
+    async def _send_one(
         self, name: FunctionName, placed: Registration, parts: Parts | None, handles: Sequence[Handle]
     ) -> None:
         todo: dict[Handle, Awaitable[None]] = {}
@@ -215,6 +243,7 @@ class FunctionRegistry:
 
     async def remove(self, name: FunctionName) -> None:
         self._placed.pop(name, None)
+        self.placements.note(name, ANYWHERE)
         self._packed = SentFunctions({})
         self._versions.forget(name)
         having = [h for h in self._launcher.alive if any(info.name == name for info in h.member.functions)]

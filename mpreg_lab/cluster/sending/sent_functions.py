@@ -11,6 +11,7 @@ from mpreg_lab.errors import FunctionError
 from mpreg_lab.node.functions import Function
 from mpreg_lab.types import FunctionName, Resource
 from mpreg_lab.values.inspection.libraries import module_of
+from mpreg_lab.values.packing.shared_owners import WithSharedOwner
 from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
 
 from .shared_buffers import with_shared_buffers
@@ -26,6 +27,8 @@ class Registration:
     """None: all nodes that hold the resources."""
     as_sent: Function | None = None
     """A snapshot of the function and its variables as last sent, for nodes that start later. None: use `function`."""
+    owner_token: str = ""
+    """The methods with the same token share their object on a node. Empty: it is no method."""
 
     def belongs_on(self, node: NodeSpec) -> bool:
         return self.resources <= node.resources and (self.nodes is None or node.name in self.nodes)
@@ -41,6 +44,13 @@ class SentFunctions:
             for name, placed in registrations.items()
         }
         self.resources = {name: tuple(sorted(placed.resources)) for name, placed in registrations.items()}
+        self.to_pickle = {
+            name: WithSharedOwner(self.functions[name], token)
+            if (token := placed.owner_token)
+            else self.functions[name]
+            for name, placed in registrations.items()
+        }
+        """The functions for other processes."""
         self._shared: dict[Payload, Payload] = {}
 
     def payloads(self) -> Iterator[Payload]:
@@ -62,7 +72,7 @@ class SentFunctions:
 
     @functools.cached_property
     def _by_name(self) -> Payload:
-        payload = Payload(self.functions)
+        payload = Payload(self.to_pickle)
         try:
             payload.pack()
         except CannotTravelError as exc:
@@ -81,6 +91,6 @@ class SentFunctions:
     def _as_code(self) -> Payload:
         """The functions for nodes that cannot import their module, such as a script."""
         try:
-            return Payload.as_code(self.functions, *set(map(module_of, self.functions.values())))
+            return Payload.as_code(self.to_pickle, *set(map(module_of, self.functions.values())))
         except CannotTravelError as exc:
             raise FunctionError(f"a function cannot be sent to the process of a node as code: {exc}") from exc

@@ -1,7 +1,8 @@
 """What all steps of a node process share: the user's modules, and the classes of the notebook.
 
-A function has its own copies of the notebook's variables. A module or a class exists once in a process, so a change
-reaches the steps that were submitted before it, too. They are waited for.
+A function has its own copies of the notebook's variables, except that methods share their object: see `shared_owners`.
+A module or a class exists once in a process, so a change reaches the steps that were submitted before it, too. They are
+waited for.
 """
 
 from __future__ import annotations

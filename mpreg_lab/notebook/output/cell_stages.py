@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextvars
+import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -11,10 +12,12 @@ from functools import partial
 from msgspec.structs import replace
 
 from mpreg_lab import terminal
+from mpreg_lab.client.placement import Placements
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.errors import MpregError, RunFailedError
 from mpreg_lab.notebook.clusters import AnyCluster, client_of, members
+from mpreg_lab.notebook.output.placed_calls import watching_placed_calls
 from mpreg_lab.stages.failures import (
     computed_in_notebook,
     is_computed,
@@ -105,8 +108,9 @@ class LoopFailures:
         earlier: The run of a rest that has failed before any of its stages. The cell raises its error.
     """
 
-    def __init__(self, rests: Rests = Rests()) -> None:  # noqa: B008  # It is a tuple.
+    def __init__(self, rests: Rests = Rests(), placements: Placements | None = None) -> None:  # noqa: B008  # A tuple.
         self._rests = rests
+        self._placements = placements or Placements()
         self._kept: KeptFailures | None = None
         self.earlier: Run | None = None
 
@@ -187,7 +191,8 @@ class LoopFailures:
         kept = self._kept = KeptFailures(run, others) if others else None
 
         def changed(workflow: Workflow) -> Workflow:
-            return with_joined_lines(workflow if with_result is None else map_steps(workflow, with_result), joined)
+            workflow = with_joined_lines(workflow if with_result is None else map_steps(workflow, with_result), joined)
+            return self._placements.for_workflow(workflow) if joined and self._placements.places else workflow
 
         rerun, _ = start_rerun(run, True, None, False, None, changed, None if kept is None else kept.stand_in)
         if kept is not None:
@@ -199,7 +204,9 @@ class LoopFailures:
         rests = self._rests
         # A value that the notebook has computed can fail too, if it cannot be sent.
         moved = [name for name in rests.moved if not is_computed(run, name)]
-        if (with_result := computed_in_notebook(run, failed, moved, rests.states)) is None:
+        with watching_placed_calls(self._placements, run.cell[0], vars(sys.modules["__main__"])):
+            with_result = computed_in_notebook(run, failed, moved, rests.states)
+        if with_result is None:
             return None
         drawing = {name for name in failed if isinstance(run.errors[name], NeedsSeedError)}
         # On threads, a call also sees the draws of other steps.

@@ -186,7 +186,7 @@ class Transformers(ast.NodeTransformer):
         self._text = ""
         """The body of the cell that was marked last. A syntax tree does not have its text."""
         self._undo = ExitStack()
-        self._seeded = ExitStack()
+        self._until_end = ExitStack()
 
     def install(self, undo: ExitStack) -> None:
         """Add them to the shell."""
@@ -208,7 +208,7 @@ class Transformers(ast.NodeTransformer):
 
     def _after_cell(self, result: object) -> None:
         self._timed_line = 0
-        self._seeded.close()
+        self._until_end.close()
         running, self._running = self._running, None
         report, self._report = self._report, None
         error = getattr(result, "error_in_exec", None)
@@ -286,6 +286,7 @@ class Transformers(ast.NodeTransformer):
             self._report = Report(written, self._shell.user_ns, began_s)
             if self._running.options.seed is not None:
                 self._seed_until_end_of_cell(self._running.options.seed, cell)
+            self._watch_placed_calls(given.options)
             shown_lines = lines_with_values(cell, self._shell.ast_node_interactivity)
         running = self._running
         assert running is not None
@@ -328,7 +329,13 @@ class Transformers(ast.NodeTransformer):
 
         text = ast.unparse(cell)
         streams = SeedStreams(seed, known_seeds(self._shell.user_ns))
-        self._seeded.callback(lambda: streams.close(seeded_in([text], self._shell.user_ns)))
+        self._until_end.callback(lambda: streams.close(seeded_in([text], self._shell.user_ns)))
+
+    def _watch_placed_calls(self, options: CellOptions) -> None:
+        if (placements := options.placements(self._shell.user_ns)) is not None:
+            from mpreg_lab.notebook.output.placed_calls import watching_placed_calls
+
+            self._until_end.enter_context(watching_placed_calls(placements, self._text, self._shell.user_ns))
 
     def _before_magic(self, magic: str, line: int, code: str) -> str:
         """Note that a line magic is about to run some code, and return the code."""

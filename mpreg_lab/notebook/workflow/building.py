@@ -68,7 +68,8 @@ def build(read: ReadCell) -> BuiltWorkflow:
     cell, options = read.cell, read.cell.options
     begun_s = runtime.monotonic()
     evaluator = _Evaluator(read)
-    script = evaluator.script()
+    with cell.watching_placed_calls():
+        script = evaluator.script()
     evaluation_s = runtime.monotonic() - begun_s
 
     split, workflow = _with_stages(read, script)

@@ -59,7 +59,7 @@ def show(submission: Submission) -> Run | None:
         detach=cell.options.detach,
         cell=(cell.text, cell.lines),
         shown=submission.shown,
-        loops=LoopFailures(built.rests),
+        loops=LoopFailures(built.rests, cell.options.placements()),
     )
 
 

@@ -8,6 +8,7 @@ from dataclasses import KW_ONLY, dataclass
 from msgspec.structs import replace
 
 from mpreg_lab.client.loop.settings import MOST_THREADS, threads_for
+from mpreg_lab.client.placement import Placements
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.automatic_cluster import automatic_cluster
 from mpreg_lab.errors import MagicError, MpregError
@@ -84,6 +85,13 @@ class WorkflowOptions:
             cluster = running_cluster(self.notebook, self.cluster)
             return _threads_of(cluster) if self.threads else cluster
         return None
+
+    def placements(self) -> Placements:
+        """Return the placed functions of the cell's cluster."""
+        with suppress(MpregError):  # A run reports that later.
+            if (cluster := running_cluster(self.notebook, self.cluster)) is not None:
+                return cluster.submitter.placements
+        return Placements()
 
 
 def _threads_of(cluster: AnyCluster | None) -> Client:

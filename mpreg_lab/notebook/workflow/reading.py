@@ -5,7 +5,7 @@ import __future__
 
 import re
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import cache, partial
 from importlib.machinery import ModuleSpec
 from typing import Any, NamedTuple
@@ -24,10 +24,12 @@ from mpreg_lab.notebook.lineage.remote_names import RemoteNames
 from mpreg_lab.notebook.output.cell_findings import cannot_be_sent
 from mpreg_lab.notebook.output.cell_stages import nodes_of
 from mpreg_lab.notebook.output.errors import displayed_as, error_lines
+from mpreg_lab.notebook.output.placed_calls import watching_placed_calls
 from mpreg_lab.stages.splitter import Splitter
 from mpreg_lab.support.remarks import Advice, Note, may_advise
 from mpreg_lab.types import StepName
 from mpreg_lab.values.inspection.imported_notebooks import is_imported_notebook
+from mpreg_lab.workflow.steps.attributes import look_up
 
 from .options import WorkflowOptions
 
@@ -59,6 +61,10 @@ class WorkflowCell:
         self.doubts = [] if continues is None else continues.doubts
         self.outdated: list[str] = []
         """For these two, see `BuiltCell`."""
+
+    def watching_placed_calls(self) -> AbstractContextManager[None]:
+        """Warn of the placed functions that the notebook calls in this context."""
+        return watching_placed_calls(self.options.placements(), self.text, self.variables)
 
     @contextmanager
     def without_traceback(self) -> Iterator[None]:
@@ -114,6 +120,12 @@ def _translate(
     cell: WorkflowCell, earlier: dict[str, Any], cluster: Callable[[], AnyCluster | None]
 ) -> tuple[Draft, Splitter]:
     namespace = {**cell.variables, **earlier} if earlier else cell.variables
+    placements = cell.options.placements()
+
+    @cache
+    def is_placed(name: str) -> bool:
+        return bool(placements.reached([look_up(name, namespace)]))
+
     draft = parse(
         cell.text,
         namespace,
@@ -125,6 +137,7 @@ def _translate(
         seeded=seeded_generators(namespace),
         has_stages=True,
         may_be_cached=_may_be_cached(cell.options, cell.text),
+        is_placed=is_placed if placements.places and not cell.options.threads else None,
     )
     return draft, Splitter(draft, namespace, nodes_of(cluster, namespace))
 

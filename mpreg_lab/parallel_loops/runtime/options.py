@@ -15,6 +15,7 @@ from mpreg_lab.system.machine import usable_processors
 
 if TYPE_CHECKING:
     from mpreg_lab.client.options import CallOptions
+    from mpreg_lab.client.placement import Placements
 
 _FOR_EACH_ITEM = ("cache", "retries", "timeout", "rate", "seed")
 
@@ -77,6 +78,14 @@ class CellOptions(NamedTuple):
 
         running = [cluster for cluster in running_clusters() if not cluster._is_inherited]
         return running[-1] if running and (self.threads or running[-1].name != AUTOMATIC_THREADS) else None
+
+    def placements(self, names: dict[str, Any]) -> Placements | None:
+        """Return the placed functions of that cluster. None: it has none."""
+        cluster = self.running_cluster(names)
+        if cluster is None or not cluster.submitter.placements.places:
+            return None
+        placements: Placements = cluster.submitter.placements
+        return placements.for_threads() if self.threads else placements
 
     def executor(self, names: dict[str, Any]) -> CallOptions:
         """Return the executor for a loop. It starts a cluster if there is none."""

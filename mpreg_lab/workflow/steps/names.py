@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from itertools import chain
 from typing import Any, TypeVar
 
-from mpreg_lab.types import StepName
+from mpreg_lab.types import FunctionName, Resource, StepName
 
 S = TypeVar("S", bound=str)
 
@@ -56,3 +56,16 @@ def line_of(step: str) -> StepName:
     """Return the name of a step without its position in a fan-out: `scores` for `scores[3]`."""
     name, bracket, position = step.rpartition("[")
     return StepName(name if name and bracket and position[-1:] == "]" and position[:-1].isdecimal() else step)
+
+
+def resource_of_function(function: str) -> Resource:
+    """Return the resource that a node holds for as long as it offers a function.
+
+    A step that carries a copy of a function asks for it, if that function is registered on certain nodes.
+    """
+    return Resource(f"{function}()")
+
+
+def functions_among(resources: Iterable[str]) -> dict[Resource, FunctionName]:
+    """Return the resources that `resource_of_function` has made, with their functions."""
+    return {Resource(name): FunctionName(name.removesuffix("()")) for name in resources if name.endswith("()")}

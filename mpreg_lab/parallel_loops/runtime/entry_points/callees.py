@@ -102,6 +102,9 @@ class Callees:
         known = examined.get(id(function.__code__)) or self._examine(function, constructs=constructs)
         if (known.rewritten is None and not known.has_tasks) or self._is_brief(known):
             return None
+        placements = self._options.placements(self._notebook)
+        if placements is not None and placements.is_placed(function):  # Its loops would run on any node.
+            return None
         if known.rewritten is None:
             from .estimators import CallingCell, with_parallel_tasks
 

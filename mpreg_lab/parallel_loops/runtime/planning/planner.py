@@ -6,7 +6,8 @@ each, so a loop without a gain pays only for the first. There are three exceptio
 - With few items, a long first iteration would leave the other slots idle. Such a loop is prepared before anything is
   measured, if the budget allows. It is sent at once if it calls a function of the user or fits a model, and the nodes
   are ready. Otherwise, it gets a `HeadStart`. An inner loop that has just proved brief is measured first.
-- With `--always`, the loop is prepared at once, and the policy only chooses the batches.
+- With `--always`, the loop is prepared at once, and the policy only chooses the batches. So is a loop that calls a
+  placed function, which must not run in the notebook.
 - With a flag for each item, such as `--cache`, it is prepared at once too, unless it is long and has no slow call. Such
   a loop is measured first. With `--seed`, it then stays in order, because moving would change its numbers.
 """
@@ -127,6 +128,9 @@ class Planner:
         left = self.left
         if left == 0 or self.reason is not None:
             return False
+        self._nodes.note_callees(self._node, self._scope)
+        if self._nodes.suitable():
+            options = self._options = options._replace(always=True)
         if options.always:
             return self._prepare()
         if self.is_probably_brief and not options.for_each_item:

@@ -9,20 +9,24 @@ because sending the first batch meets it again.
 
 from __future__ import annotations
 
+import ast
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
+from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.parallel_loops.policy import NodeState
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
+from mpreg_lab.parallel_loops.scope import Scope
 from mpreg_lab.support.frames import importing_much
 from mpreg_lab.system.machine import usable_processors
 
 if TYPE_CHECKING:
     from mpreg_lab.client.options import CallOptions
+    from mpreg_lab.client.placement import Placements
 
 POLL_S = 0.02
 _NOT_IMPORTED = frozenset(("mpreg_lab", "IPython"))
@@ -51,6 +55,7 @@ class LoopNodes:
     Attributes:
         start_s: The time from `start` until they were ready.
         most_copies: How many copies of the variables fit in memory. None: enough.
+        callees, attributes: The placed functions that the loop calls, and the attributes that it names.
     """
 
     def __init__(self, options: CellOptions, globals_: dict[str, Any]) -> None:
@@ -63,6 +68,8 @@ class LoopNodes:
         self._launching = runtime.Lock()
         self.start_s = 0.0
         self.most_copies: int | None = None
+        self.callees: set[str] = set()
+        self.attributes: list[str] = []
 
     @cached_property
     def all_slots(self) -> int:
@@ -80,7 +87,7 @@ class LoopNodes:
             return None
         members = self._options.running_cluster(self._globals).nodes
         slots_of_one = max(member.slots for member in members.values())
-        return list(members)[: max(1, self.slots // slots_of_one)]
+        return (self.suitable() or list(members))[: max(1, self.slots // slots_of_one)]
 
     @cached_property
     def are_on_this_machine(self) -> bool:
@@ -106,6 +113,24 @@ class LoopNodes:
         """Whether the flag or the cluster caches the iterations."""
         cluster = self._options.running_cluster(self._globals)
         return self._options.cache or (cluster is not None and cluster.submitter.caches)
+
+    @property
+    def placements(self) -> Placements | None:
+        """The placed functions of the cluster. None: it has none."""
+        return self._options.placements(self._globals)
+
+    def note_callees(self, loop: ast.For, scope: Callable[[], Scope]) -> None:
+        """Look for the placed functions that the body of a loop calls."""
+        if (placements := self.placements) is not None:
+            variables = scope().variables
+            names = {name.id for line in loop.body for name in free_names(line)}
+            self.attributes = [node.attr for node in ast.walk(loop) if isinstance(node, ast.Attribute)]
+            self.callees = placements.reached([variables[name] for name in names if name in variables], self.attributes)
+
+    def suitable(self) -> list[str]:
+        """Return the nodes that can run these functions. Empty: there is no such function, or no such node."""
+        placements = self.placements if self.callees else None
+        return [] if placements is None else placements.nodes_for(self.callees)
 
     def need(self, libraries: Iterable[str]) -> None:
         """Note packages that they must import before they count as ready."""

@@ -88,6 +88,9 @@ class Dispatcher:
         logbook.log.lines = logged_lines(prepared.levels[0], prepared.division, prepared.origin.file)
         logbook.log.threads = self._slots if prepared.context.on_threads else 0
         self._allowed_nodes = nodes.allowed()
+        self._placements = nodes.placements
+        self._callees = nodes.callees
+        self._attributes = nodes.attributes
         self._is_cached = prepared.options.cache
         self._is_one_by_one = bool(prepared.options.for_each_item)
         how = {"packed": prepared.sent_work, "progress": progress, "context": context, "while_waiting": self.send}
@@ -193,6 +196,9 @@ class Dispatcher:
         return Batch(inputs, self._is_cached, hints)
 
     def _submit(self, batches: list[Batch]) -> None:
+        if self._placements is not None:  # An item can be a placed function too.
+            values = [value for batch in batches for value in batch.arguments()]
+            self._stream.place(self._callees | self._placements.reached([values], self._attributes))
         if self._allowed_nodes is None:
             self._add(batches, None)
             return
