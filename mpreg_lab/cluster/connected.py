@@ -54,6 +54,7 @@ class ConnectedCluster(BaseCluster):
         self._registry = GuestFunctions()
         self._aio = AsyncClient(url, token=token, tls=tls)
         self._aio._functions = self._registry
+        self._aio._placements = self._registry.placements
         self._gateway = gateway
         with ExitStack() as cleanup:
             loop = LoopThread(f"mpreg-{name}")
@@ -74,6 +75,7 @@ class ConnectedCluster(BaseCluster):
         self._check_running()
         if not self._loop.here:
             self._members = self._client.members()
+            self._registry.resources = {member.name: member.resources for member in self._members}
         return self._with_own_functions()
 
     @property

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from types import ModuleType
 
 from mpreg_lab.client.aio import AsyncClient
+from mpreg_lab.client.placement import ANYWHERE, Place, Placements
 from mpreg_lab.errors import FunctionError
 from mpreg_lab.node.functions import BUILTINS, Function
 from mpreg_lab.protocol.messages import FunctionInfo, Member
@@ -46,6 +47,9 @@ class GuestFunctions:
     def __init__(self) -> None:
         self.clients: weakref.WeakSet[AsyncClient] = WeakSet[AsyncClient]()
         self.placed: dict[FunctionName, Registration] = {}
+        self.resources: dict[str, Sequence[str]] = {}
+        """Those of each node, when the nodes were last listed."""
+        self.placements = Placements(self.latest, lambda: self.resources)
         self._of_cluster: set[FunctionName] = set()
         """The names that both have, and for which the last step has called the function of the cluster."""
         self._examined: dict[FunctionName, int] = {}
@@ -54,11 +58,13 @@ class GuestFunctions:
     async def place(self, name: FunctionName, placed: Registration) -> None:
         """Give a function a name and a placement for the steps of this program."""
         self.placed = self.placed | {name: placed}
+        self.placements.note(name, Place(placed.resources))
         self._of_cluster.discard(name)
 
     async def remove(self, name: FunctionName) -> None:
         """Undo `place`."""
         self.placed = {other: placed for other, placed in self.placed.items() if other != name}
+        self.placements.note(name, ANYWHERE)
 
     def offered(self, function: Function, *, waits: bool) -> FunctionName | Function:
         return next((name for name in self.placed if self._own(name) is function), function)

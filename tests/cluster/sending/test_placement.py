@@ -9,6 +9,7 @@ import pandas as pd
 import pytest
 
 from mpreg_lab import DaskCluster, LocalCluster, Step, Workflow, current_step, parallel_map
+from mpreg_lab.cluster.connected import ConnectedCluster
 from mpreg_lab.errors import RoutingError
 
 NODES = {"desk": [], "lab": ["gpu"], "store": ["disk"]}
@@ -173,6 +174,13 @@ def test_a_step_that_waits_for_the_nodes_of_a_function_names_it_if_none_comes(cl
 
     with pytest.raises(RoutingError, match=r"'audit'.*'lab'"):
         cluster.options(wait_for=0.01).submit(lambda: audit(1)).result()
+
+
+def test_a_connected_program_places_its_own_functions(cluster):
+    with ConnectedCluster(cluster.url, name="guest") as guest:
+        guest.register(predict, resources="disk")
+
+        assert {guest.submit(helper, item).result() for item in ITEMS} == {"store"}
 
 
 @pytest.mark.slow
