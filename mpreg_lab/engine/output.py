@@ -17,6 +17,7 @@ from itertools import groupby
 from types import MappingProxyType, TracebackType
 from typing import Any, TextIO
 
+from mpreg_lab.engine.joblib_pools import separate_pools
 from mpreg_lab.support.patches import Patch, Patches, private_patch
 from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.system import after_fork
@@ -570,12 +571,13 @@ _patches = Patches(
         "matplotlib.pyplot": lambda module: [Patch(module, "show", _show_in_steps)],
         "tqdm.std": lambda module: private_patch(module, "tqdm._instances", _Bars, "the bars of steps can mix"),
         "tqdm.notebook": _print_bars_of_steps,
+        "joblib._parallel_backends": separate_pools,
     }
 )
 
 
 def install(user: object) -> None:
-    """Give each step its own output, figures and progress bars, until all users have called `uninstall`."""
+    """Give each step its own output, figures, progress bars and joblib pool, until all users call `uninstall`."""
     if not (_patches.is_held_by(user) and type(sys.stdout) is type(sys.stderr) is _StepStream):
         _prepare_forks()
         _patches.hold(user)
