@@ -34,8 +34,11 @@ _END_S = 1.0
 _LOOK_AGAIN_S = 0.002
 _OF_LOOPS = "asyncio_"
 """The threads of a loop's own pool live as long as the loop."""
-_OF_NODES = "mpreg-worker-"
-"""The threads that run functions live as long as their server."""
+_OF_CALLS = ("mpreg-worker-", "mpreg-output", "mpreg-cleans-up", "mpreg-async-variant")
+"""Our threads for calls. A call goes on after its timeout or cancellation, and a test cannot end it.
+
+A server or a cluster that was never stopped is reported as such.
+"""
 
 _OF_CLIENTS, _OF_ASYNC_CLIENTS = "mpreg-client", "mpreg reads "
 """The name of a Client's thread, and the prefix of the name of an AsyncClient's reader task."""
@@ -102,9 +105,9 @@ class Watch:
         discard_template()  # The test has not asked for it, and the next cell starts another.
         kept = connections_of(self._fixtures) if self._fixtures and self._new_sockets(0.0, set()) else set()
         late_s = time.monotonic() + _END_S
-        wider = (_OF_LOOPS, _OF_NODES) if self._actors or self._clusters else (_OF_LOOPS,)
+        exempt = (_OF_LOOPS, *_OF_CALLS)
         for thread in set(threading.enumerate()) - self._threads:
-            if not thread.name.startswith(wider) and not _is_of_library(thread) and not serves_one_of(thread, kept):
+            if not thread.name.startswith(exempt) and not _is_of_library(thread) and not serves_one_of(thread, kept):
                 thread.join(max(0.0, late_s - time.monotonic()))
                 if thread.is_alive() and not _is_of_library(thread):
                     found.append(_told_thread(thread))

@@ -190,6 +190,59 @@ def test_resources_that_end_by_themselves_or_belong_to_a_fixture_are_not_leaks(t
     assert outcome.counts == {"passed": 9}, outcome.text
 
 
+GIVEN_UP = """
+import asyncio, os, subprocess, sys, threading
+import pytest
+from mpreg_lab import LocalCluster
+
+began, over = threading.Event(), threading.Event()
+
+def hang():
+    began.set()
+    over.wait()
+
+def hang_in_loop():
+    asyncio.run(asyncio.to_thread(hang))
+
+def hang_in_program():
+    began.set()
+    subprocess.run([sys.executable, "-c", "import sys; sys.stdin.read()"], stdin=pipe)
+
+def leak():
+    threading.Thread(target=over.wait, name="of the user").start()
+    hang()
+
+pipe, other_end = os.pipe()
+
+async def test_timeout(single_server, client_factory):
+    single_server.register_command("hang", hang, [])
+    client = await client_factory(single_server.settings.port)
+    with pytest.raises(TimeoutError):
+        await client.call("hang", timeout=0.2)
+
+@pytest.mark.parametrize("function", [hang, hang_in_loop, hang_in_program, leak])
+def test_cancel(no_leaks, function):
+    began.clear()
+    with LocalCluster(1) as cluster:
+        future = cluster.submit(function)
+        began.wait()
+        assert future.cancel()
+
+def test_end():
+    over.set()
+    os.close(other_end)
+"""
+
+
+@pytest.mark.slow
+def test_a_call_that_was_given_up_is_no_leak_but_a_thread_that_it_starts_is(tmp_path: Path):
+    outcome = run(tmp_path, GIVEN_UP)
+
+    assert outcome.counts == {"passed": 6, "error": 1}, outcome.text
+    assert "thread 'of the user' runs" in outcome.text
+    assert "thread 'mpreg" not in outcome.text
+
+
 WITH_LIBRARIES = """
 import threading
 from concurrent.futures import ThreadPoolExecutor
