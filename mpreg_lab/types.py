@@ -1,6 +1,6 @@
 """Distinct types for strings and times, sets of simple types, and the type variables of results."""
 
-from typing import TYPE_CHECKING, Any, Never, NewType, TypeVar
+from typing import TYPE_CHECKING, Any, Never, NewType, TypeVar, overload
 
 # With its default, `CallFuture` is a complete annotation. Type checkers bring `typing_extensions` along.
 if TYPE_CHECKING:
@@ -37,6 +37,25 @@ FunctionName = NewType("FunctionName", str)
 Resource = NewType("Resource", str)
 StepName = NewType("StepName", str)
 RunId = NewType("RunId", str)
+
+Name = TypeVar("Name", bound=str)
+Value = TypeVar("Value")
+
+if TYPE_CHECKING:
+
+    class ByName(dict[Name, Value]):
+        """A dict whose keys are names, such as StepName, in which users look up plain strings. At run time, a dict."""
+
+        def __getitem__(self, name: str, /) -> Value: ...
+        @overload  # type: ignore[override]  # It accepts more keys.
+        def get(self, name: str, /) -> Value | None: ...
+        @overload
+        def get(self, name: str, default: Result, /) -> Value | Result: ...
+        def get(self, name: str, default: object = None, /) -> object: ...
+
+
+if not TYPE_CHECKING:
+    ByName = dict
 
 POOL = NodeName("any worker")
 """The node of a step that was given to Dask, until one of its workers starts the step."""

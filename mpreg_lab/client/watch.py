@@ -13,7 +13,7 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.protocol.messages import Describe, Described, Member, Message, NodeState, Watch, Watched
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.peer import Peer
-from mpreg_lab.types import NodeName
+from mpreg_lab.types import ByName, NodeName
 from mpreg_lab.view.cluster_status import Belief, ClusterStatus, FunctionStatus, Life, NodeStatus
 
 if TYPE_CHECKING:
@@ -324,7 +324,7 @@ def node_status(message: Watched, *, heard: bool) -> NodeStatus:
         waiting=message.waiting,
         ended=message.ended,
         late=message.late,
-        beliefs={name: Belief[state.name] for name, state in message.beliefs or ()},
+        beliefs=ByName({name: Belief[state.name] for name, state in message.beliefs or ()}),
         connected=frozenset(message.connected or ()),
         memory_bytes=message.memory_bytes,
         memory_limit_bytes=message.memory_limit_bytes,

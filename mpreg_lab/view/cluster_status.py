@@ -7,7 +7,7 @@ from enum import StrEnum
 import msgspec
 
 from mpreg_lab.support.public import public_dir
-from mpreg_lab.types import FunctionName, NodeName, Resource
+from mpreg_lab.types import ByName, FunctionName, NodeName, Resource
 from mpreg_lab.workflow.steps.text import plain
 
 
@@ -93,7 +93,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     waiting: int = 0
     ended: int = 0
     late: int = 0
-    beliefs: dict[NodeName, Belief] = {}
+    beliefs: ByName[NodeName, Belief] = ByName()
     connected: frozenset[NodeName] = frozenset()
     memory_bytes: int = 0
     memory_limit_bytes: int = 0
@@ -155,10 +155,10 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     __dir__ = public_dir
 
     @property
-    def states(self) -> dict[NodeName, NodeState]:
+    def states(self) -> ByName[NodeName, NodeState]:
         """The state of each node. The knowledge of the launcher takes precedence over the views of other nodes."""
         judges = [node for node in self.nodes if node.speaks]
-        states = self._states(judges)
+        states = ByName(self._states(judges))
         if NodeState.LOST not in states.values():
             return states
         # A node that is cut off suspects all others, which says nothing about them.

@@ -42,6 +42,7 @@ async def test_it(
     reveal_type(recorder.wrap(double))
     run = await client.run(Workflow([Step("a", "double", (1,))]))
     assert_steps_ran(run, "a", attempts={"a": 1})
+    assert run.record.steps["a"].node == server.settings.name
 
 
 def double(x: int) -> int:

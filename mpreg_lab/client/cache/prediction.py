@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from mpreg_lab import terminal
 from mpreg_lab.client.runs.nbval_hints import with_hints
 from mpreg_lab.client.view_guard import guard_of
-from mpreg_lab.types import FunctionName, StepName
+from mpreg_lab.types import ByName, FunctionName, StepName
 from mpreg_lab.view.formats.style import counted, duration, line
 from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.view.summaries.outlook import Freshness, Outlook, reason_rows
@@ -67,8 +67,8 @@ class Prediction:
         plain.after.update(table.after)
         self.workflow = workflow
         self.record = RunRecord(plain, groups=lookups.groups, name=lookups.name, cell=lookups.cell)
-        self.states: dict[StepName, Freshness] = {}
-        self.reasons: dict[StepName, str] = {}
+        self.states: ByName[StepName, Freshness] = ByName()
+        self.reasons: ByName[StepName, str] = ByName()
         first: dict[str, StepName] = {}
         for found, step in zip(lookups.steps.values(), given, strict=True):
             self.states[found.name], reason = _state(found, step, stale, first)

@@ -33,7 +33,7 @@ class LinesRecord(RunRecord):
     with_helpers: tuple[StepTable, _Lines] | None = None
     """If helpers compute arguments, the table in which all steps have their own times. See `by_calls`."""
 
-    def title(self, step: StepName) -> str:
+    def title(self, step: str) -> str:
         code = code_of(self, step)
         return super().title(step) if code == step else code
 
