@@ -57,6 +57,7 @@ from mpreg_lab.workflow.plan import Plan, shape_of, validate, with_sent_function
 from mpreg_lab.workflow.ranges import RangeValues
 from mpreg_lab.workflow.scheduling.rows import NO_STEPS
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
+from mpreg_lab.workflow.steps.step_options import VALUES
 
 from .addresses import Addresses
 from .arguments import argument_payloads, check_arguments, check_wholly, have_plain_arguments, keeping
@@ -353,6 +354,8 @@ class AsyncClient:
     async def call(self, function: str, /, *args: Any, **kwargs: Any) -> Any:
         """Call a function on any node that has it, and return its result. Its output is printed here.
 
+        All keyword arguments go to the function. For resources or a timeout, write `options(...).call(...)`.
+
         Raises:
             RoutingError: If no node has the function.
             Exception: The exception that the function raised.
@@ -364,6 +367,22 @@ class AsyncClient:
                 return result_in_coroutine(call)
         run = await self.begin(workflow, None, [], waits=True, listed=False)
         return await result_of_call(run)
+
+    def options(self, **options: Any) -> AsyncCallOptions:
+        """Return a caller whose calls have options: `await client.options(resources="gpu", timeout=5).call("f", 1)`.
+
+        It takes the options of a step. See docs/reference/options.md.
+
+        Raises:
+            TypeError: If a step has no such option.
+            InvalidStepError: If a value is invalid.
+        """
+        for name in options:
+            if name not in VALUES:
+                hint = "Write resources= instead" if name == "locs" else f"Its options: {', '.join(VALUES)}"
+                raise TypeError(f"a call of an AsyncClient has no option {name!r}. {hint}")
+        Step("options()", "function", **options)  # It checks the values.
+        return AsyncCallOptions(self, options)
 
     async def request(self, commands: Iterable[RPCCommand], timeout: float | None = None) -> dict[str, Any]:
         """Run commands in the format of MPREG, and return the results of the last ones by name.
@@ -829,6 +848,26 @@ async def _request_result(session: Session, request: Fetch) -> Fetched:
     if not isinstance(reply, Fetched):
         raise ProtocolError(f"expected the result of {request.step!r}, not {type(reply).__name__}")
     return reply
+
+
+class AsyncCallOptions:
+    """Calls with options, such as resources or a timeout. `AsyncClient.options` returns it."""
+
+    def __init__(self, client: AsyncClient, options: Mapping[str, Any]) -> None:
+        self._client = client
+        self._options = options
+
+    async def call(self, function: str, /, *args: Any, **kwargs: Any) -> Any:
+        """Call a function and return its result. All keyword arguments go to the function.
+
+        Raises:
+            RoutingError: If no node has the function and the resources.
+            StepTimeoutError: If the last attempt has exceeded the timeout.
+            Exception: The exception that the function raised.
+        """
+        step = Step(function, function, args, kwargs, **self._options)
+        run = await self._client.begin(Workflow((step,)), None, [], waits=True, listed=False)
+        return await result_of_call(run)
 
 
 def single_call(function: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Workflow:

@@ -1,4 +1,4 @@
-"""`cluster.options(...)`: the options of steps for `submit`, `map` and `apply`, apart from their arguments."""
+"""`cluster.options(...)`: the options of steps for `call`, `submit`, `map` and `apply`, apart from their arguments."""
 
 from __future__ import annotations
 
@@ -30,12 +30,13 @@ from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.scheduling.job_limit import JOBS_KEY
 from mpreg_lab.workflow.steps.step_options import RELEASED_IN_CALLS, SKIP, SPELLINGS, VALUES, exceptions_in
 
-from .blocking import checking_arguments, hide_internal_frames
+from .blocking import checking_arguments, hide_internal_frames, hide_internal_frames_async, wait_async
 from .calls.futures import CallFuture
 from .calls.submitter import Submitter, Submitting
 from .keywords import KEYWORDS, MapArguments, NoResult, Options, lists_options
 from .loop.mapping import MapLoop, MapResults
 from .loop.settings import LoopSettings, hint_for, settings_in, threads_for
+from .runs.run import in_coroutine
 
 if TYPE_CHECKING:
     from .loop.apply import PandasEngine
@@ -118,6 +119,29 @@ class CallOptions(Executor, Generic[Result]):
         if options.get("seed") is not None and options.get("seed_position") is None:
             options = options | {"seed_position": next(self._positions)}
         return place.submitter.submit_call(place.function, args, kwargs, options, self._after)
+
+    @hide_internal_frames
+    def call(self, function: str | Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Call a function and return its result: `options(resources="gpu", timeout=5).call("predict", row)`.
+
+        All keyword arguments go to the function. An interrupt cancels the call.
+
+        Raises:
+            RoutingError: If no node has the function and the resources.
+            StepTimeoutError: If the last attempt has exceeded the timeout.
+            Exception: The exception of the function.
+        """
+        return self.submit(function, *args, **kwargs).result()
+
+    @hide_internal_frames_async
+    async def call_async(self, function: str | Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Async variant of `call`. Works on any event loop. Cancelling the awaiting task cancels the call."""
+        future = self.submit(function, *args, **kwargs)
+        await wait_async(future, future.on_end)
+        try:
+            return future.result()
+        except StopIteration as stop:
+            raise in_coroutine(stop) from stop
 
     @overload  # type: ignore[override]  # as for `submit`
     def map(

@@ -273,7 +273,7 @@ class Verbs(Executor, ABC):
     def options(self, **options: Any) -> CallOptions:
         """Return an executor whose calls have options: `options(limit=5, retries=3).map(fetch, urls)`.
 
-        They hold for each call of its `submit`, `map` and `apply`. See docs/reference/options.md.
+        They hold for each call of its `call`, `submit`, `map` and `apply`. See docs/reference/options.md.
 
         Raises:
             TypeError: If there is no such option.
@@ -343,6 +343,8 @@ class Verbs(Executor, ABC):
     @hide_internal_frames
     def call(self, function: str, /, *args: Any, **kwargs: Any) -> Any:
         """Call one function on a suitable node and return its result.
+
+        All keyword arguments go to the function. For resources or a timeout, write `options(...).call(...)`.
 
         Raises:
             RoutingError: If no node has the function.

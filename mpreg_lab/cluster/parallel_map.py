@@ -219,6 +219,6 @@ def options(*, on_error: Fallback, **options: Unpack[Options]) -> CallOptions[Fa
 def options(**options: Any) -> CallOptions:
     """Return an executor whose calls have options: `options(retries=2).apply(table, function, axis=1)`.
 
-    They hold for each call of its `submit`, `map` and `apply`. It uses the same cluster as `parallel_map`.
+    They hold for each call of its `call`, `submit`, `map` and `apply`. It uses the same cluster as `parallel_map`.
     """
     return executor_for(ExitStack(), options)

@@ -15,6 +15,7 @@ from mpreg_lab.types import FunctionName, Resource
 from mpreg_lab.values.comparing.code_digest import code_digest
 from mpreg_lab.workflow.steps.attributes import attribute_of, signature_of
 from mpreg_lab.workflow.steps.names import normal_name
+from mpreg_lab.workflow.steps.step_options import hint_for_argument
 from mpreg_lab.workflow.steps.text import has_surrogates, whole
 
 Function = Callable[..., Any]
@@ -168,7 +169,8 @@ def call_problem(info: FunctionInfo, positional: int, keywords: Iterable[str]) -
         if keyword in by_position and keyword in by_name:
             return f"{keyword!r} is given twice, by position and by name"
         if keyword not in by_name and ParameterKind.VAR_KEYWORD not in kinds:
-            return f"it has no parameter {keyword!r}"
+            hint = hint_for_argument(keyword)
+            return f"it has no parameter {keyword!r}" + (hint and f". {hint}")
         given_names.add(keyword)
     missing = [
         p.name

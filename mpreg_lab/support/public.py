@@ -55,7 +55,7 @@ MEMBERS = {
         caches close close_async connect_async members members_async request request_async status status_async view
         watch watch_async
     """,
-    "client.aio.AsyncClient": "call clear_cache close connect members request run runs submit url",
+    "client.aio.AsyncClient": "call clear_cache close connect members options request run runs submit url",
     "cluster.base_cluster.BaseCluster": """
         apply apply_async clear_per_node clear_per_node_async cluster_id function launch_async name nodes nodes_async
         other_runs per_node register register_async running scale scale_async status status_async stop stop_async
@@ -78,7 +78,8 @@ MEMBERS = {
         set_running_or_notify_cancel
     """,
     "client.loop.mapping.MapResults": "close",
-    "client.options.CallOptions": "apply map options shutdown submit",
+    "client.options.CallOptions": "apply call call_async map options shutdown submit",
+    "client.aio.AsyncCallOptions": "call",
     "step_context.CurrentStep": "attempt key node progress run seed step",
     # Workflows
     "protocol.mpreg.RPCCommand": "args fun kwargs locs name",

@@ -48,12 +48,13 @@ _HINTS = {
         "It is an argument of map and parallel_map. For apply, write on_error=None, and read cluster.runs[-1].errors."
     ),
     "callback error_callback": "Use submit(...).add_done_callback(...).",
+    "locs": "Write resources= instead.",
     "random_state": "For reproducible random numbers, write seed= instead.",
 }
 
 
 def hint_for(keyword: str) -> str | None:
-    """Return what stands for a keyword of Pool, joblib, tqdm or pandarallel. None: it is not one of these."""
+    """Return what stands for a keyword of Pool, joblib, tqdm, pandarallel or MPREG. None: it is not one of these."""
     return next((hint for keywords, hint in _HINTS.items() if keyword in keywords.split()), None)
 
 

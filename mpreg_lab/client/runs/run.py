@@ -586,6 +586,8 @@ class Run(SavedRun):
 
     def single_result(self) -> Any:
         """Return the result of a run that only its caller uses, and that has one step. The result is not copied."""
+        if not self._arrived.payloads:  # The step has failed, and has `on_error`.
+            return self._result(self.record.table.names[0])
         (payload,) = self._arrived.payloads.values()
         return payload.value()
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 import os
+import re
 import reprlib
 import sys
 import traceback
@@ -26,12 +27,14 @@ from mpreg_lab.errors import RemoteError
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.copies.copying import IMMUTABLE, Memo, copied, copied_arguments, copied_result, has_other_holders
 from mpreg_lab.values.copies.differences import check_arguments, received
+from mpreg_lab.values.packing.error_pickling import message_of
 from mpreg_lab.values.payload import Payload, add_note
 from mpreg_lab.values.unpickling import Packed
 from mpreg_lab.workflow import chunks
 from mpreg_lab.workflow.model import follow, substitute
 from mpreg_lab.workflow.record import Failure
 from mpreg_lab.workflow.steps.blocks import AFTER, without_waits
+from mpreg_lab.workflow.steps.step_options import hint_for_argument
 from mpreg_lab.workflow.steps.wrappers import WRAPPER_CODE, user_function
 
 from .copied_locks import warn_of_locks_in
@@ -257,10 +260,18 @@ def reportable(error: BaseException, files: Collection[str]) -> tuple[Exception,
         add_note(error, remedy)
     if item := note_on_item(frames):
         add_note(error, item)
+    # Without frames, the function itself has refused its arguments. The entry node checks only registered functions.
+    if frames is None and type(error) is TypeError and (hint := _hint_for_keyword(error)):
+        add_note(error, hint)
     description = failure(error)
     if is_end_of_debugger(error):  # IPython would end the cell, and show nothing.
         return RemoteError(NO_DEBUGGER, type_name=description.type_name).with_traceback(frames), description
     return error if isinstance(error, Exception) else _replacement(error), description
+
+
+def _hint_for_keyword(error: TypeError) -> str:
+    found = re.search(r"unexpected keyword argument '(\w+)'", message_of(error))
+    return hint_for_argument(found[1]) if found else ""
 
 
 def _packed(error: Exception) -> Packed:

@@ -361,3 +361,14 @@ def signatures() -> str:
     """Return a list of all options for error messages."""
     *others, last = map(signature, STEP_OPTIONS)
     return f"{', '.join(others)} or {last}"
+
+
+def hint_for_argument(keyword: str) -> str:
+    """Return how to set the option that a function has refused as a keyword argument. Empty: it names none."""
+    option = {"locs": "resources", "resources": "resources", "timeout": "timeout"}.get(keyword)
+    if option is None:
+        return ""
+    return (
+        f"Keywords go to the function. For the option, write options({option}=...).call(...) or .submit(...), "
+        f"or give {option}= to the Step"
+    )
