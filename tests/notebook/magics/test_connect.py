@@ -316,3 +316,14 @@ def test_a_client_warns_only_if_the_function_of_the_cluster_differs(cells: Cells
         assert "%mpreg connect" in cells.said
     finally:
         cells("client.close()")
+
+
+def test_a_load_test_uses_the_connected_cluster(cells: Cells, owner: Owner):
+    cells(f"%mpreg connect {owner('start()')}")
+    cells("def double(x):\n    return 2 * x")
+
+    cells("%%mpreg_load --callers 2 --seconds 0.5 -o load\nd = double(1)\np = predict(d)")
+
+    frame = cells.names["load"].frame()
+    assert frame["calls"].sum() > 0
+    assert frame["errors"].sum() == 0
