@@ -9,7 +9,7 @@ import msgspec
 from .cluster_status import ClusterStatus, Life, NodeStatus
 from .formats.style import line, size
 
-_SHARED = "The nodes share one process, and so its CPU, memory (large results only) and spilled data."
+_SHARED = "{} share one process, and so its CPU, memory (large results only) and spilled data."
 
 
 class Reading(msgspec.Struct, frozen=True):
@@ -54,7 +54,8 @@ def usage_table(status: ClusterStatus) -> UsageTable:
         own = [node] if node.name in names else []
         rows.append(_row(line(node.name, 200), own, sharing if own and node.shares_process else own))
     total = _row("All nodes", live, live) if len(rows) > 1 else None
-    return UsageTable(rows, total, _SHARED if len(sharing) > 1 else "")
+    who = "The nodes" if len(sharing) == len(live) else f"{len(sharing)} of the nodes"
+    return UsageTable(rows, total, _SHARED.format(who) if len(sharing) > 1 else "")
 
 
 def _row(name: str, nodes: Sequence[NodeStatus], processes: Sequence[NodeStatus]) -> UsageRow:

@@ -36,3 +36,11 @@ def test_a_process_that_nodes_share_is_counted_once():
     assert texts(table.rows[0]) == ["a", "110%", "1.00 GB of 4.00 GB", "60.0 MB", "2.0"]
     assert texts(table.total) == ["All nodes", "110%", "1.00 GB of 4.00 GB", "60.0 MB", "5.0"]
     assert "share one process" in table.note
+
+
+def test_the_note_leaves_out_a_node_with_its_own_process():
+    nodes = node("a", 1.1, 2.0, shares_process=True), node("b", 1.1, 3.0, shares_process=True), node("c", 0.5, 1.0)
+
+    table = usage_table(ClusterStatus("lab", "LocalCluster", running=True, nodes=nodes))
+
+    assert table.note.startswith("2 of the nodes share")
