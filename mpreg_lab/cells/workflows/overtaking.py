@@ -34,18 +34,25 @@ class _Visit:
     """How and when the steps of a line have used a file.
 
     Attributes:
+        sent_s, known_s: When the first step was sent, and the end of the last one was known.
         of_hits, first_hit_s: What its cached steps had done when they ran, and when the first was looked up.
     """
 
     how: set[Effect] = field(default_factory=set)
     started_s: float = math.inf
     ended_s: float = -math.inf
+    nodes: set[str | None] = field(default_factory=set)
+    sent_s: float = math.inf
+    known_s: float = -math.inf
     of_hits: set[Effect] = field(default_factory=set)
     first_hit_s: float = math.inf
 
     def has_overtaken(self, earlier: _Visit) -> bool:
         """Whether the result can depend on the order of the two."""
-        if self.started_s < earlier.ended_s and is_race(earlier.how | self.how):
+        # The times of two nodes are estimates, which a late message shifts.
+        has_one_clock = len(self.nodes | earlier.nodes) == 1
+        is_early = self.started_s < earlier.ended_s or (not has_one_clock and self.sent_s < earlier.known_s)
+        if is_early and is_race(earlier.how | self.how):
             return True
         # A hit has found the file as it needs it, but the earlier line has changed it afterwards.
         has_changed = not all(POLICY[effect].can_share for effect in earlier.how)
@@ -235,11 +242,14 @@ def _visits(uses: Uses, files: Mapping[str, Files], record: RunRecord) -> dict[s
             visit = visits.setdefault(path, {}).setdefault(group, _Visit())
             if is_hit:
                 visit.of_hits |= how
-                visit.first_hit_s = min(visit.first_hit_s, step.started_s or step.ended_s or 0.0)
+                visit.first_hit_s = min(visit.first_hit_s, step.ready_s or 0.0)
                 continue
             visit.how |= how
             visit.started_s = min(visit.started_s, step.started_s or 0.0)
             visit.ended_s = max(visit.ended_s, step.ended_s or 0.0)
+            visit.nodes.add(step.node)
+            visit.sent_s = min(visit.sent_s, step.sent_s or step.started_s or 0.0)
+            visit.known_s = max(visit.known_s, step.known_s or 0.0)
     _add_searches(uses, visits)
     return visits
 
