@@ -40,11 +40,16 @@ class Watch(msgspec.Struct, dict=True):
     Attributes:
         lines: `CellLine.watched` for each step and fan-out. Empty if the workflow has a cell, whose lines say that.
         brief: The steps and fan-outs with `CellLine.is_brief`, if the workflow has no cell.
+        removing, filling, kept_files, ignores_removals: Ignored. Messages and pickles of 1.3.0 have them.
         review: It is no field, so messages leave it out.
     """
 
     lines: dict[str, tuple[str, ...]] = {}
     brief: frozenset[str] = frozenset()
+    removing: frozenset[str] = frozenset()
+    filling: frozenset[str] = frozenset()
+    kept_files: dict[str, tuple[str, ...]] = {}
+    ignores_removals: bool = False
     review = cast("Review | None", None)
 
     def of(self, step: str) -> tuple[str, ...]:

@@ -42,6 +42,7 @@ NOT_BLOCKING: dict[type, set[str]] = {
         "cancel",
         "finish",
         "lose",
+        "note_cell",
         "on_change",
         "on_end",
         "at_end",
