@@ -60,6 +60,7 @@ class LoadTest:
 
     Attributes:
         error: What has ended it. None: nothing, or `cancel`.
+        is_tried: Set when its first request has succeeded, or it has ended.
         is_refused: Whether its first request was invalid, or no node can run it.
     """
 
@@ -80,6 +81,8 @@ class LoadTest:
         self._marks = Marks(status, partial(self._stop_soon, RunStatus.FAILED, "The cluster was stopped."))
         self.requests = Requests()
         self.ended = runtime.Event()
+        self.is_tried = runtime.Event()
+        self._may_load = asyncio.Event()
         self.error: Exception | None = None
         self.is_refused = False
         self._series = Series(self.requests, self._plan.total_s)
@@ -98,6 +101,7 @@ class LoadTest:
         self._failures: dict[str, Example] = {}
 
     def start(self) -> None:
+        """Send the first request. The load waits for `proceed`, so that opening a view does not disturb it."""
         self._marks.follow(self._cluster, self._cleanup)
         self._start_loop()
 
@@ -106,6 +110,10 @@ class LoadTest:
         self._loop = LoopThread("mpreg-load")
         self._cleanup.callback(self._loop.stop)
         self._loop.spawn(self._run())
+
+    def proceed(self) -> None:
+        if self._loop is not None:
+            self._loop.call_soon(self._may_load.set)
 
     def on_end(self, callback: Callable[[], object]) -> None:
         self._done.add_done_callback(lambda _: callback())
@@ -184,12 +192,15 @@ class LoadTest:
             self._cancelled.clear()
             self._work = None
             self.ended.set()
+            self.is_tried.set()
             self._done.set_result(None)
 
     async def _all_levels(self) -> None:
         plan = self._plan
         if not await self._first_request():
             return
+        self.is_tried.set()
+        await self._may_load.wait()
         if plan.warm_up_s:
             # As many at once as there are slots, so that each node gets work, and no queue builds up.
             await self._apply(plan.levels[-1], plan.warm_up_s, self._slots)

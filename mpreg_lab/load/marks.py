@@ -20,6 +20,7 @@ _DOWN = {
     NodeState.PAUSED: (FaultKind.PAUSE, "paused"),
     NodeState.LOST: (FaultKind.LOST, "lost"),
 }
+_BACK = "is back"
 _TAKES_DOWN = (FaultKind.KILL, FaultKind.PAUSE, FaultKind.LOST)
 
 
@@ -48,8 +49,16 @@ class Marks:
         cleanup.callback(cluster.watch(self._take_status))
         if (log := getattr(cluster, "_fault_log", None)) is not None:
             self.notes += [fault for fault in log.lasting if len(fault.nodes) != 1]
-            log.listeners.append(self._add)
-            cleanup.callback(log.listeners.remove, self._add)
+            log.listeners.append(self._take_fault)
+            cleanup.callback(log.listeners.remove, self._take_fault)
+
+    def _take_fault(self, fault: FaultNote) -> None:
+        if fault.kind in (FaultKind.RESTART, FaultKind.RESUME):
+            # These are logged when they are done, so the status may have been faster.
+            last = next((each for each in reversed(self.notes) if each.nodes == fault.nodes), None)
+            if last is not None and last.text.endswith(_BACK):
+                self.notes.remove(last)
+        self._add(fault)
 
     def _add(self, fault: FaultNote) -> None:
         if fault.kind in _TAKES_DOWN:
@@ -71,7 +80,7 @@ class Marks:
             if state in _DOWN and name not in self._down and name in before:
                 self._mark(name, *_DOWN[state])
             elif state is NodeState.UP and name in self._down:
-                self._mark(name, FaultKind.RESTART, "is back")
+                self._mark(name, FaultKind.RESTART, _BACK)
             elif name not in before and state not in _DOWN:
                 self._mark(name, FaultKind.RESTART, "joined")
         for name in sorted(before.keys() - states.keys() - self._down):

@@ -192,11 +192,14 @@ class Request:
 
     def add_times_to(self, tally: LevelTally) -> None:
         """Add the times of its steps, if it has succeeded."""
+        if not (weight := tally.weight):
+            return
         if (record := self._record_of_node()) is not None:
-            tally.add_steps(record)
+            tally.add_steps(record, weight)
         elif self._call is not None and isinstance(answer := self._call.answer, CallReturned):
             step = self._call.step
-            tally.times_of(step.name, function_name(step)).add(self._call.node, answer.waited_s, 0.0, answer.ran_s)
+            times = tally.times_of(step.name, function_name(step))
+            times.add(self._call.node, answer.waited_s, 0.0, answer.ran_s, weight)
 
     def record(self, took_s: float, failure: Failure | None) -> RunRecord:
         """Return its record, which a call in memory gets only here. Without `ended_s`, the run is cancelled."""

@@ -106,6 +106,7 @@ async def load_test_async(
         try:
             await in_a_thread(test.start)
             keep = None if show is None else show(test)
+            test.proceed()
             await wait_async(test, test.on_end)
         finally:
             await in_a_thread(test.close)
@@ -139,9 +140,10 @@ def run_test(test: LoadTest, show: Show | None) -> LoadResult:
         with program:
             try:
                 test.start()
-                test.ended.wait(_AT_ONCE_S)
+                test.is_tried.wait(_AT_ONCE_S)
                 if show is not None and not test.is_refused:
                     keep = show(test)
+                test.proceed()
                 wait(test, test.ended, None)
             finally:
                 try:

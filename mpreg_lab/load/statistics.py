@@ -28,6 +28,9 @@ _MOST_OUTCOMES = 20
 _LEAST_REQUESTS = 5
 _SAMPLE = 2_000
 """Percentiles of intervals and of a level in progress are those of at most so many requests, so updates stay brief."""
+_ALL_STEPS = 100
+_STEPS_STRIDE = 11
+"""After the first answers of a level, only the steps of every n-th are read. That takes a tenth of a brief request."""
 _LATE_SHARE = 0.2
 """The generator was the limit if requests have spent a greater share of their time waiting for it."""
 _LATE_S = 0.005
@@ -103,13 +106,13 @@ class StepTimes(msgspec.Struct):
     travel_s: float = 0.0
     ran_s: float = 0.0
 
-    def add(self, node: str | None, queued_s: float, travel_s: float, ran_s: float) -> None:
+    def add(self, node: str | None, queued_s: float, travel_s: float, ran_s: float, weight: int = 1) -> None:
         if node is not None and node not in self.nodes:
             self.nodes |= {node}
-        self.calls += 1
-        self.queued_s += queued_s
-        self.travel_s += travel_s
-        self.ran_s += ran_s
+        self.calls += weight
+        self.queued_s += weight * queued_s
+        self.travel_s += weight * travel_s
+        self.ran_s += weight * ran_s
 
 
 class LevelFigures(msgspec.Struct, frozen=True):
@@ -198,19 +201,26 @@ class LevelTally:
         self._slowest_s = max(self._slowest_s, latency_s)
         return outcome
 
+    @property
+    def weight(self) -> int:
+        """For how many answers the steps of the latest one stand. 0: they need not be added."""
+        if self._answers <= _ALL_STEPS:
+            return 1
+        return 0 if self._answers % _STEPS_STRIDE else _STEPS_STRIDE
+
     def times_of(self, step: str, function: str) -> StepTimes:
         """Return the sums for a step, which it shares with the others of its fan-out."""
         line = line_of(step)
         return self._steps.get(line) or self._steps.setdefault(line, StepTimes(function))
 
-    def add_steps(self, record: RunRecord) -> None:
+    def add_steps(self, record: RunRecord, weight: int) -> None:
         """Add the times of the steps of a request that have run."""
         table = record.table
         for row, name in enumerate(table.names):
             step = StepRecord(table, row)
             if (ran_s := step.ran_s) is not None:
                 times = self.times_of(name, table.functions[row])
-                times.add(table.node[row], step.queued_s or 0.0, step.travel_s or 0.0, ran_s)
+                times.add(table.node[row], step.queued_s or 0.0, step.travel_s or 0.0, ran_s, weight)
 
     def figures(self, now_s: float, *, is_exact: bool = False, is_complete: bool = False) -> LevelFigures:
         """Return the figures so far. Exact percentiles take a time that grows with the number of requests."""

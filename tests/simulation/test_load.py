@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import pickle
-import re
 from collections.abc import Callable
 from contextlib import nullcontext
 from typing import Any, TypeVar
@@ -34,6 +33,8 @@ from .simulation import Simulation
 
 T = TypeVar("T")
 
+BETWEEN_ANSWERS_S = 1.02
+"""If a level ended together with answers, rounding would decide which callers send once more."""
 TWO_SLOTS = {"a": [], "b": []}
 PIPELINE = {"front": ["cpu"], "gpu-1": ["gpu"], "gpu-2": ["gpu"]}
 INFERENCE = Workflow(
@@ -103,7 +104,7 @@ def about(expected):
 def test_callers_find_the_known_throughput_and_latency(way):
     work = {"function": serve, "workflow": Workflow([Step("s", "serve")])}.get(way, "serve")
 
-    load = load_of(work, callers=(8, 1, 2), seconds=1, over_socket=way == "socket")
+    load = load_of(work, callers=(8, 1, 2), seconds=BETWEEN_ANSWERS_S, over_socket=way == "socket")
 
     frame = load.frame()
     assert list(frame["callers"]) == [1, 2, 8]
@@ -128,6 +129,8 @@ def test_latency_grows_at_a_rate_above_the_capacity():
     overloaded = requests[requests["rate"] == 60]
     assert overloaded["latency_s"].iloc[::2].is_monotonic_increasing
     assert list(overloaded["began_s"]) == pytest.approx([3 + number / 60 for number in range(180)], abs=1e-3)
+    (times,) = load._measured.levels[1].steps.values()  # Those of a sample.
+    assert (times.queued_s + times.ran_s) / times.calls == pytest.approx(overloaded["latency_s"].mean(), rel=0.05)
     assert load.finding.startswith("Throughput keeps up with 20 per second, but reaches only 40 of 60 per second.")
 
 
@@ -465,15 +468,15 @@ def test_the_history_and_an_open_run_get_no_requests():
 
 def test_two_results_are_drawn_together_and_need_no_cluster():
     def scenario(cluster):
-        before = load_test(cluster, "serve", callers=(1, 8), seconds=1)
+        before = load_test(cluster, "serve", callers=(1, 8), seconds=BETWEEN_ANSWERS_S)
         cluster.scale(4)
-        return before, load_test(cluster, "serve", callers=(1, 8), seconds=1)
+        return before, load_test(cluster, "serve", callers=(1, 8), seconds=BETWEEN_ANSWERS_S)
 
     before, after = pickle.loads(pickle.dumps(simulated(scenario)))
 
     both = before.compare(after)
     assert list(both.frame()["calls_per_s"]) == about([20, 40, 20, 80])
-    assert re.search(r"from 40 to (79|80) per second, (1.98|2.00) times as much", repr(both))
+    assert "from 40 to 80 per second, 2.00 times as much" in repr(both)
     assert list(both.frame()["test"]) == ["before", "before", "after", "after"]
     assert {"before", "after", "1 caller"} <= {text.get_text() for text in both.figure().axes[0].texts}
     assert {"requests per second", "p99", "answers per second"} <= {

@@ -7,7 +7,8 @@ import nbformat
 import pytest
 from IPython.utils.capture import capture_output
 
-from mpreg_lab.errors import InvalidLoadError, LoadTestError, MagicError, NotationError, RoutingError
+from mpreg_lab import LocalCluster
+from mpreg_lab.errors import InvalidLoadError, LoadTestError, MagicError, MpregError, NotationError, RoutingError
 from mpreg_lab.notebook.magics import load_cell
 from scripts.notebooks import METADATA, execute
 from tests.notebook.magics.test_magics import run
@@ -84,6 +85,21 @@ def test_stop_assigns_what_was_measured(shell, names):
     assert isinstance(error, KeyboardInterrupt)
     assert len(names["load"].requests()) >= 3
     assert shown.count("The test was stopped") == 1
+
+
+def test_a_connected_cluster_gets_the_functions_of_the_notebook(shell):
+    with LocalCluster(2, name="theirs") as theirs:
+        run(shell, f"%mpreg connect {theirs.url}\ndef double(x): return 2 * x")
+
+        for cell in ("double(1)", "a = double(1)\nb = double(a)"):
+            assert attempt(shell, f"{LOAD} --callers 2\n{cell}")[0] is None
+            load = shell.user_ns["load"]
+            assert (load.errors, load.faults) == ({}, ())
+            assert {step.node for step in load.slowest.record.steps.values()} <= set(theirs.nodes)
+        error, _ = attempt(shell, f'{LOAD} --faults "at 1 kill node-2"\ndouble(1)')
+
+        assert isinstance(error, MpregError)
+        assert not theirs.faults.log
 
 
 def test_a_bad_cell_is_refused_before_any_load(shell, names):
