@@ -23,7 +23,10 @@ NOT_NEEDED = {
         "More than one machine: Dask",
     ),
     "four_real_workflows": ("1. A data pipeline", "2. Three models and an ensemble"),
-    "measuring": ("Where did the time go?", "Compare with a baseline", "Export a trace"),
+    "measuring": (
+        *("Find the bottleneck", "Add a node", "Kill a node under load", "Turn it into a test"),
+        *("Inside one run", "Compare with a baseline"),
+    ),
 }
 """Sections of each tutorial that take long and that the exercises do not need. Nbval runs them."""
 
