@@ -31,14 +31,16 @@ MOST_BYTES = 200
 
 
 class Job(NamedTuple):
-    """A function, and either its callers or its rate."""
+    """A function, and either its callers or its rate. The script always uses a websocket."""
 
     function: str
     callers: int | None = None
     rate: int | None = None
+    is_in_memory: bool = False
 
     def __str__(self) -> str:
-        return f"`{self.function}`, " + (f"{self.rate} per second" if self.rate else f"{self.callers} at once")
+        level = f"{self.rate} per second" if self.rate else f"{self.callers} at once"
+        return f"`{self.function}`, {level}" + ", in memory" * self.is_in_memory
 
 
 class Figures(NamedTuple):
@@ -52,7 +54,7 @@ class Figures(NamedTuple):
 JOBS = (
     *(Job("serve", callers) for callers in (1, 2, 8)),
     *(Job("serve", rate=rate) for rate in (20, 60)),
-    *(Job("echo", callers) for callers in (1, 32)),
+    *(Job("echo", callers, None, is_in_memory) for is_in_memory in (True, False) for callers in (1, 32)),
 )
 
 
@@ -91,7 +93,7 @@ async def by_script(url: str, job: Job, seconds: float) -> Figures:
     return Figures(len(times_s) / took_s, cuts[49], cuts[94])
 
 
-def by_load_test(client: Client, job: Job, seconds: float) -> Figures:
+def by_load_test(client: Client | LocalCluster, job: Job, seconds: float) -> Figures:
     """Measure a job while its view is drawn. No page receives it."""
     plan = load_plan(job.callers, job.rate, seconds, 0.1, 30, ())
     with capture_output():
@@ -169,7 +171,7 @@ def main() -> int:
             script, ours = [], []
             for _ in range(options.rounds):
                 script.append(asyncio.run(by_script(cluster.url, job, options.seconds)))
-                ours.append(by_load_test(client, job, options.seconds))
+                ours.append(by_load_test(cluster if job.is_in_memory else client, job, options.seconds))
             figures[job] = _medians(script), _medians(ours)
         grown_bytes = bytes_per_request(cluster, options.requests // 10, options.requests)
     text = "\n".join(lines_of(figures, grown_bytes, options.rounds))

@@ -127,7 +127,7 @@ def test_a_crash_is_marked(monkeypatch):
         cluster.register(work, resources=["gpu"])
 
         with pytest.raises(LoadTestError) as raised:
-            load_test(cluster, "work", args=args, **ENDLESS)
+            load_test(cluster, "work", args=args, **ENDLESS | {"callers": 1})
 
     load = raised.value.load
     assert load.faults[0].nodes == ("worker",)
