@@ -37,6 +37,8 @@ _AHEAD_S = 30.0
 _BRIEF = 0.05
 
 _BLUE, _AMBER, _PINK, _GREEN = "#2b8ccc", "#e69f00", "#cc79a7", "#009e73"
+_GREY = "#a9b2bd"
+"""A queue has this colour in the latency of a run too."""
 _RED = PALETTE[StepStatus.FAILED].dark.stroke
 _TEXT_STYLE = "text{fill:#57606a}@media(prefers-color-scheme:dark){text{fill:#b1bac4}}"
 _RANK_COLOURS = dict(zip(RANKS, (_BLUE, _AMBER, _PINK), strict=True))
@@ -266,7 +268,7 @@ def graph_svg(measured: Measurement) -> str:
     top = 26
     width = max(placed.width + 4, _CURVE_PX)
     chart = _chart(1.0, _CURVE_PX - 4)
-    _draw_heading(chart, f"with {figures.level}", {"queued": _AMBER, "in transit": _PINK, "running": _BLUE}, 13)
+    _draw_heading(chart, f"with {figures.level}", {"queued": _GREY, "in transit": _AMBER, "running": _BLUE}, 13)
     for route in placed.routes:
         places = [(x + 2, y + top) for x, y in route.points]
         x, y = places[-1]
@@ -311,7 +313,7 @@ def _draw_box(chart: Chart, box: Box, title: str, times: StepTimes, longest_s: f
     chart.add("text", shorten_end(f"on {nodes_text(times)}", room, _TEXT_PX), x=left, y=box.y + 31)
     queued_s, travel_s, ran_s = (sum_s / times.calls for sum_s in (times.queued_s, times.travel_s, times.ran_s))
     x = left
-    for part_s, part_colour in ((queued_s, _AMBER), (travel_s, _PINK), (ran_s, _BLUE)):
+    for part_s, part_colour in ((queued_s, _GREY), (travel_s, _AMBER), (ran_s, _BLUE)):
         width = room * part_s / longest_s if longest_s else 0.0
         chart.add("rect", x=round(x, 1), y=box.y + 37, width=round(width, 1), height=8, fill=part_colour)
         x += width
