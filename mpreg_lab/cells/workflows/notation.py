@@ -24,7 +24,9 @@ from mpreg_lab.cells.reading.scopes import root_of
 from mpreg_lab.cells.reading.seeds import seeded_in
 from mpreg_lab.errors import InvalidStepError, NotationError
 from mpreg_lab.support.deprecation import moved
-from mpreg_lab.types import FunctionName, StepName
+from mpreg_lab.types import ATOMS, FunctionName, StepName
+from mpreg_lab.values.copies.reducers import is_generator_class
+from mpreg_lab.values.packing.blame import CannotTravelError, check_serialisable
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.model import (
     EACH,
@@ -297,12 +299,14 @@ class _InnerStep(NamedTuple):
         text: The source code.
         function: The name of the function to call, or a function that evaluates the expression.
         args, kwargs: Its arguments.
+        here: If it calls a placed function and uses no result: returns the function, so that the notebook can call it.
     """
 
     text: str
     function: str | Callable[..., object]
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
+    here: Callable[[], Any] | None = None
 
 
 class _UnknownValueError(Exception):
@@ -316,8 +320,46 @@ def _inner_step(text: str, function: str | Callable[..., object], /, *args: Any,
     return _InnerStep(text, function, args, kwargs)
 
 
-def _placed_step(text: str, function: str | Callable[..., object], /, *args: Any, **kwargs: Any) -> _InnerStep:
-    return _InnerStep(text, function, args, kwargs)
+def _placed_step(
+    stays: dict[int, tuple[object, bool]],
+    here: Callable[[], Any] | None,
+    text: str,
+    function: str | Callable[..., object],
+    /,
+    *args: Any,
+    **kwargs: Any,
+) -> object:
+    """Return a step, or the value of the expression if one of its arguments must stay in the notebook.
+
+    Args:
+        stays: The arguments that were examined, by their addresses. The steps of a fan-out share their large values.
+    """
+    values = (*args, *kwargs.values())
+    if _uses_results(values) or not all(inner.here for inner in find((values,), _InnerStep)):
+        return _InnerStep(text, function, args, kwargs)
+    step = _InnerStep(text, function, args, kwargs, here or (lambda: function))
+    stays.update({id(value): (value, _must_stay(value)) for value in values if id(value) not in stays})
+    return _called_here(step) if any(stays[id(value)][1] for value in values) else step
+
+
+def _called_here(step: _InnerStep) -> object:
+    assert step.here is not None
+    args, kwargs = substitute((step.args, step.kwargs), _called_here, _InnerStep)
+    return step.here()(*args, **kwargs)
+
+
+def _must_stay(value: object) -> bool:
+    """Whether a value cannot be sent, or is used up by its use, so that a copy is no substitute."""
+    kind = type(value)
+    if kind in ATOMS or find(((value,),), _InnerStep):
+        return False
+    if issubclass(kind, Iterator) or is_generator_class(kind):
+        return True
+    try:
+        check_serialisable(value)
+    except CannotTravelError:
+        return True
+    return False
 
 
 def _part(text: str, reference: Callable[[], object], function: Callable[..., object], /, *args: Any) -> object:
@@ -467,7 +509,7 @@ class _Evaluation:
         line = made.line
         local: dict[str, object] = {
             INNER_STEP: _inner_step,
-            PLACED_STEP: _placed_step,
+            PLACED_STEP: partial(_placed_step, {}),
             PART: _part,
             KNOWN: _known_value,
             ONCE: _once(),

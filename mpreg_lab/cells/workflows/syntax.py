@@ -12,7 +12,7 @@ import tokenize
 import unicodedata
 import zlib
 from collections import ChainMap
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from types import CodeType, MappingProxyType, ModuleType
 from typing import Any, Literal, NamedTuple, NoReturn, Self, cast
@@ -37,6 +37,8 @@ from mpreg_lab.workflow.steps.step_options import (
 )
 from mpreg_lab.workflow.steps.text import plain
 
+from .placed_arguments import called_in, consumes_map, parts_for_notebook
+
 FILENAME = "<workflow>"
 """The file name of the text in tracebacks and warnings."""
 _LINE_FILE = "<workflow %08x>"
@@ -47,9 +49,6 @@ _INDENT = "    "
 _FORBIDDEN = re.compile("[\0\ud800-\udfff]")
 _INVALID = re.compile(r"invalid .*character .*U\+([0-9A-F]+)")
 _MAGIC = re.compile(r"\s*(\w+\s*=\s*)?[%!]|.*\?\s*$")
-_APPLYING = ("apply", "map", "applymap", "progress_apply", "transform", "agg", "aggregate", "pipe")
-"""The methods that call their first argument."""
-_CONSUMERS = ("list", "tuple", "set", "dict", "sorted", "sum", "min", "max", "any", "all")
 _DRAWS = re.compile(r"rand|rng|sample|choice|permut|shuffle|uuid|^next$")
 """Parts of the names of functions and methods that give another value each time."""
 
@@ -249,7 +248,7 @@ It is called for `run["x"]`, because results of earlier runs are sent as referen
 INNER_STEP = "__inner_step__"
 """The name of a function that evaluates expressions in arguments that use results. See `notation._InnerStep`."""
 PLACED_STEP = "__placed_step__"
-"""The same for an expression that calls a placed function. It is a step even if it uses no result."""
+"""The same for an expression that calls a placed function, and uses no result. See `placed_arguments`."""
 PART = "__part__"
 """The name of a function that returns a reference to a part of a result, or evaluates this part in a step."""
 KNOWN = "__known__"
@@ -652,8 +651,8 @@ class Line:
                 return self._evaluated_once(node, item)
             case _ if self._has_result(node):
                 return self._inner_step(node)
-            case _ if self._calls_placed(node):
-                return self._inner_step(node, PLACED_STEP)
+            case _ if (step := self._placed_step(node)) is not None:
+                return step
             case _:
                 self._note_names(node)
                 self._note_calls(node)
@@ -675,17 +674,34 @@ class Line:
         place = ast.Constant(f"{node.lineno}:{node.col_offset}")
         return ast.copy_location(ast.Call(ast.Name(ONCE, ast.Load()), [place, _function((), code)], []), node)
 
-    def _calls_placed(self, node: ast.expr) -> bool:
-        """Whether the notebook would call a placed function to evaluate an argument that can be a step instead."""
+    def _placed_step(self, node: ast.expr) -> ast.expr | None:
+        """Return the expression for an argument that calls a placed function. None: the notebook evaluates it."""
         is_placed = self._source.is_placed
         if is_placed is None or self._is_unpacking:
-            return False
+            return None
         if any(isinstance(part, ast.NamedExpr) for part in ast.walk(node)):
-            return False
+            return None
         outer = {id(name) for name in free_names(node) if name.id not in self._kinds}
-        return any(id(root_of(each)) in outer and is_placed(ast.unparse(each)) for each in _called_in(node))
+        placed = {each for each in called_in(node) if id(root_of(each)) in outer and is_placed(ast.unparse(each))}
+        if not placed or (parts := parts_for_notebook(node, placed)) is None:
+            return None
+        if isinstance(node, ast.Call) and not self._is_method(node) and not consumes_map(node):
+            here: ast.expr = _function((), copied_tree(node.func))
+            text, *args = (inner := cast("ast.Call", self._inner_step(node))).args
+            keywords = inner.keywords
+        else:
+            here, text, keywords = ast.Constant(None), ast.Constant(self._source.segment(node)), []
+            self.inner_steps += 1
+            names = {f"__part_{position}__": part for position, part in enumerate(parts)}
+            variables = {part: ast.copy_location(ast.Name(name, ast.Load()), part) for name, part in names.items()}
+            body = copied_tree(node, {**variables})
+            if isinstance(body, ast.GeneratorExp):  # A generator cannot be sent to the node of the call.
+                body = ast.copy_location(ast.ListComp(body.elt, body.generators), body)
+            used = {use.id: use for use in free_names(body) if use.id not in names}
+            args = [_function([*used, *names], body), *map(self._argument, [*copied_tree([*used.values()]), *parts])]
+        return ast.copy_location(ast.Call(ast.Name(PLACED_STEP, ast.Load()), [here, text, *args], keywords), node)
 
-    def _inner_step(self, node: ast.expr, maker: str = INNER_STEP) -> ast.expr:
+    def _inner_step(self, node: ast.expr) -> ast.expr:
         """Return the expression for a part of an argument that uses results, and is therefore a step of its own."""
         self.inner_steps += 1
         keywords: list[ast.keyword] = []
@@ -699,7 +715,7 @@ class Line:
                 keywords.append(ast.keyword(keyword.arg, value))
         else:
             args = self._as_function(node)
-        return ast.copy_location(ast.Call(ast.Name(maker, ast.Load()), [text, *args], keywords), node)
+        return ast.copy_location(ast.Call(ast.Name(INNER_STEP, ast.Load()), [text, *args], keywords), node)
 
     def _part_or_step(self, node: ast.expr) -> ast.expr:
         """Return the expression for a part of a result such as `table[key]`, which is a step if the key is a list."""
@@ -827,24 +843,6 @@ class Line:
 
     def _refuse(self, node: ast.expr, message: str) -> NoReturn:
         raise self._source.error(node, message, step=self.name or None)
-
-
-def _called_in(node: ast.AST, *, is_consumed: bool = False) -> Iterator[ast.expr]:
-    """Yield the functions that have been called when an expression has its value. `map` alone calls none yet."""
-    if isinstance(node, ast.Lambda):
-        return
-    consumes = False
-    if isinstance(node, ast.Call):
-        yield node.func
-        name = node.func.id if isinstance(node.func, ast.Name) else ""
-        consumes = name in _CONSUMERS
-        applied = [keyword.value for keyword in node.keywords if consumes and keyword.arg == "key"]
-        if getattr(node.func, "attr", "") in _APPLYING or (is_consumed and name in ("map", "filter")):
-            applied += node.args[:1]
-        for function in applied:
-            yield from _called_in(function.body) if isinstance(function, ast.Lambda) else [function]
-    for child in ast.iter_child_nodes(node):
-        yield from _called_in(child, is_consumed=consumes)
 
 
 def _unquoted(followers: list[tuple[ast.operator, ast.expr]]) -> str | None:

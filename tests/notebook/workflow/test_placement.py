@@ -192,6 +192,57 @@ def test_a_call_in_the_notebook_gets_a_warning(notebook):
         assert ["predict" in each and "'gpu'" in each and "notebook" in each for each in warnings] == [True], cell
 
 
+STATE = """
+import numpy as np, sqlite3, types
+queue, items, pairs = [1, 2, 3], iter([5, 6, 7]), (x for x in [1, 2])
+rng, memo = np.random.default_rng(0), {}
+guarded = types.SimpleNamespace(lock=threading.Lock(), size=4)
+database = sqlite3.connect(":memory:")
+def draw(generator):
+    return embed(int(generator.integers(100)))
+def size_of(holder):
+    return embed(holder.size)
+def both(a, b):
+    return a + b.size
+"""
+LEFT = "left = queue, list(items), list(pairs), int(rng.integers(100)), memo"
+
+
+@pytest.mark.parametrize(
+    ("expression", "is_step"),
+    [
+        ("same(embed(queue.pop()) + queue.pop() * 10)", True),
+        ("[same(embed(next(items)) * 2) for _ in range(3)]", True),
+        ("[same(embed(int(rng.integers(100))) + x) for x in range(3)]", True),
+        ("same(embed(guarded.size) + 1)", True),
+        ("same(f'{embed(database.execute(\"select 2\").fetchone()[0]):>{guarded.size}}')", True),
+        ("same([embed(x) + len(xs) for x in queue[1:]][0])", True),
+        ("same(embed(1) if queue.pop() else 0)", True),
+        ("same(embed(0) and queue.pop())", False),
+        ("same([embed(int(rng.integers(100))) for _ in range(3)][1:] + [])", False),
+        ("same(sum(embed(x) for x in pairs) + 1)", False),
+        ("same(list(map(embed, items)))", False),
+        ("same(memo.setdefault(1, embed(2)))", False),
+        ("[same(draw(rng)) for _ in range(3)]", False),
+        ("same(size_of(guarded))", False),
+        ("same(both(embed(1), guarded))", False),
+    ],
+)
+def test_the_rest_of_an_argument_with_a_placed_call_uses_the_values_of_the_notebook(notebook, expression, is_step):
+    names = notebook.shell.user_ns
+    notebook.run(f"{STATE}\nexpected = {expression}\n{LEFT}")
+    expected = names["expected"], names["left"]
+    notebook.run(STATE)
+
+    with mock.patch.object(terminal, "warn", wraps=terminal.warn) as warn:
+        assert notebook.run(f"%%mpreg_workflow -o run\ngot = {expression}").error is None
+    notebook.run(LEFT)
+
+    assert (names["run"]["got"], names["left"]) == expected
+    assert any("embed() needs" in call.args[0] for call in warn.call_args_list) is not is_step
+    assert any(step.node == "lab" for step in names["run"].record.steps.values()) or not is_step
+
+
 def test_threads_get_a_warning(notebook):
     got, [warning] = as_workflow(notebook, "got = [predict(x) for x in xs]", "--threads")
 
