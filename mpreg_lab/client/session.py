@@ -655,12 +655,16 @@ class Session:
         for run_id in list(self._active):
             self._lose(run_id, why)
         for call in list(self._calls.values()):
-            step = call.step.name
-            call.end(ConnectionLostError(f"{why}. The call of {step!r} may or may not have run", step=step))
+            call.end(_call_lost(why, call.step.name))
 
     def _lose(self, run_id: RunId, why: str) -> None:
         active = self._active.get(run_id)
-        if active is not None:
+        if active is None:
+            return
+        submit = active.submit
+        if submit is not None and submit.is_call and not active.unsent:  # Its record does not show that it was sent.
+            self._end_run(active, _call_lost(why, submit.workflow.steps[0].name))
+        else:
             self._end_run(active, connection_lost(active.run.record, why))
 
     def _end_run(self, active: _ActiveRun, error: MpregError) -> None:
@@ -714,6 +718,10 @@ def connection_lost(record: RunRecord, why: str) -> ConnectionLostError:
     error = ConnectionLostError(why + sentence, step=steps[0] if len(steps) == 1 else None)
     vars(error)[_WHY] = why
     return error
+
+
+def _call_lost(why: str, step: StepName) -> ConnectionLostError:
+    return ConnectionLostError(f"{why}. The call of {step!r} may or may not have run", step=step)
 
 
 def for_one_call(error: ConnectionLostError, label: StepName) -> ConnectionLostError:

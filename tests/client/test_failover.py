@@ -46,3 +46,13 @@ def test_a_call_in_progress_fails_and_is_not_repeated():
     assert "may or may not have run" in str(error)
     assert "'a'" in str(error)
     assert calls == [1, 2]
+
+
+def test_a_call_of_which_nothing_was_heard_may_have_run(monkeypatch):
+    with LocalCluster({"a": [], "b": ["work"]}) as cluster, Client(cluster.url) as client:
+        # The node ends before its first message about the call arrives.
+        monkeypatch.setattr(client._aio._session, "_answer_call", lambda message: True)
+        cluster.register(lambda: cluster.kill("a"), name="charge", resources="work")
+
+        with pytest.raises(ConnectionLostError, match="'charge' may or may not have run"):
+            client.call("charge")
