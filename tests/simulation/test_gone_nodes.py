@@ -48,7 +48,7 @@ def test_a_step_that_needs_a_node_which_is_gone_names_it_and_suggests_no_similar
 
             for error in errors:
                 assert "Node 'gpu-1'" in str(error)
-                assert "cluster.restart('gpu-1')" in str(error)
+                assert "where the cluster was started, use cluster.restart('gpu-1')" in str(error).lower()
                 assert "Did you mean" not in str(error)
             assert isinstance(errors[0], UnknownFunctionError)
             assert errors[0].gone_nodes == ("gpu-1",)

@@ -121,7 +121,8 @@ def never_reached(node: NodeName, step: StepName) -> NodeLostError:
     """Return the error of a step that could not be sent to its node, if there is no other one."""
     return NodeLostError(
         f"node {node!r} was lost before step {step!r} reached it, and no other node could run the step. If the node "
-        f"has ended, restart it: cluster.restart({node!r}). Otherwise, run the step again when the node can be reached",
+        f"has ended, restart it where the cluster was started: cluster.restart({node!r}). Otherwise, run the step "
+        "again when the node can be reached",
         step=step,
     )
 
