@@ -476,8 +476,11 @@ function createShares({ bars, phases }) {
       element("span", { class: "mpreg-share-text" }, text),
     ),
   );
+  // Otherwise, its short queue would seem to contradict that of the caller.
+  const meaning = element("div", { class: "mpreg-legend" }, "time of the slots, without the wait for a busy one");
+  const headings = latencyRow("mpreg-headings", element("div"), meaning, element("div"));
   return [
     createHeading("Where the time went", phases, PHASES),
-    element("div", { class: "mpreg-chart mpreg-with-numbers" }, ...rows),
+    element("div", { class: "mpreg-chart mpreg-with-numbers" }, headings, ...rows),
   ];
 }
