@@ -41,11 +41,20 @@ def tasks_of(submitter: Starter, work: Work, args: Args, kwargs: Kwargs) -> tupl
     """Return the name of some work, and a function that returns the task for the number of a request."""
     if isinstance(work, str) or callable(work):
         name = work if isinstance(work, str) else name_of(work)
-        calls = partial(_call, name, submitter.offered(work), args, {} if kwargs is None else kwargs)
+        # First, because the function that is sent can be a copy.
+        callees = submitter.placements.called_by(work) if submitter.placements.places else ()
+        function = submitter.offered(work)
+        bare = _call(name, function, (), {}, 0)
+        resources = submitter.placements.for_callees(bare, callees).resources if callees else frozenset()
+
+        def calls(number: int) -> Task:
+            step = _call(name, function, args, {} if kwargs is None else kwargs, number)
+            return Workflow((replace(step, resources=resources),)) if resources else step  # Only a run knows them.
+
         if callable(args) or callable(kwargs):
             return name, calls
-        step = calls(0)
-        return name, lambda _: step
+        task = calls(0)
+        return name, lambda _: task
     given = [work] if isinstance(work, Workflow) else work
     if not isinstance(given, list | tuple) or not given or not all(isinstance(each, Workflow) for each in given):
         raise InvalidLoadError(

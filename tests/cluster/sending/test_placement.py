@@ -8,7 +8,7 @@ import joblib
 import pandas as pd
 import pytest
 
-from mpreg_lab import DaskCluster, LocalCluster, Step, Workflow, current_step, parallel_map
+from mpreg_lab import DaskCluster, LocalCluster, Step, Workflow, current_step, load_test, parallel_map
 from mpreg_lab.cluster.connected import ConnectedCluster
 from mpreg_lab.errors import RoutingError
 
@@ -174,6 +174,20 @@ def test_a_step_that_waits_for_the_nodes_of_a_function_names_it_if_none_comes(cl
 
     with pytest.raises(RoutingError, match=r"'audit'.*'lab'"):
         cluster.options(wait_for=0.01).submit(lambda: audit(1)).result()
+
+
+def test_a_load_test_keeps_the_resource_of_a_method(cluster):
+    class Checked:
+        def score(self):
+            assert where() == "lab"
+
+    checked = Checked()
+    cluster.register(checked.score, resources="gpu")
+
+    for work in (checked.score, lambda: checked.score()):
+        load = load_test(cluster, work, callers=4, seconds=0.05, warm_up=0)
+
+        assert load.frame()["errors"].tolist() == [0]
 
 
 def test_a_connected_program_places_its_own_functions(cluster):
