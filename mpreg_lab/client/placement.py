@@ -64,12 +64,14 @@ class Placements:
     Attributes:
         latest: Returns the function that a name stands for.
         nodes: Returns the resources of each running node.
+        is_registered: Returns whether the user has registered a function under a name, and so has chosen its place.
         places: The place of each placed function. If it is empty, no method needs to be called.
         is_here: Whether the steps run on threads of this process instead of the nodes.
     """
 
     latest: Callable[[FunctionName], Any] = lambda _: None
     nodes: Callable[[], Mapping[str, Collection[str]]] = dict
+    is_registered: Callable[[FunctionName], bool] = lambda _: False
     places: dict[str, Place] = field(default_factory=dict)
     is_here: bool = False
 
@@ -178,6 +180,7 @@ class _Search:
 
     def __init__(self, placements: Placements) -> None:
         self._latest = placements.latest
+        self._is_registered = placements.is_registered
         self._wanted = placements.wanted()
         self._has_code: dict[int, bool] = {}
         self._searches: dict[Hashable, Callees] = {}
@@ -201,7 +204,7 @@ class _Search:
     def of_call(self, function: FunctionName, arguments: Sequence[Any], *, uses_results: bool = False) -> set[str]:
         """See `Placements.called_by`."""
         found = self._search(function, arguments, uses_results=uses_results).found
-        if not found or function == SENT_FUNCTION:
+        if not found or not self._is_registered(function):  # Such as `model.predict`, whose step carries a copy.
             return found
         # The name decides, even if the same function is registered under another one too.
         return found - {self._wanted.names.get(identity(self._latest(function)))}

@@ -79,12 +79,15 @@ class FunctionRegistry:
         self._late_location = LateLocation()
         self._joined = JoinedNodes(launcher)
         self._deleted = DeletedVariables(self._versions, self._release, self._collect)
-        self.placements = Placements(self.latest, self._resources_of_nodes)
+        self.placements = Placements(self.latest, self._resources_of_nodes, self._is_registered)
 
     @property
     def placed(self) -> Mapping[FunctionName, Registration]:
         """The registered functions."""
         return self._placed
+
+    def _is_registered(self, name: FunctionName) -> bool:
+        return name in self._placed and not self._versions.is_followed(name)
 
     def _resources_of_nodes(self) -> dict[str, frozenset[str]]:
         return {handle.spec.name: handle.spec.resources for handle in self._launcher.alive}

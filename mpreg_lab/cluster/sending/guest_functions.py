@@ -49,7 +49,7 @@ class GuestFunctions:
         self.placed: dict[FunctionName, Registration] = {}
         self.resources: dict[str, Sequence[str]] = {}
         """Those of each node, when the nodes were last listed."""
-        self.placements = Placements(self.latest, lambda: self.resources)
+        self.placements = Placements(self.latest, lambda: self.resources, lambda name: name in self.placed)
         self._of_cluster: set[FunctionName] = set()
         """The names that both have, and for which the last step has called the function of the cluster."""
         self._examined: dict[FunctionName, int] = {}

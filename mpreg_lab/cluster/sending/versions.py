@@ -103,6 +103,9 @@ class FunctionVersions:
         """Let a name that the user has not registered mean whatever it means in the program."""
         self._known[name].is_followed = True
 
+    def is_followed(self, name: FunctionName) -> bool:
+        return (known := self._known.get(name)) is not None and known.is_followed
+
     def missing(self, names: Collection[FunctionName]) -> dict[FunctionName, Function]:
         """Return the functions of the notebook that were never sent, and names that now refer to other objects.
 

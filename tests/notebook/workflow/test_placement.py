@@ -47,6 +47,12 @@ class Lookalike:
         return where()
 lookalike = Lookalike()
 table = {"model": predict}
+alias = predict
+class Model:
+    def judge(self, x):
+        return where()
+model = Model()
+cluster.register(model.judge, resources="gpu")
 bound = functools.partial(predict)
 """
 WORKFLOWS = {
@@ -81,6 +87,9 @@ WORKFLOWS = {
     "items of a loop": "got = []\nfor x in predict(1).split():\n    got.append(same(x))",
     "comprehension for a placed function": "got = predict_all([fetch(x) for x in xs])",
     "key in an argument": "got = same([max(['desk', 'lab'], key=lambda name: predict(1) == name)])",
+    "registered method": "got = [model.judge(x) for x in xs]",
+    "other name": "got = [alias(x) for x in xs]",
+    "other name again": "got = [alias(x + 1) for x in xs]",
     "entry of a dict": "got = [table['model'](x) for x in xs]",
     "partial": "got = [bound(x) for x in xs]",
     "pandas": "got = list(pd.Series(xs).apply(predict))",
