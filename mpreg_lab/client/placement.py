@@ -119,9 +119,9 @@ class Placements:
         warnings: dict[str, None] = {}
 
         def placed(step: Step) -> Step:
-            step, problem = self._placed(step, search.of(step))
+            line = workflow.cell.of(step.name) if workflow.cell else None
+            step, problem = self._placed(step, search.of(step), has_stages=bool(line and line.stages))
             if problem and warns and not step.cache_only:
-                line = workflow.cell and workflow.cell.of(step.name)
                 warnings[f"{line.place}: {problem}" if line else problem] = None
             return step
 
@@ -146,7 +146,7 @@ class Placements:
             warn_caller(problem, RuntimeWarning, repeats=False)
         return step
 
-    def _placed(self, step: Step, functions: Collection[str]) -> tuple[Step, str]:
+    def _placed(self, step: Step, functions: Collection[str], *, has_stages: bool = False) -> tuple[Step, str]:
         """Return a step with the resources of these functions, or else the step itself and the warning."""
         named = self.places.get(step.function, ANYWHERE)
         if self.is_here:
@@ -168,6 +168,9 @@ class Placements:
         asked = f", and the step asks for {own}" if own != ANYWHERE else ""
         if not asked and named == ANYWHERE and len(others) == 1:
             return step, f"{needs}, but no such node is running. So it runs on another one"
+        if has_stages:
+            others_may = "Calls that are stages run on their own nodes, but any other may run on the wrong one"
+            return step, f"{needs}{asked}, but no node has all of that. {others_may}"
         remedy = "Call each function in a step of its own, or add a node that has all"
         return step, f"{needs}{asked}, but no node has all of that. So a call may run on the wrong node. {remedy}"
 

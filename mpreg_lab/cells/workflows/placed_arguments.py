@@ -11,7 +11,8 @@ import ast
 import builtins
 from collections.abc import Collection, Iterator
 
-from mpreg_lab.cells.reading.scopes import Comprehension, root_of
+from mpreg_lab.cells.reading.scopes import root_of
+from mpreg_lab.cells.reading.trees import Comprehension
 
 _APPLYING = ("apply", "map", "applymap", "progress_apply", "transform", "agg", "aggregate", "pipe")
 """The methods that call their first argument."""

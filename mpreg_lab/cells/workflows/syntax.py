@@ -693,8 +693,9 @@ class Line:
             here, text, keywords = ast.Constant(None), ast.Constant(self._source.segment(node)), []
             self.inner_steps += 1
             names = {f"__part_{position}__": part for position, part in enumerate(parts)}
-            variables = {part: ast.copy_location(ast.Name(name, ast.Load()), part) for name, part in names.items()}
-            body = copied_tree(node, {**variables})
+            body = copied_tree(
+                node, {part: ast.copy_location(ast.Name(name, ast.Load()), part) for name, part in names.items()}
+            )
             if isinstance(body, ast.GeneratorExp):  # A generator cannot be sent to the node of the call.
                 body = ast.copy_location(ast.ListComp(body.elt, body.generators), body)
             used = {use.id: use for use in free_names(body) if use.id not in names}

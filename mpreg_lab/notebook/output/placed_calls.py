@@ -9,7 +9,7 @@ from __future__ import annotations
 import inspect
 import re
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from types import CellType, CodeType, FrameType, FunctionType
 from typing import Any
@@ -22,12 +22,15 @@ from mpreg_lab.workflow.steps.wrappers import owner_of, user_function
 
 
 @contextmanager
-def watching_placed_calls(placements: Placements, text: str, variables: Mapping[str, Any]) -> Iterator[None]:
-    """Warn at the end if this thread has called placed functions for the cell with this text."""
-    reached: set[str] = set()
-    if placements.places:
-        words = set(re.findall(r"\w+", text))
-        reached = placements.reached([variables[word] for word in words if word in variables], words)
+def watching_placed_calls(
+    placements: Placements, text: str, variables: Mapping[str, Any], code_here: Callable[[], str] | None = None
+) -> Iterator[None]:
+    """Warn at the end if this thread has called placed functions for the cell with this text.
+
+    Args:
+        code_here: Returns the parts that run on this thread. It decides for calls that cannot be seen. None: all may.
+    """
+    reached = _reached(placements, text, variables) if placements.places else set()
     if not reached:
         yield
         return
@@ -46,8 +49,16 @@ def watching_placed_calls(placements: Placements, text: str, variables: Mapping[
                 f"{placements.needs([name])}, but the cell has called it in the notebook. To run it on its node, "
                 f"give the call a line of its own in a %%mpreg_workflow cell, or write cluster.call({name!r}, ...)"
             )
-        for name in sorted(watch.unseen if can_watch else reached):
+        unseen = watch.unseen if can_watch else reached
+        if unseen and code_here is not None:
+            unseen &= _reached(placements, code_here(), variables)
+        for name in sorted(unseen):
             terminal.warn(f"{placements.needs([name])}. That does not hold for lines that run in the notebook")
+
+
+def _reached(placements: Placements, text: str, variables: Mapping[str, Any]) -> set[str]:
+    words = set(re.findall(r"\w+", text))
+    return placements.reached([variables[word] for word in words if word in variables], words)
 
 
 class _Watch:

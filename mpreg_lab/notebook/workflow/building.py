@@ -68,7 +68,7 @@ def build(read: ReadCell) -> BuiltWorkflow:
     cell, options = read.cell, read.cell.options
     begun_s = runtime.monotonic()
     evaluator = _Evaluator(read)
-    with cell.watching_placed_calls():
+    with cell.watching_placed_calls(read.draft):
         script = evaluator.script()
     evaluation_s = runtime.monotonic() - begun_s
 

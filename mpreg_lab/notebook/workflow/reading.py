@@ -62,9 +62,9 @@ class WorkflowCell:
         self.outdated: list[str] = []
         """For these two, see `BuiltCell`."""
 
-    def watching_placed_calls(self) -> AbstractContextManager[None]:
+    def watching_placed_calls(self, draft: Draft) -> AbstractContextManager[None]:
         """Warn of the placed functions that the notebook calls in this context."""
-        return watching_placed_calls(self.options.placements(), self.text, self.variables)
+        return watching_placed_calls(self.options.placements(), self.text, self.variables, draft.code_in_notebook)
 
     @contextmanager
     def without_traceback(self) -> Iterator[None]:

@@ -171,6 +171,7 @@ def test_each_stage_runs_on_the_nodes_of_its_own_function(notebook):
     _, [warning] = as_workflow(notebook, "got = {}\nfor x in xs:\n    a = fetch(x)\n    b = embed(a)\n    got[x] = b")
     assert (nodes_of_items(notebook, "each a"), nodes_of_items(notebook, "each b")) == (["store"] * 6, ["lab"] * 6)
     assert "fetch()" in warning
+    assert "stages run on their own nodes" in warning
 
 
 def test_a_placed_function_among_the_items_of_a_parallel_loop_keeps_its_resource(notebook):
@@ -250,6 +251,20 @@ def test_the_rest_of_an_argument_with_a_placed_call_uses_the_values_of_the_noteb
     assert (names["run"]["got"], names["left"]) == expected
     assert any("embed() needs" in call.args[0] for call in warn.call_args_list) is not is_step
     assert any(step.node == "lab" for step in names["run"].record.steps.values()) or not is_step
+
+
+def test_a_compiled_function_gets_a_warning_only_if_the_notebook_may_call_it(notebook):
+    notebook.run("import math\ncluster.register(math.cbrt, resources='gpu')")
+    try:
+        assert as_workflow(notebook, "got = [math.cbrt(x) for x in [8, 8]]") == ([2, 2], [])
+        assert nodes_of_items(notebook, "got") == ["lab", "lab"]
+        for cell in ("with lock:\n    got = math.cbrt(8)", "got = same(*[math.cbrt(8)])"):
+            got, [warning] = as_workflow(notebook, cell)
+
+            assert got == 2
+            assert "cbrt() needs the resource 'gpu'" in warning
+    finally:
+        notebook.run("cluster.unregister('cbrt')")
 
 
 def test_threads_get_a_warning(notebook):
