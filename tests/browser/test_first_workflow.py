@@ -62,7 +62,7 @@ def test_the_sweep_of_the_readme_has_a_heat_map_and_a_histogram(lab: Lab):
     view.get_by_role("tab", name="Latency").click()
     expect(tab).to_contain_text("p90")
     expect(tab).to_contain_text("Where the time went")
-    expect(tab).to_contain_text("without the wait for a busy one")
+    expect(tab).to_contain_text("without the wait for a busy slot")
     lab.screenshot("readme_latency", view)
 
 

@@ -477,7 +477,7 @@ function createShares({ bars, phases }) {
     ),
   );
   // Otherwise, its short queue would seem to contradict that of the caller.
-  const meaning = element("div", { class: "mpreg-legend" }, "time of the slots, without the wait for a busy one");
+  const meaning = element("div", { class: "mpreg-legend" }, "without the wait for a busy slot");
   const headings = latencyRow("mpreg-headings", element("div"), meaning, element("div"));
   return [
     createHeading("Where the time went", phases, PHASES),
