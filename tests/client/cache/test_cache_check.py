@@ -62,11 +62,13 @@ def cluster(shared):
 @pytest.fixture
 def calls(tmp_path, monkeypatch):
     monkeypatch.setenv("CHECKED_CALLS", str(tmp_path / "calls"))
+    seen = []
 
     def since_last_time():
-        found = sorted((tmp_path / "calls").read_text().split())
-        (tmp_path / "calls").write_text("")
-        return found
+        # To empty the file would outdate the steps that have appended to it.
+        found = (tmp_path / "calls").read_text().split()[len(seen) :]
+        seen.extend(found)
+        return sorted(found)
 
     return since_last_time
 
