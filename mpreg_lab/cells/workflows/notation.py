@@ -235,6 +235,7 @@ def parse(
     has_stages: bool = False,
     may_be_cached: bool = True,
     is_placed: Callable[[str], bool] | None = None,
+    needs_notebook: Callable[[str], bool] | None = None,
 ) -> Draft:
     """Parse the text of a cell without evaluating it.
 
@@ -244,7 +245,7 @@ def parse(
         earlier: The names in `namespace` that are from earlier workflow cells, so that no cluster finds them by name.
         unsendable: See `Rules`. Lines that use such a value run in the notebook.
         stays: Why all statements must run in the notebook. Empty: they need not.
-        defers_annotations, has_stages, may_be_cached, is_placed: See `Source`.
+        defers_annotations, has_stages, may_be_cached, is_placed, needs_notebook: See `Source`.
         seeded: See `Source`. None: no magic has observed them, so the history in `namespace` is the hint.
 
     Raises:
@@ -253,6 +254,7 @@ def parse(
     source = Source(text, namespace)
     source.defers_annotations, source.has_stages = defers_annotations, has_stages
     source.may_be_cached, source.is_placed = may_be_cached, is_placed
+    source.needs_notebook = needs_notebook
     if seeded is None and type(history := namespace.get("In")) is list:
         seeded = seeded_in(history, namespace)
     source.seeded = seeded or ()

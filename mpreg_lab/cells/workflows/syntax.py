@@ -71,6 +71,7 @@ class Source:
         seeded: The global generators that have a seed.
         may_be_cached: Whether its steps may use the cache. See `Reader`.
         is_placed: Returns whether the function of a name may call one that only some nodes may run.
+        needs_notebook: Returns whether the function of a name changes variables, of which a step would have copies.
     """
 
     def __init__(self, text: str, namespace: Mapping[str, object] = MappingProxyType({})) -> None:
@@ -82,6 +83,7 @@ class Source:
         self.may_be_cached = True
         self.seeded: tuple[str, ...] = ()
         self.is_placed: Callable[[str], bool] | None = None
+        self.needs_notebook: Callable[[str], bool] | None = None
         self.text = dedented(text)
         self.lines = re.split(r"\r\n?|\n", self.text)
 
@@ -682,8 +684,13 @@ class Line:
         if any(isinstance(part, ast.NamedExpr) for part in ast.walk(node)):
             return None
         outer = {id(name) for name in free_names(node) if name.id not in self._kinds}
-        placed = {each for each in called_in(node) if id(root_of(each)) in outer and is_placed(ast.unparse(each))}
+        called = [each for each in called_in(node) if id(root_of(each)) in outer]
+        placed = {each for each in called if is_placed(ast.unparse(each))}
         if not placed or (parts := parts_for_notebook(node, placed)) is None:
+            return None
+        in_parts = {inner for part in parts for inner in ast.walk(part)}
+        needs_notebook = self._source.needs_notebook
+        if needs_notebook and any(needs_notebook(ast.unparse(each)) for each in called if each not in in_parts):
             return None
         if isinstance(node, ast.Call) and not self._is_method(node) and not consumes_map(node):
             here: ast.expr = _function((), copied_tree(node.func))

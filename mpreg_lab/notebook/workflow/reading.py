@@ -8,12 +8,14 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from functools import cache, partial
 from importlib.machinery import ModuleSpec
+from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime, terminal
 from mpreg_lab.cells.workflows.notation import Draft, parse
 from mpreg_lab.cells.workflows.rewriting import import_ahead
 from mpreg_lab.cells.workflows.shared_tables import SharedTable
+from mpreg_lab.client.placement import Placements
 from mpreg_lab.earlier_cells import seeded_generators
 from mpreg_lab.errors import MpregError
 from mpreg_lab.notebook.clusters import AnyCluster, client_of, has_only_threads, running_cluster
@@ -28,7 +30,9 @@ from mpreg_lab.notebook.output.placed_calls import watching_placed_calls
 from mpreg_lab.stages.splitter import Splitter
 from mpreg_lab.support.remarks import Advice, Note, may_advise
 from mpreg_lab.types import StepName
+from mpreg_lab.values.inspection.bytecode import with_inner, written_by
 from mpreg_lab.values.inspection.imported_notebooks import is_imported_notebook
+from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.steps.attributes import look_up
 
 from .options import WorkflowOptions
@@ -126,6 +130,10 @@ def _translate(
     def is_placed(name: str) -> bool:
         return bool(placements.reached([look_up(name, namespace)]))
 
+    @cache
+    def needs_notebook(name: str) -> bool:
+        return _writes_variable(look_up(name, namespace), placements)
+
     draft = parse(
         cell.text,
         namespace,
@@ -138,8 +146,27 @@ def _translate(
         has_stages=True,
         may_be_cached=_may_be_cached(cell.options, cell.text),
         is_placed=is_placed if placements.places and not cell.options.threads else None,
+        needs_notebook=needs_notebook,
     )
     return draft, Splitter(draft, namespace, nodes_of(cluster, namespace))
+
+
+def _writes_variable(value: object, placements: Placements) -> bool:
+    """Whether a function, or one of its module that it names, visibly changes a variable. Placed ones do not count."""
+    functions = [value]
+    for function in functions:
+        if type(function) is not FunctionType or is_library(function.__module__) or placements.is_placed(function):
+            continue
+        variables = function.__globals__
+        written = written_by(function.__code__)
+        # `np.append` is no write, but a variable that does not exist yet can be assigned.
+        known = [variables[name] for name in written if name in variables]
+        if written and not (known and all(type(each) is ModuleType for each in known)):
+            return True
+        names = {name for code in with_inner(function.__code__) for name in code.co_names}
+        named = [variables.get(name) for name in names]
+        functions += [each for each in named if type(each) is FunctionType and each not in functions]
+    return False
 
 
 def _is_unsendable(options: WorkflowOptions, value: object, is_argument: bool) -> bool:

@@ -298,3 +298,23 @@ def test_a_placed_statement_is_a_hit_and_a_dry_run_knows_that(notebook):
     steps = notebook.shell.user_ns["cluster"].runs[-1].record.steps.values()
     assert (set(got), {step.status for step in steps}) == ({"lab!"}, {"cached"})
     assert not notebook.shell.user_ns["plan"].will_run
+
+
+def test_a_helper_in_an_argument_changes_the_variable_of_the_notebook_and_a_warning_names_the_function(notebook):
+    notebook.run("""
+        import operator
+        log = []
+        def note(value):
+            log.append(value)
+        def logged(value):
+            note(value)
+            return value
+        def harmless(value):
+            return operator.pop if value is None else value
+    """)
+
+    got, [warning] = as_workflow(notebook, "got = same(logged(predict(2)))")
+
+    assert (got, notebook.shell.user_ns["log"]) == ("notebook", ["notebook"])
+    assert "predict() needs the resource 'gpu'" in warning
+    assert as_workflow(notebook, "got = same(harmless(predict(2)))") == ("lab", [])
