@@ -47,15 +47,25 @@ def leads_to_server(descriptor: int) -> bool | None:
     if not is_stream or not peer:  # A pair of sockets has no address.
         return False
     if isinstance(peer, tuple):
-        return own[1] not in _listening_ports()
+        return own[1] not in dict(_listeners())
     return not _OF_SYSTEM.search(os.fsdecode(peer))
 
 
-def _listening_ports() -> Iterator[object]:
+def own_server(descriptor: int) -> int | None:
+    """Return the descriptor of the server in this process to which a socket is connected. None: it is elsewhere."""
+    with suppress(OSError), _borrowed(descriptor) as connection:
+        peer, own = connection.getpeername(), connection.getsockname()
+        if isinstance(peer, tuple) and peer[0] == own[0]:
+            return dict(_listeners()).get(peer[1])
+    return None
+
+
+def _listeners() -> Iterator[tuple[object, int]]:
+    """Yield the port and the descriptor of each server."""
     for descriptor in open_sockets().values():
         with suppress(OSError), _borrowed(descriptor) as server:
             if server.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and isinstance(server.getsockname(), tuple):
-                yield server.getsockname()[1]
+                yield server.getsockname()[1], descriptor
 
 
 @contextmanager

@@ -156,8 +156,11 @@ def _has_native_connection() -> bool:
         else:
             if of_python is None:
                 of_python = {*_descriptors_of_python()}
+            # The ZeroMQ of a kernel is connected to itself. A server of Python can be a tunnel to a database.
+            server = connections.own_server(descriptor)
+            is_native = descriptor not in of_python and (server is None or server in of_python)
             # Another thread may have closed its socket meanwhile.
-            found[inode] = descriptor not in of_python and connections.socket_inode(descriptor) == inode
+            found[inode] = is_native and connections.socket_inode(descriptor) == inode
     _are_native = found
     return any(found.values())
 
