@@ -6,8 +6,9 @@ import asyncio
 import os
 import re
 from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from itertools import count
 from types import MappingProxyType
 from typing import Protocol
 
@@ -21,7 +22,7 @@ from mpreg_lab.node.entry.client_runs import RunObserver
 from mpreg_lab.node.execution.module_copies import Differences
 from mpreg_lab.node.mpreg.mpreg_servers import MpregServers
 from mpreg_lab.node.node import Node
-from mpreg_lab.protocol.messages import FunctionInfo, Member
+from mpreg_lab.protocol.messages import Describe, Described, FunctionInfo, Member
 from mpreg_lab.system.environment import variables
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.base import Connection
@@ -295,12 +296,34 @@ class Launcher(Protocol):
         await asyncio.gather(self.network.settled(), *(handle.apply_faults(faults) for handle in self.alive))
 
     async def reunite(self, names: Collection[str]) -> None:
-        """Wait a few seconds at most until the nodes of this process reach these nodes, whose links were healed.
+        """Wait a few seconds at most until all nodes reach these nodes, whose links were healed.
 
         Nodes that have ended or are paused, and those behind a link that is still cut, are not waited for.
         """
-        for turn in range(int(_REUNITE_S / _REUNITE_CHECK_S)):
-            others = [handle.spec.name for handle in self.alive if handle.spec.name in names and not handle.paused]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_REUNITE_S):
+                await self._until_reached_from_here(names)
+                await self._until_known_elsewhere(names)
+
+    def _responding(self) -> list[NodeName]:
+        return [handle.spec.name for handle in self.alive if not handle.paused]
+
+    async def _until_known_elsewhere(self, names: Collection[str]) -> None:
+        """Wait for the nodes in other processes, which fetch results from each other. They learn it by gossip."""
+        here = {node.name: node for node in self.nodes_here}
+        for name in self._responding() if names else ():
+            entry = next((node for node in here.values() if node.peers.reaches(name)), None)
+            while entry is not None and name not in here and name in self._responding():
+                wanted = {each for each in self._responding() if each in names and self.network.is_open(name, each)}
+                with suppress(ConnectionError):
+                    reply = await entry.peers.ask(name, Describe(runtime.token_hex(8)))
+                    if not isinstance(reply, Described) or wanted <= {member.name for member in reply.members}:
+                        break
+                await asyncio.sleep(_REUNITE_CHECK_S)
+
+    async def _until_reached_from_here(self, names: Collection[str]) -> None:
+        for turn in count():
+            others = [name for name in self._responding() if name in names]
             apart = [
                 (node, other)
                 for node in self.nodes_here
