@@ -28,11 +28,13 @@ class Addresses:
     Attributes:
         url: The address of the last connection.
         gone: The latest nodes that have left the cluster, without their functions.
+        may_move: Whether to go on with another node.
     """
 
     def __init__(self, url: str, token: Secret | None, tls: TlsLike | None) -> None:
         self.url = url
         self.gone: dict[NodeName, Member] = {}
+        self.may_move = True
         self._first_url, self._token, self._tls = url, token, tls
         self._members: dict[NodeName, Member] = {}
         self._accepted_token = token
@@ -84,6 +86,8 @@ class Addresses:
         return await self._enter(self.url, _ANSWER_S)
 
     async def _connect_to_other(self) -> Connection | None:
+        if not self.may_move:
+            return None
         urls = [*(member.url for member in self._members.values() if member.url), self._first_url]
         for url in dict.fromkeys(url for url in urls if url != self.url):
             with suppress(ConnectError):
