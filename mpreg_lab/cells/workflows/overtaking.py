@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
@@ -35,7 +36,7 @@ class _Visit:
 
     Attributes:
         sent_s, known_s: When the first step was sent, and the end of the last one was known.
-        of_hits, first_hit_s: What its cached steps had done when they ran, and when the first was looked up.
+        first_hit_s: When the first of its cached steps was ready to be looked up.
     """
 
     how: set[Effect] = field(default_factory=set)
@@ -44,7 +45,6 @@ class _Visit:
     nodes: set[str | None] = field(default_factory=set)
     sent_s: float = math.inf
     known_s: float = -math.inf
-    of_hits: set[Effect] = field(default_factory=set)
     first_hit_s: float = math.inf
 
     def has_overtaken(self, earlier: _Visit) -> bool:
@@ -56,7 +56,7 @@ class _Visit:
             return True
         # A hit has found the file as it needs it, but the earlier line has changed it afterwards.
         has_changed = not all(POLICY[effect].can_share for effect in earlier.how)
-        return has_changed and self.first_hit_s < earlier.ended_s and bool(self.of_hits)
+        return has_changed and self.first_hit_s < earlier.ended_s
 
 
 def overtaking_warnings(
@@ -231,27 +231,37 @@ def _matches(path: str, pattern: str) -> bool:
 def _visits(uses: Uses, files: Mapping[str, Files], record: RunRecord) -> dict[str, dict[int, _Visit]]:
     """Return the visits of each file, by their groups."""
     visits: dict[str, dict[int, _Visit]] = {}
-    steps = {name: record.steps[StepName(name)] for name in files}
-    computed = {step.cache.key for step in steps.values() if step.cache and step.status is not StepStatus.CACHED}
     for name, of_step in files.items():
-        group, step = uses.groups.get(name, uses.groups.get(line_of(name))), steps[name]
-        is_hit = step.status is StepStatus.CACHED
-        if group is None or (is_hit and step.cache and step.cache.key in computed):  # It has waited for an equal step.
+        group = uses.groups.get(name, uses.groups.get(line_of(name)))
+        if group is None or (step := record.steps[StepName(name)]).status is StepStatus.CACHED:
             continue
         for path, how in of_step.items():
             visit = visits.setdefault(path, {}).setdefault(group, _Visit())
-            if is_hit:
-                visit.of_hits |= how
-                visit.first_hit_s = min(visit.first_hit_s, step.ready_s or 0.0)
-                continue
             visit.how |= how
             visit.started_s = min(visit.started_s, step.started_s or 0.0)
             visit.ended_s = max(visit.ended_s, step.ended_s or 0.0)
             visit.nodes.add(step.node)
             visit.sent_s = min(visit.sent_s, step.sent_s or step.started_s or 0.0)
             visit.known_s = max(visit.known_s, step.known_s or 0.0)
+    _add_hits(uses, visits, record)
     _add_searches(uses, visits)
     return visits
+
+
+def _add_hits(uses: Uses, visits: dict[str, dict[int, _Visit]], record: RunRecord) -> None:
+    """Add the cached steps that have checked one of these files."""
+    table = record.table
+    notes = dict(table.cache) if visits else {}
+    computed = {note.key for key, note in notes.items() if table.status[key] is not StepStatus.CACHED}
+    for key, note in notes.items():
+        name = table.names[key]
+        group = uses.groups.get(name, uses.groups.get(line_of(name)))
+        if group is None or note.key in computed:  # It has run, or has waited for an equal step.
+            continue
+        for path in map(os.path.abspath, (*note.read, *note.written)):
+            if path in visits:
+                visit = visits[path].setdefault(group, _Visit())
+                visit.first_hit_s = min(visit.first_hit_s, table.ready_s[key] or 0.0)
 
 
 def _add_searches(uses: Uses, visits: dict[str, dict[int, _Visit]]) -> None:

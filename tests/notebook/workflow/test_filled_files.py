@@ -1,7 +1,6 @@
 """Files that a cell fills by appending have the rows of plain Python, with hits where the file is complete."""
 
 import os
-import threading
 import time
 from pathlib import Path
 
@@ -233,30 +232,28 @@ def test_a_release_keeps_the_hits_of_scratch_files_and_of_texts_with_options(not
     assert statuses(notebook, text) == {"cached"}
 
 
-HIT_WAS_FOUND = threading.Event()
-SAVE = f"""
-import importlib
-def found():
-    return importlib.import_module({__name__!r}).HIT_WAS_FOUND
+SAVE = """
+import os, select
+reading, writing = os.pipe()
 def save(name, text):
     if text == "draft":
-        found().wait(60)
+        select.select([reading], [], [], 60)
     Path(name).write_text(text)
     return text
 def release(_):
-    found().set()
+    return os.write(writing, b"1")
 """
 
 
 @pytest.mark.parametrize(("name", "warns"), [("report", True), ("other", False)])
 def test_a_hit_whose_file_an_earlier_line_replaces_later_gets_a_warning(notebook, name, warns):
-    HIT_WAS_FOUND.clear()
     run(notebook, SAVE)
     final = "finals = [save(f'report{k}.txt', 'final') for k in range(1)]"
     statuses(notebook, final)
     drafts = f"drafts = [save(f'{name}{{k}}.txt', 'draft') for k in range(1)]"
 
     warnings = " ".join(said(notebook, f"{drafts}\n{final}\nreleased = release(finals)", "--cache"))
+    run(notebook, "os.close(reading)\nos.close(writing)")
 
     assert Path("report0.txt").read_text() == ("draft" if warns else "final")
     assert ("Add | after(drafts) to line 3" in warnings) == warns
