@@ -154,7 +154,10 @@ def difference(cell: dict[str, Any], expected: Outcome, got: Outcome) -> str:
             return "\n".join([f"value {number} is wrong (- plain Python, + cluster)", *shown])
     if got.error is not None:
         return "" if _has_words(cell["error_words"], said) else _error_text(got.error)
-    if cell["source"].startswith("%%mpreg_") and (named := {*_MISPLACED.findall(got.printed)}) != got.placed_here:
+    if (
+        cell.get("source", "").startswith("%%mpreg_")
+        and (named := {*_MISPLACED.findall(got.printed)}) != got.placed_here
+    ):
         return f"it has called {sorted(got.placed_here)} in the notebook, but warns of {sorted(named)}"
     if cell.get("compares_output") and (alarm := _ALARM.search(got.printed)):
         return f"it warns, although the translation follows all changes of these cells: {alarm[0]}"
