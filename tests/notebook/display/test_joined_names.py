@@ -1,20 +1,18 @@
 """Tables, charts and warnings name the lines that matter in a step of joined lines."""
 
-import threading
-
 from mpreg_lab.notebook.display.run_display import RunDisplay
 from mpreg_lab.testing.saved_views import read_view
 from mpreg_lab.view.drawing.latency_svg import latency_svg
 from mpreg_lab.view.reports.html import run_html
+from tests.notebook.display import meeting
 from tests.notebook.display.test_cell_views import cell  # noqa: F401
 from tests.notebook.display.test_readable_graphs import texts_of
 from tests.notebook.magics.test_magics import run, shell  # noqa: F401
 
-BOTH_STEPS = threading.Barrier(2)
 FILES = f"""
 import importlib, pathlib, scipy.io
 def meet(value):
-    importlib.import_module({__name__!r}).BOTH_STEPS.wait(60)
+    importlib.import_module({meeting.__name__!r}).BOTH_STEPS.wait(60)
     return value
 def store(path, n):
     scipy.io.netcdf_file(path, "w").close()
