@@ -9,7 +9,7 @@ SETUP = """
 %mpreg start a b c
 import time
 def work(n):
-    time.sleep(0.3)
+    time.sleep(1)  # The run must outlast the test on a slow machine.
     return n
 """
 RUN = "%%mpreg_workflow --detach -o run --jobs 3\ndone = [work(n) for n in range(900)]"
