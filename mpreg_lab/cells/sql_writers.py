@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from contextlib import suppress
 from types import FunctionType
 
 from mpreg_lab.libraries import conventions
@@ -20,12 +19,14 @@ def may_write_tables(*values: object, names: Iterable[str] = ()) -> bool:
     """Whether the code behind some values names a method such as `execute` or `to_sql`, or has SQL that writes.
 
     Args:
-        names: Those of further code.
+        names: The names that further code mentions.
     """
     parts = Parts(only_code)
     for position, each in enumerate(inner for value in values for inner in (*layers_of(value), owner_of(value))):
-        with suppress(Exception):  # It runs code of the user's classes. Sending the value reports that.
+        try:
             parts.add(str(position), each)
+        except Exception:  # noqa: BLE001  # It runs code of the user's classes. Unread code may write.
+            return True
     codes = [mentions(each.__code__) for each in parts.references if type(each) is FunctionType]
     if any(map(_runs_sql, {*names}.union(*(code.names for code in codes)))):
         return True
