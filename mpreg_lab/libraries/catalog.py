@@ -203,7 +203,7 @@ has_changing_client = _fact()
 is_native_client = _fact()
 """The packages that connect in native code, so that their requests are not seen."""
 is_loaded_by_others = _fact()
-"""Those of them that the kernel or large libraries import. Only their open connections show that they are in use."""
+"""Native clients that the kernel or large libraries import. Only their open connections show that they are in use."""
 is_client_library = name_patterns("lib(pq|mysqlclient|mariadb|i?odbc|clntsh|sybdb|db2|fbclient|hiredis|mongoc)")
 """The shared libraries through which any package can reach a database."""
 loads_drivers = _fact()

@@ -56,7 +56,7 @@ def load_test(
         cluster: A cluster, a client, or a server or client of the fixtures.
         work: A function, its name, a workflow, or a list of workflows that the requests take in turn.
         args: The arguments of the function, or a function that returns them for the number of a request, from 0.
-        kwargs: The same for keyword arguments.
+        kwargs: The keyword arguments of the function, or a function that returns them, as for `args`.
         callers: For each level, how many callers send a request as soon as they have the previous answer. Without
             callers and rate, they double from 1 to twice the slots of the cluster, and at least to 16.
         rate: For each level, how many requests are due each second, whether or not earlier ones are answered.

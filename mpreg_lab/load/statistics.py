@@ -315,9 +315,9 @@ class Measurement(msgspec.Struct, frozen=True):
     """A load test at one moment. Its size does not depend on the number of requests.
 
     Attributes:
-        name: That of the function or the workflow. May be empty.
+        name: The name of the function or the workflow. May be empty.
         ending: Why it has ended early, as a sentence. Empty: it has not.
-        levels: Those that have a request.
+        levels: The levels that have a request.
         current: The level in progress. None: the warm-up, or the end.
         graph: The record of a successful request.
         slowest: The slowest successful request.

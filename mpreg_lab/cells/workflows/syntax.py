@@ -250,7 +250,7 @@ It is called for `run["x"]`, because results of earlier runs are sent as referen
 INNER_STEP = "__inner_step__"
 """The name of a function that evaluates expressions in arguments that use results. See `notation._InnerStep`."""
 PLACED_STEP = "__placed_step__"
-"""The same for an expression that calls a placed function, and uses no result. See `placed_arguments`."""
+"""The name of a function that makes a step of an argument with a placed call. See `placed_arguments`."""
 PART = "__part__"
 """The name of a function that returns a reference to a part of a result, or evaluates this part in a step."""
 KNOWN = "__known__"

@@ -311,7 +311,7 @@ class SavedRun:
         def as_returned(run: SavedRun, name: str) -> Any:
             value = run._shown(name)
             is_kept = not isinstance(value, Unavailable) and not run._is_modified(name)
-            if is_kept and type(value) is list:  # That of a fan-out can have gaps.
+            if is_kept and type(value) is list:  # The list of a fan-out can have gaps.
                 is_kept = not any(isinstance(item, Unavailable) for item in value)
             return value if is_kept else NOT_KEPT
 

@@ -48,7 +48,7 @@ class GuestFunctions:
         self.clients: weakref.WeakSet[AsyncClient] = WeakSet[AsyncClient]()
         self.placed: dict[FunctionName, Registration] = {}
         self.resources: dict[str, Sequence[str]] = {}
-        """Those of each node, when the nodes were last listed."""
+        """The resources of each node, when the nodes were last listed."""
         self.placements = Placements(self.latest, lambda: self.resources, lambda name: name in self.placed)
         self._of_cluster: set[FunctionName] = set()
         """The names that both have, and for which the last step has called the function of the cluster."""

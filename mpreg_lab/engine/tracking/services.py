@@ -85,7 +85,7 @@ def reach_of(parts: Parts, uses: Iterable[Use] | None = None) -> Reach:
     """
     functions = [each for each in parts.references if type(each) is FunctionType]
     own = [mentions(each.__code__) for each in functions if not is_library(each.__globals__.get("__name__"))]
-    # Those of the user's modules that were not imported yet have no parts, and so count as unknown libraries.
+    # The user's modules that were not imported yet have no parts, and so count as unknown libraries.
     followed = {str(part.owner.get("__name__")).partition(".")[0] for part in parts.found if type(part.owner) is dict}
     imports = [each for code in own for each in code.imports]
     packages = parts.libraries | ({name.partition(".")[0] for level, name, _ in imports if not level} - followed)

@@ -39,7 +39,7 @@ class About(msgspec.Struct, frozen=True, tag="result 5"):
         found: About
         try:
             found = _DECODER.decode(text)
-        except msgspec.DecodeError:  # Likewise.
+        except msgspec.DecodeError:  # msgspec cannot read the file names for which `encoded` uses `json`.
             found = msgspec.convert(json.loads(bytes(text)), _DECODER.type)
         return found
 
