@@ -81,7 +81,6 @@ class Cause(Enum):
     LOCAL_VARIABLE = "{!r} cannot be sent"
     MAY_DRAW = "it may use a global random generator with a seed"
     HAS_STATE = "its calls may change {!r}"
-    LOST_ATTRIBUTE = "it reads the attribute {!r} of a table, which a copy does not have"
     LISTING = "{}"  # The text of `NoItems`, which stored results contain.
 
     # Users are not told these: nothing is lost, or another message says it.

@@ -36,8 +36,6 @@ def why_no_copy(result: Any, inputs: Iterable[object]) -> str:
     parts = list(_parts_in([result]))
     if not all(map(_can_be_made_again, {type(part): part for part in parts if _is_own(part)}.values())):
         return "a result cannot be sent from its node"
-    if any(map(attached_to, parts)):
-        return "a copy of a table would lack the attributes that were set on it"
     if _have_views_in_common(filter(is_array, parts)):
         return "the arrays of a result share their memory"
     # A model of a library is often reported with its score, and hardly ever looked up.
@@ -107,6 +105,8 @@ def _parts_in(values: Iterable[object]) -> Iterator[Any]:
             todo += _objects_among(value)
         elif _is_own(value):
             todo += [part for _, part in parts_of(value)]
+        else:
+            todo += attached_to(value).values()
 
 
 def _objects_among(items: Iterable[object]) -> list[object]:

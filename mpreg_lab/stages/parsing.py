@@ -25,7 +25,6 @@ from mpreg_lab.workflow.steps.names import normal_name
 
 from .review import find_notices, watched_lines
 from .splitter import Nodes, Splitter
-from .table_attributes import attribute_warnings
 
 _NODES = Nodes(cannot_receive=lambda _: False, places=lambda _: False, share_files=lambda: True)
 """No cluster is known yet. Like a fan-out, a loop lists its files where the text is parsed."""
@@ -50,7 +49,7 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
     splitter = Splitter(draft, variables, _NODES, needs_options=True) if any(_options_in_loops(draft)) else None
     if splitter is None:
         flow = draft.translation()[1].read_flow
-        messages = [*draft.doubts, *attribute_warnings(flow, variables), *table_warnings(flow, variables)]
+        messages = [*draft.doubts, *table_warnings(flow, variables)]
     else:
         messages = splitter.doubts
     for message in messages:

@@ -55,7 +55,6 @@ from .lifting import (
 )
 from .seeds import has_draws_beside, may_be_overtaken, seeded_in_notebook, waiting_for_draws
 from .split_cell import SplitCell
-from .table_attributes import attribute_warnings, lost_attribute
 
 IS_ENABLED = True
 """False: only loops with options get stages. The tests compare each split statement with the whole one."""
@@ -109,7 +108,6 @@ class Splitter:
         self.doubts = [doubt for doubt in draft.doubts if not doubt.startswith(divided)]
         """Those of the draft, except the reasons for which items that have stages would be one step."""
         self.doubts += [verdict.warning for verdict in verdicts if verdict.warning]
-        self.doubts += attribute_warnings(flow, namespace)
         self.doubts += table_warnings(flow, namespace)
 
     def reads(self, name: str) -> bool:
@@ -392,12 +390,10 @@ class Splitter:
 
 
 def _check_state(plan: StagePlan) -> None:
-    """Raise StaysWhole if calls that the notebook would make may depend on those before them, or on originals."""
+    """Raise StaysWhole if calls that the notebook would make may depend on those before them."""
     for name in sorted(shared_names(plan.loop.division.stages) & plan.variables.keys()):
         if has_state(plan.variables[name]):
             raise StaysWhole(Reason(Cause.HAS_STATE, name))
-    if attribute := lost_attribute(plan.loop.written, plan.variables):
-        raise StaysWhole(Reason(Cause.LOST_ATTRIBUTE, attribute))
 
 
 def _is_only_joined(argument: ast.expr, plans: list[StagePlan]) -> bool:

@@ -75,7 +75,6 @@ MAY_NAME = {
     "cells.reading.library_calls",  # A further positional argument of a NumPy function can be its `out`.
     "stages.seeds",  # It asks NumPy and pandas for their public names.
     "values.comparing.equal_tables",  # It calls the adapter of pandas.
-    "stages.table_attributes",  # It searches only if pandas is imported.
     "values.comparing.data_copies",  # It has the libraries whose objects keep their state in themselves.
     "values.comparing.pickles",  # It has the libraries whose pickles have their whole state.
     # They recognize the public classes and the global generators that decide how a loop is divided and checked.

@@ -177,6 +177,8 @@ class PandasEngine:
         if not groups:
             return method(function)
         labels = [group.name for group in groups]
+        for group in groups:
+            vars(group).pop("name", None)  # It travels as the label, whether the groups are joined or not.
         parts = parts_of_groups(groups, labels)
         results = self._loop(called, parts, grouped.obj, "group", labels.__getitem__, width=2)
         results.hide_fallbacks()
@@ -327,7 +329,7 @@ def _on_piece(function: Function, piece: Any, _label: Hashable) -> Any:
 
 @wrapper
 def _on_group(function: Function, group: Any, label: Hashable) -> Any:
-    object.__setattr__(group, "name", label)  # As pandas does. Pickles and copies leave it out.
+    object.__setattr__(group, "name", label)  # As pandas does.
     return function(group)
 
 

@@ -75,7 +75,7 @@ class ChangeCheck:
         parts: All that they reach.
         has_sets: Whether there is a set among that.
         own_functions: The user's functions among that.
-        attached: See `LastingFingerprints`, as for `memoized` and `cached_properties`.
+        memoized: See `LastingFingerprints`, as for `cached_properties`.
     """
 
     def __init__(
@@ -120,7 +120,6 @@ class ChangeCheck:
         self.own_functions = own_functions
         self.memoized = self._fingerprints.memoized
         self.cached_properties = self._fingerprints.cached_properties
-        self.attached = self._fingerprints.attached
         self.has_sets = self._fingerprints.has_sets
         self._process = ProcessMarks() if process else None
 

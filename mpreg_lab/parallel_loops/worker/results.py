@@ -14,7 +14,6 @@ from weakref import getweakrefcount
 from mpreg_lab.effects import Effects
 from mpreg_lab.values.comparing.array_views import Layout, Memory, may_be_view, view_like
 from mpreg_lab.values.comparing.object_parts import part_at
-from mpreg_lab.values.comparing.sharing import TABLE_NAMES, attached_to
 from mpreg_lab.values.comparing.snapshots import LEAVES
 from mpreg_lab.values.copies.handles import has_finalizer, is_resource_class
 from mpreg_lab.values.inspection.libraries import imported
@@ -108,16 +107,6 @@ class CannotReturnError(Exception):
     """A copy of a value would behave differently in the notebook."""
 
 
-class _Attach:
-    """Unpickling it gives a table an attribute that its own pickle leaves out, and returns None."""
-
-    def __init__(self, table: Any, name: str, value: Any) -> None:
-        self._arguments = table, name, value
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return object.__setattr__, self._arguments
-
-
 class Packer:
     """Pickles the values of a batch.
 
@@ -161,7 +150,6 @@ class Packer:
         kept: list[Any] = []  # The address of a temporary object could be used again.
         # The second list grows while it is pickled, which pickle only notices if it has several items.
         functions: list[Any] = [None, None]
-        tables: dict[int, Any] = {}
         kinds: set[type] = set()
         cached_objects = self.cached_objects
         bound = self.bound = {}
@@ -185,9 +173,6 @@ class Packer:
                     bound["cached object"] = cached_objects[id(part)][0]
                 if not allows_gradients and hasattr(kind, "grad_fn") and part.grad_fn is not None:
                     raise CannotReturnError("the gradients of a tensor do not flow between processes")
-                if kind.__name__ in TABLE_NAMES and id(part) not in tables:
-                    tables[id(part)] = part
-                    functions.extend(_Attach(part, *each) for each in attached_to(part).items())
                 return None
             kept.append(part)
             references.append(reference)

@@ -169,7 +169,7 @@ def run(work: FunctionType, plan: Plan, batch: Batch) -> BatchResult:
 
 
 def with_name(group: Any, name: Any) -> Any:
-    """Return a group of a table with the name that pandas gives it. Pickles leave that out."""
+    """Return a group of a table with the name that pandas gives it, which is a variable of its own."""
     object.__setattr__(group, "name", name)
     return group
 

@@ -7,13 +7,14 @@ import gc
 import sys
 import weakref
 from collections import Counter
-from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
+from collections.abc import Callable, Collection, Hashable, Iterator
 from contextlib import suppress
 from typing import Any
 
 from mpreg_lab.values.comparing.snapshots import LEAVES
 from mpreg_lab.values.copies.class_rules import Rules, package_of
 from mpreg_lab.values.copies.copying import Memo, are_constant, copy_item, copy_object, owns_parts, share
+from mpreg_lab.values.copies.reducers import added_attributes, with_attributes
 from mpreg_lab.values.copies.sizes import estimated_bytes
 
 _SMALL_BYTES = 1 << 16
@@ -25,6 +26,8 @@ _SAMPLED_CELLS = 1000
 _LEAST_CELL_SHARE = 0.25
 """If its objects are less of a table, copying its arrays into a pickle costs more memory than these take."""
 _OF_EACH_SERIES = frozenset(("_mgr", "_attrs", "_flags", "_name", "_is_copy", "_item_cache"))
+_OF_EACH_FRAME = frozenset(("_mgr", "_attrs", "_flags", "_is_copy", "_item_cache", "_cache", "_cacher"))
+_OF_ANY_SERIES = _OF_EACH_FRAME | _OF_EACH_SERIES
 
 
 def rules_for(kind: type) -> Rules | None:
@@ -35,18 +38,29 @@ def rules_for(kind: type) -> Rules | None:
     is_table = kind in (pandas.DataFrame, pandas.Series)
     is_constant = kind in (pandas.Timestamp, pandas.Timedelta, pandas.Period, type(pandas.NA), type(pandas.NaT))
     return Rules(
-        reduce=_reduce_text_dtype if kind is pandas.StringDtype else None,
+        reduce=_reduce_table if is_table else _reduce_text_dtype if kind is pandas.StringDtype else None,
         copy=_copy_frame if is_table else share if is_constant else None,
         contents=_contents,
         size=_size,
         is_flat=lambda _: is_table or kind in (pandas.Index, pandas.Timestamp),
         has_no_code=lambda value: is_table and _has_no_objects(value),
         is_container=hasattr(kind, "__len__"),
+        attributes=lambda value: attributes_set_on(value) if is_table else {},
         is_reliable=True,
         has_mutable_cells=lambda value: is_table and _has_mutable_cells(value),
         take_apart=_TakenApart if is_table else None,
         all_cells=lambda value: _all_cells(value) if is_table else None,
     )
+
+
+def attributes_set_on(table: Any) -> dict[str, Any]:
+    """Return what the program has set on a DataFrame or a Series, as in `table.unit = "mm"`."""
+    return added_attributes(table, _OF_ANY_SERIES if table.ndim == 1 else _OF_EACH_FRAME)
+
+
+def _reduce_table(table: Any) -> Any:
+    attributes = attributes_set_on(table)
+    return with_attributes(table.__reduce_ex__(5), attributes) if attributes else NotImplemented
 
 
 def _reduce_text_dtype(dtype: Any) -> Any:
@@ -184,6 +198,8 @@ def _blocks_or_columns(table: Any) -> Any:
 
 
 def _has_no_objects(table: Any) -> bool:
+    if not LEAVES.issuperset(map(type, attributes_set_on(table).values())):
+        return False
     # The dtypes of the blocks, because `table.dtypes` takes ten times as long.
     dtypes = [each.dtype for each in (*_blocks_or_columns(table), *table.axes)]
     return not table.attrs and all(dtype.kind != "O" or dtype.name != "object" for dtype in dtypes)
@@ -201,10 +217,11 @@ def _size(value: Any, of_items: Callable[[Collection[Any]], int]) -> int:
 
 def _contents(value: Any) -> tuple[Any, ...] | None:
     pandas, kind = sys.modules["pandas"], type(value)
-    if kind is pandas.DataFrame:
-        return value.columns, value.index, value.attrs, value.flags.allows_duplicate_labels, *_columns_of(value)
-    if kind is pandas.Series:
-        return value.name, value.index, value.attrs, value.flags.allows_duplicate_labels, _values(value)
+    if kind in (pandas.DataFrame, pandas.Series):
+        labels, data = (value.name, [_values(value)]) if kind is pandas.Series else (value.columns, _columns_of(value))
+        contents = labels, value.index, value.attrs, value.flags.allows_duplicate_labels, *data
+        attributes = attributes_set_on(value)
+        return (*contents, attributes) if attributes else contents  # Other tables keep the keys of earlier releases.
     if not issubclass(kind, pandas.api.extensions.ExtensionArray):
         return None
     arrays, dtype = pandas.arrays, value.dtype
@@ -256,8 +273,11 @@ def blocks_of(table: Any) -> list[Any]:
 
 
 def _copy_blocks(value: Any, memo: Memo) -> Any:
-    """Copy a DataFrame or Series. Return None if its labels or `attrs` contain objects that must be copied too."""
-    if not (are_constant(value.attrs.values()) and all(_has_constant_labels(a) for a in value.axes)):
+    """Copy a DataFrame or Series. Return None if its labels or attributes contain objects that must be copied too."""
+    attributes = attributes_set_on(value)
+    if not are_constant((*value.attrs.values(), *attributes.values())):
+        return None
+    if not all(_has_constant_labels(a) for a in value.axes):
         return None
     is_lazy = copies_on_write()
     blocks = []
@@ -271,6 +291,7 @@ def _copy_blocks(value: Any, memo: Memo) -> Any:
             blocks.append(block.make_block_same_class(copy_item(memo, block.values)))
     made = value.copy(deep=False)
     made._mgr.blocks = tuple(blocks)
+    vars(made).update(attributes)
     if not is_lazy:  # Then `frame.columns.values` is writable.
         made._mgr.axes = [axis.copy(deep=True) for axis in value._mgr.axes]
     return made
@@ -289,7 +310,7 @@ def _has_mutable_cells(table: Any) -> bool:
 
 def _all_cells(table: Any) -> list[Any] | None:
     pandas = sys.modules["pandas"]
-    if type(table) not in (pandas.DataFrame, pandas.Series) or table.attrs:
+    if type(table) not in (pandas.DataFrame, pandas.Series) or table.attrs or attributes_set_on(table):
         return None
     names = [name for axis in table.axes for name in axis.names] + ([table.name] if table.ndim == 1 else [])
     if not are_constant(names) or not all(map(_has_constant_labels, table.axes)):
@@ -417,12 +438,6 @@ def _references_in_dict() -> int:
 
 
 _IN_DICT = _references_in_dict()
-
-
-def names_set_on(tables: Iterable[Any]) -> set[str]:
-    """Return the attributes that users may have set on some tables. A lazy cache of pandas can be among them."""
-    names = {name for table in tables for name in list(vars(table)) if not hasattr(type(table), name)}
-    return names - _OF_EACH_SERIES
 
 
 def columns_of_objects(table: Any) -> list[Any]:

@@ -19,8 +19,10 @@ from mpreg_lab.values.copies.copying import (
     SubmittedMemo,
     copy_object,
 )
+from mpreg_lab.values.copies.reducers import added_attributes, with_attributes
 
 _LARGE = 1 << 18
+_OF_EACH_TABLE = frozenset(("_df", "_s"))
 _submitted: WeakValueDictionary[object, Any] = WeakValueDictionary()
 """The copies of large tables in arguments of waiting calls, by their content."""
 
@@ -35,20 +37,27 @@ def rules_for(kind: type) -> Rules | None:
         copy=_copy_polars if is_table else None,
         contents=_contents,
         size=(lambda value, _: int(value.estimated_size())) if hasattr(kind, "estimated_size") else None,
-        has_no_code=lambda _: True,
+        has_no_code=lambda value: not (is_table and _attributes(value)),
+        attributes=lambda value: _attributes(value) if is_table else {},
         is_container=hasattr(kind, "__len__"),
         is_reliable=True,
     )
 
 
+def _attributes(table: Any) -> dict[str, Any]:
+    return added_attributes(table, _OF_EACH_TABLE)
+
+
 def _reduce_polars(table: Any) -> Any:
     """Pickle a clone. Polars locks what it pickles, and deadlocks with another thread that reads it meanwhile."""
-    return table.clone().__reduce_ex__(5)
+    return with_attributes(table.clone().__reduce_ex__(5), _attributes(table))
 
 
 def _copy_polars(value: Any, memo: Memo) -> Any:
     """Steps can share the memory, which polars never modifies. The program can, if it is that of a NumPy array."""
     if sys.modules["polars"].Object in ([value.dtype] if hasattr(value, "dtype") else value.dtypes):
+        return copy_object(value, memo)
+    if _attributes(value):
         return copy_object(value, memo)
     if type(memo) is StepMemo:
         return value.clone()
@@ -63,6 +72,12 @@ def _copy_polars(value: Any, memo: Memo) -> Any:
 
 
 def _contents(value: Any) -> tuple[Any, ...] | None:
+    data = _data(value)
+    attributes = {} if data is None else _attributes(value)
+    return (data, attributes) if attributes else data
+
+
+def _data(value: Any) -> tuple[Any, ...] | None:
     polars, kind = sys.modules["polars"], type(value)
     if kind is polars.DataFrame:
         return value.height, *value.get_columns()

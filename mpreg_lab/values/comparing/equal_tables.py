@@ -43,6 +43,8 @@ def _is_plain_table(value: Any) -> bool:
     pandas = sys.modules.get("pandas")
     if pandas is None or type(value) not in (pandas.DataFrame, pandas.Series) or value.attrs:
         return False
+    if adapter("pandas").attributes_set_on(value):  # Its pickle lacks them.
+        return False
     arrays = [*adapter("pandas").blocks_of(value), *value.axes]
     # Other objects may be the user's, whose pickles run code.
     if any(each.dtype.kind == "O" and not isinstance(each.dtype, pandas.StringDtype) for each in arrays):

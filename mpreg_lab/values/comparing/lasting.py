@@ -36,7 +36,6 @@ from .fingerprint import (
 )
 from .hashing import digest_of
 from .http_clients import may_have_traffic, without_traffic
-from .sharing import TABLE_NAMES, attached_to
 from .snapshots import addresses_of
 
 _NONE = frozenset[str]()
@@ -55,12 +54,10 @@ class LastingFingerprints:
     Args:
         is_strict: Whether all private attributes of the user's own classes count. They may be a cache, or may not.
             Those of a library's models then count too, because some keep all of their fit there.
-            So do the attributes that were set on a table, which therefore differs from its copies.
         private: The result of `private_names` after a reading of an equal copy, which counts as the first reading.
 
     Attributes:
         has_sets: Whether a value so far had a set. A fingerprint does not have its order.
-        attached: If it is strict, the attributes of the tables so far that a copy does not have.
         memoized: The user's functions with `functools.cache` so far, by address. Their caches are left out.
         cached_properties: The values that were left out of the user's objects, by name and the address of the object.
     """
@@ -69,7 +66,6 @@ class LastingFingerprints:
         self._is_strict = is_strict
         self._of_copy = private or {}
         self.has_sets = False
-        self.attached: set[str] = set()
         self.memoized: dict[int, Any] = {}
         self.cached_properties: dict[str, dict[int, Any]] = {}
         self._private: dict[int, frozenset[str]] = {}
@@ -159,10 +155,7 @@ class _LastingReader(_Reader):
     def _contents_of(self, value: Any, kind: type) -> Iterable[Any]:
         if (lasting := rules_of(kind).lasting) is not None:
             return lasting(value)
-        contents = _contents(value, kind, with_lazy=True, state_of=self._fingerprints.state_of)
-        if kind.__name__ in TABLE_NAMES and self._fingerprints._is_strict and (attached := attached_to(value)):
-            return *contents, attached
-        return contents
+        return _contents(value, kind, with_lazy=True, state_of=self._fingerprints.state_of)
 
     def _reduced(self, items: list[Any], kind: type) -> list[Any] | None:
         if rules_of(kind).lasting is not None:
@@ -196,8 +189,6 @@ class _LastingReader(_Reader):
         self._fingerprints.has_sets |= issubclass(kind, (set, frozenset))
         if kind is functools._lru_cache_wrapper and not is_library(module_of(value)):
             self._fingerprints.memoized[id(value)] = value
-        if kind.__name__ in TABLE_NAMES and self._fingerprints._is_strict:
-            self._fingerprints.attached.update(attached_to(value))
         if kind is getattr(sys.modules.get("numpy"), "memmap", None) and value.mode in ("r", "r+", "w+"):
             # All processes share its file, which can be larger than the memory.
             return self._of((str(value.filename), value.shape))

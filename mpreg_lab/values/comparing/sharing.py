@@ -92,11 +92,9 @@ def cells_of(table: Any) -> list[Any] | None:
 
 
 def attached_to(table: Any) -> dict[str, Any]:
-    """Return what the user has attached to a table or a column, as in `table.name = "sales"`. Its copies lack that."""
+    """Return what the user has attached to a table or a column, as in `table.name = "sales"`. Pickle omits that."""
     kind = type(table)
-    if kind.__name__ not in TABLE_NAMES or package_of(kind) != "pandas":
-        return {}
-    return {name: value for name, value in vars(table).copy().items() if name[0] != "_" and not hasattr(kind, name)}
+    return rules_of(kind).attributes(table) if kind.__name__ in TABLE_NAMES else {}
 
 
 def figure_of(value: Any) -> Any:

@@ -46,6 +46,7 @@ class Rules:
         is_flat: Whether an object consists of a few buffers, and can certainly be pickled.
         has_no_code: Whether an object certainly holds no functions, classes or objects of the user.
         is_container: Whether its objects are arrays, tables or columns.
+        attributes: Returns what the program has set on a table. `reduce`, `copy` and `contents` include that.
         loses_attributes: Whether `__reduce_ex__` omits attributes that `reduce` keeps.
         is_reliable: Whether an object can be unpickled if it can be pickled.
         modifications: Returns a small value that changes when an object is modified, without reading its data.
@@ -64,6 +65,7 @@ class Rules:
     is_flat: Callable[[Any], bool] = _no
     has_no_code: Callable[[Any], bool] = _no
     is_container: bool = False
+    attributes: Callable[[Any], dict[str, Any]] = lambda _: {}
     loses_attributes: bool = False
     is_reliable: bool = False
     modifications: Callable[[Any], object] | None = None

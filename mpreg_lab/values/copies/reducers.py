@@ -14,7 +14,7 @@ import os
 import pickle
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from contextlib import suppress
 from contextvars import ContextVar
 from datetime import date, datetime, time, timedelta
@@ -31,7 +31,7 @@ from msgspec import Struct
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.values.inspection.compiled import may_be_compiled_function, name_of_compiled, name_without_module
 from mpreg_lab.values.inspection.dropped_attributes import is_unknown_to_base, may_drop_attributes
-from mpreg_lab.values.inspection.libraries import is_library, is_variable_of_module, own_variable
+from mpreg_lab.values.inspection.libraries import is_library, is_variable_of_module, module_of, own_variable
 from mpreg_lab.workflow.steps.notices import NoticeKind
 
 from .class_rules import derived, registration_of, rules_of
@@ -475,12 +475,35 @@ def dropped_attributes(value: Any, reduced: Any) -> dict[str, Any]:
 
 def _reduce_with_dropped(reducer: Reducer | None, value: Any) -> Any:
     reduced = value.__reduce_ex__(5) if reducer is None else reducer(value)
-    if isinstance(reduced, str) or not (dropped := dropped_attributes(value, reduced)):
+    return reduced if isinstance(reduced, str) else with_attributes(reduced, dropped_attributes(value, reduced))
+
+
+def with_attributes(reduced: tuple[Any, ...], dropped: dict[str, Any]) -> tuple[Any, ...]:
+    """Extend the result of `__reduce_ex__`, so that it also restores some attributes that it leaves out."""
+    if not dropped:
         return reduced
     make, args, state, items, pairs, set_own_state = (*reduced, None, None, None, None)[:6]
     lost = [name for name, item in dropped.items() if _cannot_be_pickled(item)]
     kept = {name: item for name, item in dropped.items() if name not in lost}
     return make, args, (state, set_own_state, kept, lost), items, pairs, set_with_dropped
+
+
+def added_attributes(value: Any, of_library: Set[str]) -> dict[str, Any]:
+    """Return what a program has set on an object of a library, as in `table.unit = "mm"`.
+
+    It can hide a method, as `table.info = "raw"` does. Other names of the class are those of caches.
+
+    Args:
+        of_library: The attributes that the library sets itself.
+    """
+    if vars(value).keys() <= of_library:
+        return {}
+    kind = type(value)
+    return {
+        name: item
+        for name, item in vars(value).copy().items()
+        if name not in of_library and (not hasattr(kind, name) or type(getattr_static(kind, name)) is FunctionType)
+    }
 
 
 def _cannot_be_pickled(value: Any) -> bool:
@@ -505,12 +528,18 @@ def set_with_dropped(value: Any, parts: tuple[Any, Any, dict[str, Any], list[str
         else:
             vars(value)[name] = item
     named, slots = attributes_of(value)
+    if is_library(module_of(type(value))):
+        remedy = ". Keep its value in a variable of its own"
+    else:
+        remedy = (
+            " and which its base class leaves out. Define __getstate__ and __setstate__, or create the object in the "
+            "function"
+        )
     for name in [name for name in lost if name not in named and name not in slots]:
         warn_of_step(
             NoticeKind.INCOMPLETE_COPY,
             (type(value).__qualname__, name),
-            f"the copy of a {type(value).__qualname__} lacks the attribute {name!r}, which cannot be pickled and which "
-            "its base class leaves out. Define __getstate__ and __setstate__, or create the object in the function",
+            f"the copy of a {type(value).__qualname__} lacks the attribute {name!r}, which cannot be pickled" + remedy,
             CopyWarning,
         )
 

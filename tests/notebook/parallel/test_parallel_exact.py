@@ -166,9 +166,6 @@ def mark(part):
 letters = "abcdefghijkl"
 """
 IN_ORDER = {
-    "the name of a table": "table.name = 'x'\nv = [(slow(1), getattr(table, 'name', 0)) for _ in 'ab']",
-    "the unit of a column": "c = table.iloc[0]\nc.unit = 'kg'\nv = [(slow(1), hasattr(c, 'unit')) for _ in 'ab']",
-    "the names of items": "table.name = 'x'\nv = [(slow(1), getattr(t, 'name', 0)) for t in (table[:1], table)]",
     "extend that reads its list": "out.extend(slow(len(out)) for _ in range(3))",
     "groupby": "for k, members in itertools.groupby('aabccc'):\n  out.append(slow(len(list(members))))",
     "a pruned walk": "os.makedirs('a/b/c')\nfor top, folders, _ in os.walk('a'):\n  folders[:] = []\n"
@@ -185,6 +182,9 @@ IN_ORDER = {
     "StopIteration": "for i in range(3):\n  out.append(slow(i))\n  next(iter(range(1 - i)))",
 }
 IN_PARALLEL = {
+    "the name of a table": "table.name = 'x'\nv = [(slow(1), getattr(table, 'name', 0)) for _ in 'ab']",
+    "the unit of a column": "c = table.iloc[0]\nc.unit = 'kg'\nv = [(slow(1), hasattr(c, 'unit')) for _ in 'ab']",
+    "the names of items": "table.name = 'x'\nv = [(slow(1), getattr(t, 'name', 0)) for t in (table[:1], table)]",
     "names of results": "for i in range(2):\n  t = table.copy()\n  t.name = slow(i)\n  out.append(t)\nv = out[0].name",
     "units of results": "for i in range(2):\n  c = table.iloc[0]\n  c.unit = slow(i)\n  out.append(c)\nv = out[0].unit",
     "a variable named eval": "for i in range(2):\n  eval = slow(i)\n  out.append(eval)",

@@ -207,13 +207,15 @@ def test_a_lost_change_gets_its_warning_although_the_notebook_makes_other_calls(
         "for n in months:\n    out = unit_of({}) | retry(1)",
     ],
 )
-def test_a_line_with_options_warns_of_an_attribute_that_its_copy_lacks(notebook, cell):
+def test_a_line_with_options_sees_the_attributes_of_a_table(notebook, cell):
     notebook.begin(SETUP + ASSEMBLING + "weights, bare = named([1]), pd.Series([1])")
 
-    for table, count in {"weights": 1, "bare": 0}.items():
-        run = run_cell(notebook, cell.format(table))
+    for table in "weights", "bare":
+        run = run_cell(notebook, cell.format(table), "--assign")
 
-        assert sum("'unit'" in notice.text for notice in run.notices) == count
+        expected = notebook.shell.ev(f"unit_of({table})")
+        assert run["out"] in (expected, [expected] * 3)
+        assert not run.notices
 
 
 @pytest.mark.parametrize("notebook", ["processes"], indirect=True)

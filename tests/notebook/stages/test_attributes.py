@@ -1,10 +1,8 @@
 """Attributes that a program sets on a table or a sparse matrix, as in `table.weight = 10`."""
 
-import pandas as pd
 import pytest
 
-from mpreg_lab import parse_workflow
-from tests.notebook.stages.cells import SETUP, compare, fan_outs, reasons
+from tests.notebook.stages.cells import SETUP, compare, fan_outs, run_cell
 from tests.notebook.stages.cells import notebook as notebook
 
 GAINS = """
@@ -64,7 +62,7 @@ def test_calls_in_an_argument_see_the_attributes_of_a_table(notebook, calls, exp
     run = compare(notebook, f"out = added([{calls}])", WEIGHTS)
 
     assert run["out"] == expected
-    assert "'weight'" in reasons(run)
+    assert fan_outs(run)
 
 
 @pytest.mark.parametrize("others", [10, 2000, 60_000])
@@ -75,7 +73,7 @@ def test_the_attribute_of_a_table_is_seen_behind_many_other_objects(notebook, ot
     run = compare(notebook, "out = added([of_last(n) for n in months])", f"{WEIGHTS}{data}\n{function}")
 
     assert run["out"] == 60
-    assert "'weight'" in reasons(run)
+    assert fan_outs(run)
 
 
 @pytest.mark.parametrize(
@@ -92,7 +90,7 @@ def test_the_attribute_of_a_table_is_seen_inside_another_table(notebook, holder,
     run = compare(notebook, "out = added([of_inner(n) for n in months])", f"{WEIGHTS}_holder = {holder}\n{function}")
 
     assert run["out"] == 60
-    assert "'weight'" in reasons(run)
+    assert fan_outs(run)
 
 
 @pytest.mark.parametrize(
@@ -131,7 +129,7 @@ def test_calls_in_an_argument_see_less_usual_attributes(notebook, setup, value):
     run = compare(notebook, "out = added([scaled(_data, n) for n in months])", f"{WEIGHTS}{setup}\n{function}")
 
     assert run["out"] == 60
-    assert "attribute" in reasons(run)
+    assert fan_outs(run)
 
 
 def test_the_attribute_of_a_table_is_seen_by_a_helper_in_a_module(notebook, tmp_path):
@@ -144,7 +142,7 @@ def test_the_attribute_of_a_table_is_seen_by_a_helper_in_a_module(notebook, tmp_
     run = compare(notebook, "out = added([weighing.scaled(table, n) for n in months])", WEIGHTS + imports)
 
     assert run["out"] == 60
-    assert "'weight'" in reasons(run)
+    assert fan_outs(run)
 
 
 @pytest.mark.parametrize(
@@ -194,20 +192,45 @@ def test_the_items_of_a_parallel_loop_keep_an_attribute_that_a_call_has_set(note
 
 
 @pytest.mark.parametrize(
-    ("test", "warns"),
+    "cell",
     [
-        ("hasattr(data, 'x')", False),
-        ("getattr(data, 'x', None)", False),
-        ("hasattr(data, 'name')", True),
-        ("getattr(data, 'name', None)", True),
-        ("hasattr(data, 'NAME'.lower())", True),
+        "made = named(3)\nout = weighted(made, 2)",
+        "made = load(3)\nmade.weight = 10\nout = weighted(made, 2)",
+        "made = load(3)['sold']\nmade.weight = int(total(table)) + 7\nout = weighted(made, 2)",
+        "table.weight = 5\nout = weighted(table, 4)",
+        "made = [named(n) for n in months]\nout = weighted(made[2], 2)",
+        "made = named(3)\nmade['more'] = 1\nout = weighted(made, 2)",
     ],
 )
-def test_a_line_with_options_warns_only_of_an_attribute_that_it_may_test_for(test, warns, recwarn):
-    data = pd.DataFrame({"x": [1]})
-    data.name = "sales"
-    variables = {"data": data, "label": eval(f"lambda data: ({test}, data.x.name)", {"__name__": "__main__"})}
+def test_an_attribute_goes_from_line_to_line_and_to_the_notebook(notebook, cell):
+    named = "def named(n):\n    made = load(n)\n    made.weight = 10\n    return made"
 
-    parse_workflow("found = label(data) | retry(1)", variables)
+    compare(notebook, cell, WEIGHTS + named)
 
-    assert ("attribute 'name'" in "".join(str(each.message) for each in recwarn)) == warns
+    after = "print(out, [each.weight for each in (made if type(made) is list else [made])][-1])"
+    expected = "20 10\n"
+    if "made" not in cell:
+        after, expected = "print(out, table.weight)", "20 5\n"
+    assert notebook.run(after).printed == expected
+
+
+def test_a_cached_step_runs_again_for_another_attribute(notebook):
+    notebook.begin(SETUP + WEIGHTS)
+    found = []
+
+    for weight in 2, 3, 2:
+        notebook.run(f"table.weight = {weight}")
+        run = run_cell(notebook, "given = weighted(table, 7)\nread = in_global(7)", "--cache")
+        found.append((run["given"], run["read"], run.record.steps["given"].status))
+
+    assert found == [(14, 14, "done"), (21, 21, "done"), (14, 14, "cached")]
+
+
+def test_loops_and_futures_send_and_return_attributes(notebook):
+    passed = "def passed(data):\n    made = load(1)\n    made.weight = data.weight - 7\n    return made"
+    notebook.begin(SETUP + WEIGHTS + passed)
+
+    notebook.run("[mapped] = cluster.map(passed, [table])\nsubmitted = cluster.submit(passed, table).result()")
+    seen = notebook.run("print(mapped.weight, submitted.weight)")
+
+    assert seen.printed == "3 3\n"

@@ -209,14 +209,20 @@ def weighed(n):
 """
 
 
+@pytest.mark.parametrize("body", ["x = named(n)\n out += x.name", "x = weighed(n)\n out += x.grams"])
+def test_the_result_of_a_stage_keeps_the_attributes_of_a_table(notebook, body):
+    run = compare(notebook, f"out = 0\nfor n in months:\n {body}", COPIED)
+
+    assert run["out"] == 6
+    assert list(fan_outs(run).values()) == [3]
+
+
 @pytest.mark.parametrize(
     ("body", "reason"),
     [
         ("x = nearest(places)\n out += x in places", "existing object"),
         ("x = Grid(2)\n x.inner[0] = out + 1\n out = x.all[2]", "share their memory"),
         ("x = settings(n)\n out = x.rate + 0 * out\n del x", "cannot be sent"),
-        ("x = named(n)\n out = x.name + 0 * out", "lack the attributes"),
-        ("x = weighed(n)\n out = x.grams + 0 * out", "lack the attributes"),
     ],
 )
 def test_a_result_whose_copy_would_differ_is_computed_by_the_loop(notebook, body, reason):

@@ -49,7 +49,10 @@ class Applied(NamedTuple):
 
     def variables_for(self, item: Any) -> dict[str, Any]:
         """Return the variables of an iteration."""
-        return {"name": item.name, "group": item} if self.item == "group" else {self.item: item}
+        if self.item != "group":
+            return {self.item: item}
+        # Cached iterations have the name of a DataFrame only once in their keys. The shallow copy lacks it.
+        return {"name": item.name, "group": item.copy(deep=False) if "name" in vars(item) else item}
 
     def predicted(self, start: int, *, is_cached: bool) -> Iterator[Any]:
         """Yield the items that the function will probably receive, from a position on."""

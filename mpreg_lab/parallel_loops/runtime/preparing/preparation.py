@@ -156,9 +156,7 @@ class Prepared:
         self.library_settings = LibrarySettings(
             context.scope, origin.file, libraries, on_threads=context.on_threads, is_remote=is_remote
         )
-        if (
-            reason := self.library_settings.missing_for(libraries) or self.lost_among(self._check.attached)
-        ) is not None:
+        if (reason := self.library_settings.missing_for(libraries)) is not None:
             raise StaysError(reason)
 
     def _check_imports_in_contexts(self) -> None:
@@ -277,14 +275,6 @@ class Prepared:
         name = self._sets.ordered_use(values, list(filter(is_own_function, references)))
         text = f"uses the order of the set {name!r}, which differs in other processes"
         return Reason(0, text, variable=name) if name else None
-
-    def lost_among(self, attached: set[str]) -> Reason | None:
-        """Return why the work would miss one of these attributes of tables."""
-        for function in [self.function, *filter(is_own_function, self._check.parts.references)] if attached else ():
-            named = mentions(function.__code__)
-            for name in sorted(attached & {*named.names, *named.texts}):
-                return Reason(0, f"reads the attribute {name!r} of a table, which a copy does not have", Cause.SETTING)
-        return None
 
     def _own_functions(self) -> list[FunctionType]:
         parts = Parts(only_code).follow(self.function) if self.options.independent else self._check.parts

@@ -297,8 +297,6 @@ class Prefetcher:
         found = iteration.fingerprint_of(value)
         if iteration.fingerprints is not None and iteration.fingerprints.has_sets:
             self.reason = self.reason or prepared.ordered_set_in([(name, value)], found.references)
-        if iteration.fingerprints is not None and name not in self._variables.own_items:  # A group gets its name again.
-            self.reason = self.reason or prepared.lost_among(iteration.fingerprints.attached)
         self.reason = self.reason or prepared.library_settings.missing_for(found.libraries)
         iteration.size_bytes += found.size_bytes
         self.libraries |= found.libraries
