@@ -274,10 +274,7 @@ class AsyncClient:
         return call
 
     def _send_call(self, step: Step, *, is_trusted: bool) -> SentCall | None:
-        plan = validate(Workflow((step,)))
-        (arguments,), shared = argument_payloads(
-            plan.workflow.steps, None, partial(_unused_name, plan), self._may_share, are_pickled=True
-        )
+        (arguments,), shared = argument_payloads((step,), None, StepName, self._may_share, are_pickled=True)
         if shared:
             return None
         try:
@@ -288,7 +285,7 @@ class AsyncClient:
         if context.depends_on_libraries:
             self.check_assigned(context, (step,))
         cancel = partial(call_soon, self._session.loop, self._session.cancel)
-        call = SentCall(plan, arguments, context.settings if is_trusted else "", self._new_run, cancel)
+        call = SentCall(step, arguments, context.settings if is_trusted else "", self._new_run, cancel)
         contexts[call.id] = context
         call.on_end(partial(contexts.pop, call.id, None))
         self._session.send_call(call)
@@ -360,12 +357,12 @@ class AsyncClient:
             RoutingError: If no node has the function.
             Exception: The exception that the function raised.
         """
-        workflow = single_call(function, args, kwargs)
-        if self._session.sends_bytes and (call := self.call_now(workflow.steps[0], waits=True)) is not None:
+        step = Step(StepName(function), FunctionName(function), args, kwargs)
+        if self._session.sends_bytes and (call := self.call_now(step, waits=True)) is not None:
             await wait_async(call, call.on_end)
             if call.answer is not None:
                 return result_in_coroutine(call)
-        run = await self.begin(workflow, None, [], waits=True, listed=False)
+        run = await self.begin(Workflow((step,)), None, [], waits=True, listed=False)
         return await result_of_call(run)
 
     def options(self, **options: Any) -> AsyncCallOptions:
@@ -868,11 +865,6 @@ class AsyncCallOptions:
         step = Step(function, function, args, kwargs, **self._options)
         run = await self._client.begin(Workflow((step,)), None, [], waits=True, listed=False)
         return await result_of_call(run)
-
-
-def single_call(function: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Workflow:
-    """Return a workflow that consists of one call."""
-    return Workflow((Step(StepName(function), FunctionName(function), args, kwargs),))
 
 
 def result_in_coroutine(call: SingleCall) -> Any:

@@ -15,7 +15,8 @@ from mpreg_lab.support.deprecation import user_line
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.types import RunId
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.workflow.plan import Plan, shape_of
+from mpreg_lab.workflow.model import Step, Workflow
+from mpreg_lab.workflow.plan import Plan, plan_of, shape_of
 from mpreg_lab.workflow.record import RecordChanges, RunRecord
 
 from .runs.run import Run
@@ -30,37 +31,42 @@ class SentCall(SingleCall):
     Output, errors, progress and the loss of the connection are all left to `Run`.
 
     Args:
+        step: The call. It has no references.
         arguments: `(args, kwargs)`, already pickled.
         new_run: Returns a run with this id and this plan.
 
     Attributes:
-        submit: The message that starts it.
-        is_sent: Whether that message has left.
+        is_sent: Whether its Submit has left.
         result_bytes: The size of the result that `take` has found.
         run: None until `as_run` has been called.
     """
 
     def __init__(
         self,
-        plan: Plan,
+        step: Step,
         arguments: Payload,
         settings: str,
         new_run: Callable[[RunId, Plan], Run],
         cancel: Callable[[RunId], object],
     ) -> None:
-        (step,) = plan.workflow.steps
         super().__init__(RunId(runtime.token_hex(16)), step, cancel)
-        workflow = replace(plan.workflow, steps=(replace(step, args=(), kwargs={}),))
-        self.submit = Submit(
-            self.id, workflow, plan.needs, (arguments,), (shape_of(step),), keep=True, settings=settings, is_call=True
-        )
         self.is_sent = False
         self.result_bytes = 0
         self.run: Run | None = None
         self._changes: RecordChanges | None = None
-        self._plan = plan
+        self._arguments = arguments
+        self._settings = settings
         self._new_run = new_run
         self._user_line = user_line()
+
+    def submit(self) -> Submit:
+        """Return the message that starts it. It is not kept: the garbage collector would visit it for each call."""
+        step = self.step
+        workflow = Workflow((replace(step, args=(), kwargs={}),))
+        shapes = (shape_of(step),)
+        return Submit(
+            self.id, workflow, ((),), (self._arguments,), shapes, keep=True, settings=self._settings, is_call=True
+        )
 
     def take(self, message: Message) -> bool:
         """End the call if the first message about it has nothing but its result. Otherwise, return False."""
@@ -78,17 +84,20 @@ class SentCall(SingleCall):
         """Build the record that the entry node has sent with the result. None: `take` has not ended the call."""
         if self._changes is None:
             return None
-        record = self._plan.record()
+        record = self._plan().record()
         record.apply(self._changes)
         return record
 
     def as_run(self) -> Run:
         """Build the run that the call is from now on."""
         # In an empty context, because the current one is not that of the caller, and may belong to a step.
-        run = self.run = Context().run(self._new_run, self.id, self._plan)
+        run = self.run = Context().run(self._new_run, self.id, self._plan())
         run._user_line = self._user_line
         run.at_end(partial(self.end, _SEE_RUN))
         return run
+
+    def _plan(self) -> Plan:
+        return plan_of(Workflow((self.step,)), {self.step.name: 0}, ((),))
 
     def result(self) -> Any:
         if self.run is None or self.answer is not _SEE_RUN:

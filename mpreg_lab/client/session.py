@@ -326,7 +326,7 @@ class Session:
         _, contact = self._sent.get(call.id, (None, None))
         if contact is not None and contact is self._contact and not contact.peer.closed:
             with suppress(MpregError):  # The run reports it.
-                contact.peer.post(call.submit)
+                contact.peer.post(call.submit())
                 call.is_sent = True
                 return
         self._make_run_of(call.id)
@@ -355,7 +355,7 @@ class Session:
         """Treat a call as the run that it is to its node. Has no effect on other ids."""
         if run_id in self._sent:
             call, contact = self._sent[run_id]
-            active = self._add(call.as_run(), call.submit, (), contact)
+            active = self._add(call.as_run(), call.submit(), (), contact)
             active.unsent = not call.is_sent
             del self._sent[run_id]
 

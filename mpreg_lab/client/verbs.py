@@ -356,7 +356,7 @@ class Verbs(Executor, ABC):
         with CancelledByInterrupt(self.submitter.loop) as started:
             if (call := self.submitter.call_now(step, waits=True)) is not None:
                 started.append(call)
-                wait(call, call.ended, None)
+                wait(call, call.new_event(), None)
                 if call.answer is not None:
                     return call.result()
                 started.clear()

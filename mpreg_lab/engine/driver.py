@@ -17,6 +17,8 @@ from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 
 LIVE_S = 0.02
 """Seconds between reports of an active run: short enough for live views, long enough to batch short steps."""
+CALL_LIVE_S = 0.5
+"""The same for a single call. Its client has no view, and a report makes it build a run, which doubles the cost."""
 
 
 _UNLOCKED = nullcontext()
@@ -36,6 +38,7 @@ class Driver:
         lock: Held by the caller of each method, if there are several threads. The timers of the driver acquire it.
         on_loop: Calls a function on the event loop, if the driver is used on other threads too.
         live: Whether to call `publish` regularly, not only when the run ends.
+        is_call: Whether the run is a single call, which is published less often.
         loop: The event loop for timers. None: the running one.
     """
 
@@ -50,6 +53,7 @@ class Driver:
         lock: AbstractContextManager[None] = _UNLOCKED,
         on_loop: Callable[[Callable[[], object]], object] = lambda function: function(),
         live: bool = True,
+        is_call: bool = False,
         loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
         self.scheduler = scheduler
@@ -62,6 +66,7 @@ class Driver:
         self._lock = lock
         self._on_loop = on_loop
         self._live = live
+        self._live_s = CALL_LIVE_S if is_call else LIVE_S
         self._loop = loop or asyncio.get_running_loop()
         self._clock = loops.exact_clock(self._loop)
         self._origin_s = self._clock()
@@ -143,7 +148,7 @@ class Driver:
 
     def _report_later(self) -> None:
         if not self._over:
-            self._report = self._loop.call_later(LIVE_S, self._report_now)
+            self._report = self._loop.call_later(self._live_s, self._report_now)
 
     def _report_now(self) -> None:
         with self._lock:

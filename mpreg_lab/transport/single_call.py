@@ -28,7 +28,7 @@ class SingleCall:
         node: The node that executes it, as soon as it is known.
         sent: Whether the node received it in a message.
         lends_slot: Whether the function has released its slot while it waits for other steps.
-        ended: Set when there is an answer.
+        has_ended: Whether there is an answer.
         answer: See Answer.
     """
 
@@ -38,7 +38,7 @@ class SingleCall:
         self.node: NodeName | None = None
         self.sent = False
         self.lends_slot = False
-        self.ended = runtime.Event()
+        self.has_ended = False
         self.answer: Answer = None
         self._cancel = cancel
         self._callbacks: list[Callable[[], object]] = []
@@ -46,16 +46,22 @@ class SingleCall:
 
     def end(self, answer: Answer) -> None:
         """Set the answer. Can be called on any thread; further calls have no effect."""
-        if not self.ended.is_set():
+        if not self.has_ended:
             self.answer = answer
-            self.ended.set()
+            self.has_ended = True
             self._notify()
 
     def on_end(self, callback: Callable[[], object]) -> None:
         """Call a function when there is an answer, immediately if this is already the case. It must not block."""
         self._callbacks.append(callback)
-        if self.ended.is_set():
+        if self.has_ended:
             self._notify()
+
+    def new_event(self) -> runtime.Event:
+        """Return an event that is set at the end. Awaited calls need none, and it is a fifth of their objects."""
+        ended = runtime.Event()
+        self.on_end(ended.set)
+        return ended
 
     def cancel(self) -> None:
         self.end(RunCancelledError("the call was cancelled"))

@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -18,7 +19,7 @@ from tests.support.waiting import until
 @pytest.fixture
 def cluster(monkeypatch):
     # Otherwise, a busy machine reports the progress of a brief call, which makes a run of it.
-    monkeypatch.setattr(driver, "LIVE_S", 3600)
+    monkeypatch.setattr(driver, "CALL_LIVE_S", 3600)
     with LocalCluster(1, transport="ws") as cluster:
         yield cluster
 
@@ -53,6 +54,19 @@ def test_plain_calls_build_no_run_in_the_client_and_are_listed_by_the_cluster(cl
     assert made_runs == []
     assert len(cluster.other_runs) == 100
     assert cluster.other_runs[-1]["echo"] == 149
+
+
+def test_a_call_that_outlasts_the_reports_of_workflows_builds_no_run(cluster, url, made_runs):
+    def doze():
+        time.sleep(5 * driver.LIVE_S)
+        return "awake"
+
+    cluster.register(doze)
+
+    with Client(url) as client:
+        assert client.call("doze") == "awake"
+
+    assert made_runs == []
 
 
 def test_output_and_errors_arrive_as_for_a_run(cluster, url, capsys, made_runs):

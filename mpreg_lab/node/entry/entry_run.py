@@ -173,6 +173,7 @@ class EntryRun:
             lock=lock,
             on_loop=lock.send,
             live=not self.report.shared,
+            is_call=submit.is_call,
             loop=lock.loop,
         )
         permits.began_s = float(self._driver.began_s)

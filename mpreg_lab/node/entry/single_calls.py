@@ -60,7 +60,7 @@ class SingleCalls:
                 call.node = self._router.choose(step)
             except MpregError:
                 return False  # The call becomes a run, which reports the error.
-            if call.node is None or call.ended.is_set():
+            if call.node is None or call.has_ended:
                 return False
             self._calls[call.id] = call
             self._router.began(call.node, step)
