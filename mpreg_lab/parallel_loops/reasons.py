@@ -10,7 +10,7 @@ UNREADABLE = "cannot be examined"
 
 
 class Cause(Enum):
-    """The kinds of reason. `runtime/reporting/messages.py` has the remedy for each."""
+    """The kinds of reason. `runtime/reporting/messages.py` has the remedies."""
 
     VARIABLE = auto()
     # The text of the loop.

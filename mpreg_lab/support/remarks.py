@@ -12,6 +12,8 @@ from contextvars import ContextVar
 
 from .timed_output import is_in_nbval
 
+WORTH_ADVICE_S = 3.0
+"""Advice is only given if following it could save so much time."""
 _MOST_DOUBTS = 20
 
 doubts: list[str] | None = None

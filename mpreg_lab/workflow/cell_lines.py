@@ -20,7 +20,7 @@ LEFT_OUT = "<left out>"
 """The fallback of a stage with `on_error("skip")`. A gap in the list of results would move the later ones."""
 FOR_FILE = "may write a file"
 """Ends the reason of a wait for the writer of a file."""
-PROBABLY_BRIEF = "none of its calls is known to be slow. %%mpreg_parallel measures them"
+PROBABLY_BRIEF = "none of its calls is known to be slow"
 """A reason for a whole loop that its box leaves out. If the loop proves slow, the cell says so."""
 _STAGE_IN_MESSAGE = re.compile(r"(?<=step )'(each [^']+)'")
 _LONGEST_CODE = 80

@@ -82,10 +82,7 @@ class LoopLog:
         total: The number of all iterations. None: it is not known.
         done: The number of those that have had their turn, including the `cached` ones.
         here, on_nodes: The iterations in the notebook, and those that nodes have computed.
-        first_here: The first of `here`. It may have paid for imports or for compiling.
-        first_on_nodes_s: For the same reason, the duration of the first iteration of each node.
-        other_threads_s: The part of the processor time of `here` that other threads than the loop's have used.
-        squares: The sum of the squares of the durations in `on_nodes`.
+        first_on_nodes_s: The duration of the first iteration of each node.
         in_order_s: The time of the lines that the notebook has run for the iterations on nodes.
         start_s: The time until the nodes were ready.
         threads: How many iterations could run at once on threads of the notebook. 0: they ran in other processes.
@@ -104,10 +101,7 @@ class LoopLog:
     cached: int = 0
     here: Timings = field(default_factory=Timings)
     on_nodes: Timings = field(default_factory=Timings)
-    first_here: Timings = field(default_factory=Timings)
     first_on_nodes_s: dict[str, float] = field(default_factory=dict)
-    other_threads_s: float = 0.0
-    squares: float = 0.0
     in_order_s: float = 0.0
     start_s: float = 0.0
     threads: int = 0

@@ -37,8 +37,8 @@ for depth in tqdm(range(8)):
 """
 CACHED = "%%mpreg_parallel --cache\nfound = [score(depth) for depth in {}]"
 BRIEF = "%%mpreg_parallel\nsquares = []\nfor n in range(2500):\n    time.sleep(0.002)\n    squares.append(n * n)"
-NO_GAIN = "%%mpreg_parallel --always\nfor pause in (3, 0):\n    time.sleep(pause)"
-STATEMENTS = "%%mpreg_parallel\na = time.sleep(1.5)\nb = time.sleep(1.5)"
+NO_GAIN = "%%mpreg_parallel --always --rate 1\nfor pause in (0.1, 0.1, 0.1, 0.1):\n    time.sleep(pause)"
+STATEMENTS = "%%mpreg_parallel\na = time.sleep(1.6)\nb = time.sleep(1.6)"
 FAILING = "%%mpreg_parallel --always\nshares = []\nfor depth in (3, 2, 1, 0, 4):\n    shares.append(12 / score(depth))"
 WORKFLOW = """%%mpreg_workflow --cache
 fits = [cross_validate_with_a_long_name(depth) for depth in {}]
@@ -127,7 +127,7 @@ def test_a_parallel_cell_says_what_it_has_gained_and_shows_its_iterations(lab: L
 
     expect(lab.output(3)).to_contain_text("4 iterations (3 cached)")
     expect(lab.output(5).locator(".mpreg-head-mark .mpreg-outdated")).to_be_visible()
-    expect(lab.output(6).locator(".mpreg-advice")).to_contain_text("and mostly waited")
+    expect(lab.output(6).locator(".mpreg-advice")).to_contain_text("no loop of this cell")
     expect(lab.output(7)).to_contain_text("%mpreg debug")
     expect(lab.notebook.locator('[data-mime-type="application/vnd.jupyter.stderr"]')).to_have_count(1)
     saved = json.dumps(lab.save())

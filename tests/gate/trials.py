@@ -24,7 +24,7 @@ _UNSTEADY = {
     r" at 0x[0-9a-fA-F]+": "",
     r"\b[12]\d{9}\.\d+": "<time>",
     # Cells print these three if something is slow.
-    r"(?m)^line \d+ .*%%mpreg_parallel runs them in parallel\n": "",
+    r"(?m)^line \d+ (is one step, so its items|has slow calls that are no stages).*\n": "",
     r"(?m)^The arguments took .*\n(line \d+: .* ran here, .*\n(    .*\n)*)*": "",
     r"(?m)^line \d+: .* ran here, in the notebook.*\n(    .*\n)*": "",
     r"has run \d+ of its items": "has run some of its items",

@@ -6,10 +6,10 @@ from collections.abc import Collection
 
 from mpreg_lab import terminal
 from mpreg_lab.step_context import is_in_step
-from mpreg_lab.support.remarks import may_advise
+from mpreg_lab.support.remarks import WORTH_ADVICE_S, may_advise
 from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.view.summaries.lost_time import CellTimes, lost_time
-from mpreg_lab.view.summaries.slowness import SHORTEST_S, mostly_waited, why_not_faster
+from mpreg_lab.view.summaries.slowness import mostly_waited, why_not_faster
 from mpreg_lab.workflow.record import RunRecord
 
 from .progress import is_wanted
@@ -21,17 +21,14 @@ def advise_on_loss(record: RunRecord, times: CellTimes) -> bool:
     """Say so, once for each cause, if much of a workflow cell was our own work. Return whether it was."""
     if not is_wanted() or (found := lost_time(record, times)) is None:
         return False
-    if (found.kind, found.function) not in _said:
+    if (found.kind, found.function) not in _said and may_advise():
         _said.add((found.kind, found.function))
-        # No advice follows. Any that came while the cell ran did not know the cause, and must not hide it.
-        may_advise()
         terminal.advise(found.text)
     return True
 
 
 def advise(
     record: RunRecord,
-    packed_s: float = 0.0,
     *,
     may_use_threads: bool = False,
     kinds: Collection[str] = (),
@@ -44,9 +41,9 @@ def advise(
         kinds: The only causes to give. Empty: all.
         in_magic: Whether the user has written a magic, and needs its flags in place of Python's keywords.
     """
-    if record.now_s + packed_s < SHORTEST_S or is_in_step() or not is_wanted():
+    if record.now_s < WORTH_ADVICE_S or is_in_step() or not is_wanted():
         return
-    found = why_not_faster(record, usable_processors(), packed_s)
+    found = why_not_faster(record, usable_processors())
     if found is None and may_use_threads:
         found = mostly_waited(record)
     if found is None or (kinds and found.kind not in kinds):

@@ -330,7 +330,7 @@ class MapLoop:
             run.join(_CANCEL_S)
 
     def _advise(self, record: RunRecord) -> None:
-        advise(record, self._reader.packed_s, may_use_threads=self._may_use_threads(record.now_s))
+        advise(record, may_use_threads=self._may_use_threads(record.now_s))
 
     def _may_use_threads(self, elapsed_s: float) -> bool:
         if runtime.process_time() - self._processor_s > _BUSY_SHARE * elapsed_s:

@@ -11,7 +11,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any
 
-from mpreg_lab import runtime
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.calls.inputs import read_arguments, steady
 from mpreg_lab.client.calls.shared_inputs import Originals
@@ -35,7 +34,6 @@ class ItemReader:
 
     Attributes:
         unread: The arguments of the items that a buffer has not had room for. None: no more are read.
-        packed_s: The processor time that adding all items at once has taken.
     """
 
     def __init__(self, iterables: Iterables, buffered: int | None, adder: ItemAdder, pending: PendingItems) -> None:
@@ -51,7 +49,6 @@ class ItemReader:
         """Why no more calls could be added. It is raised after the results before it."""
         self._finalizer: weakref.finalize[..., object] | None = None
         self.unread: Iterator[tuple[Any, ...]] | None = None
-        self.packed_s = 0.0
 
     def start(self) -> None:
         """Add all calls, or as many as the buffer has room for."""
@@ -123,10 +120,8 @@ class ItemReader:
             self._fill_buffer()
 
     def _add_all(self, calls: FlatArguments | TableBlocks) -> None:
-        before_s = runtime.process_time()
         self._adder.fan_out.expect(len(calls), self._adder.call.settings.n_jobs)
         self._adder.add(calls)
-        self.packed_s = runtime.process_time() - before_s
         self.close()
 
     def _fill_buffer(self) -> None:

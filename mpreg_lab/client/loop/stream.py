@@ -171,5 +171,6 @@ class Stream(MapLoop):
                 self._while_waiting()
 
     def _advise(self, record: RunRecord) -> None:
-        # The other remedies rewrite a function that the user has not written. The cell itself explains slow threads.
+        if self._adder.call.settings.n_jobs is not None:  # The cell has the flag that the advice would name.
+            return
         advise(record, may_use_threads=self._may_use_threads(record.now_s), kinds=("waiting",), in_magic=True)

@@ -414,15 +414,13 @@ class CellNames:
         name = found[1]
         remedy = self._remedy(name, source)
         if _is_imported(source.cell.outcome.values.get(name)):
-            remedy = "move its import to an ordinary cell, add --assign to %%mpreg_workflow, or use %%mpreg_parallel"
+            remedy = "move its import to an ordinary cell, or add --assign to %%mpreg_workflow"
         terminal.say(f"{name!r} belongs to a workflow cell, and is not a variable. To use it, {remedy}")
 
     def _remedy(self, name: str, source: _Source) -> str:
         if source.cell.assigns:
             return "wait for the run with %mpreg wait"
         remedy = "add --assign to %%mpreg_workflow"
-        if source.run is None or name in source.cell.outcome.values:
-            remedy += ", or use %%mpreg_parallel instead, whose lines run in the notebook"
         if source.run is None:
             return remedy
         if variable := variable_of(source.run, self._variables):

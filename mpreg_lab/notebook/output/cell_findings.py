@@ -13,7 +13,7 @@ from mpreg_lab.cells.workflows.resuming import Rest, rest_of
 from mpreg_lab.cells.workflows.uses import Use, Uses
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import UnserialisableResultError
-from mpreg_lab.support.remarks import may_advise
+from mpreg_lab.support.remarks import WORTH_ADVICE_S, may_advise
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.inspection.libraries import module_of
@@ -22,7 +22,7 @@ from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.record import StepRecord, StepStatus
 from mpreg_lab.workflow.steps.names import line_of
 
-SLOW_LOOP_S = 2.0
+SLOW_LOOP_S = WORTH_ADVICE_S
 """A loop that is one step says so after this time."""
 _EVERY_S = 0.25
 _UNSENDABLE = UnserialisableResultError.__name__
@@ -61,13 +61,12 @@ def _is_unfinished(step: StepRecord) -> bool:
 
 
 def _slow_loop(line: int, caption: CellLine | None) -> str:
-    advice = "If they are independent, %%mpreg_parallel runs them in parallel"
     if caption is not None and caption.stages:
-        return f"line {line} has slow calls that are no stages, so these run one after another. {advice}"
+        return f"line {line} has slow calls that are no stages, so these run one after another"
     reason = f": {caption.why_whole}" if caption is not None and caption.why_whole else ""
     if reason.endswith(Cause.NO_KNOWN_WORK.value):  # By now, one is known to be slow.
         reason = ""
-    return f"line {line} is one step, so its items run one after another{reason}. {advice}"
+    return f"line {line} is one step, so its items run one after another{reason}"
 
 
 def _loops_with_the_work(uses: Uses) -> dict[int, int]:

@@ -104,13 +104,13 @@ def _report(
     seeded = () if options.seed is not None else seeded_generators(globals_)
     node = loop.node
     if loop.obstacle is not None:
-        yield _in_order(loop, loop.obstacle)
+        yield _in_order(loop, loop.obstacle, options)
         return
     if loop.kind == "method":
         accesses = AccessReader(namespace, namespace, []).of(function_in(node) or node)
         shared = sorted((accesses.changes | accesses.rebinds) & {*accesses.reads, *(n.id for n in free_names(node))})
         reason = Reason(0, f"changes {shared[0]!r}", variable=shared[0]) if shared else None
-        yield _in_order(loop, reason) if reason else f"{loop.title}: parallel, if this is a call of pandas"
+        yield _in_order(loop, reason, options) if reason else f"{loop.title}: parallel, if this is a call of pandas"
         return
     scope = (
         Scope.of_cell(namespace)
@@ -121,7 +121,7 @@ def _report(
     context = LoopContext(scope, seeded, {}, options.runs_here(globals_), has_own_items)
     division = divide(node.body, bound_by(node.target), context)
     reason = why_in_order(division)
-    yield f"{loop.title}: parallel" if reason is None else _in_order(loop, reason)
+    yield f"{loop.title}: parallel" if reason is None else _in_order(loop, reason, options)
     rows = logged_lines(node, division, filename) if loop.kind == "for" else []
     rows = [row for row in rows if row.parts or row.number > node.lineno]
     width = min(_WIDEST, max((len(row.code) for row in rows), default=0))
@@ -129,6 +129,7 @@ def _report(
         yield f"{row.number:>4}  {row.parts:<19} {row.code:<{width}}  {row.why and '# ' + row.why}".rstrip()
 
 
-def _in_order(loop: WrittenLoop, reason: Reason) -> str:
+def _in_order(loop: WrittenLoop, reason: Reason, options: CellOptions) -> str:
     subject = "it" if reason.line in (0, loop.node.lineno) else f"line {reason.line}"
-    return f"{loop.title}: in order, because {subject} {reason.text}. {messages.remedy_for(reason)}".rstrip()
+    remedy = messages.remedy_for(reason, options.flags)
+    return f"{loop.title}: in order, because {subject} {reason.text}. {remedy}".rstrip()

@@ -76,7 +76,7 @@ class CellGraph:
         self._number = next(_numbers)
         self._undo = ExitStack()
         if self._is_shown and not self._is_plain:
-            # In a mark, the advice on slow lines would blame the first statement for this time.
+            # In a mark, this time would count for the first statement.
             self._guard.draw(importlib.import_module, "mpreg_lab.notebook.widgets.run_view")
 
     def add_marks(self, cell: ast.Module) -> None:

@@ -201,8 +201,6 @@ class Transformers(ast.NodeTransformer):
         kept_output.install(shell, undo)  # After the last words of a cell.
 
     def _remove(self) -> None:
-        if self._report is not None:  # Its cell unloads the extension, so `_after_cell` is not called.
-            self._report.sampler.stop()
         if self in self._shell.ast_transformers:  # Another extension may have replaced the list.
             self._shell.ast_transformers.remove(self)
 
@@ -278,12 +276,10 @@ class Transformers(ast.NodeTransformer):
         if flags is not None:
             given = _flags_in(flags, self._shell)
             self._running = Cell(given.options, self._shell.user_ns, self._add_site)
-            if self._report is not None:  # That cell runs this one.
-                self._report.sampler.stop()
             _make_room_for_progress()
             if given.graph or given.out:
                 graph = self._new_graph(written, self._running, given)
-            self._report = Report(written, self._shell.user_ns, began_s)
+            self._report = Report(self._shell.user_ns, began_s)
             if self._running.options.seed is not None:
                 self._seed_until_end_of_cell(self._running.options.seed, cell)
             self._watch_placed_calls(given.options)

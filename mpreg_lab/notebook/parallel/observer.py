@@ -182,6 +182,8 @@ class Observer:
         """Return the reason of the slowest loop of a statement. Empty: none is slow and runs in order."""
         own = [loop for loop in loops if loop.statement == position]
         state = self._states[position]
+        if state.status is StepStatus.FAILED:  # Its box has the error.
+            return ""
         if not own and self._statements[position].is_loop and state.status is StepStatus.DONE:
             return _OTHER_FORM if (state.ended_s or 0.0) - (state.started_s or 0.0) >= SLOW_S else ""
         # A loop around a parallel one needs no reason.

@@ -474,9 +474,9 @@ export class GraphTab {
     this.updateEdges();
     const total = formatDuration(state.duration_s ?? state.now_s);
     const count = `${steps.length} ${this.run.scene.noun}${steps.length === 1 ? "" : "s"}`;
-    const text = steps.length
-      ? `Critical path: ${count} ran ${formatDuration(ran_s)} of ${total}`
-      : "No step has ended";
+    const ran = formatDuration(ran_s);
+    const times = ran === total ? ran : `${ran} of ${total}`;
+    const text = steps.length ? `Critical path: ${count} ran ${times}` : "No step has ended";
     this.criticalNote.hidden = !this.showsCriticalPath || !this.run.detail.critical;
     setText(this.criticalNote, text);
   }

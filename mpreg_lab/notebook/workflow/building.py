@@ -28,11 +28,11 @@ from mpreg_lab.notebook.output.cell_stages import cached_steps
 from mpreg_lab.stages.review import watched_lines
 from mpreg_lab.stages.skipped import SkippedStages
 from mpreg_lab.stages.split_cell import Built, Rests, SplitCell
-from mpreg_lab.support.remarks import may_advise
+from mpreg_lab.support.remarks import WORTH_ADVICE_S, may_advise
 from mpreg_lab.values.comparing.fingerprint import combined
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
-from mpreg_lab.view.formats.style import duration, line, listed
+from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.workflow.cache_options import every_step, with_cache
 from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.model import Ref, Workflow
@@ -42,7 +42,7 @@ from mpreg_lab.workflow.steps.masking import Mask
 from .options import with_jobs
 from .reading import ReadCell, WorkflowCell
 
-_SLOW_S = 0.5
+_SLOW_S = WORTH_ADVICE_S
 """If the arguments of a cell take longer than this, the calls in them are reported."""
 _READS_KEYS = re.compile(r"\b(environ|getenv|getpass)\b")
 
@@ -287,13 +287,17 @@ def say_what_ran_here(built: BuiltWorkflow, *, caches: bool) -> None:
         nested = [call for call in own if call in reported]
     if not nested or not may_advise():
         return
-    if is_slow:
-        notebook.say(f"The arguments took {duration(built.evaluation_s)} before the run, one after another:")
-    first = {call.function: call for call in reversed(nested)}
-    for call in reversed(first.values()):
-        advice = "".join(f"\n    {written}" for written in draft.advice(call, {**names, **built.read.earlier}))
-        ran = f"line {call.line}: {line(call.text)} ran here, in the notebook"
-        notebook.say(f"{ran}. To run it on the cluster, write:{advice}" if advice else ran)
+    by_function: dict[str, Nested] = {}
+    for call in nested:
+        by_function.setdefault(call.function, call)
+    first, *others = by_function.values()
+    calls = listed([line(call.text) for call in by_function.values()], 3)
+    ran = f"line {first.line}: {calls} ran here, in the notebook"
+    if others:  # Which of them is slow is not known.
+        notebook.say(f"{ran}. To run a call on the cluster, give it a line of its own")
+        return
+    advice = "".join(f"\n    {written}" for written in draft.advice(first, {**names, **built.read.earlier}))
+    notebook.say(f"{ran}. To run it on the cluster, write:{advice}" if advice else ran)
 
 
 def _is_of_library(value: object) -> bool:

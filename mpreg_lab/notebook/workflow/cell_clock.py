@@ -7,9 +7,9 @@ from collections.abc import Collection, Mapping
 from mpreg_lab import runtime
 from mpreg_lab.client.calls.advice import advise_on_loss
 from mpreg_lab.client.runs.run import Run
+from mpreg_lab.support.remarks import WORTH_ADVICE_S
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.view.summaries.lost_time import CellTimes
-from mpreg_lab.view.summaries.slowness import SHORTEST_S
 
 _LARGE_BYTES = 1_000_000
 
@@ -31,7 +31,7 @@ class CellClock:
         """Note that the run has started, given the variables that the cell reads and those of the notebook."""
         spent_s = runtime.thread_time() - self._read_s
         self._read_s += spent_s
-        if spent_s < SHORTEST_S / 10:
+        if spent_s < WORTH_ADVICE_S / 10:
             return
         size_bytes, name = max([(estimated_bytes(names.get(name)), name) for name in read], default=(0, ""))
         if size_bytes >= _LARGE_BYTES:  # Otherwise, the time went into the imports of a first cell.
@@ -43,7 +43,7 @@ class CellClock:
         record = run.record
         now = runtime.time()
         total_s = now - self._began_at
-        if total_s <= SHORTEST_S or record.began_at is None or record.duration_s is None:
+        if total_s <= WORTH_ADVICE_S or record.began_at is None or record.duration_s is None:
             return False
         since_end_s = max(0.0, now - record.began_at - record.duration_s)
         # Loading a result takes no longer than nodes have worked on it. Any rest went into showing the output.

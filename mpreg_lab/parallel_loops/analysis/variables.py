@@ -34,6 +34,7 @@ _NONE: frozenset[str] = frozenset()
 _WRAPS_ITEMS = ("zip", "enumerate", "sorted", "reversed", "list")
 _USE_AT_ONCE = (
     *("sum", "min", "max", "sorted", "sort", "any", "all", "join", "list", "tuple", "set", "frozenset", "Counter"),
+    "next",
     *("apply", "agg", "transform", "minimize", "minimize_scalar", "curve_fit", "quad", "brentq", "solve_ivp", "odeint"),
 )
 _STATE = {

@@ -33,6 +33,7 @@ from mpreg_lab.parallel_loops.runtime.reading.items import Sources, iterator_of,
 from mpreg_lab.parallel_loops.runtime.reporting import messages
 from mpreg_lab.parallel_loops.runtime.reporting.logbook import Logbook
 from mpreg_lab.parallel_loops.scope import Scope
+from mpreg_lab.support.remarks import WORTH_ADVICE_S
 
 from .options import CellOptions
 
@@ -217,7 +218,14 @@ class LoopExecution:
         if not nest.is_explained and (has_used_nodes or not (nest.has_used_nodes or nest.runs)):
             nest.is_explained = True
             self.told_reason = reason
-            messages.say_in_order(self._origin.line, reason, self._options.for_each_item)
+            messages.say_in_order(self._origin.line, reason, self._options, is_long=self._may_take_long())
+
+    def _may_take_long(self) -> bool:
+        left = self.planner.left
+        if left is None:
+            return True
+        elapsed_s = runtime.monotonic() - self._began_s
+        return elapsed_s + left * max(self.iteration_s, elapsed_s / (self.planner.done + 1)) >= WORTH_ADVICE_S
 
     # --- running ---
 

@@ -53,6 +53,11 @@ class CellOptions(NamedTuple):
         return [f"--{name}" for name in ("jobs", "threads", "independent", "always") if getattr(self, name)]
 
     @property
+    def flags(self) -> list[str]:
+        """Those of both kinds."""
+        return self.for_each_item + self.for_whole_loop
+
+    @property
     def overrides_seeds(self) -> bool:
         """Whether the work gets the numbers of `--seed`, even from a generator that the user has seeded."""
         return self.seed is not None and not self.is_for_other_loop

@@ -102,7 +102,7 @@ def line_content(record: RunRecord, rows: Sequence[int], subject: str, *, is_min
 def why_whole(record: RunRecord, row: int) -> str:
     """Return the note on a loop whose items have no steps. Empty for other lines."""
     caption = caption_at(record, row)
-    if caption is None or caption.why_whole in ("", PROBABLY_BRIEF):
+    if caption is None or not caption.why_whole or caption.why_whole.startswith(PROBABLY_BRIEF):
         return ""
     return f"{'in order' if record.table.node[row] == 'notebook' else 'one step'}: {caption.why_whole}"
 

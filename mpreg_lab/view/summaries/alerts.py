@@ -29,15 +29,13 @@ def alerts(record: RunRecord) -> list[Alert]:
     """Return whether the cell of a run is outdated, and whether its results may differ from plain Python's."""
     why = record.outdated or _why_mixed(record)
     outdated = [Alert(f"Outdated: {line(why, 200)}", "Run this cell again")] if why else []
-    if not why and (text := note_on_reused_inputs(record)):
-        outdated = [Alert("Inputs were reused: after correcting a file, run the cell again", text)]
     return outdated + doubt_alerts(doubts_of(record))
 
 
 def note_on_reused_inputs(record: RunRecord) -> str:
     """Name the reused results on which a rerun has failed. Empty: there are none, or a change of them is known.
 
-    Without the cache, a rerun only guesses the files of a step, and so can miss that the user has corrected one.
+    A rerun has the steps as they were written then. Without the cache, it can also miss that a file was corrected.
     """
     if record.status is not RunStatus.FAILED or not record.earlier_s or _why_mixed(record):
         return ""
@@ -51,7 +49,9 @@ def note_on_reused_inputs(record: RunRecord) -> str:
     if not unchecked:
         return ""
     steps = named_steps(record, unchecked)
-    return f"the rerun has reused {steps}. If you have corrected an input file, run the whole workflow again"
+    return (
+        f"the rerun has reused {steps}. After an edit of the workflow or of an input file, run the whole workflow again"
+    )
 
 
 def reuse_before(change: str) -> str:

@@ -9,13 +9,14 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from mpreg_lab.support.remarks import WORTH_ADVICE_S
 from mpreg_lab.view.formats.style import counted, line
 from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord, StepTable
 from mpreg_lab.workflow.steps.names import line_of
 
 from .gain import seconds
-from .slowness import SHORTEST_S, Slowness
+from .slowness import Slowness
 
 _LONGEST_GAP_S = 0.05
 """Scheduling an item takes 3 to 12 ms. After a longer gap, a node has waited for something else."""
@@ -46,19 +47,19 @@ class _Span(NamedTuple):
 
 
 def lost_time(record: RunRecord, times: CellTimes) -> Slowness | None:
-    """Return advice if the own work took over a third of a cell that has succeeded, and over a second."""
+    """Return a message if the own work took several seconds, and over a third of a cell that has succeeded."""
     cell = record.cell
     table = record.table
     if cell is None or record.status is not RunStatus.DONE or record.faults:
         return None
     spans = list(_spans(table, cell, counts_gaps=not (times.is_throttled or cell.jobs or table.earlier)))
     own_s = min(times.total_s, _own_elapsed_s(spans) + times.sending_s + times.loading_s)
-    if own_s <= max(SHORTEST_S, times.total_s / 3):
+    if own_s <= max(WORTH_ADVICE_S, times.total_s / 3):
         return None
     cause = _main_cause(record, cell, spans, times)
     text = (
         f"Copies, checks and scheduling took {seconds(own_s)} of this cell's {seconds(times.total_s)}, above all for "
-        f"{cause}. To run its lines in the notebook and still see the graph, use "
+        f"{cause}."
     )
     return Slowness("overhead", f"{cause} {cell.identities}", text)
 

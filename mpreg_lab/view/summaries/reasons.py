@@ -58,6 +58,8 @@ def reasons_without_time(record: RunRecord) -> str:
     counts = causes or inputs
     if all(note == ALWAYS_RUNS for note in table.cache.copy().values()):
         counts.clear()  # No step uses the cache, so all of them run.
+    if not record.count(StepStatus.CACHED) and all(kinds[text] is ReasonKind.NEW for text in counts):
+        counts.clear()  # It is the first run.
     ordered = [text for text, _ in counts.most_common()]
     if len(ordered) > _MOST_REASONS:
         # Many changed files must not hide one changed function.
@@ -154,7 +156,7 @@ def reason_on_box(record: RunRecord, rows: Sequence[int]) -> str:
         return ""
     notes = (table.cache.get(row) for row in rows if table.status[row] is not StepStatus.CACHED)
     reasons = [note.reasons[0] for note in notes if note and note.reasons and note != ALWAYS_RUNS]
-    if not record.count(StepStatus.CACHED):  # The header says once that the steps are new.
+    if not record.count(StepStatus.CACHED):  # In a first run, all steps are new.
         reasons = [reason for reason in reasons if reason.kind is not ReasonKind.NEW]
     texts = Counter(reason.text for reason in reasons)
     return texts.most_common(1)[0][0].replace("`", "") if texts else ""

@@ -1,25 +1,17 @@
-"""Why a run was not faster, from the times and sizes in its record."""
+"""Why a run was not faster, from the times in its record. A cause is only named if its remedy could save seconds."""
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from mpreg_lab.view.formats.style import duration
+from mpreg_lab.support.remarks import WORTH_ADVICE_S
 from mpreg_lab.workflow.record import MEASURED_S, RunRecord, RunStatus, StepTable
 
-from .slot_times import covered_s
-
-SHORTEST_S = 1.0
-"""A shorter run leaves too little to gain."""
 _PARALLEL = 1.5
 """From this average number of running steps, a run counts as parallel."""
 _WAITING_SHARE = 0.1
 """An item that computes for less than this share of its time counts as waiting."""
-_LEAST_BYTES = 10_000_000
-_MOST_ROWS = 20_000
-"""Larger runs only get the checks that need no loop over their steps."""
 
 
 class Slowness(NamedTuple):
@@ -40,40 +32,24 @@ class Slowness(NamedTuple):
 
 
 _REMEDIES = {
-    "waiting": ("the options threads=True, n_jobs=32", "%%mpreg_parallel --threads --jobs 32"),
-    "blocked": ("%%mpreg_workflow --threads --jobs 32",) * 2,
-    "overhead": ("%%mpreg_parallel --graph",) * 2,
+    "waiting": ("the options threads=True, n_jobs=32", "--threads --jobs 32"),
+    "overhead": ("", ""),
     "threads": ("cluster = LocalCluster(-1, processes=True)", "%mpreg start {processors} --processes"),
-    "data": (
-        "parallel_map(lambda path: summarize(read(path)), paths), or use threads: cluster = LocalCluster(2)",
-        "[read_and_summarize(path) for path in paths], or use threads: %mpreg start 2",
-    ),
 }
 """The end of the message for each kind, in Python and with magics."""
 
 
-def why_not_faster(record: RunRecord, processors: int, packed_s: float = 0.0) -> Slowness | None:
-    """Return the main cause, if all steps have ended and the record shows one.
-
-    Args:
-        packed_s: The processor time that the program took to copy and pack the arguments.
-    """
-    table, total_s = record.table, record.now_s + packed_s
-    if total_s < SHORTEST_S or len(table) < 2 or None in table.ended_s or record.status is RunStatus.FAILED:
+def why_not_faster(record: RunRecord, processors: int) -> Slowness | None:
+    """Return advice if all steps have ended, and have taken turns for one processor."""
+    table = record.table
+    if len(table) < 2 or None in table.ended_s or None in table.started_s or record.status is RunStatus.FAILED:
         return None
-    if len(table) > _MOST_ROWS and _has_several_processes(table):
-        return None
-    first_s = min(_known(table.started_s), default=None)
-    if first_s is None or None in table.started_s:
-        return None
-    span_s = max(_known(table.ended_s)) - first_s
+    span_s = max(_known(table.ended_s)) - min(_known(table.started_s))
     ran_s = sum(_known(table.ended_s)) - sum(_known(table.started_s))
-    is_parallel = span_s >= SHORTEST_S and ran_s >= _PARALLEL * span_s
-    if processors > 1 and is_parallel and (found := _took_turns(table, span_s, ran_s)):
-        return found
-    if len(table) > _MOST_ROWS:
+    if span_s < WORTH_ADVICE_S or ran_s < _PARALLEL * span_s:
         return None
-    return _moved_data(table, ran_s, packed_s)
+    saved_s = span_s - span_s / min(processors, ran_s / span_s)
+    return _took_turns(table, span_s, ran_s) if saved_s >= WORTH_ADVICE_S else None
 
 
 def mostly_waited(record: RunRecord) -> Slowness | None:
@@ -82,33 +58,29 @@ def mostly_waited(record: RunRecord) -> Slowness | None:
     # Async calls are not measured, and need no threads.
     cpu_s = {row: usage.cpu_s for row, usage in table.usage.items() if usage.cpu_s is not None}
     ran_s = sum(_ran_s(table, row) for row in cpu_s)
-    if record.now_s < SHORTEST_S or len(cpu_s) < 2 or sum(cpu_s.values()) >= _WAITING_SHARE * ran_s:
+    if len(cpu_s) < 2 or sum(cpu_s.values()) >= _WAITING_SHARE * ran_s:
         return None
-    if max(_ran_s(table, row) for row in cpu_s) > record.now_s / 2:
+    longest_s = max(_ran_s(table, row) for row in cpu_s)
+    if record.now_s - longest_s < max(WORTH_ADVICE_S, longest_s):
         return None  # The longest item would take as long on a thread.
     if ran_s / len(cpu_s) * len(table) < record.now_s / 2:
         return None  # The time went into something else than the items.
-    if record.cell is not None:
-        return _waited_for_slots(record, cpu_s)
+    if record.cell is not None and not _has_waited_for_slots(record, cpu_s):
+        return None
+    subject = "items of this loop" if record.cell is None else "steps of this cell"
     text = (
-        "The items of this loop mostly waited, and hardly used a processor. If they call a service and are "
+        f"The {subject} mostly waited, and hardly used a processor. If they call a service and are "
         "thread-safe, run more of them at once with "
     )
     return Slowness("waiting", table.functions[0], text)
 
 
-def _waited_for_slots(record: RunRecord, rows: Iterable[int]) -> Slowness | None:
+def _has_waited_for_slots(record: RunRecord, rows: Iterable[int]) -> bool:
     """Unlike the items of a loop, the steps of a cell can wait for each other, which no thread would shorten."""
     table = record.table
     first_s = min(_known(table.started_s), default=0.0)  # Before that, the nodes were starting.
     queued_s = max((table.started_s[row] or 0.0) - max(first_s, table.ready_s[row] or 0.0) for row in rows)
-    if record.status is not RunStatus.DONE or queued_s < max(SHORTEST_S, record.now_s / 3):
-        return None
-    text = (
-        "The steps of this cell mostly waited, and hardly used a processor. If they call a service and are "
-        "thread-safe, run more of them at once with "
-    )
-    return Slowness("blocked", "", text)
+    return record.status is RunStatus.DONE and queued_s >= max(WORTH_ADVICE_S, record.now_s / 3)
 
 
 def _known(times_s: Iterable[float | None]) -> Iterator[float]:
@@ -142,25 +114,3 @@ def _took_turns(table: StepTable, span_s: float, ran_s: float) -> Slowness | Non
         "the GIL on one processor. To use all processors: "
     )
     return Slowness("threads", function, text)
-
-
-def _moved_data(table: StepTable, ran_s: float, packed_s: float) -> Slowness | None:
-    """The program and the nodes were busy with large values for longer than the steps ran."""
-    sizes = {row: (usage.in_bytes or 0) + (usage.out_bytes or 0) for row, usage in table.usage.items()}
-    if (moved_bytes := sum(sizes.values())) < _LEAST_BYTES:
-        return None
-    held, ran = defaultdict(list), defaultdict(list)
-    columns = table.node, table.sent_s, table.started_s, table.ended_s, table.known_s
-    for node, sent_s, started_s, ended_s, known_s in zip(*columns, strict=True):
-        if sent_s is not None and started_s is not None and ended_s is not None:
-            held[node].append((sent_s, known_s or ended_s))
-            ran[node].append((started_s, ended_s))
-    # Before its first step, a node may have imported libraries.
-    moved_s = packed_s + sum(covered_s(held[node], min(ran[node])[0]) - covered_s(ran[node], 0.0) for node in ran)
-    if moved_s < max(SHORTEST_S, ran_s):
-        return None
-    text = (
-        f"Moving at least {moved_bytes / 1e6:,.0f} MB between processes took {duration(moved_s)}, "
-        f"and computing {duration(ran_s)}. Let one function load and reduce the data, as in "
-    )
-    return Slowness("data", table.functions[max(sizes, key=sizes.__getitem__)], text)

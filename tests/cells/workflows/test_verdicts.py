@@ -119,7 +119,7 @@ WHOLE = {
     "out = []\nfor x in lazy(1):\n out.append(f(x))": "a call makes its items. Put them into a list first",
     "random.seed(1)\n" + LIST + "out.append(drawn(x))": "",
     SUM + "out += x": "",
-    SUM + "out += np.linalg.det(np.eye(x))": "none of its calls is known to be slow. %%mpreg_parallel measures them",
+    SUM + "out += np.linalg.det(np.eye(x))": "none of its calls is known to be slow",
     SUM + "out = f(x, out)": "'out' depends on earlier lines or iterations",
     SUM + "out += noted(x)": "its iterations may change 'seen'",
     SUM + "out += counted(x)": "a function assigns 'count'",

@@ -82,7 +82,7 @@ def test_only_independent_items_are_advised_to_use_threads(notebook, cell):
     notebook.run("""
         from mpreg_lab.client.calls import advice
         from mpreg_lab.view.summaries.slowness import Slowness
-        advice.SHORTEST_S, advice.why_not_faster, advice.lost_time = 0, lambda *_: None, lambda *_: None
+        advice.WORTH_ADVICE_S, advice.why_not_faster, advice.lost_time = 0, lambda *_: None, lambda *_: None
         advice.mostly_waited = lambda record: Slowness("waiting", str(time.time()), "")
         from mpreg_lab.client.loop import mapping
         mapping._BUSY_SHARE = 99

@@ -17,6 +17,7 @@ import mpreg_lab
 from mpreg_lab import Client, LocalCluster, parallel_map, per_node, runtime
 from mpreg_lab.client.calls import advice
 from mpreg_lab.client.loop.settings import MOST_THREADS
+from mpreg_lab.view.summaries import slowness
 
 from .test_loop_settings import LOOPS, most_at_once, span
 
@@ -127,6 +128,8 @@ def test_a_loop_on_threads_can_run_another(processes):
 def test_a_loop_that_mostly_waits_is_told_about_threads(processes, monkeypatch, capsys):
     monkeypatch.setenv("MPREG_PROGRESS", "on")
     monkeypatch.setattr(advice, "_said", set())
+    for module in (advice, slowness):
+        monkeypatch.setattr(module, "WORTH_ADVICE_S", 0.5)
 
     def said(**options):
         parallel_map(time.sleep, [0.11] * 10, **options)
@@ -140,6 +143,8 @@ def test_a_loop_that_mostly_waits_is_told_about_threads(processes, monkeypatch, 
 def test_a_loop_whose_process_is_busy_is_not_told_about_threads(monkeypatch, capsys):
     monkeypatch.setenv("MPREG_PROGRESS", "on")
     monkeypatch.setattr(advice, "_said", set())
+    for module in (advice, slowness):
+        monkeypatch.setattr(module, "WORTH_ADVICE_S", 0.5)
     # How much of a processor a real thread gets depends on the load of the machine.
     monkeypatch.setattr(runtime, "process_time", time.monotonic)
 

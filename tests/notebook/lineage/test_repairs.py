@@ -122,10 +122,10 @@ def test_a_rerun_that_fails_on_a_file_with_a_hidden_path_names_what_it_has_reuse
 
     said = shops.plain(RERUN, fails=True)
 
-    assert said.count("If you have corrected an input file") == 1
+    assert said.count("an input file") == 1
     assert "the rerun has reused fetch(shop)" in said
-    assert "after correcting a file" in header(shops)[0]
-    with pytest.raises(ValueError, match="corrected an input file"):
+    assert header(shops) == []
+    with pytest.raises(ValueError, match="an input file"):
         shops.shell.user_ns["run"].rerun(from_failed=True).result()
 
 

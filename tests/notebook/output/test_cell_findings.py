@@ -305,7 +305,7 @@ def test_a_slow_loop_that_is_one_step_says_so_while_it_runs(notebook, monkeypatc
     # The loop only ends when the message has appeared.
     run(
         notebook,
-        "import sys\ndef wait(k):\n    while 'parallel' not in sys.stdout.getvalue():\n        time.sleep(0.01)",
+        "import sys\ndef wait(k):\n    while 'one step' not in sys.stdout.getvalue():\n        time.sleep(0.01)",
     )
 
     monkeypatch.setattr(cell_findings, "SLOW_LOOP_S", SLOW_LOOP_S)

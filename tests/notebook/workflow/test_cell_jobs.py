@@ -9,6 +9,7 @@ from mpreg_lab import Client
 from mpreg_lab.client.calls import advice
 from mpreg_lab.errors import MagicError
 from mpreg_lab.view.reports.state import headline
+from mpreg_lab.view.summaries import slowness
 from tests.notebook.magics.test_magics import run, shell  # noqa: F401
 from tests.support.waiting import until
 
@@ -122,13 +123,15 @@ def test_flags_that_cannot_hold_are_refused(shell, said):  # noqa: F811
 def test_a_slow_run_names_the_flags_once_if_they_would_help(said, monkeypatch):
     monkeypatch.setenv("MPREG_PROGRESS", "on")
     monkeypatch.setattr(advice, "_said", set())
+    for module in (advice, slowness):
+        monkeypatch.setattr(module, "WORTH_ADVICE_S", 1.0)
     said("%mpreg start 1 --slots 1")
     fan_out = "\nout = [nap(x, 0.3) | limit({}) for x in range(6)]"
 
     assert "--threads" not in said("%%mpreg\na = nap(1, 0.5)\nb = nap(a, 0.5)\nc = nap(b, 0.5)")
     assert "--threads" not in said("%%mpreg" + fan_out.format(1))
     assert "--threads" not in said("%%mpreg --jobs 1" + fan_out.format(20))
-    assert "%%mpreg_workflow --threads --jobs" in said("%%mpreg" + fan_out.format(20))
+    assert "with --threads --jobs" in said("%%mpreg" + fan_out.format(20))
     assert "--threads" not in said("%%mpreg" + fan_out.format(20))
 
 

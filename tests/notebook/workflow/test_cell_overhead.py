@@ -38,8 +38,8 @@ def test_a_cell_that_has_lost_says_so_once(cells, monkeypatch):
     monkeypatch.setenv("MPREG_PROGRESS", "on")
     monkeypatch.setattr(advice, "_said", set())
     monkeypatch.setattr(advice, "lost_time", in_no_time)
-    monkeypatch.setattr(cell_clock, "SHORTEST_S", 0)
-    monkeypatch.setattr(lost_time, "SHORTEST_S", 0)
+    monkeypatch.setattr(cell_clock, "WORTH_ADVICE_S", 0)
+    monkeypatch.setattr(lost_time, "WORTH_ADVICE_S", 0)
     cells.plain(SETUP)
 
     with capture_output() as captured:

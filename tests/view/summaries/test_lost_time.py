@@ -24,19 +24,19 @@ def two_lines(own_s, first_s=1):
     return record
 
 
-@pytest.mark.parametrize(("own_s", "total_s", "is_said"), [(1.1, 3.2, True), (1.1, 3.4, False), (0.9, 2, False)])
-def test_it_takes_a_second_and_a_third_of_the_cell(own_s, total_s, is_said):
+@pytest.mark.parametrize(("own_s", "total_s", "is_said"), [(3.1, 9.2, True), (3.1, 9.4, False), (2.9, 4, False)])
+def test_it_takes_several_seconds_and_a_third_of_the_cell(own_s, total_s, is_said):
     assert (lost_time(two_lines(own_s), CellTimes(total_s)) is not None) == is_said
 
 
-def test_the_advice_has_the_seconds_the_value_and_the_remedy():
+def test_the_message_has_the_seconds_and_the_value():
     text = lost_time(two_lines(2), CellTimes(5, sending_s=1, loading_s=0.5, sent="texts")).text
 
-    assert [part for part in ("3.5 s", "`rows`", "`texts`", "%%mpreg_parallel --graph") if part not in text] == []
+    assert [part for part in ("3.5 s", "`rows`", "`texts`") if part not in text] == []
 
 
 def test_checks_beside_a_running_function_count_in_part():
-    assert lost_time(two_lines(2, first_s=4), CellTimes(4)) is None
+    assert lost_time(two_lines(4, first_s=8), CellTimes(8)) is None
 
 
 def test_brief_gaps_between_items_count_unless_they_are_intended():

@@ -126,11 +126,6 @@ class Callees:
         known.calls += 1
         return known.calls > _MOST_CALLS and not self._options.asks_for_nodes
 
-    def rewritten(self) -> set[CodeType]:
-        """Return the code of the functions whose loops could have used nodes, as written and as rewritten."""
-        every = (*self._known.values(), *self._constructors.values())
-        return {code for known in every if known.rewritten is not None for code in (known.original, known.rewritten)}
-
     def forget_calls(self) -> None:
         """Let no function count as brief any more."""
         for known in (*self._known.values(), *self._constructors.values()):
@@ -143,7 +138,6 @@ class Callees:
         if is_own_function(function):
             # A large package could take seconds, but the text of a cell calls few functions.
             if self._budget.with_reserve_s <= 0 and not _is_called_by_cell():
-                self.refused[code] = "was called after too many other functions"
                 return known
             stopwatch = Stopwatch()
             known.rewritten = self._rewritten(code, constructs=constructs)

@@ -75,12 +75,10 @@ class Cell:
     Attributes:
         resting: The inner loops that have proved brief since the outermost loop began.
         nests: That of each loop that is running, the innermost last.
-        has_slow_loop: Whether one of its loops has used nodes, or has said why it does not.
-        is_explained: Whether one has said why it runs in order.
-        refused: Why the loops of some functions were left as they are, such as "is a generator".
-        stayed_s: The time of the other loops that have no reason to run in order, by their lines.
+        is_explained: Whether one of its loops has said why it runs in order.
+        loop_error: The last exception that has ended one.
         gain: The sums over the loops that have used nodes. None: there is none.
-        progresses, slowest_line: The last progress of each of these by its title, and the line of the slowest.
+        progresses: The last progress of each of these by its title.
         on_loop: Called when a loop begins, and with True when it has ended. None: the cell has no graph.
     """
 
@@ -95,14 +93,10 @@ class Cell:
         self.flag_effects = FlagEffects(options)
         self._has_own_loop = False
         self.nests: list[Nest] = []
-        self.has_slow_loop = False
         self.is_explained = False
-        self.refused = self.callees.refused
-        self.stayed_s: dict[int, float] = {}
+        self.loop_error: BaseException | None = None
         self.gain: Gain | None = None
         self.progresses: dict[str, LoopProgress] = {}
-        self.slowest_line = 0
-        self._slowest_s = 0.0
         self.on_loop: Callable[[WrittenLoop, LoopExecution, bool], None] | None = None
 
     def register(self, loop: WrittenLoop) -> int:
@@ -126,13 +120,12 @@ class Cell:
             self.resting.pop().brief_until_s = 0.0
         self.callees.forget_calls()
 
-    def count(self, log: LoopLog, line: int) -> None:
+    def count(self, log: LoopLog) -> None:
         """Note a loop that has used nodes, and has ended."""
         from mpreg_lab.view.summaries.gain import Gain  # Most cells have no such loop.
 
         self.gain = self.gain or Gain()
         self.gain.add(log)
-        self._slowest_s, self.slowest_line = max((self._slowest_s, self.slowest_line), (log.took_s or 0.0, line))
 
 
 class Site:
@@ -409,7 +402,6 @@ class Site:
         now_s = runtime.monotonic()
         self._cell.flag_effects.note(self._written, loop)
         self._cell.is_explained |= nest.is_explained
-        self._cell.has_slow_loop |= loop.has_used_nodes or nest.is_explained
         if not self._cell.nests:
             self._cell.look_again()
         self._has_stayed = not loop.has_used_nodes
@@ -419,14 +411,12 @@ class Site:
             self._rest_if_brief(now_s, loop)
         if error is not None:
             error.with_traceback(_as_in_python(error.__traceback__, self._written))
-        if not loop.has_used_nodes and loop.reason is None:
-            line = self._written.line
-            self._cell.stayed_s[line] = self._cell.stayed_s.get(line, 0.0) + now_s - self._began_s
+            self._cell.loop_error = error
         if loop.has_used_nodes:
             loop.logbook.close(error, loop.nodes.start_s)
             assert loop.progress is not None
             self._cell.progresses[loop.progress.name] = loop.progress
-            self._cell.count(loop.logbook.log, self._written.line)
+            self._cell.count(loop.logbook.log)
         if error is not None and (stop := _stop_behind(error)) is not None:
             error.__cause__ = None  # It becomes the context of its cause.
             raise stop.with_traceback(_as_in_python(stop.__traceback__, self._written)) from None

@@ -352,8 +352,8 @@ class Prefetcher:
         for forecast in self._forecasts:
             inputs.update(forecast.lookups(scope))
             scope.update(inputs)
-        for name in self._counters:
-            inputs[name] = scope[name]
+        # One that the body assigns before its use has no value yet in the first iteration.
+        inputs |= {name: scope[name] for name in self._counters if name in scope}
         for line, code in self._lines:
             states = self.draws.states(line.accesses.reads & self._variables.generators)
             iteration.ahead.append(RanAhead("", states))

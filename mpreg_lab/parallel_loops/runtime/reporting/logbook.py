@@ -11,7 +11,6 @@ import linecache
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError
 from itertools import islice
-from operator import mul
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
@@ -19,7 +18,7 @@ from mpreg_lab.parallel_loops.analysis.division import DividedLoop, LoopPart, li
 from mpreg_lab.parallel_loops.runtime.planning.meter import Stopwatch
 from mpreg_lab.support import remarks
 from mpreg_lab.view.formats.cells import cells_of
-from mpreg_lab.workflow.loop_log import Cells, LoggedBatch, LoggedIteration, LoggedLine, LoopLog, Timings
+from mpreg_lab.workflow.loop_log import Cells, LoggedBatch, LoggedIteration, LoggedLine, LoopLog
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
 from .outcomes import Outcomes, variables_in, variables_of_task
@@ -60,7 +59,6 @@ class Logbook:
         self.has_cached_requests = False
         self._next_to_send = 0
         self._stretch_from = 0
-        self._thread_began_s: float | None = None
         self._inner = 1
         """How many iterations an item of the loop stands for."""
         self._records: set[RunRecord] = set()
@@ -85,7 +83,6 @@ class Logbook:
     def begin_stretch(self) -> None:
         """Note that the cell runs the next items itself."""
         self._stretch_from = self.log.done
-        self._thread_began_s = runtime.thread_time()
 
     def watched(self, items: Iterable[Any]) -> Iterable[Any]:
         """Return items of a stretch, whose iterations are logged as the cell asks for the next one."""
@@ -111,20 +108,13 @@ class Logbook:
     def add_time_here(self, count: int, wall_s: float, processor_s: float) -> None:
         """Note the time of iterations that have run as plain Python."""
         here = self.log.here
-        if not here.count:
-            self.log.first_here = Timings(count, wall_s, processor_s)
         here.count += count
         here.wall_s += wall_s
         here.processor_s += processor_s
-        if self._thread_began_s is not None:
-            self.log.other_threads_s += max(0.0, processor_s - (runtime.thread_time() - self._thread_began_s))
-            self._thread_began_s = None
 
     def begin(self, variables: Mapping[str, Any]) -> None:
         """Note that the current iteration begins as plain Python."""
         log = self.log
-        if self._thread_began_s is None:
-            self._thread_began_s = runtime.thread_time()
         self._next_to_send = max(self._next_to_send, log.done + 1)
         if len(log.iterations) < MOST_ENTRIES or log.done in log.iterations:
             self._watch_outcomes()
@@ -165,7 +155,6 @@ class Logbook:
             self.is_detailed = False
             log.done = items_done * self._inner
             log.here.count *= self._inner
-            log.first_here.count *= self._inner
             log.iterations.clear()
         log.total = None if left is None else log.done + left
         self._next_to_send = log.done
@@ -196,15 +185,9 @@ class Logbook:
             log.cached += len(batch.numbers)
             return
         batch.times_s = times_s = result.times_s
-        processor_s = result.cpu_s
-        if (usage := table.usage.get(key)) is not None and usage.cpu_s is not None:
-            # This includes the threads of libraries, but also what the node has done around the work.
-            around_s = (table.ended_s[key] or 0.0) - (table.started_s[key] or 0.0) - result.work_s
-            processor_s = max(processor_s, usage.cpu_s - around_s)
         log.on_nodes.count += len(times_s)
         log.on_nodes.wall_s += sum(times_s)
-        log.on_nodes.processor_s += processor_s
-        log.squares += sum(map(mul, times_s, times_s))
+        log.on_nodes.processor_s += result.cpu_s
         if not log.first_on_nodes_s and not log.here.count:  # The notebook has only waited until now.
             log.start_s = batch.origin_s + (table.ended_s[key] or 0.0) - result.work_s - result.other_s
         log.first_on_nodes_s.setdefault(table.node[key] or "", times_s[0])

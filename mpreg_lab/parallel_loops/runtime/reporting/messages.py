@@ -1,103 +1,82 @@
 """What the magic says about a loop that runs in order. The page "Why is my loop not parallel?" has the same words.
 
-A message names the user's line, the reason and, where there is one, the remedy for its `Cause`.
+A message names the user's line and the reason. It only has a remedy that is known to remove that reason.
 """
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Sequence
 
 from mpreg_lab import terminal
-from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FILES, GENERATORS, OUTPUT, PROCESS
+from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FILES, GENERATORS
 from mpreg_lab.parallel_loops.analysis.rewriting import LineNumber
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
+from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.support import remarks
 from mpreg_lab.values.comparing.reached_variables import is_variable_name, shown_name
 
 HOW_TO_DEBUG = "To debug the iteration with its variables, run %mpreg debug in another cell"
-_SEED = (
-    "To get different numbers that are still reproducible, add --seed 0. Or create a random generator in each iteration"
-)
+_APPLIED = re.compile(r"'applied_function[^']*'")
+"""Our variable for the function of an `apply`, or a part of it."""
+_OWN_GENERATOR = "Create a random generator in each iteration"
+_PER_NODE = "load it in a function with @mpreg_lab.per_node"
 _REMEDIES = {
-    Cause.BREAK: (
-        "A parallel loop can only end early in an `if` that is directly in its body and tests the item or a counter"
-    ),
-    Cause.CLOSURE: "Define the function above the loop, and pass the values as arguments",
-    Cause.CONTINUE: "Select the items before the loop",
-    Cause.WHILE: "If the items are known, write a for loop over them",
-    Cause.AWAIT: "Use asyncio.gather, or mpreg_lab.parallel_map with an async function",
-    Cause.DEFINITION: "Move that line above the loop",
-    Cause.NAMESPACE: "Keep the values in a dict. Replace a magic or a shell command with a function call",
     Cause.SEED: "Add --always",
-    Cause.SETTING: "Pass the value as an argument",
-    Cause.SHOWN: "Assign the value of that line to a variable",
-    Cause.TARGET: "Use a plain name as the loop variable",
     Cause.ITEM: "Compute a new value instead, and store it in the last line of the loop",
-    Cause.GLOBAL: "Pass that variable as an argument",
-    Cause.ITEMS: "Make a list of the items before the loop",
-    Cause.BRIEF: "Vectorize the loop with NumPy or pandas, or loop over larger parts of the data",
     Cause.CHECK: "If the iterations are independent, add --independent",
-    Cause.COSTLY: (
-        "Keep the data in arrays or a table. If the loop does not change the data, add --independent to skip the check"
-    ),
-    Cause.MEMORY: "Keep the data in arrays, which all processes share, or pass each iteration only its part",
     Cause.RESULT: "Convert the result to plain data, such as a string or a list",
-    Cause.CLUSTER: "",
-    Cause.DEPENDENT: "",
-    Cause.LAPS: "Read the clock at the start and at the end of each iteration",
     Cause.FILES: "Give each iteration its own files",
 }
 _REMEDIES_FOR_STATE = {
     FIGURE: "Compute the data in one line, and draw it in another",
-    FILES: "Give each iteration its own file, or write the file in the last line of the loop",
-    OUTPUT: "Compute the value in one line, and show it in another",
-    PROCESS: "Compare names or values instead",
-    **dict.fromkeys(GENERATORS, _SEED),
+    FILES: _REMEDIES[Cause.FILES],
 }
 
 
-def remedy_for(reason: Reason) -> str:
-    """Return what to change. Empty: nothing helps."""
+def remedy_for(reason: Reason, flags: Sequence[str] = ()) -> str:
+    """Return one sentence that says what to change in a cell with these flags. Empty: nothing is known to help."""
+    remedies = _remedies(reason)
+    return next((remedy for remedy in remedies if not any(flag in remedy for flag in flags)), "")
+
+
+def _remedies(reason: Reason) -> list[str]:
+    if reason.cause is Cause.COSTLY:
+        return [f"If the loop does not change it, add --independent, or {_PER_NODE}", f"If it is a model, {_PER_NODE}"]
     if reason.cause is not Cause.VARIABLE:
-        return _REMEDIES[reason.cause]
+        return [_REMEDIES.get(reason.cause, "")]
+    if reason.variable in GENERATORS:
+        return ["To get other numbers that are also reproducible, add --seed 0", _OWN_GENERATOR]
     if reason.variable in _REMEDIES_FOR_STATE or not reason.variable:
-        return _REMEDIES_FOR_STATE.get(reason.variable, "")
+        return [_REMEDIES_FOR_STATE.get(reason.variable, "")]
     if reason.text.startswith("draws from"):
-        return "Draw the numbers in a line of their own, or make a generator in each iteration"
+        return [_OWN_GENERATOR]
     if reason.text.startswith("uses the order"):
-        return f"Convert the set to a list before the loop, for example with sorted({reason.variable})"
-    if reason.text.endswith("the nodes are outside of that"):
-        return "Call the library in a line of its own, or enter the context inside the slow function"
+        return [f"Convert the set to a list before the loop, for example with sorted({reason.variable})"]
     if "cannot be checked" in reason.text:
-        return _REMEDIES[Cause.CHECK]
+        return [_REMEDIES[Cause.CHECK]]
     if "cannot be" in reason.text:  # A new widget, file or iterator would not have the state of this one.
-        return (
-            f"If the loop only needs a value of {reason.variable!r}, read that value before the loop. "
-            "If it needs a connection, open one in the function that uses it"
-        )
+        return [f"Read the values of {reason.variable!r} before the loop, or open a connection where it is used"]
     if reason.text == f"changes {reason.variable!r}":  # The check has found that, and the text does not show it.
-        return "If that change does not affect the results, as when a tokenizer or a model is used, add --independent"
-    return f"If the iterations are independent, do the slow work in a line that does not use {reason.variable!r}"
+        return ["If that change does not affect the results, as when a tokenizer or a model is used, add --independent"]
+    return []
 
 
-def say_in_order(line: int, reason: Reason, flags: Sequence[str]) -> None:
+def say_in_order(line: int, reason: Reason, options: CellOptions, *, is_long: bool) -> None:
     """Say why a loop runs in order.
 
     Args:
-        flags: Those of the cell that do not hold in the notebook.
+        is_long: Whether it may take long enough to be worth a remedy.
     """
-    remedy = _remedy_at(line, reason)
-    if remedy == _SEED and "--seed" in flags:
-        remedy = "A loop in a function follows your own seed. Create a random generator in each iteration"
-    flags = [flag for flag in flags if flag != "--seed"]  # The notebook has a stream of its own.
+    flags = [flag for flag in options.for_each_item if flag != "--seed"]  # The notebook has a stream of its own.
     without = f", without {' and '.join(flags)}" if flags else ""
     text = f"line {line}: the loop runs in order{without}, because {cause_of(line, reason)}"
-    # A seed or a rate that does not hold is more than a matter of speed.
-    _say(text, remedy, is_advice=not flags)
+    # A rate that does not hold is more than a matter of speed.
+    _say(text, _remedy_at(line, reason, options) if is_long or flags else "", is_advice=not flags)
 
 
-def say_repeated(line: int, reason: Reason, item: str, has_begun: bool) -> None:
+def say_repeated(line: int, reason: Reason, options: CellOptions, item: str, has_begun: bool) -> None:
     """Say that a loop returns to the notebook."""
     repeated = "That iteration, and later ones that had begun, may run twice" if has_begun else ""
     rest = f"from {item} on, the loop"
@@ -107,7 +86,7 @@ def say_repeated(line: int, reason: Reason, item: str, has_begun: bool) -> None:
     _say(
         f"line {line}: {rest} runs in order, because {cause_of(line, reason)}",
         repeated,
-        _remedy_at(line, reason),
+        _remedy_at(line, reason, options),
     )
 
 
@@ -168,18 +147,19 @@ def warn(line: int, text: str) -> None:
     _warn(f"line {line}: {text}")
 
 
-def _remedy_at(line: int, reason: Reason) -> str:
+def _remedy_at(line: int, reason: Reason, options: CellOptions) -> str:
     """The user cannot edit the loop of a library, and the flags for each item do not reach it."""
     if not isinstance(line, LineNumber) or not line.library_call:
-        return remedy_for(reason)
+        return remedy_for(reason, options.flags)
     if reason.variable in GENERATORS:
-        return f"The loop is inside {line.library_call}(). Give the models a random_state"
+        return f"The loop is inside {line.library_call}(), so give the models a random_state"
     return f"The loop is inside {line.library_call}()"
 
 
 def cause_of(line: int, reason: Reason, loop: str = "it") -> str:
     """Return a reason with its subject: another line, or else the loop that begins in this one."""
-    return f"{loop if reason.line in (0, line) else f'line {reason.line}'} {reason.text}"
+    subject = loop if reason.line in (0, line) else f"line {reason.line}"
+    return f"{subject} {_APPLIED.sub('the applied function', reason.text)}"
 
 
 def _warn(*sentences: str) -> None:

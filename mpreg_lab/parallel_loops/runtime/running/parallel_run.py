@@ -602,7 +602,7 @@ class ParallelRun:
         if returned.irreversible:
             raise UnserialisableResultError(
                 f"line {self._line}: the loop {reason.text}. Nothing was repeated, because it has "
-                f"{returned.irreversible}. {messages.remedy_for(reason)}"
+                f"{returned.irreversible}. {messages.remedy_for(reason)}".rstrip()
             )
         self._go_back(reason, has_begun=True, are_later_valid=True)
 
@@ -633,7 +633,8 @@ class ParallelRun:
         first = first or next(iter(self.waiting), None)
         if first is not None and (has_begun or self._replayed) and not self.is_explained:
             self.is_explained = True
-            messages.say_repeated(self._line, reason, repr(Batch([first.variables], False)), has_begun)
+            item = repr(Batch([first.variables], False))
+            messages.say_repeated(self._line, reason, self._prepared.options, item, has_begun)
         self.reason = self.reason or reason
         for returned in () if are_later_valid else self._returned:
             if not returned.irreversible:
@@ -660,8 +661,7 @@ class ParallelRun:
             place = f"In the iteration with {Batch([variables], False)!r}"
             BaseException.__setattr__(error, "__notes__", [*others, place, offer])
         if len(self.waiting) > 1:
-            add_note(error, "The variables hold the results of the earlier iterations. Later iterations may have begun")
-            add_note(error, "If later iterations have written, replaced or removed files, these are not restored")
+            add_note(error, "The variables hold the results of the earlier iterations. Later ones may have had effects")
 
     def close(self, error: BaseException | None) -> None:
         """Cancel the remaining iterations, and undo what was done ahead for them."""
