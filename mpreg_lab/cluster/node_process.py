@@ -144,6 +144,7 @@ async def _done(
                 state.relocate(order.directory, order.import_path, order.environment, order.umask)
                 threads.follow(order.environment)
                 settings.apply(order.settings)
+                threads.limit(settings.thread_limits)
                 pools.set_authkey(bytes.fromhex(order.authkey))
             case ReloadModules():
                 workers.outdate()

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, TypeVar
 import msgspec
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.settings.thread_pools import VARIABLES
+from mpreg_lab.engine.settings.thread_pools import VARIABLES, caller_limits, limits_in
 from mpreg_lab.errors import ClusterError, ClusterSpecError, ConnectError, FunctionError
 from mpreg_lab.node.connections import Dial
 from mpreg_lab.node.execution import journal, stack_probe
@@ -174,6 +174,8 @@ class ProcessHandle(Handle):
         await self.open()
         self.spec = order.spec
         order = msgspec.structs.replace(order, given_limits=self._given_limits())
+        if max([self.spec.threads, *limits_in(order.given_limits).values()]) > 1:
+            caller_limits.watch()
         try:
             with contextlib.suppress(OSError):  # A crash then costs all steps that the node has.
                 self._journal = CrashMemory(journal.SIZE_BYTES)

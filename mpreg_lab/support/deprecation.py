@@ -11,6 +11,7 @@ from types import FrameType
 from typing import Any, NamedTuple
 
 from . import remarks
+from .warning_filters import current_filters
 
 _NOT_OF_USERS = frozenset(("mpreg_lab", "asyncio", "concurrent", "contextlib", "importlib", "threading", "joblib"))
 """This package, and those that stand between it and the line of the user."""
@@ -94,7 +95,7 @@ def _is_ignored(text: str, category: type[Warning], module: str, line: int) -> b
         # The default filters of Python have texts in place of patterns.
         return pattern is None or bool(pattern == subject if isinstance(pattern, str) else pattern.match(subject))
 
-    for action, message, kind, place, number in tuple(warnings.filters):
+    for action, message, kind, place, number in tuple(current_filters()):
         if issubclass(category, kind) and number in (0, line) and matches(message, text) and matches(place, module):
             return action == "ignore"
     return False

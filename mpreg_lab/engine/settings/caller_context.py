@@ -29,6 +29,7 @@ from .library_follower import follower
 from .library_places import assigned_places
 from .library_values import ASSIGNED, OWN_MODULES, USERS, Assigned, of_loop, read_values
 from .open_contexts import open_contexts
+from .thread_pools import caller_limits
 
 Options = Mapping[str, Any]
 
@@ -87,6 +88,8 @@ class CallerContext:
         # Nodes follow these for their whole process. They are here for the cache keys.
         self._regional = regional.changes() if with_assigned else {}
         self.open_contexts = open_contexts() if with_assigned else _NONE
+        if with_assigned:
+            caller_limits.note()
         self.is_received = False
         self._sent = self.assigned
         self._users: Mapping[str, list[str]] | None = None

@@ -6,13 +6,13 @@ import json
 import logging
 import os
 import sys
-import warnings
 from collections.abc import Callable, Collection
 from functools import cache, partial
 from typing import Any, Literal, NamedTuple
 
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.support.patches import after_import
+from mpreg_lab.support.warning_filters import current_filters
 from mpreg_lab.system.environment import usual_variables
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import imported
@@ -47,7 +47,7 @@ _FILTERS = _Probe(
     "warnings.filters",
     "setting",
     "warnings",
-    lambda _: list(warnings.filters),
+    lambda _: list(current_filters()),
     ("filterwarnings", "simplefilter", "resetwarnings"),
 )
 _PROBES = (

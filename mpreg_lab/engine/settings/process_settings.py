@@ -21,6 +21,7 @@ from mpreg_lab.inline_figures import Formats, current_formats
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.support.patches import Patch, Patches, after_import
 from mpreg_lab.support.private_names import warn_of_missing
+from mpreg_lab.support.warning_filters import current_filters
 from mpreg_lab.system import regional
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import imported
@@ -30,6 +31,7 @@ from mpreg_lab.workflow.steps.output_codec import DISPLAY_KEY
 
 from . import log_settings, plotly_settings, polars_settings, structlog_settings, unfinished_imports
 from .assignments import assignments
+from .thread_pools import caller_limits
 from .unfinished_imports import is_importing as is_importing
 
 _NO_FORMAT = "node processes cannot use display.float_format of pandas"
@@ -53,7 +55,7 @@ def read() -> str:
         warn_of_missing("jax", "_src.config", "node processes and cache keys ignore its options")
     float_format = None if imported("pandas") is None else adapter("pandas_options").float_format()
     sources = (
-        list(warnings.filters),
+        list(current_filters()),
         of_logging,
         parameters,
         hasattr(builtins, "display"),
@@ -63,6 +65,7 @@ def read() -> str:
         of_structlog,
         of_plotly,
         of_polars,
+        caller_limits.latest,
     )
     formats = current_formats()
     region = regional.mark()
@@ -80,6 +83,7 @@ def read() -> str:
             "kernel": is_in_kernel(),
             "figures": formats,
             "regional": regional.read(),
+            "threads": caller_limits.latest,
             "assignments": assignments.texts,
             "withheld": unfinished_imports.withheld.copy(),
         }
@@ -165,6 +169,11 @@ class Follower:
             vars(builtins).setdefault("display", display)
             _imported_display.hold(self)
 
+    @property
+    def thread_limits(self) -> dict[str, int]:
+        """See `CallerLimits`."""
+        return dict(self._settings.get("threads", ()))
+
     def _set_parameters(self, matplotlib: Any) -> None:
         self._matplotlib, wanted = matplotlib, self._settings["matplotlib"]
         adapter("matplotlib").use_parameters(matplotlib, wanted, self._parameters)
@@ -210,14 +219,14 @@ class _Category(type):
 
 
 def _set_filters(filters: list[Any]) -> None:
-    others = [each for each in warnings.filters if not isinstance(each[2], _Category)]
+    others = [each for each in current_filters() if not isinstance(each[2], _Category)]
     warnings.resetwarnings()
     for action, message, module, names, line in filters:
         category: Any = _Category("Category", (Warning,), {"names": frozenset(names)})
         # The warnings of a node about its process are reported with the step, which they must not end.
         module = module or (r"(?!mpreg_lab\.)" if action == "error" else "")
         warnings.filterwarnings(action, message or "", category, module, line, append=True)
-    warnings.filters.extend(others)  # type: ignore[attr-defined]  # It is a list.
+    current_filters().extend(others)
 
 
 class _InImports(type):
@@ -234,7 +243,7 @@ def _add_behind_program(add: Callable[..., None]) -> Callable[..., None]:
 
     def add_filter(action: str, message: Any, category: Any, *place: Any, append: bool) -> None:
         if not append and is_importing():
-            filters: Any = warnings.filters
+            filters = current_filters()
             ends = [end for end, each in enumerate(filters, 1) if isinstance(each[2], _Category)]
             if ends:
                 filters.insert(ends[-1], (action, message, category, *place))

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any
 
-from mpreg_lab.system.machine import physical_cores
+from mpreg_lab.system.machine import physical_cores, usable_processors
 from mpreg_lab.values.inspection.libraries import imported
 
 OPENMP = "OMP_NUM_THREADS"
@@ -54,6 +54,40 @@ def limits_here() -> tuple[tuple[str, int], ...]:
         if count is not None and count > 0:
             limits[name] = min(count, limits.get(name, count))
     return tuple(limits.items())
+
+
+class CallerLimits:
+    """The limits of `threadpool_limits` with which work was last submitted. Node processes follow them.
+
+    A share has them too, but most steps have none. They are only read if such steps can have several threads.
+
+    Attributes:
+        latest: The threads by the variables of the libraries, as far as these have fewer than by default.
+    """
+
+    def __init__(self) -> None:
+        self.latest: tuple[tuple[str, int], ...] = ()
+        self._default = 0
+
+    def watch(self) -> None:
+        """Read the limits from now on."""
+        processors = usable_processors()
+        self._default = min(processors, physical_cores() or processors)  # MKL leaves out hyper-threads.
+
+    def note(self) -> None:
+        """Read the limits of the thread that submits work. OpenMP has one for each thread."""
+        if not self._default or imported("threadpoolctl") is None:
+            return
+        of_variables = limits_in(os.environ)
+        counts = [(name, pool.get_num_threads()) for name, pool in _pools(len(sys.modules))]
+        self.latest = tuple(
+            (name, count)
+            for name, count in counts
+            if count is not None and 0 < count < min(self._default, of_variables.get(name, self._default))
+        )
+
+
+caller_limits = CallerLimits()
 
 
 def use_threads(of_thread: Mapping[str, int], of_process: Mapping[str, int]) -> None:

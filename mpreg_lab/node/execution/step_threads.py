@@ -51,6 +51,8 @@ class StepThreads:
         self._least = least
         self._most = usable_processors()
         self._given = dict(given)
+        self._of_caller: Mapping[str, int] = {}
+        """The limits that the user has set in the program. They also lower the share of the node."""
         self._is_home = is_home
         self._lock = runtime.RLock()
         self._running: dict[Attempt, Share] = {}
@@ -121,6 +123,14 @@ class StepThreads:
                 self._version += 1
                 self._set_variables()
 
+    def limit(self, of_caller: Mapping[str, int]) -> None:
+        """Take note of the limits of `threadpool_limits` in the program."""
+        with self._lock:
+            if of_caller != self._of_caller:
+                self._of_caller = of_caller
+                self._version += 1
+                self._set_variables()
+
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
         """Fix the variable of a library that is about to be imported. numba raises if its variable changes later."""
         variable = _FIXED_ON_IMPORT.get(name)
@@ -160,7 +170,8 @@ class StepThreads:
         for name in VARIABLES:
             if (usual := self.usual(name)) is not None:
                 allowed = min(processors, of_program.get(name, processors), of_node.get(name, processors))
-                counts[name] = max(usual, allowed)
+                count = max(usual, allowed)
+                counts[name] = min(count, self._of_caller.get(name, count))
         return counts
 
     def _threads_of_new_pool(self) -> int | None:

@@ -14,6 +14,7 @@ from IPython.core.interactiveshell import InteractiveShell
 from IPython.utils.capture import capture_output
 
 from mpreg_lab import LocalCluster, Step, Workflow, earlier_cells
+from mpreg_lab.engine.settings import thread_pools
 from mpreg_lab.engine.settings.thread_pools import VARIABLES
 from mpreg_lab.errors import MpregError
 from mpreg_lab.system.machine import physical_cores, usable_processors
@@ -132,6 +133,21 @@ def test_the_limits_of_the_user_win(notebook, monkeypatch):
     monkeypatch.delenv("OMP_NUM_THREADS")
     assert notebook.workflow("found = threads()") == LONE
     assert notebook("found = cluster.submit(threads).result()") == ONE
+
+
+def test_threadpool_limits_also_lower_the_share_of_a_node(monkeypatch):
+    def counts(_):
+        __import__("numpy")
+        return {pool["num_threads"] for pool in threadpoolctl.threadpool_info() if pool["user_api"] == "blas"}
+
+    counts(None)
+    monkeypatch.setattr(thread_pools, "physical_cores", lambda: ALL)
+    with LocalCluster(1, processes=True, slots=1) as cluster:
+        for items in (1, 4 * ALL):
+            with threadpoolctl.threadpool_limits(1):
+                assert list(cluster.map(counts, range(items))) == [{1}] * items
+                assert cluster.submit(counts, None).result() == {1}
+            assert list(cluster.map(counts, range(items))) == [{ALL}] * items
 
 
 def test_a_run_that_begins_beside_another_keeps_the_share_of_its_node(notebook, tmp_path):
