@@ -28,6 +28,7 @@ from mpreg_lab.types import Fallback, Result
 from mpreg_lab.values.blocks import TableBlocks
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.scheduling.job_limit import JOBS_KEY
+from mpreg_lab.workflow.steps.limits import length_of_shortest
 from mpreg_lab.workflow.steps.step_options import RELEASED_IN_CALLS, SKIP, SPELLINGS, VALUES, exceptions_in
 
 from .blocking import checking_arguments, hide_internal_frames, hide_internal_frames_async, wait_async
@@ -50,7 +51,7 @@ Item = TypeVar("Item")
 class _Host(Submitting, Protocol):
     """A cluster or a client. See Verbs."""
 
-    def _jobs_for(self, function: str | Callable[..., Any], n_jobs: int | None) -> int | None: ...
+    def _jobs_for(self, function: str | Callable[..., Any], n_jobs: int | None, calls: int | None) -> int | None: ...
 
     def _on_threads(self, function: str | Callable[..., Any]) -> tuple[Submitter, str | Callable[..., Any]]: ...
 
@@ -114,7 +115,7 @@ class CallOptions(Executor, Generic[Result]):
             for name in ("desc", "progress", "star", "share_values"):
                 if getattr(self._settings, name) != LoopSettings._field_defaults[name]:
                     raise TypeError(f"{name}= is an option of map() and apply(). Leave it out for submit()")
-        place = self._place(fn)
+        place = self._place(fn, 1)
         options = self._with_jobs_as_limit(place.jobs)
         if options.get("seed") is not None and options.get("seed_position") is None:
             options = options | {"seed_position": next(self._positions)}
@@ -261,15 +262,18 @@ class CallOptions(Executor, Generic[Result]):
         self, function: str | Callable[..., Any], items: Sequence[Iterable[Any]] | TableBlocks, **how: Any
     ) -> MapResults:
         """Start a loop. The keywords are those of `MapLoop`."""
-        return self._mapping(MapLoop, function, items, **how).start()
+        calls = len(items) if isinstance(items, TableBlocks) else length_of_shortest(items)
+        return self._mapping(MapLoop, function, items, calls, **how).start()
 
-    def _mapping(self, kind: Callable[..., M], function: str | Callable[..., Any], items: Any, **how: Any) -> M:
+    def _mapping(
+        self, kind: Callable[..., M], function: str | Callable[..., Any], items: Any, calls: int | None, **how: Any
+    ) -> M:
         with checking_arguments():
             if self._options.get("seed_position") is not None:
                 raise TypeError("seed_position= would give all items the same numbers. Use it with submit()")
             if self._after:
                 raise TypeError("after= is an option of submit(). Before a loop, call result() of these futures")
-        submitter, function, jobs = self._place(function)
+        submitter, function, jobs = self._place(function, calls)
         options = self._options
         # The entry node counts the jobs of a run, so the loop must have exactly one, and have it to itself.
         if how.get("buffersize") is not None or submitter.open_run() is not None:
@@ -278,12 +282,12 @@ class CallOptions(Executor, Generic[Result]):
         settings = self._settings._replace(n_jobs=jobs)
         return kind(submitter, function, items, options=options, settings=settings, **how)
 
-    def _place(self, function: str | Callable[..., Any]) -> _Place:
+    def _place(self, function: str | Callable[..., Any], calls: int | None) -> _Place:
         self._check()
         self._client.submitter.check_accepts_calls()
         n_jobs = self._settings.n_jobs
         if not self._settings.threads:
-            return _Place(self._client.submitter, function, self._client._jobs_for(function, n_jobs))
+            return _Place(self._client.submitter, function, self._client._jobs_for(function, n_jobs, calls))
         n_jobs = threads_for(n_jobs or self._options.get("limit"), usable_processors())
         submitter, function = self._client._on_threads(function)
         return _Place(submitter, function, n_jobs)

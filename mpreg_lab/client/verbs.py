@@ -14,6 +14,7 @@ from mpreg_lab.support.deprecation import warn_deprecated
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import Fallback
 from mpreg_lab.workflow.model import GrowingWorkflow, Keep, Step, Workflow
+from mpreg_lab.workflow.steps.limits import length_of_shortest
 
 from .aio import result_in_coroutine, result_of_call
 from .arguments import keeping
@@ -61,8 +62,12 @@ class Verbs(Executor, ABC):
         if unfinished_imports.running_imports:
             unfinished_imports.note()
 
-    def _jobs_for(self, function: str | Callable[..., Any], n_jobs: int | None) -> int | None:
-        """Prepare for calls of a function. Return how many may run at once. None: as many as the cluster takes."""
+    def _jobs_for(self, function: str | Callable[..., Any], n_jobs: int | None, calls: int | None) -> int | None:
+        """Prepare for calls of a function. Return how many may run at once. None: as many as the cluster takes.
+
+        Args:
+            calls: Their number. None: it is unknown.
+        """
         if n_jobs is None or n_jobs == -1:
             return None
         slots: int | None = getattr(self, "_max_workers", None)
@@ -143,6 +148,7 @@ class Verbs(Executor, ABC):
         if isinstance(work, Workflow):
             return self._submit_workflow(work, *args, **kwargs)
         self.submitter.check_accepts_calls()
+        self._jobs_for(work, None, 1)
         return self.submitter.submit_call(work, args, kwargs)
 
     def open_run(self, name: str = "") -> OpenRun:
@@ -254,6 +260,7 @@ class Verbs(Executor, ABC):
         """
         self._check_running()
         self.submitter.check_accepts_calls()
+        self._jobs_for(fn, None, length_of_shortest(iterables))
         return MapLoop(
             self.submitter,
             fn,

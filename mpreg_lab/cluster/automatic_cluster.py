@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from contextlib import AbstractContextManager, ExitStack, nullcontext
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
@@ -16,7 +16,7 @@ from mpreg_lab.support.frames import without_collections
 from mpreg_lab.system import IN_BROWSER, after_fork
 from mpreg_lab.system.machine import usable_processors
 
-from .automatic_size import AutomaticSize, nodes_for
+from .automatic_size import AutomaticSize, Machine, size_for
 from .spec import MAX_NODES
 from .templates import early_template, hurry_template
 
@@ -30,28 +30,23 @@ _kept: dict[str, LocalCluster] = {}
 _starting = runtime.Lock()
 
 
-def automatic_cluster(*, threads: bool = False) -> Launched:
-    """Return the cluster that `parallel_map` would use. It is started if there is none."""
-    return _cluster(ExitStack(), LoopSettings(threads=threads))
-
-
-def _preparing_start(n_jobs: int | None) -> AbstractContextManager[None]:
-    """Return a context in which the nodes of the automatic cluster import the package, before it is started."""
-    processors = usable_processors()
-    is_of_full_size = nodes_for(n_jobs, processors) >= processors
-    return early_template() if is_of_full_size and _has_processors() else nullcontext()
+def automatic_cluster(*, threads: bool = False, n_jobs: int | None = None, calls: int | None = 1) -> Launched:
+    """Return the cluster that `parallel_map` would use. If there is none, it is started for so many calls at once."""
+    return _cluster(ExitStack(), LoopSettings(n_jobs=n_jobs, threads=threads), None, calls)
 
 
 def _has_processors() -> bool:
     return not IN_BROWSER and not is_in_step() and program.is_here  # On a node, they are in use already.
 
 
-def executor_for(afterwards: ExitStack, options: dict[str, Any], function: object = None) -> CallOptions:
-    """Return the executor for a loop with these options. `afterwards` ends with the loop."""
+def executor_for(
+    afterwards: ExitStack, options: dict[str, Any], function: object = None, calls: int | None = 1
+) -> CallOptions:
+    """Return the executor for a loop with these options and so many items. `afterwards` ends with the loop."""
     with checking_arguments():
         settings = settings_in(options)
     cluster = _cluster_with(function) if isinstance(function, str) else None
-    return (cluster or _cluster(afterwards, settings, function)).options(**options)
+    return (cluster or _cluster(afterwards, settings, function, calls)).options(**options)
 
 
 def _cluster_with(function: str) -> Launched | None:
@@ -62,11 +57,8 @@ def _cluster_with(function: str) -> Launched | None:
     return having[-1] if having else None
 
 
-def _cluster(afterwards: ExitStack, settings: LoopSettings, function: object = None) -> Launched:
+def _cluster(afterwards: ExitStack, settings: LoopSettings, function: object, calls: int | None) -> Launched:
     """Return the cluster for a loop. `afterwards` ends with the loop."""
-    processors = usable_processors()
-    # Further nodes are added when the loop begins, and its function is known to need them.
-    nodes = min(nodes_for(settings.n_jobs, processors), processors)
     if program.is_here:
         unfinished_imports.note()  # Also for the file of a job, which is executed without an import.
     else:
@@ -79,7 +71,7 @@ def _cluster(afterwards: ExitStack, settings: LoopSettings, function: object = N
             hurry_template([function])
         if needs_processes and "mpreg_lab.cluster.base_cluster" not in sys.modules:
             # No cluster can be running. The nodes import the package while this process does.
-            starting.enter_context(_preparing_start(settings.n_jobs))
+            starting.enter_context(early_template())
         with without_collections():  # They would take a fifth of the time of these imports.
             from .local import AUTOMATIC, AUTOMATIC_THREADS, LocalCluster, running_clusters
 
@@ -87,10 +79,15 @@ def _cluster(afterwards: ExitStack, settings: LoopSettings, function: object = N
         if running and (settings.threads or running[-1].name != AUTOMATIC_THREADS):
             return running[-1]
         if needs_processes:
-            # The slots of a cluster of full size, because nodes can be added later.
-            slots = max(1, processors // MAX_NODES)
-            started = LocalCluster(nodes, name=AUTOMATIC, processes=True, slots=slots)
-            started._fit = AutomaticSize(started, processors).fit
+            machine = Machine.here(usable_processors())
+            # A surplus is added when the loop begins, and its function is known to need it.
+            nodes = min(size_for(machine, calls, settings.n_jobs).nodes, machine.full_size)
+            # The slots and the memory of a node in a cluster of full size, because nodes can be added later.
+            slots = max(1, machine.processors // MAX_NODES)
+            limit_bytes = None if machine.memory_bytes is None else machine.memory_bytes // machine.full_size
+            started = LocalCluster(nodes, name=AUTOMATIC, processes=True, slots=slots, memory_limit=limit_bytes)
+            started._size = AutomaticSize(started, machine)
+            started.submitter.fit_workflow = started._size.fit_workflow
         else:
             started = LocalCluster(1, name=AUTOMATIC_THREADS if settings.threads else AUTOMATIC)
         if running:

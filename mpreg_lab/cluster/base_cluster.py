@@ -54,6 +54,8 @@ if TYPE_CHECKING:
     from mpreg_lab.client.stored_runs.saving import StoredRuns
     from mpreg_lab.store import Store
 
+    from .automatic_size import AutomaticSize
+
 F = TypeVar("F", bound=Callable[..., Any])
 
 _THREADS_END_S = 0.5
@@ -75,8 +77,8 @@ class BaseCluster(Verbs):
     _registry: FunctionRegistry | GuestFunctions
     _is_inherited = False
     """Whether this process is a fork of the one that has launched the cluster, and lacks its threads."""
-    _fit: Callable[..., int | None] | None = None
-    """Only the automatic cluster has it: see `AutomaticSize.fit`."""
+    _size: AutomaticSize | None = None
+    """Only the automatic cluster has it."""
 
     def __init_subclass__(cls) -> None:
         cls._clusters = weakref.WeakValueDictionary()
@@ -403,11 +405,11 @@ class BaseCluster(Verbs):
     def _check_placement(self, function: FunctionName, held: frozenset[Resource], only: frozenset[str] | None) -> None:
         """Raise an MpregError if a function cannot be registered with these resources and on these nodes."""
 
-    def _jobs_for(self, function: str | Callable[..., Any], n_jobs: int | None) -> int | None:
-        if self._fit is None or self._loop.here:
-            return super()._jobs_for(function, n_jobs)
+    def _jobs_for(self, function: str | Callable[..., Any], n_jobs: int | None, calls: int | None) -> int | None:
+        if self._size is None or self._loop.here:
+            return super()._jobs_for(function, n_jobs, calls)
         called = self._registry.latest(FunctionName(function)) if isinstance(function, str) else function
-        return self._fit(n_jobs, is_async=callable(called) and is_async(called))
+        return self._size.fit(calls, n_jobs, is_async=callable(called) and is_async(called))
 
     def _on_threads(self, function: str | Callable[..., Any]) -> tuple[Starter, str | Callable[..., Any]]:
         if isinstance(function, str):

@@ -151,6 +151,7 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
                 "its share of the processors. To change that, set variables such as OMP_NUM_THREADS before it starts"
             )
             warn_caller(message, repeats=False, is_doubt=False)
+        self._cluster._jobs_for(SENT_FUNCTION, None, jobs)
         self._jobs = jobs
         self._is_limited = jobs < self._cluster._max_workers
         if self._is_limited:

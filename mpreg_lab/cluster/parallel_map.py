@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Literal, Never, TypeVar, Unpack, overload
 from mpreg_lab.client.blocking import checking_arguments, hide_internal_frames
 from mpreg_lab.client.keywords import NoResult, Options, lists_options
 from mpreg_lab.types import Fallback
+from mpreg_lab.workflow.steps.limits import length_of, length_of_shortest
 
 from .automatic_cluster import executor_for
 
@@ -177,7 +178,7 @@ def parallel_map(
 ) -> list[Any]:
     """Return `list(map(function, items))`, computed in parallel.
 
-    It uses the newest running cluster. If there is none, it starts one with a process per processor, and keeps it.
+    It uses the newest running cluster. If there is none, it starts one of processes that suits the work, and keeps it.
     The options hold for each item: `timeout` is per item here, whereas that of `Client.map` is for all items together.
 
     Args:
@@ -195,7 +196,7 @@ def parallel_map(
             raise TypeError(f"parallel_map(function, items) needs the function first, not {type(function).__name__}")
     sizes = {} if chunksize is None else {"chunksize": chunksize}
     with ExitStack() as afterwards:
-        executor = executor_for(afterwards, options, function)
+        executor = executor_for(afterwards, options, function, length_of_shortest((items, *more_items)))
         return executor._all(function, (items, *more_items), return_exceptions=return_exceptions, **sizes)
 
 
@@ -207,7 +208,7 @@ def apply(data: Any, function: Callable[..., Any], /, *args: Any, **kwargs: Any)
     so options come first: `options(retries=2).apply(...)`.
     """
     with ExitStack() as afterwards:
-        return executor_for(afterwards, {}).apply(data, function, *args, **kwargs)
+        return executor_for(afterwards, {}, calls=length_of(data)).apply(data, function, *args, **kwargs)
 
 
 @overload

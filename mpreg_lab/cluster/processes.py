@@ -534,7 +534,7 @@ class ProcessLauncher(Launcher):
         self.mpreg_servers, self.run_observers = self._here.mpreg_servers, self._here.run_observers
         self._on_replace = on_replace
         self._like = like or NodeSpec(NodeName(CLIENT))
-        self._hash_seed = choose_hash_seed()
+        self.hash_seed = choose_hash_seed()
         self.handles: dict[str, Handle] = {}
         self.replacing: defaultdict[NodeName, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._processes: set[ProcessHandle] = set()
@@ -581,7 +581,7 @@ class ProcessLauncher(Launcher):
             for spec, child in zip(specs, await template.children(len(specs), log), strict=False):
                 self._prepared[spec.name] = self._start_process(spec, (child, location))
 
-        for template in templates_for(len(specs), _environment(specs[0], self._hash_seed)):
+        for template in templates_for(len(specs), _environment(specs[0], self.hash_seed)):
             log = _Tail(LOG_BYTES)
             with contextlib.closing(template):
                 await _started(adopt(template, log), specs[0].name, limit_s, template.interrupt, log)
@@ -624,7 +624,7 @@ class ProcessLauncher(Launcher):
         return joined_to(self.nodes_here, self.handles)
 
     def _start_process(self, spec: NodeSpec, started: tuple[Child, Location] | None = None) -> ProcessHandle:
-        handle = ProcessHandle(spec, self._here.dial_url, self._plan_spare, self._hash_seed, started)
+        handle = ProcessHandle(spec, self._here.dial_url, self._plan_spare, self.hash_seed, started)
         self._processes.add(handle)
         handle.on_end(partial(self._processes.discard, handle))
         return handle

@@ -47,7 +47,7 @@ class _Start(NamedTuple):
 
     @classmethod
     def here(cls, variables: dict[str, str] | None = None) -> _Start:
-        """Return that of a node with these variables. None: those of a cluster with a node per processor."""
+        """Return that of a node with these variables. None: those of the automatic cluster."""
         directory = working_directory()
         variables = variables or environment(1, 1, choose_hash_seed())
         return cls(variables, directory, import_path(directory), inherited_limits())
@@ -143,8 +143,12 @@ _early: _Early | None = None
 _lock = runtime.RLock()
 
 
-def follow_imports(own_modules: Sequence[str]) -> None:
-    """Keep a template that imports the libraries of this process, if the machine has room. Call between cells."""
+def follow_imports(own_modules: Sequence[str], hash_seed: str = "") -> None:
+    """Keep a template that imports the libraries of this process, if the machine has room. Call between cells.
+
+    Args:
+        hash_seed: That of the cluster to which its forks may be added. Empty: they are for a new cluster.
+    """
     with _lock:
         if not CAN_FORK or usable_processors() == 1:
             return
@@ -152,6 +156,7 @@ def follow_imports(own_modules: Sequence[str]) -> None:
             return
         early = _early or _begin()
         early.own_modules = list(dict.fromkeys([*early.own_modules, *own_modules]))
+        early.chosen_seed = hash_seed or early.chosen_seed
         early.follows = early.may_replace = True
         early.only, early.is_urgent = None, False
         early.active_s = runtime.monotonic()
@@ -166,7 +171,7 @@ def _has_free_memory() -> bool:
 
 @contextmanager
 def early_template() -> Iterator[None]:
-    """Have a template for a cluster with a node per processor, which is launched in this context."""
+    """Have a template for the automatic cluster, which is launched in this context."""
     is_new = _early is None
     if is_new:
         start_template(())
@@ -177,12 +182,13 @@ def early_template() -> Iterator[None]:
             discard_template()
 
 
-def start_template(modules: Sequence[str]) -> None:
+def start_template(modules: Sequence[str], hash_seed: str = "") -> None:
     """The same for a cluster that may be launched soon. The template also imports these modules, if that is safe."""
     with _lock:
         if not CAN_FORK or usable_processors() == 1:
             return
         early = _early or _begin()
+        early.chosen_seed = hash_seed or early.chosen_seed
         own_modules = [name for name in modules if name.startswith("mpreg_lab.")]
         early.own_modules = list(dict.fromkeys([*early.own_modules, *own_modules]))
         _hurry(early, {name.partition(".")[0] for name in modules})

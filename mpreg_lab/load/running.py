@@ -17,6 +17,7 @@ from mpreg_lab.cluster.faults import Action, Script
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import InvalidLoadError, LoadTestError
 from mpreg_lab.view.formats.style import listed
+from mpreg_lab.workflow.model import SENT_FUNCTION
 from mpreg_lab.workflow.steps.limits import limited
 
 from .findings import misses
@@ -125,6 +126,7 @@ def prepare(
             cluster = _client_for(cluster)
             cleanup.callback(cluster.close)
         cluster._check_running()
+        cluster._jobs_for(SENT_FUNCTION, None, None)  # Nodes that start during the test would change its figures.
         own_name, task_for = tasks_of(cluster.submitter, work, args, kwargs)
         test = LoadTest(
             cluster, str(name or own_name), task_for, plan, _script(cluster, faults), closing := ExitStack()

@@ -17,6 +17,7 @@ from mpreg_lab.cluster.automatic_cluster import automatic_cluster
 from mpreg_lab.cluster.connected import ConnectedCluster
 from mpreg_lab.cluster.local import AUTOMATIC, AUTOMATIC_THREADS, Launched, LocalCluster, find_cluster, running_clusters
 from mpreg_lab.cluster.sending.guest_functions import difference, offers_of
+from mpreg_lab.cluster.spec import MAX_NODES
 from mpreg_lab.errors import MagicError, NoClusterError, RoutingError
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.types import FunctionName
@@ -24,6 +25,7 @@ from mpreg_lab.workflow.cache_options import every_step
 from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.plan import did_you_mean
 from mpreg_lab.workflow.steps.names import normal_name
+from mpreg_lab.workflow.work_graph import width_of
 
 from . import settings
 
@@ -60,7 +62,7 @@ def running_cluster(notebook: Notebook, wanted: str | None) -> AnyCluster | None
     return None if cluster.name == AUTOMATIC_THREADS and not cluster._registry.placed else cluster
 
 
-def cluster_for(workflow: Workflow, running: AnyCluster | None) -> AnyCluster:
+def cluster_for(workflow: Workflow, running: AnyCluster | None, jobs: int | None = None) -> AnyCluster:
     """Return the cluster that runs a cell. Without a running one, it is that of `parallel_map`.
 
     Raises:
@@ -77,7 +79,9 @@ def cluster_for(workflow: Workflow, running: AnyCluster | None) -> AnyCluster:
             "this cell needs nodes with resources, which the automatic cluster does not have. Start them: "
             + shlex.join(["%mpreg", "start", *nodes, "--processes"])
         )
-    return running if running is not None else automatic_cluster()
+    if running is not None:
+        return running
+    return automatic_cluster(n_jobs=jobs, calls=width_of(workflow, {}, MAX_NODES))
 
 
 def warn_of_other_functions(workflow: Workflow, cluster: AnyCluster, variables: dict[str, Any]) -> None:

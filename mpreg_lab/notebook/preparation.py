@@ -1,4 +1,4 @@
-"""Prepares the first cluster of a notebook, from `%load_ext` until a cluster runs.
+"""Prepares the first cluster of a notebook, from `%load_ext` until a cluster runs that cannot grow.
 
 A start is mostly imports. Those of the nodes happen in a template process: see `cluster/templates.py`. Those of the
 kernel happen while it waits for the next cell. They stay on its main thread, because two threads that import can
@@ -72,11 +72,13 @@ class Preparation:
     def _update_template(self) -> None:
         if not _is_on():
             self._end()
-        elif not _has_cluster():
+            return
+        cluster = _newest_cluster()
+        if cluster is None or (cluster._size is not None and cluster._size.can_grow):
             from mpreg_lab.cluster.templates import follow_imports
 
             self._has_template = True
-            follow_imports(_FOR_NODES)
+            follow_imports(_FOR_NODES, "" if cluster is None else cluster._hash_seed)
 
     def _import_portion(self) -> None:
         with suppress(Exception), importing_much():  # The cell that needs the module reports the error.
@@ -110,6 +112,7 @@ def _is_on() -> bool:
     return _switch() == "on" and settings.current.prepare == "on"
 
 
-def _has_cluster() -> bool:
+def _newest_cluster() -> Any:
     running_clusters = getattr(sys.modules.get("mpreg_lab.cluster.local"), "running_clusters", None)
-    return running_clusters is not None and bool(running_clusters())
+    running = () if running_clusters is None else running_clusters()
+    return running[-1] if running else None

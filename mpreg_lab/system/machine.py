@@ -25,18 +25,35 @@ _OWN_MAPPING_BYTES = 32 << 20
 """Smaller blocks of memory are used again, so the system need not clear their pages. Older glibc allows no more."""
 _HUGE_PAGE_BYTES = 512 * mmap.PAGESIZE * (mmap.PAGESIZE // 4096)
 """The most that one page fault gives a process."""
+_LEAST_ANNOUNCED_BYTES = 32 << 20
+"""No kernel runs in less, so a smaller MEM_LIMIT is that of another program, in another unit."""
 _YOUNG_OBJECTS = 20_000
 """With Python's 700, a step that builds a list of dicts spends up to half of its time in the garbage collector."""
 
 
 def usable_processors(root: Path = Path("/")) -> int:
-    """Return the number of processors that the affinity and the CPU quota of a container allow, at least 1.
+    """Return the number of processors that the affinity, the CPU quota of a container and a hub allow, at least 1.
 
     Args:
         root: The folder that contains `proc` and `sys`.
     """
     count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    return min([count, *(math.ceil(quota) for group in _control_groups(root, "cpu") if (quota := _quota(group)) > 0)])
+    quotas = [_announced("CPU_LIMIT"), *map(_quota, _control_groups(root, "cpu"))]
+    return min([count, *(math.ceil(quota) for quota in quotas if quota > 0)])
+
+
+def _announced(variable: str) -> float:
+    """Return a limit that JupyterHub announces. Not each of its spawners enforces it. 0: there is none."""
+    try:
+        limit = float(os.environ.get(variable, 0))
+    except ValueError:  # Other programs use these names too, with units.
+        return 0.0
+    return limit if math.isfinite(limit) else 0.0
+
+
+def _announced_memory_bytes() -> list[int]:
+    limit_bytes = int(_announced("MEM_LIMIT"))
+    return [limit_bytes] if limit_bytes >= _LEAST_ANNOUNCED_BYTES else []
 
 
 @cache
@@ -76,13 +93,14 @@ def queued_s() -> float:
 
 
 def usable_memory_bytes(root: Path = Path("/")) -> int | None:
-    """Return how much memory the machine and the container allow. None if that is unknown.
+    """Return how much memory the machine, the container and a hub allow. None if that is unknown.
 
     Args:
         root: The folder that contains `proc` and `sys`.
     """
     files = [group / name for group in _control_groups(root, "memory") for name in _MEMORY_LIMITS]
     limits = [int(text) for file in files if (text := _read_text(file).strip()).isdecimal()]
+    limits += _announced_memory_bytes()
     with suppress(AttributeError, ValueError, OSError):
         if sys.platform == "win32":
             limits.append(psutil().virtual_memory().total)
@@ -92,8 +110,9 @@ def usable_memory_bytes(root: Path = Path("/")) -> int | None:
 
 
 def free_memory_bytes(root: Path = Path("/")) -> int | None:
-    """Return how much more memory the machine and the container allow. None if that is unknown."""
-    found = []
+    """Return how much more memory the machine, the container and a hub allow. None if that is unknown."""
+    # Without a control group, it is unknown which other processes count for the limit of a hub.
+    found = [limit - (private_bytes() or 0) for limit in _announced_memory_bytes()]
     if (available_kb := _number_after("MemAvailable:", root / "proc/meminfo")) is not None:
         found.append(1024 * available_kb)
     elif (library := psutil()) is not None:

@@ -55,12 +55,9 @@ _UNKNOWN = Work(is_wide=True)
 def shares_of(graph: Mapping[str, Work], processors: int) -> dict[str, Share]:
     """Return the shares of the steps that are lone, or get more than one processor."""
     try:
-        names = list(TopologicalSorter({name: work.needs for name, work in graph.items()}).static_order())
+        names, steps, needs = _in_order(graph)
     except CycleError:  # The items of a fan-out that was built by hand can wait for each other.
         return {}
-    positions = {name: position for position, name in enumerate(names)}
-    steps = [graph.get(name, _UNKNOWN) for name in names]
-    needs = [[positions[need] for need in step.needs] for step in steps]
     before = _ancestors(needs)
     after = _descendants(needs)
 
@@ -85,6 +82,24 @@ def shares_of(graph: Mapping[str, Work], processors: int) -> dict[str, Share]:
         if is_lone or processors // width > 1:
             shares[names[position]] = Share(processors // width, is_lone)
     return shares
+
+
+def most_at_once(graph: Mapping[str, Work]) -> int:
+    """Return a number that the steps which run at the same time cannot exceed. Brief steps do not count."""
+    try:
+        steps, needs = _in_order(graph)[1:]
+    except CycleError:
+        return len(graph)
+    slow = sum(1 << position for position, step in enumerate(steps) if not step.is_brief)
+    return len(set(_chains(slow, _ancestors(needs)).values()))
+
+
+def _in_order(graph: Mapping[str, Work]) -> tuple[list[str], list[Work], list[list[int]]]:
+    """Return the names, the steps and the positions of their needs. Each step follows those that it needs."""
+    names = list(TopologicalSorter({name: work.needs for name, work in graph.items()}).static_order())
+    positions = {name: position for position, name in enumerate(names)}
+    steps = [graph.get(name, _UNKNOWN) for name in names]
+    return names, steps, [[positions[need] for need in step.needs] for step in steps]
 
 
 def _ancestors(needs: list[list[int]]) -> list[int]:

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 
 from .model import EACH, FanOut, GrowingWorkflow, PlainArguments, Ref, Step, Workflow, references
 from .plan import EARLIER_RESULT, Plan
-from .shares import Work
+from .shares import Work, most_at_once
 from .steps.names import line_of
 
 _MOST_STEPS = 5000
@@ -32,7 +32,19 @@ def graph_of_plan(plan: Plan, processors: int) -> dict[str, Work]:
     return graph.finished()
 
 
-def graph_of_growing(workflow: GrowingWorkflow, processors: int, lengths: Mapping[str, int]) -> dict[str, Work]:
+def width_of(workflow: Workflow, lengths: Mapping[str, int], most: int) -> int | None:
+    """Return how many steps of a workflow can run at once. None: it may be more than `most`.
+
+    Args:
+        lengths: See `graph_of_growing`. A fan-out of unknown length counts as two items.
+    """
+    counts = [*lengths.values(), *(len(group.steps) for group in workflow.groups)]
+    if max(counts, default=0) > most or len(workflow.steps) > _MOST_STEPS:
+        return None
+    return most_at_once(graph_of_growing(workflow, 2 * most, lengths))
+
+
+def graph_of_growing(workflow: Workflow, processors: int, lengths: Mapping[str, int]) -> dict[str, Work]:
     """Return the graph of a workflow with fan-outs over results.
 
     Args:
@@ -40,7 +52,8 @@ def graph_of_growing(workflow: GrowingWorkflow, processors: int, lengths: Mappin
     """
     graph = _Graph(workflow, processors)
     members: dict[str, Sequence[str]] = {group.name: group.steps for group in workflow.groups}
-    for fan_out in workflow.fan_outs:
+    fan_outs = workflow.fan_outs if isinstance(workflow, GrowingWorkflow) else ()
+    for fan_out in fan_outs:
         name = fan_out.step.name
         count = lengths.get(name)
         if not count or _is_wide(count, processors):
@@ -55,8 +68,8 @@ def graph_of_growing(workflow: GrowingWorkflow, processors: int, lengths: Mappin
     plain: PlainArguments = {}
     for step in graph.steps:
         graph.add(step.name, step, needs_of(references(step, plain), 0))
-    lists = lists_of(workflow.fan_outs)
-    for fan_out in workflow.fan_outs:
+    lists = lists_of(fan_outs)
+    for fan_out in fan_outs:
         step = fan_out.step
         refs = [*references(step, plain), Ref(lists[step.name])]
         for position, item in enumerate(members[step.name]):

@@ -69,6 +69,7 @@ class GrowingRun(OpenRun):
         self._uncached = frozenset(fresh)
         self._stand_in = stand_in
         self._growth = Growth(self._whole)
+        self._fitted_groups = len(self._whole.groups)
         self._later_shares = None
         if client.aio._processors is not None:
             self._later_shares = GrowingShares(client.aio._processors, self._whole)
@@ -151,6 +152,7 @@ class GrowingRun(OpenRun):
             self.queue.add_groups([g for g in self._growth.groups if g.name not in known and added.issuperset(g.steps)])
             if not steps:
                 break
+        self._fit_cluster()
         if self._whole.keep == "returned":
             kept = {*self._growth.needed, *self._growth.returned(self.queue.steps), *self.queue.not_kept}
             self.queue.keep_no_results([key for key, step in enumerate(self.queue.steps) if step.name not in kept])
@@ -159,6 +161,12 @@ class GrowingRun(OpenRun):
             if keys := [key for key in self._whole.cell.temporary(names) if names[key] not in kept]:
                 rooms = self._whole.cell.rooms(step for group in self._growth.groups for step in group.steps)
                 self.queue.keep_no_results(keys, {key: rooms[names[key]] for key in keys if names[key] in rooms})
+
+    def _fit_cluster(self) -> None:
+        """Tell the automatic cluster the lengths of the fan-outs, if there are new ones."""
+        if (fit := self._submitter.fit_workflow) is not None and len(self._growth.groups) > self._fitted_groups:
+            self._fitted_groups = len(self._growth.groups)
+            fit(self._whole, {group.name: len(group.steps) for group in self._growth.groups})
 
     def _add(self, steps: list[Step]) -> None:
         if self._stand_in is not None:

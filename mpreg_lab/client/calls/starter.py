@@ -61,6 +61,8 @@ class Starter(Submitter):
         context = CallerContext()
         self.loop.check_not_here(doing, waits=options.get("waits", False))
         workflow = self.cached(workflow)
+        if self.fit_workflow is not None and isinstance(workflow, Workflow) and not self.loop.here:
+            workflow = self.fit_workflow(workflow, None)
         if not isinstance(workflow, Workflow) or workflow.watch is None:
             return self._start(self._placed(workflow), timeout, started, context, doing, options)
         with doubts_of_submission() as doubts:
@@ -152,6 +154,8 @@ class Starter(Submitter):
 
     async def start_async(self, workflow: Workflow, timeout: float | None = None, **options: bool) -> Run:
         """Async variant of `start`, for a workflow that does not grow."""
+        if self.fit_workflow is not None and isinstance(workflow, Workflow) and not self.loop.here:
+            await in_a_thread(partial(self.fit_workflow, workflow, None))
         workflow = self._placed(workflow)
         if (open_run := self.open_run()) is not None:
             add = partial(self._add_workflow, open_run, workflow, timeout, CallerContext(), "submit()", waits=False)

@@ -118,6 +118,8 @@ class Submitter:
         self.is_shut_down = False
         self.needs_rows: Callable[[set[type]], bool] | None = None
         """Returns whether items of these classes must stay out of blocks, because the cluster places them itself."""
+        self.fit_workflow: Callable[[Workflow, Mapping[str, int] | None], Workflow] | None = None
+        """Only the automatic cluster has it: see `AutomaticSize.fit_workflow`."""
         self.cluster: Callable[[], object] = lambda: None
         """Returns the cluster that stops when nothing refers to it. Calls keep it, as with other executors."""
         self._releases_on = loop

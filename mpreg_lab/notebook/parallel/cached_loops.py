@@ -143,7 +143,7 @@ def _iterations(prepared: Prepared, items: Any) -> list[Iteration]:
 
 
 def _look_up(prepared: Prepared, iterations: Sequence[Iteration], options: CellOptions) -> list[str]:
-    submitter, function, _ = options.executor(prepared.context.scope.globals)._place(prepared.function)
+    submitter, function, _ = options.executor(prepared.context.scope.globals, 1)._place(prepared.function, 1)
     name = name_of_run(prepared.levels[0])
     function = submitter.offered(function)
     steps = []

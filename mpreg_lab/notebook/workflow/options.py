@@ -106,14 +106,14 @@ def _threads_of(cluster: AnyCluster | None) -> Client:
 
 
 def with_jobs(workflow: Workflow, cluster: AnyCluster, jobs: int | None, *, threads: bool) -> Workflow:
-    """Return the workflow of a cell with its number of steps at once. The automatic cluster grows to that number."""
+    """Return the workflow of a cell with its number of steps at once."""
     if threads:
         _refuse_places(workflow)
         jobs = threads_for(jobs, usable_processors()) if jobs else _default_threads(workflow)
     elif jobs is not None:
         if jobs < -1 and isinstance(cluster, Client):
             raise MagicError(f"{_MAGIC}: --jobs {jobs} needs the size of the cluster. With a Client, write -1 or more")
-        jobs = cluster._jobs_for(SENT_FUNCTION, jobs)
+        jobs = cluster._jobs_for(SENT_FUNCTION, jobs, 1)
     if jobs is None or workflow.cell is None:
         return workflow
     return replace(workflow, cell=replace(workflow.cell, jobs=jobs))

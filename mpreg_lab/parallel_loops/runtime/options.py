@@ -7,6 +7,7 @@ flags. Only `executor` starts a cluster: the other methods describe the one that
 from __future__ import annotations
 
 import sys
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from mpreg_lab.client.frontend import frontend
@@ -92,12 +93,13 @@ class CellOptions(NamedTuple):
         placements: Placements = cluster.submitter.placements
         return placements.for_threads() if self.threads else placements
 
-    def executor(self, names: dict[str, Any]) -> CallOptions:
+    def executor(self, names: dict[str, Any], iterations: int | None) -> CallOptions:
         """Return the executor for a loop. It starts a cluster if there is none."""
-        from mpreg_lab.cluster import parallel_map
+        from mpreg_lab.cluster.automatic_cluster import executor_for
 
-        owner = parallel_map if self.cluster is None else frontend().cluster_named(self.cluster, names)
-        executor: CallOptions = owner.options(**self.of_calls())
+        if self.cluster is None:
+            return executor_for(ExitStack(), self.of_calls(), calls=iterations)
+        executor: CallOptions = frontend().cluster_named(self.cluster, names).options(**self.of_calls())
         return executor
 
     def runs_here(self, names: dict[str, Any]) -> bool:

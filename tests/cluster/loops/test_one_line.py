@@ -10,6 +10,7 @@ import pytest
 
 import mpreg_lab
 from mpreg_lab import LocalCluster, apply, current_step, errors, parallel_map
+from mpreg_lab.cluster.automatic_size import FIRST_NODES
 from mpreg_lab.system.machine import usable_processors
 from tests.support.environments import ROOT
 
@@ -44,9 +45,8 @@ def test_a_script_without_a_guard_starts_one_cluster_with_a_process_per_processo
 
     ended = subprocess.run([sys.executable, "job.py"], cwd=tmp_path, capture_output=True, text=True)
 
-    assert ended.stdout.splitlines() == ["False", "[(2, True), (4, True)]", f"True {usable_processors()}", "['1']"], (
-        ended.stderr
-    )
+    nodes = min(usable_processors(), FIRST_NODES)
+    assert ended.stdout.splitlines() == ["False", "[(2, True), (4, True)]", f"True {nodes}", "['1']"], ended.stderr
     assert (ended.returncode, ended.stderr) == (0, "")
 
 

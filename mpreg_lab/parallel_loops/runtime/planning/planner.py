@@ -128,6 +128,8 @@ class Planner:
         left = self.left
         if left == 0 or self.reason is not None:
             return False
+        if len(levels_of(self._node)) == 1:
+            self._nodes.iterations = left
         self._nodes.note_callees(self._node, self._scope)
         if self._nodes.suitable():
             options = self._options = options._replace(always=True)

@@ -27,6 +27,7 @@ from mpreg_lab.system.machine import usable_processors
 if TYPE_CHECKING:
     from mpreg_lab.client.options import CallOptions
     from mpreg_lab.client.placement import Placements
+    from mpreg_lab.cluster.automatic_size import AutomaticSize
 
 POLL_S = 0.02
 _NOT_IMPORTED = frozenset(("mpreg_lab", "IPython"))
@@ -49,11 +50,16 @@ def sharing_the_interpreter() -> Iterator[None]:
             sys.setswitchinterval(_switch_intervals_s.pop())
 
 
+def _size_of(cluster: object) -> AutomaticSize | None:
+    return getattr(cluster, "_size", None)  # A Client has none.
+
+
 class LoopNodes:
     """The nodes that one loop would use. `start` can be called from any thread. Call `close` in any case.
 
     Attributes:
         start_s: The time from `start` until they were ready.
+        iterations: How many the loop has. None: that is unknown.
         most_copies: How many copies of the variables fit in memory. None: enough.
         callees, attributes: The placed functions that the loop calls, and the attributes that it names.
     """
@@ -67,6 +73,7 @@ class LoopNodes:
         self._closed = runtime.Event()
         self._launching = runtime.Lock()
         self.start_s = 0.0
+        self.iterations: int | None = None
         self.most_copies: int | None = None
         self.callees: set[str] = set()
         self.attributes: list[str] = []
@@ -146,6 +153,8 @@ class LoopNodes:
         cluster = self._options.running_cluster(self._globals)
         if cluster is None:
             return NodeState.ABSENT
+        if (size := _size_of(cluster)) is not None and size.lacks_nodes(self.iterations, self._options.jobs):
+            return NodeState.STARTING
         # Nodes that were started elsewhere import a library when a call needs it.
         imports = getattr(getattr(cluster, "_registry", None), "imports", None)
         if imports is None or imports.has(self._libraries):
@@ -168,8 +177,7 @@ class LoopNodes:
         """Let the processes of a new cluster import the libraries, while this one imports what it needs itself."""
         from mpreg_lab.cluster.templates import start_template
 
-        if self.all_slots >= usable_processors():
-            start_template([*self._modules(), "mpreg_lab.parallel_loops.worker.work"])
+        start_template([*self._modules(), "mpreg_lab.parallel_loops.worker.work"])
         with importing_much():
             import mpreg_lab.cluster.local  # noqa: F401
             from mpreg_lab.transport import websocket
@@ -179,10 +187,10 @@ class LoopNodes:
     def executor(self) -> CallOptions:
         """Return the executor for the batches. If there is no cluster, wait for the start of one."""
         if self.state is not NodeState.ABSENT:
-            return self._options.executor(self._globals)
+            return self._options.executor(self._globals, self.iterations)
         began_s = runtime.monotonic()
         self._start_processes()
-        executor = self._options.executor(self._globals)
+        executor = self._options.executor(self._globals, self.iterations)
         self.start_s = runtime.monotonic() - began_s
         return executor
 
@@ -208,8 +216,11 @@ class LoopNodes:
             with self._launching, sharing_the_interpreter():
                 if self._closed.is_set():
                     return
-                self._options.executor(self._globals)
+                self._options.executor(self._globals, self.iterations)
             cluster = self._options.running_cluster(self._globals)
+            if (size := _size_of(cluster)) is not None:
+                with sharing_the_interpreter():
+                    size.prepare(self.iterations, self._options.jobs)
             if modules:
                 cluster._loop.call(cluster._registry.import_modules(modules))
         self.start_s = runtime.monotonic() - began_s

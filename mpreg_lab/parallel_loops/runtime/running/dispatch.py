@@ -95,7 +95,9 @@ class Dispatcher:
         self._is_one_by_one = bool(prepared.options.for_each_item)
         how = {"packed": prepared.sent_work, "progress": progress, "context": context, "while_waiting": self.send}
         with SharedWalks().in_use():
-            self._stream = executor._mapping(Stream, prepared.function, [], buffersize=1, name=self._name, **how)
+            self._stream = executor._mapping(
+                Stream, prepared.function, [], nodes.iterations, buffersize=1, name=self._name, **how
+            )
         self._stream.shared_table = table = shared_table(prepared)
         if table and self._slots > 1 and prepared.options.jobs != 1 and logbook.log.total != 1:
             say_shared_table(prepared.origin.line, table)
