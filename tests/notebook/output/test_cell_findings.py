@@ -323,7 +323,7 @@ def test_the_hint_for_a_lost_import_names_both_ways(notebook):
     with capture_output() as captured:
         notebook.run_cell("fractions.Fraction(1)")
 
-    assert "--assign to %%mpreg_workflow, or use %%mpreg_parallel" in captured.stdout
+    assert "to an ordinary cell, or add --assign" in captured.stdout
 
 
 def test_a_variable_that_is_not_assigned_keeps_its_old_value(notebook):
