@@ -35,7 +35,8 @@ LOOPS = {
     "long": lambda cluster, function: list(cluster.map(function, range(2_000_000))),
     "buffer": lambda cluster, function: list(cluster.map(function, range(900), buffersize=30)),
     "limit": lambda cluster, function: list(cluster.options(limit=2).map(function, range(30))),
-    "futures": lambda cluster, function: list(cluster.map(function, [*range(30), cluster.submit(int, "30")])),
+    # The future is not the last item: that one could start first and be the one that fails, with none after it.
+    "futures": lambda cluster, function: list(cluster.map(function, [cluster.submit(int, "0"), *range(1, 30)])),
     "apply": lambda cluster, function: cluster.options(n_jobs=2).apply(pd.Series(range(30)), function),
     "open run": in_open_run,
 }
