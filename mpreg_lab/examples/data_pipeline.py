@@ -249,6 +249,11 @@ def _number(value: str) -> float:
     return number
 
 
+def _whole_number(value: str) -> int:
+    """Return 13 for '13', and for '13.0', which pandas writes if the column has a missing value."""
+    return int(re.sub(r"\.0*$", "", value))
+
+
 def _species(value: str) -> str:
     """Return 'Adelie' for 'Adelie Penguin (Pygoscelis adeliae)'. Some rows contain 'penguin' in lower case."""
     if (match := re.fullmatch(r"(\w+) penguin \(.*\)", value, re.IGNORECASE)) is None:
@@ -258,7 +263,7 @@ def _species(value: str) -> str:
 
 _COLUMNS: dict[str, tuple[str, Callable[[str], Any]]] = {
     "studyName": ("study", str),
-    "Sample Number": ("sample", int),
+    "Sample Number": ("sample", _whole_number),
     "Species": ("species", _species),
     "Region": ("region", str),
     "Island": ("island", str),
@@ -283,9 +288,7 @@ _MEASURED = ("bill_length_mm", "bill_depth_mm", "flipper_length_mm", "body_mass_
 def _clean_row(number: int, raw: Mapping[str, str]) -> Row:
     row: Row = {}
     for column, (name, read) in _COLUMNS.items():
-        if column not in raw:
-            raise ValueError(f"row {number}: there is no column {column!r}")
-        value = raw[column].strip()
+        value = _value_in(number, raw, column).strip()
         try:
             row[name] = None if value in ("", "NA") else read(value)
         except (KeyError, ValueError) as exc:
@@ -295,6 +298,18 @@ def _clean_row(number: int, raw: Mapping[str, str]) -> Row:
     if row["species"] is None:
         raise ValueError(f"row {number}: there is no species. If the row is a total or a note, remove it")
     return row
+
+
+def _value_in(number: int, raw: Mapping[str, str], column: str) -> str:
+    """Return the value of a column. Without one of exactly this name, the letter case does not matter."""
+    if column in raw:
+        return raw[column]
+    headers = [header for header in raw if header.casefold() == column.casefold()]
+    if not headers:
+        raise ValueError(f"row {number}: there is no column {column!r}")
+    if len(headers) > 1:
+        raise ValueError(f"row {number}: both {headers[0]!r} and {headers[1]!r} could be the column {column!r}")
+    return raw[headers[0]]
 
 
 def _mean(rows: Iterable[Row], column: str) -> float:

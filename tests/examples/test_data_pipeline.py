@@ -110,6 +110,28 @@ def test_cleaning_gives_types_and_drops_what_was_not_measured(rows):
     assert [sum(row["sex"] == sex for row in clean.rows) for sex in ("male", "female", None)] == [168, 165, 9]
 
 
+@pytest.mark.parametrize("change", [str.lower, str.upper, str.title])
+def test_headers_may_have_another_letter_case(rows, change):
+    renamed = [{change(header): value for header, value in row.items()} for row in rows]
+
+    assert clean_rows(renamed) == clean_rows(rows)
+
+
+def test_two_headers_that_could_be_one_column_are_named(rows):
+    row = {header: value for header, value in rows[0].items() if header != "Sex"}
+
+    with pytest.raises(ValueError, match="both 'sex' and 'SEX'"):
+        clean_rows([row | {"sex": "MALE", "SEX": "FEMALE"}])
+
+
+def test_a_whole_number_may_have_a_decimal_point(rows):
+    (row,) = clean_rows([rows[0] | {"Sample Number": "130.0"}]).rows
+
+    assert (row["sample"], type(row["sample"])) == (130, int)
+    with pytest.raises(ValueError, match=r"Sample Number cannot be '13\.5'"):
+        clean_rows([rows[0] | {"Sample Number": "13.5"}])
+
+
 def test_cleaning_names_what_it_cannot_read(rows):
     with pytest.raises(ValueError, match=r"^row 2: Sex cannot be '\?'$"):
         clean_rows([rows[0], rows[1] | {"Sex": "?"}])
