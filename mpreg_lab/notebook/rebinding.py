@@ -1,10 +1,9 @@
-"""Clean up between cells: stop clusters that no variable holds, and release the views of a cell that runs again."""
+"""Clean up between cells: stop clusters that no variable holds, and release repeated views and deleted values."""
 
 from __future__ import annotations
 
 import asyncio
 import gc
-import re
 import sys
 import weakref
 from collections.abc import Iterable
@@ -18,14 +17,13 @@ from mpreg_lab.cluster.local import Launched, running_clusters
 from mpreg_lab.values.inspection.libraries import imported
 from mpreg_lab.workflow.record import StepStatus
 
+from .deletions import OUTPUT_NAME, Deletions
 from .kernel import current_cell
 from .kernel.current_cell import Released, release_with_cell
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
 
-_OUTPUT = re.compile(r"_{1,3}|_\d+")
-"""The names under which IPython keeps outputs. A name such as `_first` is a variable of the user."""
 _IDLE_S = 0.2
 """The views learn of plain cells when the kernel has been idle for this time, so that no cell waits for them."""
 _SMALL_RUN_BYTES = 1_000_000
@@ -75,6 +73,7 @@ class Rebinding:
         self._running: frozenset[int] = frozenset()
         self._calls = weakref.WeakSet[CallFuture]()
         self._made: dict[str, list[weakref.ref[Launched]]] = {}  # By cell.
+        self._deletions = Deletions(shell.user_ns)
         self._idle: asyncio.TimerHandle | None = None
         self._repeated: list[int] = []  # The numbers of the large runs in `Out` whose text has run again.
         self._dropped: list[int] = []  # The numbers that have left `Out` although no id has proved a repeat.
@@ -102,6 +101,7 @@ class Rebinding:
         self._named = [weakref.ref(cluster) for cluster in self._in_variables()]
         self._running = frozenset(id(cluster) for cluster in running_clusters())
         self._calls = weakref.WeakSet(_active_calls())
+        self._deletions.before_cell()
 
     def after_cell(self, result: ExecutionResult | None) -> None:
         """Clean up what the cell has left behind."""
@@ -116,6 +116,7 @@ class Rebinding:
         if imported("mpreg_lab.notebook.lineage.cell_names") and not current_cell.request.is_of_program:
             with suppress(RuntimeError):  # A terminal has no event loop, and no live views.
                 self._idle = asyncio.get_running_loop().call_later(_IDLE_S, self._follow_plain_cells)
+        self._deletions.after_cell()
         if result is not None and isinstance(result.result, Run):
             release_with_cell(weakref.ref(result.result))
         cell = getattr(getattr(result, "info", None), "cell_id", None)
@@ -183,7 +184,7 @@ class Rebinding:
         for number in [number for number, value in outputs.items() if is_it(value)]:
             del outputs[number]
         for known in (names, hidden):
-            for name in [name for name, value in known.copy().items() if is_it(value) and _OUTPUT.fullmatch(name)]:
+            for name in [name for name, value in known.copy().items() if is_it(value) and OUTPUT_NAME.fullmatch(name)]:
                 del known[name]
                 if name in ("_", "__", "___"):
                     # The names must exist and equal the values of the hook. Otherwise they are variables of the user.

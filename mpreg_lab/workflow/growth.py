@@ -71,6 +71,10 @@ class Growth:
         names = (*self.waiting, *self._fan_outs)
         self.returns = unused(names, self.groups, self.needed) if workflow.returns is None else workflow.returns
 
+    def forget_arguments(self) -> None:
+        """Let go of the arguments that were searched for references."""
+        self._plain.clear()
+
     @property
     def left(self) -> bool:
         """Whether some steps have not been taken."""

@@ -135,6 +135,7 @@ class GrowingRun(OpenRun):
             for length in self._lengths.values():
                 length.cancel()
             self._lengths.clear()
+            self._growth.forget_arguments()
             self._earlier.clear()  # Otherwise, each run would keep all runs before it.
             self.close()
 

@@ -729,6 +729,11 @@ class Run(SavedRun):
         """Put steps in the place of their stand-ins, after the end of the run."""
         self._plan = replace(self._plan, workflow=map_steps(self.workflow, lambda step: steps.get(step.name, step)))
 
+    def _variables_of_cell(self) -> list[dict[str, Any]]:
+        """Return the values of its cell that it keeps beside the arguments of its steps."""
+        kept = (self.constants, *getattr(self._without_stages, "args", ()))
+        return [each for each in kept if type(each) is dict]
+
     def note_cell(
         self,
         constants: Mapping[str, Any],

@@ -28,13 +28,17 @@ Taken = bytes | _Originals
 def is_modified(value: Any, taken: Taken) -> bool:
     """Return whether a result may differ from what the caller has received."""
     if isinstance(taken, _Originals):
-        try:
-            originals = [payload.copy() for payload in taken.payloads]
-        except MpregError:  # Its class may be gone.
-            return True
-        taken = fingerprint(originals if taken.is_list else originals[0]).digest
+        taken = _digest_of(taken)
     now = fingerprint(value)
     return bool(now.unknown) or now.digest != taken
+
+
+def _digest_of(taken: _Originals) -> bytes:
+    try:
+        originals = [payload.copy() for payload in taken.payloads]
+    except MpregError:  # Its class may be gone.
+        return b""  # No digest equals this one.
+    return fingerprint(originals if taken.is_list else originals[0]).digest
 
 
 class RunResults:
@@ -96,6 +100,22 @@ class RunResults:
         if type(value) is list and value and all(id(item) in originals for item in value):
             return _Originals([originals[id(item)] for item in value], is_list=True)
         return None
+
+    def replace(self, step: StepName, payload: Payload) -> None:
+        """Let go of the caller's object for a result. A payload with an equal value takes its place."""
+        self.payloads[step] = payload
+        original = self._originals.pop(id(self.values.pop(step, None)), None)
+        for name, taken in self.taken.copy().items() if original is not None else ():
+            if isinstance(taken, _Originals) and original in taken.payloads:  # It would keep the memory.
+                self.taken[name] = _digest_of(taken)
+
+    def replace_list(self, group: StepName, payloads: Mapping[StepName, Payload]) -> None:
+        """Do the same for the list of a fan-out, which is made again from the results of its steps."""
+        self.values.pop(group, None)
+        if isinstance(taken := self.taken.get(group), _Originals):
+            self.taken[group] = _digest_of(taken)
+        for step, payload in payloads.items():
+            self.replace(step, payload)
 
     def discard(self, step: StepName) -> None:
         """Release a result, also if it has yet to arrive."""

@@ -1,0 +1,141 @@
+"""Moves the large values of a finished run to disk, if the program has let go of them.
+
+The run stays whole: its results can be read, and its steps can run again. Arrays and tables come back as mappings of
+the file, which take no memory of their own.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import chain
+from operator import is_
+from types import FunctionType
+from typing import Any
+
+from msgspec.structs import force_setattr
+
+from mpreg_lab.engine.disk import Disk
+from mpreg_lab.values.copies.sizes import estimated_bytes
+from mpreg_lab.values.packing.moved_values import NoRoomError
+from mpreg_lab.values.payload import Payload
+from mpreg_lab.workflow.model import Step
+
+from .run import Run
+
+LARGE_BYTES = 4_000_000
+"""A smaller value is not worth a file."""
+_MOST_PARTS = 100
+"""The variables of a statement are the parts of its result. A longer container is data."""
+
+
+class UnusedValues:
+    """Frees some values in all runs that have them.
+
+    Args:
+        is_unused: Whether the program has let go of an object.
+
+    Attributes:
+        has_freed: Whether a value has moved.
+        left_bytes: The estimated size of the values that must stay.
+    """
+
+    def __init__(self, is_unused: Callable[[object], bool]) -> None:
+        self._is_unused = is_unused
+        self._disk = Disk()
+        self._moved: dict[int, tuple[object, Payload | None]] = {}
+        """Each value is written once. It is kept here, so that no other object gets its address."""
+        self._mapped: dict[int, object] = {}
+        self.has_freed = False
+        self.left_bytes = 0
+
+    def free(self, run: Run) -> None:
+        """Replace the values among the results, the arguments and the constants of a run."""
+        self._free_results(run)
+        for variables in run._variables_of_cell():
+            self._free_variables(variables)
+        for step in _steps_of(run):
+            self._free_arguments(step)
+
+    def _free_arguments(self, step: Step) -> None:
+        arguments = (*step.args, *step.kwargs.values())
+        for value in arguments:
+            if type(value) is FunctionType and _has_own_variables(value):
+                self._free_variables(value.__globals__)
+        args = tuple(map(self._argument_for, step.args))
+        kwargs = {key: self._argument_for(value) for key, value in step.kwargs.items()}
+        if not all(map(is_, (*args, *kwargs.values()), arguments)):
+            # In place, because an entry node in this process has the same steps. The new arguments are equal.
+            force_setattr(step, "args", args)
+            force_setattr(step, "kwargs", kwargs)
+
+    def _argument_for(self, value: Any) -> Any:
+        """Like `_mapped_copy`, also for the dict in which a statement gets its variables."""
+        if type(value) is dict and len(value) <= _MOST_PARTS and not self._is_unused(value):
+            mapped = {name: self._mapped_copy(part) for name, part in value.items()}
+            return value if all(map(is_, mapped.values(), value.values())) else mapped
+        return self._mapped_copy(value)
+
+    def _free_variables(self, variables: dict[str, Any]) -> None:
+        variables.update({name: self._mapped_copy(value) for name, value in variables.items()})
+
+    def _free_results(self, run: Run) -> None:
+        arrived = run._arrived
+        for name, value in arrived.values.copy().items():
+            if not any(map(self._is_unused, _with_parts(value))) or estimated_bytes(value) < LARGE_BYTES:
+                continue
+            group = None if name in arrived.payloads else run.record.group(name)
+            if group is None:
+                if (payload := self._on_disk(value)) is not None:
+                    arrived.replace(name, payload)
+                continue
+            steps = run.record.present(group).steps
+            items = [arrived.values.get(step) for step in steps]
+            if len(items) == len(value) and all(map(is_, items, value)):  # Otherwise, the caller has changed it.
+                payloads = {step: self._on_disk(item) for step, item in zip(steps, items, strict=True)}
+                arrived.replace_list(name, {step: each for step, each in payloads.items() if each is not None})
+
+    def _mapped_copy(self, value: Any) -> Any:
+        """Return what takes the place of an argument. That is the argument itself, unless it can be mapped."""
+        if id(value) not in self._mapped:
+            if not self._is_unused(value) or estimated_bytes(value) < LARGE_BYTES:
+                return value
+            payload = self._on_disk(value, only_arrays=True)
+            self._mapped[id(value)] = value if payload is None else payload.copy()
+        return self._mapped[id(value)]
+
+    def _on_disk(self, value: object, *, only_arrays: bool = False) -> Payload | None:
+        """Return a payload that reads a value from a file. None: it must stay, and nothing is lost."""
+        if id(value) not in self._moved:
+            payload = Payload(value)
+            has_moved = False
+            with suppress(NoRoomError):
+                has_moved = payload.move(partial(self._disk.write, ""), only_arrays=only_arrays)
+            self._moved[id(value)] = value, payload if has_moved else None
+            self.has_freed |= has_moved
+            self.left_bytes += 0 if has_moved else estimated_bytes(value)
+        return self._moved[id(value)][1]
+
+
+def _steps_of(run: Run) -> Iterator[Step]:
+    yield from run.workflow.steps
+    if run.template is not None:
+        yield from run.template.steps
+        for fan_out in run.template.fan_outs:
+            yield from filter(None, (fan_out.step, fan_out.whole))
+
+
+def _has_own_variables(function: FunctionType) -> bool:
+    """Whether a function has a copy of the notebook's variables, as those do that a cell makes for its lines."""
+    variables = function.__globals__
+    module = sys.modules.get(variables.get("__name__", ""))
+    return "_oh" not in variables and variables is not getattr(module, "__dict__", None)
+
+
+def _with_parts(value: Any) -> Iterator[object]:
+    parts: Iterable[object] = ()
+    if type(value) in (tuple, list, dict) and len(value) <= _MOST_PARTS:
+        parts = value.values() if type(value) is dict else value
+    return chain((value,), parts)

@@ -1,0 +1,71 @@
+"""Lets `del` free a value that the run of a workflow cell has too. `Out`, `_` and the live view keep that run."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Any
+
+from mpreg_lab import terminal
+from mpreg_lab.system.machine import return_freed_memory
+from mpreg_lab.values.inspection.libraries import imported
+
+if TYPE_CHECKING:
+    from mpreg_lab.client.runs.run import Run
+
+    from .lineage.cell_names import CellNames
+
+OUTPUT_NAME = re.compile(r"_{1,3}|_\d+")
+"""The names under which IPython keeps outputs. A name such as `_first` is a variable of the user."""
+_NAMED_BYTES = 50_000_000
+
+
+class Deletions:
+    """Notices the variables that a cell deletes or sets to None. Python reports neither.
+
+    It only keeps their addresses. An object that a run has cannot lose its address to another one.
+    """
+
+    def __init__(self, variables: dict[str, Any]) -> None:
+        self._variables = variables
+        self._addresses: dict[str, int] = {}
+        self._cells: CellNames | None = None
+        """Those from before the cell, because `%reset` removes them."""
+
+    def before_cell(self) -> None:
+        """Note the variables, if there has been a workflow cell."""
+        module = imported("mpreg_lab.notebook.lineage.cell_names")
+        if module is not None and module.has_cell_names(self._variables):
+            self._cells = module.cell_names(self._variables)
+            self._addresses = {name: id(value) for name, value in self._variables.copy().items() if value is not None}
+
+    def after_cell(self) -> None:
+        """Move the large values that are only left in runs to disk."""
+        cells, self._cells = self._cells, None
+        addresses, self._addresses = self._addresses, {}
+        gone = {address for name, address in addresses.items() if self._variables.get(name) is None}
+        if cells is None or not gone:
+            return
+        used = {id(value) for name, value in self._variables.copy().items() if not OUTPUT_NAME.fullmatch(name)}
+        runs = [run for run in list(cells._cells) if run.done and id(run) not in used]
+        _free(runs, gone - used, used)
+
+
+def _free(runs: Collection[Run], gone: Collection[int], used: Collection[int]) -> None:
+    """Free the objects with some addresses in runs. Say so if much stays."""
+    from mpreg_lab.client.runs.unused_values import UnusedValues
+
+    deleted = UnusedValues(lambda value: id(value) in gone)
+    # While a variable has held a run, the values that were deleted have stayed in it.
+    of_deleted_runs = UnusedValues(lambda value: id(value) not in used)
+    for run in runs:
+        (of_deleted_runs if id(run) in gone else deleted).free(run)
+    has_freed, left_bytes = deleted.has_freed or of_deleted_runs.has_freed, deleted.left_bytes
+    del deleted, of_deleted_runs  # They keep the values.
+    if has_freed:
+        return_freed_memory()
+    if left_bytes >= _NAMED_BYTES:
+        terminal.advise(
+            f"About {left_bytes / 1e6:,.0f} MB of the deleted values stay in memory: the run of a workflow cell has "
+            "them, and they cannot move to disk. They are freed when that cell runs again or is deleted."
+        )
