@@ -2,6 +2,7 @@
 
 Worker processes are in the process group of the node, and end with it. joblib ends them when a step is interrupted.
 They read files unseen and do not continue a seed. Where either matters, they get only the share of the node.
+If that leaves no workers, the tasks get no copies: see `uncopied_tasks`.
 """
 
 from __future__ import annotations
@@ -25,6 +26,8 @@ from mpreg_lab.step_context import current_step, enter_step, is_in_step
 from mpreg_lab.support.patches import after_import
 from mpreg_lab.support.worker_output import Output, WithOutput, call_with_output, take_output_of
 from mpreg_lab.system.environment import usual_variables
+
+from .uncopied_tasks import watch_tasks
 
 Task = Callable[[], Any]
 """A batch of joblib. It returns the results of its calls."""
@@ -57,6 +60,13 @@ class JoblibWorkers:
             return n_jobs
         return max(1, min(usual, _cpu_count()) + 1 + n_jobs)
 
+    def _watch_if_reduced(self, backend: Any, n_jobs: int | None, parallel: Any) -> None:
+        """Watch the tasks of a loop that has no workers here, and would have some in plain Python."""
+        if n_jobs is None or n_jobs >= 0 or parallel is None or not is_in_step():
+            return
+        if self._threads.plain_count(JOBLIB) + 1 + n_jobs > 1 and backend.effective_n_jobs(n_jobs) == 1:
+            watch_tasks(parallel, n_jobs)
+
     def _limits(self, n_jobs: int) -> dict[str, str]:
         """Return the variables with which the workers divide the share. joblib would give each of them all of it."""
         processors = _cpu_count() // n_jobs
@@ -78,6 +88,10 @@ class JoblibWorkers:
 
         class LokyBackend(_InStep, original):  # type: ignore[misc]
             joblib_class = original
+
+            def configure(self, n_jobs: int | None = 1, parallel: Any = None, **kwargs: Any) -> Any:
+                workers._watch_if_reduced(self, n_jobs, parallel)
+                return super().configure(n_jobs, parallel, **kwargs)
 
             def effective_n_jobs(self, n_jobs: int | None) -> Any:
                 if _is_seeded() or are_noted():
@@ -136,6 +150,10 @@ class JoblibWorkers:
         workers = self
 
         class MultiprocessingBackend(original):  # type: ignore[misc]
+            def configure(self, n_jobs: int | None = 1, parallel: Any = None, **kwargs: Any) -> Any:
+                workers._watch_if_reduced(self, n_jobs, parallel)
+                return super().configure(n_jobs, parallel, **kwargs)
+
             def effective_n_jobs(self, n_jobs: int | None) -> Any:
                 # It cannot send lambdas or return their output, and so would fail where a smaller share works.
                 return super().effective_n_jobs(workers._within_node(n_jobs))

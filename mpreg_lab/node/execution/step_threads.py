@@ -85,6 +85,10 @@ class StepThreads:
         value = self._state.usual_variable(name)
         return self._least if value is None else count_in(value)
 
+    def plain_count(self, name: str) -> int:
+        """Return the number that a variable stands for outside of steps: all processors, or the user's limit."""
+        return min(self._most, limits_in(self._given).get(name, self._most))
+
     def hidden_from_joblib(self) -> int | None:
         """Return how many threads joblib may use for this thread's step, if `joblib.cpu_count()` does not show it."""
         share = self._thread.share
