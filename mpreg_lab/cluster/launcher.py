@@ -149,6 +149,10 @@ class Handle(Protocol):
         """Return where the user's modules on the node differ from these. Raises ClusterError if it has ended."""
         return Differences()
 
+    async def imported_versions(self, libraries: Sequence[str]) -> dict[str, str] | None:
+        """Return the `imported_version` of those libraries that the node has imported. None: it cannot say."""
+        return None
+
     async def unregister(self, name: FunctionName) -> None:
         """Remove a function from the node. `Launcher.introduce` informs the other nodes. Raises ConnectionError if the
         node has ended.

@@ -34,7 +34,7 @@ from mpreg_lab.transport import websocket
 from mpreg_lab.transport.faulty import Network, NetworkFaults
 from mpreg_lab.transport.tls import Tls
 from mpreg_lab.types import ClusterId, Secret
-from mpreg_lab.values.inspection.libraries import is_library
+from mpreg_lab.values.inspection.libraries import imported_version, is_library
 from mpreg_lab.values.packing.main_module import stand_in_for_main
 from mpreg_lab.values.packing.module_state import Place
 
@@ -155,6 +155,9 @@ async def _done(
                 return Answer(handle.member, differences=differences)
             case ListLibraries():
                 return Answer(handle.member, libraries=_libraries())
+            case ListVersions():
+                versions = {name: imported_version(name) for name in order.libraries if name in sys.modules}
+                return Answer(handle.member, versions=versions)
             case ApplyFaults():
                 network.apply_faults(order.network_faults)
                 _set_quiet(handle, order.network_faults)
@@ -227,6 +230,12 @@ class ListLibraries(msgspec.Struct, frozen=True, tag="libraries"):
     """Return the names of the imported modules that belong to Python or an installed library."""
 
 
+class ListVersions(msgspec.Struct, frozen=True, tag="versions"):
+    """Return the versions of those of these libraries that are imported."""
+
+    libraries: tuple[str, ...]
+
+
 class Introduce(msgspec.Struct, frozen=True, tag="introduce"):
     """The current descriptions of all nodes.
 
@@ -281,6 +290,7 @@ Order = (
     SetUp
     | ImportLibraries
     | ListLibraries
+    | ListVersions
     | Introduce
     | Location
     | ApplyFaults
@@ -297,6 +307,7 @@ class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
     error: str | None = None
     libraries: tuple[str, ...] = ()
     differences: Differences | None = None
+    versions: dict[str, str] = {}
 
 
 # These functions use `json`, because paths and environment variables can contain surrogates, which msgspec rejects.

@@ -63,6 +63,7 @@ from .node_process import (
     Introduce,
     Leave,
     ListLibraries,
+    ListVersions,
     Order,
     ReloadModules,
     SetUp,
@@ -203,6 +204,9 @@ class ProcessHandle(Handle):
     async def libraries(self) -> tuple[str, ...]:
         """Return the imported modules of libraries. Raises ClusterError if the process ends."""
         return (await self._execute(ListLibraries())).libraries
+
+    async def imported_versions(self, libraries: Sequence[str]) -> dict[str, str]:
+        return (await self._execute(ListVersions(tuple(libraries)))).versions
 
     async def open(self) -> None:
         """Start reading the answers and the output of the process, and send the import path."""

@@ -399,7 +399,7 @@ class Node:
 
     def _on_register(self, peer: Peer, message: Register) -> None:
         async def registered() -> Done:
-            functions, took_s = await load_functions(message)
+            functions, took_s = await load_functions(message, self._functions)
             for name, function in functions.items():
                 self.register(function, name=name, resources=message.resources.get(name, ()))
             self.loading_s += took_s

@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+from . import clock
 from .library import psutil
 
 State = Literal["working", "idle", "paused", "unknown"]
@@ -44,6 +45,15 @@ class Activity(NamedTuple):
 def activity(pid: int) -> Activity | None:
     """Return what a process does. None if it has ended, or the system does not say."""
     return _from_proc(pid) if _has_proc() else _from_psutil(pid)
+
+
+def start_time_s() -> float | None:
+    """Return when this process began, as `time.time` would have said. None if the system does not say."""
+    if (found := activity(os.getpid())) is None:
+        return None
+    if sys.platform == "linux" and _has_proc():
+        return clock.boot_time_s() + found.started / os.sysconf("SC_CLK_TCK")
+    return found.started / 1000
 
 
 @functools.cache

@@ -516,7 +516,7 @@ class Session:
         if self._owns_process:
             importlib.invalidate_caches()  # A library may have been installed since the last try.
         try:
-            functions, _ = await load_functions(message)
+            functions, _ = await load_functions(message, self._functions)
         except MpregError as error:
             return str(error.__cause__ or error).removeprefix("the value cannot be loaded here: ")
         for name, function in functions.items():

@@ -16,6 +16,7 @@ from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.placement import ANYWHERE, Place, Placements
 from mpreg_lab.cluster.launcher import Handle, Launcher, Location
 from mpreg_lab.errors import FunctionError, MpregError
+from mpreg_lab.node.execution.loading import Restored
 from mpreg_lab.node.functions import BUILTINS, Function, describe
 from mpreg_lab.step_context import release_slot
 from mpreg_lab.support.loop_thread import LoopThread
@@ -36,6 +37,8 @@ from .early_imports import EarlyImports
 from .joined_nodes import JoinedNodes
 from .large_values import LargeValues
 from .late_variables import LateLocation, LateVariables
+from .library_versions import LibraryVersions
+from .reassigned import Reassigned
 from .sent_functions import Registration, SentFunctions
 from .shared_state import SharedState, Use, has_shared
 from .variables import FUNCTIONS, namesake, shown_warnings, with_current_variables, with_small_variables
@@ -72,6 +75,7 @@ class FunctionRegistry:
         self._is_busy: Callable[[FunctionName], bool] = lambda name: any(client.uses(name) for client in tuple(clients))
         self._shared = SharedState(launcher, self._is_busy, self._versions.outdate) if by_code else None
         self.imports = EarlyImports(launcher)
+        self._libraries = LibraryVersions(launcher) if by_code and not launcher.is_remote else None
         self._large = LargeValues(loop) if by_code else None
         self._snapshots = Snapshots[Fingerprint]()
         """Those of the variables that the last submitted functions of modules use."""
@@ -302,10 +306,30 @@ class FunctionRegistry:
             return False
         if self._shared is None:
             return True
+        if self._reassigned(walked) or not (self._libraries is None or self._libraries.is_current()):
+            return False
         if self.imports.loading.locked() or self.imports.missing(steps):
             return False
         uses = self._uses(steps, walked, uses_earlier=uses_earlier or EARLIER_RESULT in names)
         return self._location == Location.here() and self._shared.is_current(uses)
+
+    def _reassigned(self, walked: Mapping[FunctionName, Parts]) -> dict[FunctionName, Reassigned]:
+        """Return the variables that the program has assigned again, for the functions that have not changed."""
+        found = {name: self._versions.reassigned(name, parts) for name, parts in walked.items()}
+        # While earlier calls run, a function is sent with each call. That would end what it has loaded on the nodes.
+        return {name: each for name, each in found.items() if each and (each.are_written or not self._is_busy(name))}
+
+    async def _restore(self, name: FunctionName, reassigned: Reassigned) -> None:
+        """Replace the copies that the nodes have of some variables of a function."""
+        alive = [handle for handle in self._launcher.alive if self._placed[name].belongs_on(handle.spec)]
+        awake = [handle for handle in alive if not handle.paused]
+        payload = Payload(Restored(name, {part.name: part.value for part in reassigned.variables}))
+        # A module can have a value that cannot be sent. `Update` has said that each node has its own.
+        with suppress(CannotTravelError):
+            payload.pack()
+            await self._launcher.on_each({handle: handle.load(payload) for handle in awake})
+        if len(awake) == len(alive):
+            self._versions.note_restored(name, reassigned)
 
     def latest(self, name: FunctionName) -> Function | None:
         return self._versions.latest(name) or _BUILTINS.get(name) or functions_of_program((name,)).get(name)
@@ -341,6 +365,12 @@ class FunctionRegistry:
         objects = {name: self.packed_once(missing.pop(name)) for name in tuple(missing) if _is_object(missing[name])}
         walked: dict[FunctionName, Parts] = {}
         changed = self._versions.changed(names - missing.keys(), walked)
+        unchanged = {name: parts for name, parts in walked.items() if name not in changed and name in self._placed}
+        for name, reassigned in self._reassigned(unchanged).items():
+            if self._is_busy(name):
+                changed[name] = self._placed[name].function  # The earlier calls keep their copies.
+            else:
+                await self._restore(name, reassigned)
         if self._shared is not None:
             walked |= {name: parts_to_compare(function) for name, function in missing.items()}
             await self._shared.update(self._uses(workflow.steps, walked, objects.values(), uses_earlier=uses_earlier))
@@ -361,6 +391,8 @@ class FunctionRegistry:
                 if name in missing:
                     self._versions.follow(name)
         self._joined.check(names, self._placed)
+        if self._libraries is not None:
+            await self._libraries.check()
         return objects
 
     def _uses(

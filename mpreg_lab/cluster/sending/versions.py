@@ -19,6 +19,7 @@ from mpreg_lab.values.comparing.fingerprint import Fingerprint, ReadOnce
 from mpreg_lab.values.comparing.parts import Part, Parts, State, parts_of, variables_of
 from mpreg_lab.values.comparing.snapshots import Snapshots
 
+from .reassigned import Mark, Reassigned, reassigned_since
 from .variables import FUNCTIONS, large_parts, namesake, place_of
 
 
@@ -37,6 +38,7 @@ class _Known:
     """Those of the last check, which can have been one of several functions."""
     large: tuple[Part, ...] = ()
     """Its large variables."""
+    mark: Mark | None = None
 
     def replaced(self) -> list[Part]:
         return [part for part in self.large if part.current() is not part.value]
@@ -70,9 +72,25 @@ class FunctionVersions:
         self._notes += 1
         known.state, known.number = state, self._notes
         if parts is not None:
+            known.mark = reassigned_since(None, parts).mark
             known.large = tuple(
                 [part for part in large_parts(parts) if part.is_variable and part.current() is part.value]
             )
+
+    def reassigned(self, name: str, parts: Parts) -> Reassigned | None:
+        """Return the variables of an unchanged function that the program has assigned again. None: there are none."""
+        if (known := self._known.get(name)) is None:
+            return None
+        found = reassigned_since(known.mark, parts)
+        if found.variables:
+            return found
+        known.mark = found.mark
+        return None
+
+    def note_restored(self, name: str, variables: Reassigned) -> None:
+        """Note that the nodes have got these variables."""
+        if (known := self._known.get(name)) is not None:
+            known.mark = variables.mark
 
     def with_large_variables(self) -> list[FunctionName]:
         """Return the functions that were sent with large variables."""

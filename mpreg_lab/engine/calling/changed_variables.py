@@ -21,6 +21,7 @@ from mpreg_lab.workflow.steps.notices import NoticeKind
 from mpreg_lab.workflow.steps.wrappers import layers_of, user_function
 
 from .change_check import ChangeCheck
+from .changed_copies import with_earlier_changes
 from .check_budget import Budget, is_data
 from .known_functions import Known
 from .library_objects import bound_values, objects_among, watch_objects
@@ -109,7 +110,7 @@ def _variables_of(
 
 
 def _warn(function: FunctionType, known: Known, run: RunId, changed: list[str]) -> None:
-    for name in changed:
+    for name in with_earlier_changes(function, changed):
         warned = _changed_in(known, run)
         if name not in warned:
             warned.add(name)

@@ -7,16 +7,17 @@ import contextlib
 import importlib
 import sys
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.calling.changed_copies import restore_variables
 from mpreg_lab.engine.calling.usage import has_own_process
 from mpreg_lab.errors import (
     FunctionError,
     MpregError,
     UnserialisableResultError,
 )
-from mpreg_lab.node.functions import Function, function_name
+from mpreg_lab.node.functions import Function, FunctionTable, function_name
 from mpreg_lab.protocol.messages import (
     Register,
 )
@@ -43,10 +44,20 @@ def _import_libraries(libraries: list[str]) -> dict[FunctionName, Function]:
     return {}
 
 
-async def load_functions(message: Register) -> tuple[dict[FunctionName, Function], float]:
+class Restored(NamedTuple):
+    """Loading it gives variables of a registered function these values, by their names in `Parts`."""
+
+    function: FunctionName
+    values: dict[str, Any]
+
+
+async def load_functions(message: Register, table: FunctionTable) -> tuple[dict[FunctionName, Function], float]:
     """Return the functions in a message (none if it contains classes), and the processor time for loading them.
 
     They are loaded in a thread, because they may import modules.
+
+    Args:
+        table: The functions that the node has so far.
 
     Raises:
         FunctionError: If they cannot be loaded on this node, or are not callable.
@@ -69,6 +80,10 @@ async def load_functions(message: Register) -> tuple[dict[FunctionName, Function
         functions, took_s = await loaded
     except UnserialisableResultError as exc:
         raise FunctionError(f"a function cannot be loaded on the node: {exc}") from exc
+    if isinstance(functions, Restored):
+        if (registered := table.get(functions.function)) is not None:
+            await asyncio.to_thread(restore_variables, registered[0], functions.values)
+        return {}, took_s
     if isinstance(functions, list):
         _latest_classes[:] = functions
         return {}, took_s

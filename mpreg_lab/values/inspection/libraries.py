@@ -139,6 +139,12 @@ def module_with(variables: dict[str, Any]) -> ModuleType | None:
     return module if module is not None and vars(module) is variables and is_own_module(module) else None
 
 
+def imported_version(package: str) -> str:
+    """Return the version that an imported library states itself. Empty: it states none."""
+    version = getattr(sys.modules.get(package), "__dict__", {}).get("__version__")
+    return str(version) if isinstance(version, str) else ""
+
+
 @functools.cache
 def version_of(package: str) -> str:
     """Return the version of a library without importing it. That of Python for its own modules, empty if unknown."""
