@@ -20,6 +20,7 @@ class GlobalGenerator(NamedTuple):
         place: The module and the variable with the object whose methods the functions are. None: there is none.
         seeders: A pattern for the full names of all functions that seed it.
         replacement: The code with which a user makes a separate generator.
+        from_lists: Receives the module, and a state whose tuples and arrays have become lists. Returns the state.
         called_by_seeder: A submodule and its function, which `seeder` calls first, and which is watched in its place.
     """
 
@@ -33,6 +34,7 @@ class GlobalGenerator(NamedTuple):
     place: tuple[str, str] | None
     seeders: str
     replacement: str
+    from_lists: Callable[[Any, Any], Any]
     called_by_seeder: tuple[str, str] | None = None
 
     def state(self, module: Any) -> Any:
@@ -96,6 +98,7 @@ GLOBAL_GENERATORS = {
         place=("random", "_inst"),
         seeders=r"random\.seed",
         replacement="random.Random(seed)",
+        from_lists=lambda _, state: (state[0], tuple(state[1]), state[2]),
     ),
     "numpy.random": GlobalGenerator(
         seeder="seed",
@@ -108,6 +111,7 @@ GLOBAL_GENERATORS = {
         place=("numpy.random.mtrand", "_rand"),
         seeders=r"(numpy|np)\.random\.(mtrand\.)?seed",
         replacement="np.random.default_rng(seed)",
+        from_lists=lambda _, state: state,
     ),
     "torch": GlobalGenerator(
         seeder="manual_seed",
@@ -121,6 +125,7 @@ GLOBAL_GENERATORS = {
         place=None,
         seeders=r"torch\.(cuda\.)?(random\.)?manual_seed(_all)?",
         replacement="torch.Generator().manual_seed(seed)",
+        from_lists=lambda module, state: module.tensor(state, dtype=module.uint8, device="cpu"),
         # TorchScript knows `manual_seed` by its address, and cannot compile a replacement.
         called_by_seeder=("cuda", "manual_seed_all"),
     ),

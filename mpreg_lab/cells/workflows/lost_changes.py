@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from mpreg_lab.cells.reading.kinds import is_client
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.values.copies.reducers import is_generator_class
@@ -14,6 +16,7 @@ from mpreg_lab.workflow.steps.findings import ChangedArgument, Findings
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 
+from .left_seeds import left_seeds
 from .observed import Observed, Place
 from .uses import Holder, Use, subject_for
 
@@ -46,6 +49,7 @@ class LostChanges:
         self._seeded = {*seeded, *observed.uses.seeded}
         self._observed, self._uses = observed, observed.uses
         self._final, self._replaced = final, replaced
+        self._left = left_seeds(observed)
         self._sharings: dict[Holder, list[_Sharing]] | None = None
         self._drawing: dict[str, set[str]] = {}
         """The steps that have drawn from each global generator."""
@@ -68,11 +72,14 @@ class LostChanges:
         """Return one notice for each object, in the order of the lines."""
         found: dict[str, str] = {}
         seen: set[tuple[str, Findings]] = set()
+        with_last_seed = {seed.step for seed in self._left.values()}
         steps = [step for step in self._observed.findings if self._observed.statements_of(step)]
         for step in sorted(steps, key=lambda step: self._observed.statements_of(step)[0].line):
             for findings in self._observed.findings[step]:
-                if (line_of(step), findings) not in seen:  # The items of a fan-out mostly report the same.
-                    seen.add((line_of(step), findings))
+                # The items of a fan-out mostly report the same.
+                key = step if step in with_last_seed else line_of(step), replace(findings, states=())
+                if key not in seen:
+                    seen.add(key)
                     for subject, text in self._of_findings(step, findings):
                         found.setdefault(subject, text)
         return [Notice(NoticeKind.LOST_CHANGE, (subject,), text) for subject, text in found.items()]
@@ -254,7 +261,7 @@ class LostChanges:
         draws_later = any(Act.DRAWS in use.acts and Act.SEEDS not in use.acts for use in self._later(statements))
         # On threads, the seed of another step looks like a draw.
         if kind == "seed" or (shows_seed and (kind == _MOVED or not is_apart)):
-            is_seen = draws_later or (is_apart and self._uses.assigns)
+            is_seen = draws_later or (kind != "seed" and is_apart and self._uses.assigns)
         else:
             # On a thread, it has used the generator of the notebook, and only the order can differ.
             is_seen = is_apart or draws_later or len(self._drawing[name]) > 1
@@ -266,18 +273,16 @@ class LostChanges:
         )
 
     def _loses_seed(self, step: str, name: str, *, is_apart: bool) -> bool:
-        """Whether other code would follow a seed that a step has set. Usually, that is only for the step's result."""
+        """Whether other code would follow a seed that a step has set, and does not."""
         observed = self._observed
         statements = observed.statements_of(step)
-        shows_seed = any(Act.SEEDS in use.acts for use in statements)
         # On threads, the seed of another step looks like a draw. The nodes warn if two steps show their seeds.
         later = [use for use in (*statements, *self._later(statements)) if is_apart or Act.SEEDS not in use.acts]
         groups = {use.group for use in later}
         drawing = self._drawing.get(name, set()) - {step}
         if any(observed.group_of(other) in groups and observed.steps[other].seed is None for other in drawing):
             return True
-        is_for_result = shows_seed or any(use.is_assignment for use in statements)
-        return is_apart and self._uses.assigns and not is_for_result
+        return self._left.get(name) == (step, None)
 
     def _of_setting(self, statements: list[Use], name: str, *, is_apart: bool) -> str:
         # The settings of a context end with their step. On a thread, the others reach the notebook, but at any time.

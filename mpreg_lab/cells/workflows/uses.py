@@ -66,7 +66,6 @@ class Use:
     calls_own_code: bool
     has_options: bool
     is_expression: bool
-    is_assignment: bool
     keeps_seed: bool
     shares_values: bool
     needs_figure: bool
@@ -242,7 +241,6 @@ def uses_of(
             calls_own_code=bool(statement.effects.called),
             has_options=bool(statement.written.options),
             is_expression=isinstance(statement.node, ast.Expr),
-            is_assignment=isinstance(statement.node, ast.Assign | ast.AnnAssign | ast.AugAssign),
             keeps_seed=statement.seeded is not None,
             shares_values=_shares_values(statement, list(reads)),
             needs_figure=_needs_figure(statement),

@@ -55,11 +55,17 @@ class SeedWatch:
         self._marks: dict[str, object] = {}
         self._seeded_now: set[str] = set()
         self._restored_now: set[str] = set()
+        self._unseeded: set[str] = set()
 
     @property
     def were_set(self) -> set[str]:
         """The generators that have got a seed or a state."""
         return self.active | self._restored_now
+
+    @property
+    def left_seeded(self) -> set[str]:
+        """The generators whose present states follow from a seed of the code, and not from an import or `seed()`."""
+        return self.seeded - self.seeded_by_import - self._unseeded
 
     def start(self) -> None:
         """Begin with the present states, and notice the seeds of the current context. It may be called again."""
@@ -106,8 +112,9 @@ class SeedWatch:
         """Note the first state of a generator."""
         self._marks.setdefault(name, GLOBAL_GENERATORS[name].mark(module))
 
-    def note_seed(self, name: str) -> None:
-        """Note that a generator is about to be seeded."""
+    def note_seed(self, name: str, *, is_fixed: bool = True) -> None:
+        """Note that a generator is about to be seeded. Without a fixed seed, it gets a random state."""
+        (self._unseeded.discard if is_fixed else self._unseeded.add)(name)
         if is_importing():  # Each node does that once, and would then draw the numbers of all others.
             self.seeded_by_import.add(name)
         self.active.add(name)
@@ -148,10 +155,11 @@ def _note_call(name: str, is_seed: bool, /, *args: Any, **kwargs: Any) -> None:
     watch = _current.get()
     if watch is None:
         return
+    is_fixed = any(each is not None for each in arguments)
     if not is_seed:
         watch.note_restore(name)
-    elif name in watch.active or any(each is not None for each in arguments):
-        watch.note_seed(name)
+    elif name in watch.active or is_fixed:
+        watch.note_seed(name, is_fixed=is_fixed)
 
 
 def _note_inner_call(name: str, /, *args: Any, **kwargs: Any) -> None:

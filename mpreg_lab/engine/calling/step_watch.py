@@ -53,10 +53,12 @@ from mpreg_lab.workflow.steps.blocks import (
     set_generators,
 )
 from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, OWNER, PROCESS, ChangedArgument, Findings, Link, Slot
+from mpreg_lab.workflow.steps.left_states import present_states
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.wrappers import name_of, owner_of, user_function, wrapper
 
 from .change_check import Change, ChangeCheck
+from .changed_copies import with_earlier_changes
 from .changed_variables import check_within_budget
 from .guards import Copies, Guards
 from .known_functions import known_of
@@ -140,10 +142,17 @@ class StepWatch:
         seeds = self._seeds
         seeds.stop()
         of_process = dict.fromkeys(process.changes(self._names) + sorted(self._of_calls))
-        changes = check.changes() + [Change(*change) for change in of_process]
+        changed = [change.name for change in check.changes()]
+        if self._has_copies:
+            changed = with_earlier_changes(self._called, changed, check.parts)
+        changes = [Change(name, "value") for name in changed] + [Change(*change) for change in of_process]
         changes += [Change(name, "seed") for name in sorted(seeds.seeded | seeds.unrestored)]
         changes += [Change(name, "draw") for name in sorted(seeds.drawn)]
-        self._report((), (), changes)
+        states: tuple[tuple[str, bytes], ...] = ()
+        if not program.is_here and WARNS not in self._watched:
+            left = seeds.left_seeded
+            states = present_states(left) + tuple([(name, b"") for name in sorted(seeds.active - left)])
+        self._report((), (), changes, states=states)
 
     def _end_before(self, check: Callable[[], None]) -> None:
         self.end()
@@ -290,11 +299,12 @@ class StepWatch:
         others: list[Change],
         *,
         are_copies: bool = False,
+        states: tuple[tuple[str, bytes], ...] = (),
     ) -> None:
         if (arguments or links or others) and (output := current_output()) is not None:
             changes = tuple([(change.name, change.kind) for change in others])
             has_copies = self._has_copies or are_copies
-            output.add_notice(Findings(arguments, links, changes, has_copies, not program.is_here))
+            output.add_notice(Findings(arguments, links, changes, has_copies, not program.is_here, states=states))
 
 
 def _running_line() -> str:

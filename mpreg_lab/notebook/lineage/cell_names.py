@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from mpreg_lab import terminal
 from mpreg_lab.cells.workflows.exits import variables_at
+from mpreg_lab.cells.workflows.left_seeds import left_seeds
 from mpreg_lab.cells.workflows.links import Links, with_notebook_functions
 from mpreg_lab.cells.workflows.made_functions import attach_functions
 from mpreg_lab.cells.workflows.observed import Observed
@@ -33,6 +34,7 @@ from mpreg_lab.support.remarks import noting_doubts
 from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.blocks import Missing
+from mpreg_lab.workflow.steps.left_states import restore_state
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
 from .cell_log import log_of
@@ -202,6 +204,11 @@ class CellNames:
         if observed is not None and outcome.generators is not None:
             for findings in observed.findings.get(outcome.generators.step, ()):
                 note_seeds([name for name, kind in findings.others if kind == "seed"])
+        if observed is not None and source.run is not None:
+            for name, seed in left_seeds(observed, min(_failed_lines(source.run), default=None)).items():
+                if seed.state is not None:
+                    restore_state(name, seed.state)
+                    note_seeds([name])
         for name in outcome.names:
             self._unassigned.pop(name, None)
         if source.cell.assigns:
@@ -258,7 +265,7 @@ class CellNames:
             self._assign_versions(rest.versions, values, run)
             return
         # Python stops at the first error. If later lines counted, running the cell again would repeat their changes.
-        failed = [line_of(step.name, run.cell[1]) for step in run.record.failed if step.fallback is None]
+        failed = _failed_lines(run)
         if early := self._withhold(source.cell, min(failed, default=None)):
             names = listed(map(repr, early), 8)
             messages.append(f"line {min(failed)} has failed, but lines below it have already assigned {names}")
@@ -426,3 +433,7 @@ class CellNames:
         if variable := variable_of(source.run, self._variables):
             return f"write {item_of(variable, name)}, or {remedy}"
         return f"{remedy}, or add -o run and write {item_of('run', name)}"
+
+
+def _failed_lines(run: Run) -> list[int]:
+    return [line_of(step.name, run.cell[1]) for step in run.record.failed if step.fallback is None]

@@ -49,10 +49,10 @@ class BatchSeeds(SeedWatch):
             finally:
                 self.stop()
 
-    def note_seed(self, name: str) -> None:
+    def note_seed(self, name: str, *, is_fixed: bool = True) -> None:
         if not self.active:
             self._at_end.enter_context(_turn)
-        super().note_seed(name)
+        super().note_seed(name, is_fixed=is_fixed)
 
     def end_iteration(self) -> dict[str, Any]:
         """Return the states of the generators that the iteration has seeded."""

@@ -96,6 +96,8 @@ class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
         files: Its `Effects` on paths. A database counts as changed even if another step has done that meanwhile.
             A folder that it has listed ends with a separator.
         stamped: The further files that it may have used in native code.
+        states: For each global generator that it has seeded on a node process, the state that it has left: see
+            `left_states`. Empty: it has undone its seed.
     """
 
     arguments: tuple[ChangedArgument, ...] = ()
@@ -105,6 +107,7 @@ class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
     is_apart: bool = False
     files: tuple[tuple[str, Effect], ...] = ()
     stamped: tuple[StampedFile, ...] = ()
+    states: tuple[tuple[str, bytes], ...] = ()
 
     def without_function(self) -> Findings:
         """Return them for a step whose function was sent as its first argument, with the positions of the cell."""

@@ -119,10 +119,27 @@ def test_later_cells_follow_a_seed_that_a_library_has_set_in_a_step(notebook):
     assert seen.variables["r"] == expected
 
 
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "toolkit.prepare(1)",
+        "for x in range(2):\n  toolkit.prepare(x)\n  found.append(trial(x))",
+        "a = toolkit.fixed(1)\nb = slow(None)\nc = toolkit.fixed(2)",
+    ],
+    ids=["a call", "a loop", "above a failure"],
+)
+def test_the_notebook_follows_a_seed_that_no_code_shows(notebook, cell):
+    found = []
+    for magic in "", "%%mpreg_workflow --assign\n":
+        notebook.begin(SET_UP)
+        assert "generator" not in notebook.run(magic + cell).said
+        found.append(notebook.shell.ev("np.random.rand()"))
+
+    assert found[0] == found[1]
+
+
 NAMED_IN_WORKFLOW = {
     "a later line draws": ("r = toolkit.prepare(1)\ns = toolkit.noise()", "", "line 2 has seeded"),
-    "a later cell may draw": ("toolkit.prepare(1)", "--assign", "line 2 has seeded"),
-    "a loop": ("for x in range(2):\n  toolkit.prepare(x)\n  found.append(trial(x))", "--assign", "line 2 has seeded"),
     "an import in the cell": ("import seeded_toolkit\nr = toolkit.noise()", "--assign", "line 3 has used"),
 }
 
