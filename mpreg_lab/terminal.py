@@ -17,7 +17,6 @@ from mpreg_lab.inline_figures import current_formats, displayed_forms
 from mpreg_lab.log_records import deliver
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.support import remarks
-from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.values.copies.step_warnings import issuing
 from mpreg_lab.workflow.steps.notices import is_repeat
 from mpreg_lab.workflow.steps.output_codec import (
@@ -121,8 +120,8 @@ def warn(text: str) -> None:
 
 def highlight(text: str) -> None:
     """Write a warning to standard output. A notebook shows it apart from the prints."""
-    # Code that redirects the stream expects it there, and so does nbval in the notebooks of earlier releases.
-    if _notebook_display() is None or not hasattr(stdout(), "set_parent") or is_in_nbval():
+    # Code that redirects the stream expects it there.
+    if _notebook_display() is None or not hasattr(stdout(), "set_parent"):
         say(text)
     else:
         stdout().flush()

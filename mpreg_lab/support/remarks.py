@@ -10,8 +10,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
-from .timed_output import is_in_nbval
-
 WORTH_ADVICE_S = 3.0
 """Advice is only given if following it could save so much time."""
 _MOST_DOUBTS = 20
@@ -82,8 +80,7 @@ def note_doubt(text: str) -> None:
 def may_advise() -> bool:
     """Return whether advice on speed may follow. If so, it is the last of its cell."""
     global _has_advised
-    # The notebooks of earlier releases have all advice, and pytest may lack the plugin that ignores it.
-    if _has_advised is None or is_in_nbval():
+    if _has_advised is None:
         return True
     is_first, _has_advised = not _has_advised, True
     return is_first

@@ -64,15 +64,21 @@ def pytest_collectstart(collector: pytest.Collector) -> None:
 
 
 def pytest_itemcollected(item: Any) -> None:
-    """Let nbval ignore progress, messages and the division of cells into steps."""
-    if hasattr(item.parent, "sanitize_patterns") and hasattr(item, "compare_outputs"):
-        from .saved_outputs import CellComparison
+    """Let nbval ignore progress, messages and the division of cells into steps, in notebooks that use them."""
+    if not hasattr(item.parent, "sanitize_patterns") or not hasattr(item, "compare_outputs"):
+        return
+    from .plain_cells import is_plain, uses_package
+    from .saved_outputs import PATTERNS, CellComparison
 
-        # A cell without the magic may show the run of another one.
-        cells = [item.cell] if "%%mpreg" in item.cell.source else item.parent.nb.cells
-        sources = [cell.source for cell in cells if cell.cell_type == "code"]
-        patterns = item.parent.sanitize_patterns
-        item.compare_outputs = CellComparison(item.compare_outputs, item.cell.source, sources, patterns)
+    source, patterns = item.cell.source, item.parent.sanitize_patterns
+    # A cell without the magic may show the run of another one.
+    cells = [item.cell] if "%%mpreg" in source else item.parent.nb.cells
+    if not uses_package(cells):
+        for pattern in PATTERNS:  # nbval reads the notebook after `pytest_collectstart`, and the user's file later.
+            patterns.pop(pattern, None)
+        return
+    sources = [cell.source for cell in cells if cell.cell_type == "code"]
+    item.compare_outputs = CellComparison(item.compare_outputs, source, sources, patterns, is_plain(source, sources))
 
 
 @pytest.hookimpl(wrapper=True)

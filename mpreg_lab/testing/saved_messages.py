@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import copy
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, cast
 
 from mpreg_lab.terminal import is_advice, is_warning
@@ -18,6 +18,11 @@ Output = Mapping[str, Any]
 
 _PLACE = r"lines? \d[^\n]*?"
 SEED_WARNING = r"RuntimeWarning: .*(?:because a seed ends with its work|seeds the global generator of polars on each)"
+_STOPPED = r"The cluster '.*' was stopped(?: and replaced|: no variable holds it any more)\."
+_OF_ASSIGNMENT = (
+    r"Not assigned: \w+(?:, \w+)*(?:,? and [\w ]+)?\. .*\b(?:[Ll]ines?|run|step)\b",
+    r"The notebook keeps its old .*\. For the new value, ",
+)
 NOTES = (
     # Advice on speed.
     r"The arguments took .* before the run, one after another:",
@@ -38,10 +43,9 @@ NOTES = (
     r"not cached: its result has [\d,.]+ MiB",
     rf"{_PLACE}: cached with no output, ",
     r".* (?:is|are) outdated: .*\. Run (?:cell \S+|that cell) again",
-    r"Not assigned: \w+(?:, \w+)*(?:,? and [\w ]+)?\. .*\b(?:[Ll]ines?|run|step)\b",
-    r"The cluster '.*' was stopped(?: and replaced|: no variable holds it any more)\.",
+    *_OF_ASSIGNMENT,
+    _STOPPED,
     r"Checking the cache: .* with all side effects\.",
-    r"The notebook keeps its old .*\. For the new value, ",
     # Warnings that a result may differ. The result itself is compared.
     rf".*{SEED_WARNING}",
     rf"{_PLACE} follow th(?:e|at) seed as in plain Python",
@@ -53,27 +57,56 @@ NOTES = (
 )
 """The beginnings of printed lines, as regular expressions."""
 
-_NOTE = re.compile(rf"^(?:{'|'.join(NOTES)}).*\n", re.MULTILINE)
+
+def _lines_with(beginnings: Iterable[str]) -> re.Pattern[str]:
+    return re.compile(rf"^(?:{'|'.join(beginnings)}).*\n", re.MULTILINE)
 
 
-def without_messages(new: Sequence[Output], saved: Sequence[Output]) -> tuple[list[Output], list[Output]]:
-    """Return the new and the saved outputs of a cell without advice, notes and the warnings that were saved."""
-    # A kernel under nbval prints what JupyterLab has highlighted, but it cannot always tell that it is under nbval.
-    return _without(new, _warnings(saved)), _without(saved, _warnings(new))
+_NOTE = _lines_with(NOTES)
+
+
+def without_messages(
+    new: Sequence[Output], saved: Sequence[Output], reworded: Callable[[str], str]
+) -> tuple[list[Output], list[Output]]:
+    """Return the new and the saved outputs of a cell without advice, notes and the warnings that were saved.
+
+    Args:
+        reworded: Removes the words from a text in which the messages of releases differ.
+    """
+    warnings = [(output, reworded(text)) for output in new for text in _warnings([output])]
+    if warnings:
+        saved = [changed(each, text=reworded(each["text"])) if "text" in each else each for each in saved]
+    # Earlier releases have printed the warnings that are highlighted, and so do cells that redirect their output.
+    known = "\n".join([*map(reworded, _warnings(saved)), *(output.get("text", "") for output in saved)])
+    added = [output for output, text in warnings if text not in known and not _is_note(output)]
+    return [*_without(new, _warnings(saved)), *added], _without(saved, [text for _, text in warnings])
+
+
+def without_late_notes(outputs: Sequence[Output], *, has_detached: bool) -> list[Output]:
+    """Return the outputs of a plain cell without the notes that can follow any cell.
+
+    Args:
+        has_detached: Whether the notebook has a run that assigns its variables after its cell.
+    """
+    return _without(outputs, (), _lines_with([_STOPPED, *(_OF_ASSIGNMENT if has_detached else ())]))
+
+
+def _is_note(warning: Output) -> bool:
+    return not _NOTE.sub("", warning["data"]["text/plain"] + "\n")
 
 
 def _warnings(outputs: Iterable[Output]) -> list[str]:
     return [output["data"]["text/plain"] for output in outputs if is_warning(output.get("data", {}))]
 
 
-def _without(outputs: Iterable[Output], warnings: Sequence[str]) -> list[Output]:
+def _without(outputs: Iterable[Output], warnings: Sequence[str], notes: re.Pattern[str] = _NOTE) -> list[Output]:
     kept = []
     for output in outputs:
         if "text" in output:
             text = output["text"]
             for warning in warnings:
                 text = text.replace(f"{warning}\n", "", 1)
-            text = _NOTE.sub("", text)
+            text = notes.sub("", text)
             if text:
                 kept.append(changed(output, text=text))
         elif not is_advice(data := output.get("data", {})) and not is_warning(data):

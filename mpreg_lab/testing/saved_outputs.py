@@ -14,9 +14,18 @@ from typing import Any
 
 from mpreg_lab.client.runs.nbval_hints import HINTS
 
-from .saved_messages import SEED_WARNING, Output, changed, without_messages
-from .saved_prints import is_same_in_view, with_cut_tables, with_overwritten_lines
-from .saved_views import ADDED, FIRST_LINE, SavedView, is_divided_differently, leave_out_stages, read_view
+from .plain_cells import has_own_output
+from .saved_messages import SEED_WARNING, Output, changed, without_late_notes, without_messages
+from .saved_prints import is_same_in_view, prints_progress, with_cut_tables, with_overwritten_lines
+from .saved_views import (
+    ADDED,
+    FIRST_LINE,
+    SavedView,
+    is_divided_differently,
+    leave_out_stages,
+    match_errors_of_stages,
+    read_view,
+)
 
 PATTERNS = {
     # The text of the picture has the names and states of the steps.
@@ -73,15 +82,21 @@ class CellComparison:
         source: The code of the cell.
         sources: The code of the cells whose runs it may show.
         patterns: The sanitize patterns, to which nbval adds those of the user before the first cell runs.
+        is_plain: Whether its code runs no work on a cluster. Its prints are then compared as they are.
     """
 
     compare: Callable[..., bool]
     source: str = ""
     sources: Sequence[str] = ()
     patterns: Collection[str] = ()
+    is_plain: bool = False
 
     def __call__(self, new: Sequence[Output], saved: Sequence[Output], *args: Any, **kwargs: Any) -> bool:
-        new, saved = without_messages(new, saved)
+        if self.is_plain and not any(map(self._is_own, (*new, *saved))):
+            has_detached = any("--detach" in source for source in self.sources)
+            new, saved = (without_late_notes(each, has_detached=has_detached) for each in (new, saved))
+            return self.compare(new, saved, *args, **kwargs)
+        new, saved = without_messages(new, saved, _sanitized)
         new, new_views = self._split(new)
         saved, saved_views = self._split(saved)
         has_raised = any(output["output_type"] == "error" for output in new)
@@ -110,7 +125,7 @@ class CellComparison:
         """Return the new outputs with the tables and progress lines of steps as earlier releases have saved them."""
         progress = {line for each in hints if each for line in each.get("progress", ())}
         # nbval has already applied the carriage returns. Without a view, only the code shows that there were any.
-        is_unknown = not any(hints) and any("\\r" in source for source in self.sources)
+        is_unknown = not any(hints) and any(map(prints_progress, self.sources))
         texts = {output.get("name"): output["text"] for output in saved if "text" in output}
         outputs = list(new)
         for position, output in enumerate(new):
@@ -120,6 +135,13 @@ class CellComparison:
                 text = with_overwritten_lines(text, earlier, None if is_unknown else progress)
                 outputs[position] = changed(output, text=text)
         return outputs
+
+    def _is_own(self, output: Output) -> bool:
+        """Whether an output is a view, a message or an error of this package. A plain cell can show a run."""
+        view = read_view(output.get("data", {}))
+        if view is not None or has_own_output([output]) or self._is_for_watching(output, view):
+            return True
+        return bool(_INTERNAL_NAME.search(output.get("evalue", "")))
 
     def _split(self, outputs: Sequence[Output]) -> tuple[list[Output], list[tuple[Output, SavedView]]]:
         """Return the ordinary outputs, and the views of runs. Leave out what only lets the user watch."""
@@ -161,7 +183,8 @@ class CellComparison:
         if hints is None:  # The run is not that of a cell.
             return
         is_divided = is_divided_differently(new, saved)
-        leave_out_stages(new, saved, set(hints["lines"]), self.sources, has_raised=has_raised)
+        leave_out_stages(new, saved, set(hints["lines"]), self.sources)
+        match_errors_of_stages(new, saved, has_raised=has_raised, has_failed=hints.get("has_failed", False))
         # The rows say what the counts do, unless the table is cut.
         has_stages = hints["has_stages"] or new.stages or saved.stages
         new.has_counts = saved.has_counts = new.is_cut and not has_stages and not is_divided
@@ -180,6 +203,12 @@ class CellComparison:
             common = [name for name in saved.results if name in new.results]
             for view in (new, saved):
                 view.results = {name: view.results[name] for name in common}
+
+
+def _sanitized(text: str) -> str:
+    for pattern, replacement in PATTERNS.items():
+        text = re.sub(pattern, replacement, text)
+    return text
 
 
 def _hints_of(output: Output) -> Mapping[str, Any] | None:

@@ -9,6 +9,7 @@ import re
 from collections.abc import Collection, Sequence
 
 _CUT_TABLE = re.compile(r"^(?P<rows>(?:(?=.* \.\.\. ).*\n)+)\n(?P<size>\[\d+ rows x \d+ columns\].*)", re.MULTILINE)
+_WRITES_RETURN = re.compile(r"\b(?:print\(|write\(|end ?=)(?:(?!\b[rR]f?[\"']|\$).)*?(?<!\\)\\r")
 _MOST_DIGITS = 10
 _REPEATED_LABEL = re.compile(r"(.*?(?:[^\W\d]|[%/]).*?)\1+")
 
@@ -74,6 +75,11 @@ def _is_cut_from(row: str, pieces: Sequence[str]) -> bool:
         if any(words[: len(left)] == left and words[len(words) - len(right) :] == right for left, right in cuts):
             return True
     return False
+
+
+def prints_progress(source: str) -> bool:
+    """Whether some code writes a carriage return. A backslash in a formula or a raw string is none."""
+    return bool(_WRITES_RETURN.search(source))
 
 
 def with_overwritten_lines(new: str, saved: str, progress: Collection[str] | None) -> str:

@@ -54,6 +54,7 @@ class SavedView:
         mime_type: The form from which it was read.
         errors: Their types and messages.
         failed_items: For each line or stage, the steps that have failed, with their messages.
+        failed_stages: The same for the stages, with all items. `failed_items` has only the first of these.
         results: Their markup, by name.
         printed: What the steps have printed.
         others: Further facts about the steps that do not depend on stages.
@@ -67,6 +68,7 @@ class SavedView:
     rows: list[Row] = field(default_factory=list)
     errors: set[str] = field(default_factory=set)
     failed_items: dict[str, str] = field(default_factory=dict)
+    failed_stages: dict[str, str] = field(default_factory=dict)
     results: dict[str, str] = field(default_factory=dict)
     others: list[str] = field(default_factory=list)
     printed: list[str] = field(default_factory=list)
@@ -81,7 +83,9 @@ class SavedView:
             loop = f"{item['line']}[]"
         elif _ITEM_OF_STAGE.fullmatch(step):
             # Whether later items still run depends on the division of their loop.
-            self.failed_items.setdefault(step.rpartition(" for ")[0], f"{step}{error}")
+            stage = step.rpartition(" for ")[0]
+            self.failed_items.setdefault(stage, f"{step}{error}")
+            self.failed_stages[stage] = f"{self.failed_stages.get(stage, '')}{step}{error}{others}"
             return
         else:
             loop = step
@@ -126,15 +130,12 @@ def _line_of(row: Row) -> str:
     return f"{item['line']}[]" if item else row.name
 
 
-def leave_out_stages(
-    new: SavedView, saved: SavedView, lines: Collection[str], sources: Sequence[str], *, has_raised: bool
-) -> None:
+def leave_out_stages(new: SavedView, saved: SavedView, lines: Collection[str], sources: Sequence[str]) -> None:
     """Remove the stages of two views, and make their other steps equal where only stages make them differ.
 
     Args:
         lines: The names and titles of the steps and fan-outs of the new run that are no stages.
         sources: The code of cells, among which is that of the run.
-        has_raised: Whether the cell has raised an error, which nbval compares.
     """
     pairs = (new, saved), (saved, new)
     found = [set(_stages(view, other, lines, sources)) for view, other in pairs]
@@ -146,6 +147,19 @@ def leave_out_stages(
     if new.is_cut or saved.is_cut:
         for view in (new, saved):
             view.others.append(_outcome(view.headline))
+
+
+def match_errors_of_stages(new: SavedView, saved: SavedView, *, has_raised: bool, has_failed: bool) -> None:
+    """Leave out the errors that only the division of a loop explains. Call it after `leave_out_stages`.
+
+    Args:
+        has_raised: Whether the cell has raised an error, which nbval compares.
+        has_failed: Whether the new run has failed. Otherwise, `on_error` has let all items run.
+    """
+    if new.failed_stages and saved.failed_stages and not (has_raised or has_failed):
+        for view in (new, saved):
+            view.failed_items |= view.failed_stages
+        return
     has_failed_stage = any(row.state == "failed" for row in (*new.stages, *saved.stages))
     common = new.errors & saved.errors
     # One step stops at the first error, but each item of a stage has its own.

@@ -21,7 +21,8 @@ def check(x, wrong, message="wrong"):
 def twice(x):
     return 2 * x
 cluster.register(twice)
-N = 1"""
+N = 1
+wrong, bases = [0, 2][:N], ['x', N - 2, 1]"""
 RAISING = [
     "%%mpreg\na = [check(x, [N]) for x in range(3)]",
     "%%mpreg --plain\nb = [check(x, [N]) for x in range(3)]",
@@ -30,6 +31,8 @@ RAISING = [
 ]
 SUCCEEDING = [
     "%%mpreg\ne = [check(x, [0, N]) | on_error(None) for x in range(3)]",
+    "%%mpreg\ng = []\nfor n in range(4):\n    y = check(n, wrong) | on_error('skip')\n    z = str(y)\n    g.append(z)",
+    "%%mpreg\ni = []\nfor n in bases:\n    y = pow(n, -1) | on_error('skip')\n    z = twice(y)\n    i.append(z)",
     "%%mpreg_parallel --graph\ndisplay(cluster.run(Workflow([Step('f', 'twice', (N,))])))",
     "%%mpreg -o run\nprint(N)",
     "run",

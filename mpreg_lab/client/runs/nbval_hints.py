@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from mpreg_lab.support.timed_output import is_in_nbval
-from mpreg_lab.workflow.record import RunRecord
+from mpreg_lab.workflow.record import RunRecord, RunStatus
 
 HINTS = "mpreg_lab_run"
 
@@ -19,6 +19,7 @@ def with_hints(data: object, record: RunRecord) -> Any:
     hints = {
         "lines": [*own, *(line.title for line in own.values())],
         "has_stages": len(own) < len(cell.lines),
+        "has_failed": record.status is not RunStatus.DONE,
         "shows_results_after_wait": cell.shows_results and bool(record.table.after),
         "progress": [
             record.steps[record.table.names[key]].printed.rpartition("\n")[2]

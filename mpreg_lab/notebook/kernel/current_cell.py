@@ -7,7 +7,6 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from mpreg_lab import runtime
-from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.support.weak_set import WeakSet
 
 from .shell import notebook_shell
@@ -106,7 +105,7 @@ def next_request(cell: str | None) -> Request:
     message = _request()
     turn = request.turn + 1
     batch = request.batch if _queue.has_waited(message.get("header", {}).get("date")) else turn
-    is_of_program = cell is None and (is_in_nbval() or is_run_by_program())
+    is_of_program = cell is None and is_run_by_program()
     request = Request(cell, turn, batch, is_of_program)
     deleted = message.get("metadata", {}).get("deletedCells")
     if isinstance(deleted, list):

@@ -14,7 +14,7 @@ from mpreg_lab.notebook.output import kept_output
 from mpreg_lab.parallel_loops.runtime import loop
 from mpreg_lab.support.frames import importing_much
 from mpreg_lab.support.remarks import WORTH_ADVICE_S, may_advise
-from mpreg_lab.support.timed_output import is_in_nbval, is_wanted
+from mpreg_lab.support.timed_output import is_wanted
 
 if TYPE_CHECKING:
     from mpreg_lab.parallel_loops.runtime.entry_points.site import Cell
@@ -83,7 +83,7 @@ class Report:
 
 def _say_nothing_was_parallel(cell: Cell) -> None:
     """Tell a slow cell that the magic had no effect, unless a loop has said why, or the cell only wants its graph."""
-    if cell.is_explained or cell.on_loop is not None or is_in_nbval() or not may_advise():
+    if cell.is_explained or cell.on_loop is not None or not may_advise():
         return
     text = "The magic has run no loop of this cell in parallel."
     for code, why in cell.callees.refused.items():

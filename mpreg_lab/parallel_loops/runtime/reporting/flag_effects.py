@@ -13,7 +13,6 @@ from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop
 from mpreg_lab.parallel_loops.runtime.loop import LoopExecution
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.support.remarks import note_doubt
-from mpreg_lab.support.timed_output import is_in_nbval
 
 
 class FlagEffects:
@@ -51,7 +50,7 @@ class FlagEffects:
                 )
                 note_doubt(warning)
                 terminal.say(warning, sys.stderr)
-            elif not is_in_nbval():
+            else:
                 terminal.advise(f"{text}.")
 
     def say_unused(self, *, is_explained: bool) -> None:
@@ -72,5 +71,5 @@ class FlagEffects:
 
 
 def _say_without_effect(flags: list[str], where: str) -> None:
-    if flags and not is_in_nbval():
+    if flags:
         terminal.advise(f"{' and '.join(flags)} had no effect {where}.")

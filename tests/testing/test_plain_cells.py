@@ -1,0 +1,91 @@
+"""The plugin leaves the comparison to nbval in other notebooks, and in the cells that run nothing on a cluster."""
+
+from types import SimpleNamespace
+
+import pytest
+from nbformat.v4 import new_code_cell, new_notebook, new_output
+
+from mpreg_lab import terminal
+from mpreg_lab.testing import plugin
+from mpreg_lab.testing.saved_prints import prints_progress
+
+LOAD = "%load_ext mpreg_lab"
+PROGRESS = r"print(name, end='\r')"
+
+
+def collected(*sources):
+    """Return what the plugin makes of nbval's test of the last cell."""
+    cells = list(map(new_code_cell, sources))
+    parent = SimpleNamespace(sanitize_patterns={}, nb=new_notebook(cells=cells))
+    item = SimpleNamespace(parent=parent, cell=cells[-1], compare_outputs=equal)
+    plugin.pytest_collectstart(parent)
+    plugin.pytest_itemcollected(item)
+    return item
+
+
+def equal(new, saved):
+    return new == saved
+
+
+def printed(text):
+    return [new_output("stream", text=text)]
+
+
+def warning(text):
+    return [new_output("display_data", {"text/plain": text, "text/html": terminal._WARNING.format(text)})]
+
+
+def test_a_notebook_without_the_package_gets_no_rule():
+    item = collected("import pandas", "table.x.map(print)")
+
+    assert (item.compare_outputs, item.parent.sanitize_patterns) == (equal, {})
+    assert collected(LOAD, "1").parent.sanitize_patterns
+
+
+@pytest.mark.parametrize(
+    ("new", "saved"),
+    [
+        ("file 3\n", "file 1file 2file 3\n"),
+        ("a\n", "a\nNot assigned: ann, bob. The next run is at noon\n"),
+        ("a\n", "a\nline 3: the items are equal, so they are one step\n"),
+    ],
+)
+def test_the_prints_of_a_plain_cell_are_compared_as_they_are(new, saved):
+    def passes(*sources):
+        return collected(LOAD, *sources).compare_outputs(printed(new), printed(saved))
+
+    assert not passes(PROGRESS)
+    assert not passes("%%mpreg\nx = f()", PROGRESS)
+    assert passes(f"%%mpreg\n{PROGRESS}")
+    assert passes(f"def show(name):\n    {PROGRESS}\ndef show_all():\n    parallel_map(show, names)", "show_all()")
+
+
+def test_the_notes_that_follow_any_cell_are_ignored_in_a_plain_one():
+    stopped = printed("The cluster 'a' was stopped: no variable holds it any more.\n")
+    unassigned = printed("Not assigned: x. The run has not finished their lines\n")
+
+    assert collected(LOAD, "del cluster").compare_outputs(stopped, [])
+    assert collected(LOAD, "%%mpreg --detach --assign\nx = f()", "pass").compare_outputs([], unassigned)
+
+
+@pytest.mark.parametrize(
+    ("code", "expected"),
+    [
+        (PROGRESS, True),
+        (r'sys.stdout.write(f"\r{n} done")', True),
+        (r'label = r"density $\rho$"', False),
+        (r'print(r"C:\results", "$\rho$")', False),
+        (r'print("C:\\results")', False),
+    ],
+)
+def test_only_a_written_carriage_return_counts_as_progress(code, expected):
+    assert prints_progress(code) == expected
+
+
+def test_a_new_warning_fails_unless_a_release_has_printed_it_in_its_own_words():
+    compare = collected("%%mpreg\nx = f()").compare_outputs
+    new = warning("line 2 has changed a copy of 'rows'")
+
+    assert not compare(new, [])
+    assert compare(new, new)
+    assert compare(new, printed("lines 2, 3 has changed a copy of 'rows'\n"))
