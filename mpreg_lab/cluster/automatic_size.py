@@ -23,7 +23,7 @@ from mpreg_lab.system.machine import free_memory_bytes, usable_memory_bytes
 from mpreg_lab.workflow.model import GrowingWorkflow, Workflow
 from mpreg_lab.workflow.work_graph import width_of
 
-from .preloading import SAFE_TO_FORK
+from .preloading import FRAMEWORKS, SAFE_TO_FORK
 from .spec import MAX_NODES
 from .templates import start_template
 
@@ -40,8 +40,7 @@ NODE_BYTES = 50_000_000
 WORK_BYTES = 150_000_000
 """The room for the values of a node's steps, unless the user has chosen the number of nodes."""
 FRAMEWORK_BYTES = 250_000_000
-"""What each node needs in addition if it imports one of `_FRAMEWORKS`, which forks cannot share."""
-_FRAMEWORKS = ("torch", "tensorflow", "jax")
+"""What each node needs in addition if it imports one of `FRAMEWORKS`, which forks cannot share."""
 
 
 class Machine(NamedTuple):
@@ -59,7 +58,7 @@ class Machine(NamedTuple):
     @classmethod
     def here(cls, processors: int) -> Machine:
         """Return this machine as it is now."""
-        has_framework = any(name in sys.modules for name in _FRAMEWORKS)
+        has_framework = any(name in sys.modules for name in FRAMEWORKS)
         node_bytes = NODE_BYTES + FRAMEWORK_BYTES if has_framework else NODE_BYTES
         return cls(processors, usable_memory_bytes(), free_memory_bytes(), node_bytes)
 

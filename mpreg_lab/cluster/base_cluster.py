@@ -13,7 +13,7 @@ from functools import partial
 from html import escape
 from itertools import count, zip_longest
 from os import PathLike
-from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol, Self, TypeVar, cast, overload
 
 from mpreg_lab import runtime
 from mpreg_lab.client.aio import AsyncClient
@@ -54,14 +54,20 @@ if TYPE_CHECKING:
     from mpreg_lab.client.stored_runs.saving import StoredRuns
     from mpreg_lab.store import Store
 
-    from .automatic_size import AutomaticSize
-
 F = TypeVar("F", bound=Callable[..., Any])
 
 _THREADS_END_S = 0.5
 _SAVE_S = 30.0
 """How long `stop()` waits until the last results are saved."""
 _launches = count()
+
+
+class _Size(Protocol):
+    """See `AutomaticSize`, which needs the class of the cluster."""
+
+    full_size: int
+
+    def fit(self, calls: int | None, n_jobs: int | None, *, is_async: bool) -> int | None: ...
 
 
 class BaseCluster(Verbs):
@@ -77,7 +83,7 @@ class BaseCluster(Verbs):
     _registry: FunctionRegistry | GuestFunctions
     _is_inherited = False
     """Whether this process is a fork of the one that has launched the cluster, and lacks its threads."""
-    _size: AutomaticSize | None = None
+    _size: _Size | None = None
     """Only the automatic cluster has it."""
 
     def __init_subclass__(cls) -> None:

@@ -24,6 +24,8 @@ from mpreg_lab.system.forks import LowPriority, Parent
 
 SAFE_TO_FORK = ("numpy", "pandas", "scipy", "sklearn")
 """Other libraries may make a random generator or open a device when they are imported. Each node imports them."""
+FRAMEWORKS = ("torch", "tensorflow", "jax")
+"""Those of the other libraries that take hundreds of megabytes."""
 _ARROW_ALLOCATOR = "JE_ARROW_MALLOC_CONF"
 _OF_INSTALLERS = (".pth", ".dist-info", ".egg-info", ".egg-link")
 

@@ -95,7 +95,7 @@ def run(monkeypatch):
         monkeypatch.setattr(f"mpreg_lab.{module}.usable_processors", lambda: 8)
     monkeypatch.setattr("mpreg_lab.client.shares.limits_here", tuple)
     monkeypatch.setattr(automatic_size, "SAFE_TO_FORK", ())  # Other tests have imported libraries that take seconds.
-    monkeypatch.setattr(automatic_size, "_FRAMEWORKS", ())
+    monkeypatch.setattr(automatic_size, "FRAMEWORKS", ())
     monkeypatch.setattr(automatic_size, "IDLE_S", 3600)
     monkeypatch.setattr(automatic_size, "usable_memory_bytes", lambda: 16 * GB)
     monkeypatch.setattr(automatic_size, "free_memory_bytes", lambda: 16 * GB)
