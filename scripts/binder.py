@@ -55,6 +55,7 @@ def main(notebooks: list[str]) -> int:
         inside |= {"JUPYTER_RUNTIME_DIR": str(home / "runtime"), "JUPYTER_CONFIG_DIR": str(home / "config")}
         for step in (
             [*uv, "pip", "install", "--quiet", "--python", str(environment), "-r", "binder/requirements.txt"],
+            ["binder/postBuild"],
             ["python", "-c", START],
             ["jupyter", "execute", "--timeout=120", *(notebooks or [FIRST])],
         ):

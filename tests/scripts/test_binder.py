@@ -4,10 +4,13 @@ import re
 import subprocess
 import sys
 
+import pytest
 from packaging.requirements import Requirement
 
+from scripts.host_memory import execute, serving
 from tests.scripts.test_constraints import PROJECT
 from tests.scripts.test_readme import ROOT
+from tests.support.waiting import until
 
 RENDER = """
 from repo2docker.app import Repo2Docker
@@ -32,3 +35,23 @@ def test_repo2docker_finds_all_that_it_needs():
     assert Requirement(f"python{PROJECT['requires-python']}").specifier.contains(python)
     # The package is installed from the repository, so the complete repository must be copied first.
     assert re.search(r"^COPY .*src/ \S+\n(.*\n)*.*pip install .*binder/requirements.txt", recipe, re.MULTILINE)
+    assert "binder/postBuild" in recipe
+
+
+@pytest.mark.slow
+def test_a_further_notebook_stops_the_kernel_that_has_been_idle_for_longest(tmp_path):
+    config = tmp_path / "jupyter_server_config.py"
+    config.write_text((ROOT / "binder" / config.name).read_text().replace("MOST_KERNELS = 4", "MOST_KERNELS = 3"))
+
+    def states():
+        return {session["path"]: session["kernel"]["execution_state"] for session in server.request("sessions")}
+
+    with serving(tmp_path, {}, config=config) as server, server.notebook("busy") as busy:
+        until(lambda: execute(busy, "pass") or states()["busy"] == "idle")
+        busy.execute("import threading; threading.Event().wait()")
+        until(lambda: states()["busy"] == "busy")
+        for name in ("old", "recent", "new"):
+            with server.notebook(name) as client:
+                execute(client, "pass")
+
+        assert sorted(states()) == ["busy", "new", "recent"]
