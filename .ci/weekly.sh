@@ -41,6 +41,17 @@ part_conda() {
     tests/stored/test_{other_pythons,earlier_*}.py
 }
 
+# conda-forge's build without the GIL: the README, and the tests of what it does differently.
+part_free_threaded() {
+  from_conda_forge python-free-threaded python-freethreading=3.14
+  local venv=build/venv-free-threaded
+  build/python-free-threaded/bin/python -m venv --clear "$venv"
+  "$venv/bin/pip" install --quiet --constraint constraints.txt --editable ".[test]"
+  "$venv/bin/python" -c 'import sys, mpreg_lab.cluster.local; sys.exit(sys._is_gil_enabled())'
+  "$venv/bin/mpreg-lab" demo
+  "$venv/bin/pytest" tests/notebook/test_free_threading.py tests/journeys/test_cells.py
+}
+
 # The lowest versions that pyproject.toml allows, as far as they have wheels for this Python. They come first on the
 # import path, and hide those of .venv.
 part_oldest() {

@@ -29,7 +29,7 @@ jobs:
         # Each entry is a job, with these parts of .ci/run.
         parts: >-
           ${{ fromJSON(format('["workflow demo check light", "gate", "slow", "browser"{0}]',
-          github.event_name == 'schedule' && ', "crossings", "weekly", "without_dev conda", "oldest newest", "windows"' || '')) }}
+          github.event_name == 'schedule' && ', "crossings", "weekly", "without_dev conda free_threaded", "oldest newest", "windows"' || '')) }}
     steps:
       - uses: actions/checkout@v4
       # The checkout belongs to another user than that of the container, and tests call git.

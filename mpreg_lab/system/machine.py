@@ -56,6 +56,12 @@ def _announced_memory_bytes() -> list[int]:
     return [limit_bytes] if limit_bytes >= _LEAST_ANNOUNCED_BYTES else []
 
 
+def has_gil() -> bool:
+    """Whether the threads of this process take turns to run Python. An import can turn the GIL on again."""
+    is_enabled: bool = getattr(sys, "_is_gil_enabled", lambda: True)()
+    return is_enabled
+
+
 @cache
 def physical_cores(root: Path = Path("/")) -> int | None:
     """Return the number of the machine's cores without their hyper-threads. None: it is not known."""

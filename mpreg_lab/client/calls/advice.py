@@ -7,7 +7,7 @@ from collections.abc import Collection
 from mpreg_lab import terminal
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.support.remarks import WORTH_ADVICE_S, may_advise
-from mpreg_lab.system.machine import usable_processors
+from mpreg_lab.system.machine import has_gil, usable_processors
 from mpreg_lab.view.summaries.lost_time import CellTimes, lost_time
 from mpreg_lab.view.summaries.slowness import mostly_waited, why_not_faster
 from mpreg_lab.workflow.record import RunRecord
@@ -43,7 +43,7 @@ def advise(
     """
     if record.now_s < WORTH_ADVICE_S or is_in_step() or not is_wanted():
         return
-    found = why_not_faster(record, usable_processors())
+    found = why_not_faster(record, usable_processors()) if has_gil() else None
     if found is None and may_use_threads:
         found = mostly_waited(record)
     if found is None or (kinds and found.kind not in kinds):

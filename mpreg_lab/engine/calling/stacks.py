@@ -10,6 +10,7 @@ from typing import Protocol
 
 from mpreg_lab.engine.output import with_cell_names
 from mpreg_lab.support.weak_set import WeakSet
+from mpreg_lab.system.machine import has_gil
 from mpreg_lab.types import NodeName, RunId
 
 Place = tuple[str, int, str]
@@ -38,7 +39,8 @@ def stack_text(run: RunId, key: int, node: NodeName) -> str:
     """
     texts = dict.fromkeys([_text(stack) for source in sources for stack in source.stacks_of(run, key, node)])
     if len(texts) > 1:
-        return "  A thread of its node holds the GIL. The step is in one of these places:\n" + "\n  or:\n".join(texts)
+        cause = "A thread of its node holds the GIL" if has_gil() else "Its node does not answer"
+        return f"  {cause}. The step is in one of these places:\n" + "\n  or:\n".join(texts)
     return "".join(texts)
 
 

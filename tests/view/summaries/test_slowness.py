@@ -68,3 +68,15 @@ def test_a_cause_is_written_once_to_standard_error_unless_progress_is_off(capsys
 
         out, err = capsys.readouterr()
         assert (out, err.count("\n")) == ("", lines)
+
+
+def test_nothing_is_said_of_a_gil_that_is_off(monkeypatch, capsys):
+    record = record_of(*side_by_side(Usage(4), 8), function="without_gil")
+    monkeypatch.setenv("MPREG_PROGRESS", "on")
+    monkeypatch.setattr("mpreg_lab.client.calls.advice.usable_processors", lambda: 2)
+    monkeypatch.setattr("mpreg_lab.support.remarks._has_advised", None)
+
+    for is_enabled in (False, True):
+        monkeypatch.setattr("sys._is_gil_enabled", lambda is_enabled=is_enabled: is_enabled, raising=False)
+        advise(record)
+        assert ("GIL" in capsys.readouterr().err) == is_enabled
