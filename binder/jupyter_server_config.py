@@ -1,6 +1,6 @@
 """The settings of Jupyter on Binder, which `postBuild` installs.
 
-A session has 2 GB, and the kernel of a tutorial keeps up to 400 MB after its last cell. Jupyter's own culler goes by
+A session has 2 GB, and the kernel of a tutorial keeps up to 500 MB after its last cell. Jupyter's own culler goes by
 time alone: it would either stop the kernel of a slow reader, or come too late for a visitor who runs all cells.
 """
 
