@@ -212,6 +212,56 @@ def test_durations_are_filtered_and_sorted_by_their_lengths(words, expected):
         assert [row.number for row in page.rows] == in_order, cells
 
 
+SALES = {"city": ["Rome", "New York", "O'Hare", "a=1"], "unit price": [1.0, 2.5, 4.0, 3.0], "price": [9, 8, 7, 6]}
+
+
+def filtered(words):
+    """Return the rows and the note of a filter, which must be the same for all kinds of table."""
+    records = pd.DataFrame(SALES).to_dict("records")
+    found = set()
+    for table in (pd.DataFrame(SALES), pl.DataFrame(SALES), records):
+        page = excerpt_of(table, 0, 10, TableQuery(words).text)
+        found.add((tuple(9 - int(row[-1]) for row in page.preview.rows), page.note))
+    items = ItemTable("x", [Item(at, None, {}, result_cells(each)) for at, each in enumerate(records)], 4)
+    page = page_of_items(items, ItemQuery(words)).items
+    found.add((tuple(row.number for row in page.rows), page.note.partition(". ")[2]))
+    (only,) = found
+    return only
+
+
+def test_a_filter_in_the_words_of_python_selects_its_rows():
+    for words, rows in {
+        "city != 'Rome'": (1, 2, 3),
+        "city == 'New York'": (1,),
+        'city="New York"': (1,),
+        "city='New York": (1,),
+        "'new york'": (1,),
+        "o'hare": (2,),
+        "city=O'Hare": (2,),
+        "unit price>2": (1, 2, 3),
+        "`unit price` <= 2.5 and price < 9": (1,),
+        "price>6 & 'unit price'>2 york": (1,),
+        "'a=1'": (3,),
+        "price != None": (0, 1, 2, 3),
+    }.items():
+        assert filtered(words) == (rows, ""), words
+
+
+def test_a_filter_names_what_it_cannot_read():
+    for words, part in {
+        "cost>2": "cost>2",
+        "df.price > 2": ">",
+        "(price>6) & (price<9)": "(price>6)",
+        "price=9 or price=8": "or",
+        "city in ['Rome']": "in",
+        "price>1,000": "price>1,000",
+        "price>city": "price>city",
+        "6<price<9": "6<price<9",
+        "price>": "price>",
+    }.items():
+        assert f"cannot read {part!r}" in filtered(words)[1], words
+
+
 def test_the_time_of_items_is_filtered_in_any_unit():
     assert list(matching_rows("time>20ms", ["Time"], lambda _: [0.0128, 0.3], 2)) == [1]
 

@@ -41,6 +41,7 @@ from mpreg_lab.view.summaries.item_tables import Item, ItemTable, export_items
 from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
 from mpreg_lab.workflow.steps.blocks import Missing
+from mpreg_lab.workflow.steps.names import line_of
 
 from .item_results import ItemResults, lasting_fan_outs, whole_cells
 from .previews import ViewedRun
@@ -67,6 +68,8 @@ _BRIEF_S = 2.0
 """For a longer run, both numbers grow with its duration, so that the chart adds about a tenth at most."""
 _MOST_PLOTTED_BYTES = 8_000_000
 _FAN_OUT = "fan-out"
+_COUNT = re.compile(r"(\w+ = )?(len\(|.*\.(count|nunique|size|shape)(\(\)|\[\d\])?$)")
+"""Code whose number says how much data there is, and not how good it is."""
 _CODE = (ModuleType, FunctionType, BuiltinFunctionType, type)
 
 
@@ -270,10 +273,17 @@ class RunVariables:
         if len(names) > 1 and collectors[-1].type_name == "list":
             return None  # Only its rows have all results of an item.
         until_s = runtime.monotonic() + _LOADING_S
-        charted = (
-            name for name in reversed(names) if name in done and self.items.may_have_numbers(record, name, until_s)
-        )
-        return next(charted, None)
+        numeric = [
+            name
+            for name in names
+            if name in done
+            and not _COUNT.match(code_of(record, name))
+            and self.items.may_have_numbers(record, name, until_s)
+        ]
+        # Of `mean` and `std`, neither is known to be the outcome. A number that only leads to another one is not.
+        needed = {line_of(need) for name in numeric for need in _first_needs(record, name)}
+        outcomes = [name for name in numeric if name not in needed]
+        return outcomes[0] if len(outcomes) == 1 else None
 
     # --- the chosen variable ---
 
@@ -422,6 +432,11 @@ class RunVariables:
         with DRAWING:
             shown = rendered(value)
         return replace(found, image=shown.image, html=shown.html, height_px=shown.height_px, note=shown.note)
+
+
+def _first_needs(record: RunRecord, fan_out: str) -> Sequence[str]:
+    group = record.group(fan_out)
+    return record.steps[group.steps[0]].plan.needs if group is not None and group.steps else ()
 
 
 def _read(payload: Payload) -> object:

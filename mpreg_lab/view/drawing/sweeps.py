@@ -8,7 +8,6 @@ number of marks, so a mark can still stand for several settings, and then shows 
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import Any, Literal, NamedTuple
 
@@ -22,6 +21,7 @@ from mpreg_lab.view.summaries.item_tables import ChartQuery, Columns, is_numeric
 from mpreg_lab.view.summaries.sweep_columns import (
     MOST_NAMES,
     ChartColumns,
+    best_end,
     chart_columns,
     count_distinct,
     dates_of,
@@ -42,8 +42,6 @@ _MERGED_GRID = 20
 _MOST_LABELLED = 8
 """A heat map with at most so many columns has room for its numbers."""
 _MOST_PANELS = 6
-_COST = re.compile(r"(?!.*neg_).*(loss|error|mse|mae|cost|time|seconds|latency)", re.IGNORECASE)
-"""The lowest of such results counts as the best. That only decides what is drawn first: captions name both ends."""
 _HEIGHT_PX = 240
 _ROW_PX = 26
 _LABEL_PX = 11
@@ -172,19 +170,21 @@ class _Plot(NamedTuple):
     note: str = ""
 
 
-def sweep_chart(columns: Columns, query: ChartQuery | None = None) -> SweepChart | None:
+def sweep_chart(columns: Columns, query: ChartQuery | None = None, name: str = "") -> SweepChart | None:
     """Return the chart of a table. None if none of its results is a finite number.
 
     Args:
         query: The choices of the user. None: the chart has no menus, so it gets panels.
+        name: That of the fan-out.
     """
     columns = with_numbers(columns)
     chosen = chart_columns(columns, query or ChartQuery())
     if chosen is None:
         return None
-    sweep, points = _sweep(columns, chosen)
+    end = best_end(columns, chosen.result, name)
+    sweep, points = _sweep(columns, chosen, wants_lowest=end == "lowest")
     if not sweep.means:
-        sweep, points = _sweep(columns, msgspec.structs.replace(chosen, first="", second=""))
+        sweep, points = _sweep(columns, msgspec.structs.replace(chosen, first="", second=""), wants_lowest=False)
     if not sweep.means:
         return None
     summary = extremes_text(sweep.names, sweep.means)
@@ -202,7 +202,9 @@ def sweep_chart(columns: Columns, query: ChartQuery | None = None) -> SweepChart
         if len(ranked) > _MOST_PANELS:
             note = f"The {_MOST_PANELS} of {len(ranked):,} charts with the {_end(sweep)} results are shown. {note}"
         chart = msgspec.structs.replace(first, panels=panels, note=note.strip())
-    note = f"{chart.note} {_single_items(columns, sweep)}".strip()
+    is_guessed = query is not None and end is None and any(each.name not in query.fixed for each in selectors)
+    guess = "The menus begin at the highest result, which may not be the best." if is_guessed else ""
+    note = " ".join(filter(None, (guess, chart.note, _single_items(columns, sweep))))
     return msgspec.structs.replace(chart, summary=summary, note=note, selectors=selectors)
 
 
@@ -220,7 +222,7 @@ def _single_items(columns: Columns, sweep: _Sweep) -> str:
     return f"Without averaging: {extremes_text(names, results)}"
 
 
-def _sweep(columns: Columns, chosen: ChartColumns) -> tuple[_Sweep, list[_Point]]:
+def _sweep(columns: Columns, chosen: ChartColumns, *, wants_lowest: bool) -> tuple[_Sweep, list[_Point]]:
     varying = varying_in(columns)
     axes = [name for name in (chosen.first, chosen.second) if name]
     if axes and set(axes) <= set(varying):
@@ -232,7 +234,7 @@ def _sweep(columns: Columns, chosen: ChartColumns) -> tuple[_Sweep, list[_Point]
     groups = _grouped(points, lambda point: point.setting)
     means = {setting: mean_of(results) for setting, group in groups.items() if (results := _results(group))}
     replicates = [name for name in varying if name not in names]
-    return _Sweep(chosen, names, replicates, means, _results(points), bool(_COST.match(chosen.result))), points
+    return _Sweep(chosen, names, replicates, means, _results(points), wants_lowest), points
 
 
 def _further(columns: Columns, sweep: _Sweep) -> list[int]:

@@ -18,6 +18,7 @@ from .cells import cell_of
 from .colour_maps import array_picture, has_picture
 from .exports import Export, Target, export, whole_cell
 from .full_tables import MOST_COLUMNS, table_of
+from .row_queries import note_on_filter
 from .spreads import Spread, float_text, spread_of, spread_of_array
 from .style import counted, line
 from .table_readers import TableReader, reader_of
@@ -192,6 +193,7 @@ def _with_rows(found: Excerpt, value: Any, first_row: int, count: int, query: Ta
     else:
         about = _size(value)
         spreads = _record_spreads(value, table)
+    unread = note_on_filter(query.words, reader.headings, reader.cells, reader.count)
     return msgspec.structs.replace(
         found,
         is_rich=False,
@@ -201,7 +203,7 @@ def _with_rows(found: Excerpt, value: Any, first_row: int, count: int, query: Ta
         types=[""] * (len(table.columns) - len(types)) + types,
         spreads=[*[None] * (len(table.columns) - len(spreads)), *spreads],
         image=image,
-        note=f"The first {MOST_COLUMNS} columns are shown." if table.cut else "",
+        note=unread or (f"The first {MOST_COLUMNS} columns are shown." if table.cut else ""),
         can_select=True,
     )
 

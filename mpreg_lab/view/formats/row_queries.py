@@ -14,12 +14,18 @@ from typing import Any, NamedTuple
 
 from .durations import DAY_NS, nanoseconds_of
 from .spreads import float_text
+from .style import line
 
 TIME = "Time"
 """The heading of a column whose numbers are seconds."""
-_WORD = re.compile(r'(?:[^\s"]|"[^"]*"?)+')
-_CONDITION = re.compile(r"(.+?)([<>!=]=|[<>=])(.*)")
-_SPACED_SIGN = re.compile(r'("[^"]*")|\s*([<>!=]=|[<>=])(?:\s+|(?=[-.\d]))')
+_TEXT = r"""(?:'[^']*(?:'|$)|(?:[^\s"]|"[^"]*"?)+)"""
+"""A word or a value. An apostrophe is only a quote at its beginning."""
+_SIGN = r"[<>!=]=|[<>=]"
+_AND = ("and", "&", "&&")
+_OF_PYTHON = re.compile(r"or|not|in|is|\|\|?|~.*")
+_CONSTANTS = ("true", "false", "none", "nan", "")
+_LOOKED_AT = 100
+"""So many cells decide whether a column has numbers. That only concerns the note below a filter."""
 _IN_NUMBER = re.compile(r"[-+.e\d]+|nan|-?inf")
 _COMPARISONS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 
@@ -45,12 +51,21 @@ class Condition(NamedTuple):
     skips_numbers: bool
 
 
+class _Term(NamedTuple):
+    """A part of a filter. Without a column, `value` is a word to search for."""
+
+    written: str
+    column: int | None
+    sign: str
+    value: str
+
+
 def matching_rows(
     words: str, headings: Sequence[str], column: Callable[[int], Sequence[Any]], count: int
 ) -> Sequence[int]:
     """Return the positions of the rows that match all words, in any case.
 
-    A word is a part of any cell, or a condition such as `C=10`, `price>5`, `city="New York"` or `wait>90min`.
+    A word is a part of any cell, or a condition such as `C=10`, `price>5`, `city != 'Rome'` or `wait>90min`.
 
     Args:
         column: Returns the cells below the heading at a position.
@@ -67,17 +82,62 @@ def matching_rows(
 
 def conditions_in(words: str, headings: Sequence[str]) -> Iterator[Condition]:
     """Yield the condition for each word of a filter."""
+    for _, at, sign, value in _terms(words, headings):
+        if at is None:
+            yield Condition(range(len(headings)), partial(_contains, value), not _IN_NUMBER.fullmatch(value))
+        else:
+            yield Condition([at], _test(sign, value, has_seconds=headings[at] == TIME), skips_numbers=False)
+
+
+def note_on_filter(
+    words: str, headings: Sequence[str], cells: Callable[[int, range], Sequence[Any]], count: int
+) -> str:
+    """Name the first part of a filter that may not mean what its author does. Empty: there is none.
+
+    Args:
+        cells: Returns some of the `count` cells below the heading at a position.
+    """
+    terms = _terms(words, headings)
+    has_condition = any(term.column is not None for term in terms)
+    for written, at, sign, value in terms:
+        if at is None:
+            is_operator = re.search(_SIGN, re.sub(r"^'[^']*'?|\"[^\"]*\"?", "", written))
+            if is_operator or ((has_condition or len(terms) > 2) and _OF_PYTHON.fullmatch(written)):
+                return (
+                    f"The filter cannot read {line(written, 40)!r}, and searches for it as a text. "
+                    "It takes words and conditions such as heading>5, which must all hold."
+                )
+        elif not (value in _CONSTANTS and sign not in _COMPARISONS) and not _is_quantity(value):
+            known = [cell for cell in cells(at, range(min(count, _LOOKED_AT))) if not is_missing(cell)]
+            if not value or (known and all(map(_is_number, known))):
+                return f"The filter cannot read {line(written, 40)!r}: it needs a number after {sign}."
+    return ""
+
+
+def _terms(words: str, headings: Sequence[str]) -> list[_Term]:
+    if not words:
+        return []
     positions = {heading.lower(): at for at, heading in enumerate(headings)}
     positions |= {heading: at for at, heading in enumerate(headings)}
-    for quoted in _WORD.findall(_SPACED_SIGN.sub(r"\1\2", words)):
-        word = quoted.replace('"', "")
-        condition = _CONDITION.fullmatch(word)
-        if condition and (at := positions.get(condition[1], positions.get(condition[1].lower()))) is not None:
-            test = _test(condition[2], condition[3].lower(), has_seconds=headings[at] == TIME)
-            yield Condition([at], test, skips_numbers=False)
-        else:
-            word = word.lower()
-            yield Condition(range(len(headings)), partial(_contains, word), not _IN_NUMBER.fullmatch(word))
+    names = "|".join(re.escape(heading) for heading in headings if heading) or "(?!)"
+    condition = rf"""(?P<quote>["'`]?)(?P<name>{names})(?P=quote)\s*(?P<sign>{_SIGN})\s*(?P<value>{_TEXT})?"""
+    terms = []
+    for found in re.finditer(f"{condition}|{_TEXT}", words, re.IGNORECASE):
+        name = found["name"]
+        at = None if name is None else positions.get(name, positions.get(name.lower()))
+        text = found[0] if at is None else found["value"] or ""
+        value = text[1:].removesuffix("'") if text.startswith("'") else text.replace('"', "")
+        terms.append(_Term(found[0], at, found["sign"] or "", value.lower()))
+    if any(term.column is not None for term in terms):
+        return [term for term in terms if term.written not in _AND]
+    return terms
+
+
+def _is_quantity(text: str) -> bool:
+    try:
+        return not math.isnan(float(text))
+    except ValueError:
+        return nanoseconds_of(text) is not None
 
 
 def sorted_rows(rows: Sequence[int], cells: Sequence[Any], *, descending: bool) -> list[int]:

@@ -63,18 +63,19 @@ MARK_PATH = {status: path for status, (_, _, path) in _SYMBOLS.items()}
 
 _HUES = (
     "#0072b2",
-    "#e69f00",
     "#009e73",
-    "#cc79a7",
+    "#8e6bc9",
     "#56b4e9",
-    "#d55e00",
-    "#f0e442",
+    "#cc79a7",
     "#7f7f7f",
+    "#a3c644",
     "#004b75",
-    "#8f6200",
     "#006b4e",
+    "#5a3d8f",
+    "#2fb7b0",
     "#8a4b6e",
 )
+"""None is orange, red or brown: those are the colours of failures and retries."""
 
 
 def state_css(palette: Mapping[Any, Colours]) -> str:

@@ -14,6 +14,7 @@ from mpreg_lab.view.drawing.sweeps import SweepChart, sweep_chart
 from mpreg_lab.view.formats.cells import result_cells
 from mpreg_lab.view.formats.excerpts import Excerpt, TableQuery
 from mpreg_lab.view.formats.exports import Export, Target
+from mpreg_lab.view.formats.row_queries import note_on_filter
 from mpreg_lab.view.formats.style import counted
 from mpreg_lab.view.summaries.item_tables import (
     Item,
@@ -114,15 +115,19 @@ class ResultsPage(msgspec.Struct, frozen=True):
 
 def page_of_items(table: ItemTable, query: ItemQuery, variables: Sequence[Variable] = ()) -> ResultsPage:
     """Return the table of a fan-out, with a chart of the items that its filter accepts."""
-    columns = matching(columns_of(table.items, table.name), query.words)
+    whole = columns_of(table.items, table.name)
+    columns = matching(whole, query.words)
     items = item_page(table, query, columns)
-    chart = _with_coverage(sweep_chart(columns, query.chart), table)
+    cells = list(whole.cells.values())
+    if unread := note_on_filter(query.words, list(whole.cells), lambda at, rows: cells[at][: len(rows)], len(cells[0])):
+        items = msgspec.structs.replace(items, note=f"{items.note}. {unread}")
+    chart = _with_coverage(sweep_chart(columns, query.chart, table.name), table)
     return ResultsPage(list(variables), table.name, items, chart, is_loading=table.is_loading)
 
 
 def saved_chart(table: ItemTable) -> SweepChart | None:
     """Return the chart of a fan-out for a page without a kernel."""
-    return _with_coverage(sweep_chart(columns_of(table.items, table.name)), table)
+    return _with_coverage(sweep_chart(columns_of(table.items, table.name), name=table.name), table)
 
 
 def _with_coverage(chart: SweepChart | None, table: ItemTable) -> SweepChart | None:
@@ -148,4 +153,4 @@ def chart_of_result(record: RunRecord, name: str, results: Mapping[str, object])
         Item(at, None, {key: column[at] for key, column in columns.items()}, result_cells(value))
         for at, value in enumerate(values)
     ]
-    return sweep_chart(columns_of(items))
+    return sweep_chart(columns_of(items), name=name)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 from datetime import datetime
+from typing import Literal
 
 import msgspec
 
@@ -29,6 +30,12 @@ _DATE = re.compile(r"(?:Period\(')?(\d{4}-\d\d(-\d\d([ T][^']+)?)?)(?:', '\w+'\)
 _MANY_REPLICATES = 30
 """Fewer items that are only numbered are plotted in their order."""
 _SCORE = re.compile(r"score|accuracy|loss|error|auc|f1|r2|mse|mae|reward|objective", re.IGNORECASE)
+_NAME_PART = re.compile(r"[A-Z]+(?![a-z])\d*|[A-Za-z][a-z]*\d*")
+_LOW = re.compile(
+    r"(\w*loss|err|error|r?msl?e|mae|s?mape|aic|bic|cost|(run)?time|second|duration|latenc(y|ie)|residual|deviance|"
+    r"perplexity|inertia|regret|wer)(e?s)?"
+)
+_HIGH = re.compile(r"(score|acc|accurac(y|ie)|auc|f1|r2|precision|recall|reward|profit|likelihood)s?")
 _ASIDE = re.compile(r"train|time|seconds|std|^n_", re.IGNORECASE)
 
 
@@ -70,6 +77,24 @@ def chart_columns(columns: Columns, query: ChartQuery) -> ChartColumns | None:
     if query.second is not None and query.second in ("", *parameters):
         second = query.second
     return ChartColumns(result, first, second if first and second != first else "", results, parameters)
+
+
+def best_end(columns: Columns, result: str, name: str) -> Literal["lowest", "highest"] | None:
+    """Guess which results are the best. None: no name tells.
+
+    Args:
+        name: That of the fan-out. It and the function only count for a result without a heading of its own.
+    """
+    names = [result]
+    if result == "result":
+        names += [name, *(item.step.plan.function for item in columns.items[:1] if item.step is not None)]
+    for each in names:
+        words = [word.lower() for word in _NAME_PART.findall(each)]
+        if any(map(_LOW.fullmatch, words)):
+            return "highest" if "neg" in words else "lowest"
+        if any(map(_HIGH.fullmatch, words)):
+            return "highest"
+    return None
 
 
 def varying_in(columns: Columns) -> list[str]:

@@ -116,6 +116,9 @@ COLLECTS = "rows = []\nfor n in months:\n t = load(n)\n rows.append({'sum': tota
         ("best = {}\nfor n in months:\n if n > 2: break\n best[n] = score(n)\nsize = len(best)", "best"),
         ("best = {}\nfor n in months:\n best[n] = score(n)\nsize = len(best)", "score(n)"),
         ("best = {}\nfor n in months:\n t = load(n)\n best[n] = total(t)", "total(t)"),
+        ("best = {}\nfor n in months:\n t = load(n)\n best[n] = total(t), t['sold'].count()", "total(t)"),
+        ("best = {}\nfor n in months:\n t = load(n)\n best[n] = total(t), t['sold'].std()", "best"),
+        ("best = {}\nfor n in months:\n s = score(n)\n best[n] = score(s)", "score(s)"),
         ("tables = {}\nfor n in months:\n tables[n] = load(n)", "tables"),
     ],
 )

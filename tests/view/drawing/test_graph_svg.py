@@ -1,6 +1,7 @@
 """The static picture of a graph: valid SVG, escaped names, and statuses that can be distinguished without colours."""
 
 import base64
+import colorsys
 import re
 from collections import Counter
 from xml.etree import ElementTree
@@ -261,3 +262,15 @@ def test_functions_keep_their_colours_in_the_order_of_appearance():
 
     assert list(colours) == ["f", "g", "h"]
     assert len(set(colours.values())) == 3
+
+
+def test_no_function_has_nearly_the_colour_of_a_failure():
+    def hue(colour):
+        return 360 * colorsys.rgb_to_hls(*bytes.fromhex(colour[1:]))[0]
+
+    failed = hue(PALETTE[StepStatus.FAILED].light.stroke)
+    coloured = [
+        each for each in function_colours(map(str, range(12))).values() if len(set(bytes.fromhex(each[1:]))) > 1
+    ]
+
+    assert [each for each in coloured if abs((hue(each) - failed + 180) % 360 - 180) < 45] == []

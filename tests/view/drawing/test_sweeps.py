@@ -209,6 +209,20 @@ def test_a_third_parameter_has_a_selector_that_begins_at_the_best_item():
     assert chart_of([{"loss": score} for score in SCORES], **GRID).heading == "kernel=poly"
 
 
+def test_the_names_of_a_sweep_say_at_which_end_it_opens_or_else_its_note_does():
+    def opened(heading, name):
+        results = [{heading: score} for score in SCORES] if heading else SCORES
+        chart = sweep_chart(columns_of(items_of(results, **GRID)), ChartQuery(), name)
+        return chart.heading, "menus begin at the highest" in chart.note
+
+    for names in [("", "errors"), ("", "val_losses"), ("aic", "scores"), ("testMAPE", ""), ("fit_time", "")]:
+        assert opened(*names) == ("kernel=poly", False), names
+    for names in [("", "scores"), ("accuracy", "errors"), ("neg_log_loss", ""), ("f1", "")]:
+        assert opened(*names) == ("kernel=rbf", False), names
+    for names in [("", "found"), ("sentiment", ""), ("size", "errors")]:
+        assert opened(*names) == ("kernel=rbf", True), names
+
+
 @pytest.mark.parametrize(("count", "first"), [(6, 0), (7, 1)])
 def test_a_saved_chart_has_panels_for_the_best_values_of_a_third_parameter(count, first):
     columns = {"a": [1, 1, 2, 2] * count, "b": [1, 2] * 2 * count, "c": [n // 4 for n in range(4 * count)]}
