@@ -25,6 +25,8 @@ class Cell:
         ids: The ids that the front end has given it, one more after each paste. Empty also if it was deleted.
         earlier_turn: The turn of the execution before the latest one.
         origins: The latest execution that has given each name a value. That of another cell can override a setting.
+        first_turn: The turn of the first execution with its id.
+        assigns_since: For each of its names, the turn since which its executions assign it.
         record: None if it has no steps.
         is_gone: Whether the cell was deleted.
     """
@@ -40,6 +42,8 @@ class Cell:
     earlier_turn: int | None = None
     latest: Execution | None = None
     origins: dict[str, Execution] = field(default_factory=dict)
+    first_turn: int = 0
+    assigns_since: dict[str, int] = field(default_factory=dict)
     record: RunRecord | None = None
     run: Callable[[], Run | None] = lambda: None
     is_gone: bool = False
@@ -58,8 +62,11 @@ class Cell:
 
     @property
     def inputs(self) -> tuple[Input, ...]:
-        """The inputs of its latest execution."""
-        return () if self.latest is None else self.latest.inputs
+        """The inputs of its latest execution, each from where a run from the top would take it."""
+        latest = self.latest
+        if latest is None:
+            return ()
+        return tuple([(name, latest.missed.get(name, source)) for name, source in latest.inputs])
 
 
 @dataclass(eq=False)
@@ -77,6 +84,8 @@ class Execution:
         changes: Why the cache has found a name outdated, such as "`clean` changed".
         mixed: For a rerun, why each name is outdated that it has made from outdated results.
         rivals: For each name, a further cell that may be meant to replace it.
+        missed: For each input, an execution of a cell above it that has begun to assign that name since.
+        fed_back: For each input that it or a cell below it had overwritten, that cell.
         files: What its cached steps have read.
         touched: One of these files that was written since, if the cache cannot be asked.
         took_s, has_failed: The outcome of a plain cell.
@@ -94,6 +103,8 @@ class Execution:
     changes: dict[str, str] = field(default_factory=dict)
     mixed: dict[str, str] = field(default_factory=dict)
     rivals: dict[str, Cell] = field(default_factory=dict)
+    missed: dict[str, Execution] = field(default_factory=dict)
+    fed_back: dict[str, Cell] = field(default_factory=dict)
     files: ReadFiles | None = None
     touched: str = ""
     took_s: float | None = None
@@ -170,7 +181,9 @@ def cells_to_run(outdated: Collection[Cell], cells: Sequence[Cell], owners: Mapp
                 continue
             for name, source in cell.inputs:
                 origin = source.cell.origins.get(name, source).cell
-                if name in source.variables - source.imports and holders.get(name) is not origin:
+                is_overwritten = name in source.variables - source.imports and holders.get(name) is not origin
+                # A cell may have run on its own result on purpose, but hardly on that of a later one.
+                if is_overwritten or (origin.latest is not None and {*origin.latest.fed_back.values()} - {origin}):
                     chosen.add(origin)
             holders |= dict.fromkeys(cell.latest.variables, cell)
     return [cell for cell in ordered if cell in chosen]

@@ -4,15 +4,15 @@ Each execution of a cell gives its names *versions*. A version is the digest tha
 one, it equals no other version. An execution is outdated if a name that it has used has another version by now, or
 comes from an outdated execution. Nothing here reads a variable or a result, or starts a run.
 
-Versions belong to a cell. So a further cell that assigns the same name outdates nothing, and a notebook that has run
-from top to bottom is current. Plain cells wait in the log until something needs them.
+Versions belong to a cell. So a cell further down that assigns the same name outdates nothing, and a notebook that has
+run from top to bottom is current. Plain cells wait in the log until something needs them.
 """
 
 from __future__ import annotations
 
 import threading
 import weakref
-from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
@@ -20,6 +20,7 @@ from mpreg_lab.cells.reading.passed_names import NotebookReader, PassedNames
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.notebook.kernel import current_cell
+from mpreg_lab.notebook.kernel.current_cell import Request
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.view.summaries.alerts import reuse_before
@@ -31,6 +32,7 @@ from . import plain_cells
 from .cell_log import CellLog, LoggedCell, is_brief_scalar
 from .cell_matching import earlier_cell, may_repeat, may_replace, overrides
 from .executions import Cell, Execution, Input, cells_to_run, in_order, upstream
+from .page_order import note_missed
 from .read_files import ReadFiles
 
 _MOST_CELLS = 500
@@ -78,6 +80,10 @@ class Lineage:
         self._of_run_ids = weakref.WeakValueDictionary[str, Execution]()
         self._last_rerun: tuple[int, Execution] | None = None
         """The turn of the cell that has started a rerun, and its execution."""
+        self._first_turns: dict[str, int] = {}
+        """By the ids of cells, also of those that have no names yet."""
+        self._page: dict[str, int] = {}
+        self._has_forgotten = False
         self._lock = threading.RLock()
 
     # --- plain cells ---
@@ -87,12 +93,24 @@ class Lineage:
         has_changed = False
         with self._lock:
             unread = self._log().unread
+            self._has_forgotten |= len(unread) == unread.maxlen
             while unread:
                 logged = unread.popleft()
+                self._first_turn(logged.request)
                 has_changed |= self._remove(logged.request.deleted)
                 if plain_cells.is_plain(logged.text):
                     has_changed |= self._add_plain(logged)
         if has_changed:
+            self._changed()
+
+    def _first_turn(self, request: Request) -> int:
+        return request.turn if request.id is None else self._first_turns.setdefault(request.id, request.turn)
+
+    def note_page(self, ids: Sequence[str]) -> None:
+        """Note the ids of the cells in the order in which the page has them."""
+        page = {cell: position for position, cell in enumerate(ids)}
+        if page != self._page:
+            self._page = page
             self._changed()
 
     def _add_plain(self, logged: LoggedCell) -> bool:
@@ -171,10 +189,12 @@ class Lineage:
         """Move an execution from its draft to the cell that it repeats, which can be that draft."""
         draft = execution.cell
         request = draft.request
-        if cell is draft:
-            self._note_rivals(execution)
-        else:
+        if cell is draft or request.id is not None:
+            cell.first_turn = self._first_turn(request)
+        if cell is not draft:
             execution.inputs = self._without_cycles(execution, cell)
+        elif cell.first_turn == request.turn:
+            self._note_rivals(execution)
         if cell.request.turn != request.turn:
             if cell.earlier_turn is not None:
                 current_cell.release_turn(cell.earlier_turn)
@@ -187,6 +207,7 @@ class Lineage:
         cell.request, cell.number = request, draft.number
         cell.kind, cell.text = draft.kind, draft.text
         cell.name, cell.names = draft.name, draft.names
+        cell.assigns_since = {name: cell.assigns_since.get(name, request.turn) for name in cell.names}
         cell.magic_line = draft.magic_line
         cell.is_gone = False
         execution.cell = cell
@@ -209,6 +230,10 @@ class Lineage:
             was_missing = cell.latest is not None and name in cell.latest.passed.reads and not cell.has_failed
             is_leftover = not before and source.cell in later and (was_missing or name in execution.cell.names)
             kept += before if source.cell in below or is_leftover else [(name, source)]
+            if source.cell in below and name not in source.imports:
+                version = source.versions.get(name)
+                if any(each.versions.get(name) != version for _, each in before):
+                    execution.fed_back[name] = source.cell
         return tuple(dict.fromkeys(kept))
 
     def _downstream(self, cell: Cell) -> set[Cell]:
@@ -223,6 +248,7 @@ class Lineage:
         cell = execution.cell
         if cell not in self._cells:
             if len(self._cells) >= _MOST_CELLS:
+                self._has_forgotten = True
                 shown = set(self._shown())
                 self._cells.remove(next((each for each in self._cells if each not in shown), self._cells[0]))
             self._cells.append(cell)
@@ -252,6 +278,8 @@ class Lineage:
                 self._own(name, execution)
             if (current := self._log().current) is not None:
                 current.of_workflows.update(origins)
+        if any(_has_gained(name, execution.cell) for name, execution in origins.items()):
+            self._changed()
 
     def _own(self, name: str, execution: Execution) -> None:
         self._owners[name] = execution
@@ -299,6 +327,7 @@ class Lineage:
         with self._lock:
             earlier = self._of_runs[first]
             execution = Execution(earlier.cell, self._inputs_of_rerun(earlier), earlier.passed)
+            execution.fed_back = earlier.fed_back
             self._last_rerun = current_cell.request.turn, execution
         self._follow(_Running(execution, rerun, outcome, earlier))
 
@@ -406,7 +435,9 @@ class Lineage:
         for name, source in execution.inputs:
             if (name, source) in ignored:
                 continue
-            if source.is_replaced(name) and source.is_setting(name):
+            if name in execution.missed:
+                causes.append(_Cause(f"{execution.missed[name].cell.title} has begun to assign `{line(name, 40)}`", ()))
+            elif source.is_replaced(name) and source.is_setting(name):
                 causes.append(_Cause(f"`{line(name, 40)}` changed", ()))
             elif source.is_replaced(name):
                 causes.append(_Cause(f"{source.cell.title} has computed `{line(name, 40)}` again", ()))
@@ -429,6 +460,7 @@ class Lineage:
         with self._lock:
             # A failed execution leaves some names to an earlier one.
             every = dict.fromkeys(each for cell in self._cells for each in (*cell.origins.values(), cell.latest))
+            note_missed(self._cells, self._page)
             self._causes = {}
             self._spared = {}
             for _ in every:  # Cells have mostly run in order, so the second pass is the last.
@@ -455,12 +487,12 @@ class Lineage:
     # --- for the graph ---
 
     def _shown(self) -> list[Cell]:
-        """Return the cells with a magic, and the others that pass something on. Deleted ones count while used."""
+        """Return the cells that have a magic or a doubt, or pass something on. Deleted ones count while used."""
         used = set[Cell]()
         for cell in reversed(in_order(self._cells)):
             if not cell.is_gone or cell in used:
                 used.update(source.cell for _, source in _arrows(cell))
-        return [cell for cell in self._cells if cell in used or (cell.kind != "plain" and not cell.is_gone)]
+        return [cell for cell in self._cells if cell in used or (_is_notable(cell) and not cell.is_gone)]
 
     def cells(self) -> list[tuple[Cell, CellSummary]]:
         """Return the cells of the graph in the order of their first runs."""
@@ -475,7 +507,27 @@ class Lineage:
         arrows = sorted(_arrows(cell), key=lambda each: each[1].is_setting(each[0]))
         uses = [(name, positions[source.cell]) for name, source in arrows if source.cell in positions]
         summary = CellSummary(cell.number, cell.name, cell.names, uses, cell.record, self._why(cell), cell.kind)
-        return summary._replace(took_s=latest.took_s, has_failed=latest.has_failed, unknown=_unknown(latest))
+        doubt = self._doubt(cell, latest)
+        unknown = doubt or _unknown(latest)
+        return summary._replace(
+            took_s=latest.took_s, has_failed=latest.has_failed, unknown=unknown, differs=bool(doubt)
+        )
+
+    def _doubt(self, cell: Cell, latest: Execution) -> str:
+        """Return how a cell is known to differ from a run from the top, although running it would not change that."""
+        if cell.is_gone and not any(self._first_turns.get(each) == cell.first_turn for each in self._page):
+            return "deleted or cut, but its names are in use"
+        if not latest.fed_back:
+            return ""
+        name, writer = next(iter(latest.fed_back.items()))
+        needed = upstream(latest)
+        # They must run in order as if the cell had just overwritten the name.
+        owners = self._owners | {name: latest}
+        restoring = cells_to_run([cell], [each for each in self._cells if each in needed or each is cell], owners)
+        numbers = listed([f"[{number}]" for number in _numbers(restoring) if number != cell.number], 8)
+        name = line(name, 40)
+        ran = f"ran again on its own earlier {name}" if writer is cell else f"ran on the {name} of a later cell"
+        return ran + (f"; to restore it, run {numbers}" if numbers else "")
 
     def todo(self) -> Todo:
         """Return what the user must run to make the notebook current."""
@@ -484,13 +536,26 @@ class Lineage:
             outdated = [cell for cell in self._cells if not cell.is_gone and self._why(cell)]
             ordered = cells_to_run(shown.intersection(outdated), self._cells, self._owners)
             others = [cell for cell in outdated if cell not in ordered]
-            return Todo(
-                [each.number for each in ordered if each.number], [each.number for each in others if each.number]
-            )
+            return Todo(_numbers(ordered), _numbers(others), self._has_forgotten)
+
+
+def _is_notable(cell: Cell) -> bool:
+    latest = cell.latest
+    # A cell such as `df.head()` may be repeated to look at a later value.
+    return cell.kind != "plain" or (latest is not None and not latest.fed_back.keys().isdisjoint(latest.versions))
+
+
+def _numbers(cells: Iterable[Cell]) -> list[int]:
+    return [cell.number for cell in cells if cell.number]
 
 
 def _arrows(cell: Cell) -> list[Input]:
     return [(name, source) for name, source in cell.inputs if name not in source.imports]
+
+
+def _has_gained(name: str, cell: Cell) -> bool:
+    """Whether a cell that has run before assigns a name for the first time."""
+    return cell.assigns_since.get(name) == cell.request.turn != cell.first_turn
 
 
 def _unknown(execution: Execution) -> str:

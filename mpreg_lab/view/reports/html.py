@@ -245,7 +245,7 @@ def notebook_html(record: NotebookRecord, pictures: Mapping[RunRecord, str]) -> 
     picture = data_uri(svg(page_scene(record, page_px=_PAGE_PX), record, title="Notebook"))
     parts = [f"<div><b>{escape(record.summary)}</b></div>", f'<img alt="{escape(record.text())}" src="{picture}">']
     for title, cell in zip(record.titles, record.cells, strict=True):
-        summary = ", ".join(filter(None, (f"{title}: {cell.state}", cell.outdated)))
+        summary = ", ".join(filter(None, (f"{title}: {cell.state}", cell.outdated or cell.unknown)))
         parts.append(_folded(summary, pictures.get(cell.record, "")) if cell.record is not None else "")
     return single_line(
         f'<div class="mpreg-run-static">{added_part(without_math("".join(parts)))}{HIDE_WIDGET_ERRORS}</div>'

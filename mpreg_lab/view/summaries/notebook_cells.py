@@ -28,19 +28,24 @@ class Todo(NamedTuple):
     Attributes:
         ordered: These make the graph current, in this order.
         others: Further cells that have used old values, but pass nothing on.
+        is_incomplete: Whether the notebook has had more cells than are followed.
     """
 
     ordered: Sequence[int]
     others: Sequence[int]
+    is_incomplete: bool = False
 
     def texts(self) -> list[str]:
-        """Return a line for each list that has cells."""
+        """Return a line for each list that has cells, and one if they may lack some."""
         lists = {"Run in this order": self.ordered, "Old output in": self.others}
-        return [
+        texts = [
             f"{label}: {listed([f'[{number}]' for number in numbers], _MOST_NUMBERS)}"
             for label, numbers in lists.items()
             if numbers
         ]
+        if self.is_incomplete:
+            texts.append("Too many cells: the oldest ones are not followed")
+        return texts
 
 
 class CellSummary(NamedTuple):
@@ -55,6 +60,7 @@ class CellSummary(NamedTuple):
         outdated: Why it is outdated. Empty: it is not.
         took_s, has_failed: The outcome of a cell that is no workflow. Its time may be unknown.
         unknown: Why it may not be current. Empty: there is no such reason.
+        differs: Whether that reason is known to hold, so that its box is not green.
     """
 
     number: int | None
@@ -67,6 +73,7 @@ class CellSummary(NamedTuple):
     took_s: float | None = None
     has_failed: bool = False
     unknown: str = ""
+    differs: bool = False
 
     @property
     def status(self) -> StepStatus:
@@ -90,8 +97,10 @@ class CellSummary(NamedTuple):
 
     @property
     def state(self) -> str:
-        """Its status, or `outdated`."""
-        return "outdated" if self.outdated and self.status.succeeded else self.status.value
+        """Its status, `outdated` or `uncertain`."""
+        if self.status.succeeded and (self.outdated or self.differs):
+            return "outdated" if self.outdated else "uncertain"
+        return self.status.value
 
 
 class NotebookRecord(LinesRecord):
@@ -136,7 +145,7 @@ class NotebookRecord(LinesRecord):
             table.cache[row] = CacheNote(reasons=(Reason(ReasonKind.INPUT, f"outdated: {cell.outdated}"),))
         elif cell.unknown:
             table.cache[row] = CacheNote(reasons=(Reason(ReasonKind.INPUT, cell.unknown),))
-        if cell.state == "outdated":
+        if cell.state in ("outdated", "uncertain"):
             table.status[row] = StepStatus.REUSED  # As for an outdated result of an earlier run.
         if cell.record is not None and (doubts := doubts_of(cell.record)):
             table.printed[row] = as_error(f"Warning: {doubts[0]}\n")  # As for a step that has warned.

@@ -116,8 +116,9 @@ def test_a_notebook_that_reuses_names_gives_no_warning_from_top_to_bottom(cells,
 def test_a_cell_that_continues_from_its_own_result_keeps_its_source(cells):
     cells.workflow("load", "xs = read(3)")
     for _ in range(2):
-        assert cells.workflow("change", "xs = square(xs)") == []
-    assert cells.states() == ["done", "done"]
+        assert cells.workflow("change", "xs = square(xs)", "-o run") == []
+    assert cells.shell.user_ns["run"]["xs"] == [0, 1, 16]
+    assert cells.states() == ["done", "uncertain"]
 
     cells.workflow("load", "xs = read(4)")
 
