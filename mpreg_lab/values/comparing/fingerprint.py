@@ -63,8 +63,8 @@ from mpreg_lab.values.inspection.libraries import is_library, is_of_library, mod
 from mpreg_lab.values.stand_in import StandIn
 
 from . import arrays
+from .hashing import InPieces, digest_of, new_hash
 from .hashing import combined as combined
-from .hashing import digest_of, new_hash
 from .hashing import pieces_of as pieces_of
 from .http_clients import without_traffic
 from .snapshots import CONSTANTS as CONSTANTS
@@ -378,6 +378,10 @@ class _Reader:
         if kind in (bytearray, memoryview, pickle.PickleBuffer):
             view = memoryview(value)
             return combined(kind.__name__, view.format, str(view.shape), self._of_bytes(view))
+        if kind is InPieces:
+            self._size_bytes += value.size_bytes
+            digest = value.digest() if self._reads_data else b""
+            return combined("memoryview", value.item_format, str((value.size_bytes,)), digest)
         numpy = sys.modules.get("numpy")
         # Another thread may be importing numpy. It has no objects before that ends.
         if numpy is not None and module_of(kind) == "numpy" and kind in (numpy.ndarray, numpy.memmap):

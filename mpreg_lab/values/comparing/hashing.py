@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 new_hash: Callable[..., Any]
@@ -22,6 +22,27 @@ try:
 except ImportError:
     new_hash = functools.partial(hashlib.blake2b, digest_size=16)
     digest_of = lambda data: new_hash(data).digest()  # noqa: E731
+
+
+class InPieces:
+    """Has the fingerprint of a `memoryview` of all its pieces, which are never joined.
+
+    Args:
+        pieces: They are read once. Each can be made when its turn comes.
+        item_format: That of the view.
+    """
+
+    def __init__(self, pieces: Iterable[Any], size_bytes: int, item_format: str) -> None:
+        self._pieces = pieces
+        self.size_bytes = size_bytes
+        self.item_format = item_format
+
+    def digest(self) -> bytes:
+        """Return the digest of the bytes."""
+        found = new_hash()
+        for piece in self._pieces:
+            found.update(piece)
+        return bytes(found.digest())
 
 
 def combined(*digests: bytes | str) -> bytes:
