@@ -115,6 +115,8 @@ passes_over_data = _names(
     (accuracy|precision|recall|f1|r2|roc_auc)_score .*mean_.*_error confusion_matrix classification_report"""
 )
 """Calls that read their data about once, and so are brief beside a fit."""
+only_looks = _names("head tail info len type print display")
+"""Calls that take less time than a large argument would need to reach another node."""
 makes_constant = _names("Path range arange (lin|log)space array dict list tuple (frozen)?set date timedelta")
 """Calls that give an equal value for equal constants."""
 passes_items = _names("items values zip enumerate reversed list tqdm Pipeline make_pipeline (partial_)?fit")

@@ -52,6 +52,7 @@ class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
         why_whole: Why its loop has no stages. Empty: it has no loop with work.
         lists_for: For a helper that lists the items of stages, their rest.
         is_brief: Whether its code usually takes so little time that the steps beside it keep their processors.
+        is_instant: Whether it only takes a look at its inputs, or a variable out of them. It runs where they are.
     """
 
     place: str
@@ -74,6 +75,7 @@ class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
     why_whole: str = ""
     lists_for: str = ""
     is_brief: bool = False
+    is_instant: bool = False
 
 
 class CellLines(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -167,3 +169,8 @@ class CellLines(msgspec.Struct, frozen=True, omit_defaults=True):
         """See `CellLine.is_part`."""
         found = self.lines.get(step)
         return found is not None and found.is_part
+
+    def is_instant(self, step: str) -> bool:
+        """See `CellLine.is_instant`."""
+        found = self.lines.get(step)
+        return found is not None and found.is_instant

@@ -16,6 +16,8 @@ from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.values.inspection.libraries import is_library
 
 _REPEATS = (ast.While, ast.MatMult, ast.Await)
+_LOOKS = (ast.Expr, ast.Assign, ast.Name, ast.Attribute, ast.Constant, ast.Tuple, ast.keyword, ast.expr_context)
+_TEXTS = (ast.JoinedStr, ast.FormattedValue)
 
 
 def is_brief(code: Iterable[ast.AST], namespace: Mapping[str, object]) -> bool:
@@ -30,6 +32,23 @@ def is_brief(code: Iterable[ast.AST], namespace: Mapping[str, object]) -> bool:
             if isinstance(node, ast.Call) and not _is_brief_call(node.func, namespace):
                 return False
     return True
+
+
+def is_instant(code: Iterable[ast.AST], namespace: Mapping[str, object]) -> bool:
+    """Whether code only takes a look at values, as `df.head()` and `print(len(df), df.shape)` do."""
+    nodes = [node for part in code for node in ast.walk(part)]
+    if not all(map(_only_looks, nodes)):
+        return False
+    return not any(_is_own_code(namespace.get(node.id)) for node in nodes if isinstance(node, ast.Name))
+
+
+def _only_looks(node: ast.AST) -> bool:
+    match node:
+        case ast.Call(ast.Name(name) | ast.Attribute(attr=name)):
+            return bool(conventions.only_looks(name))
+        case ast.Subscript(slice=ast.Constant(), ctx=ast.Load()):
+            return True
+    return isinstance(node, _LOOKS + _TEXTS)
 
 
 def _is_stored_value(node: ast.AST, namespace: Mapping[str, object]) -> TypeGuard[ast.Attribute]:

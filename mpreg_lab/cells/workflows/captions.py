@@ -6,7 +6,7 @@ import ast
 import builtins
 import re
 from bisect import bisect_right
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import takewhile
 from typing import NamedTuple
 
@@ -21,7 +21,7 @@ from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.model import Ref, Step
 from mpreg_lab.workflow.steps.blocks import UNPACKS, body_of, variable
 
-from .brief_code import is_brief
+from .brief_code import is_brief, is_instant
 from .flow import Flow
 from .joining import Groups
 from .rewriting import statements_of
@@ -103,6 +103,8 @@ def captions(
             found[line.name] = replace(found[line.name], is_code=is_code, arguments={} if is_code else _arguments(line))
             if line.name not in own or is_brief(joined.get(statement, [statement]), namespace):
                 found[line.name] = replace(found[line.name], is_brief=True)
+            if evaluated.is_part or is_instant(joined.get(statement, [statement]), namespace):
+                found[line.name] = replace(found[line.name], is_instant=True)
             of_inputs = _of_inputs(evaluated, place, namespace)
             found |= of_inputs
             for name in (line.name, *of_inputs) if line.waits else ():
@@ -219,17 +221,18 @@ def _of_inputs(evaluated: Evaluated, place: str, namespace: Mapping[str, object]
     for name, code in evaluated.arguments.items():
         is_helper = not _calls_own_function(code, namespace)
         found[name] = CellLine(place, code[:_LONGEST], is_helper=is_helper, owner=evaluated.line.name, is_code=True)
-        found[name] = replace(found[name], is_brief=_is_brief_text(code, namespace))
+        found[name] = replace(found[name], is_brief=_holds(is_brief, code, namespace))
+        found[name] = replace(found[name], is_instant=_holds(is_instant, code, namespace))
     if evaluated.items is not None:
         code = evaluated.line.loops
         found[evaluated.items] = CellLine(place, code[:_LONGEST], is_helper=not _calls_own_function(code, namespace))
-        found[evaluated.items] = replace(found[evaluated.items], is_brief=_is_brief_text(f"[0 {code}]", namespace))
+        found[evaluated.items] = replace(found[evaluated.items], is_brief=_holds(is_brief, f"[0 {code}]", namespace))
     return found
 
 
-def _is_brief_text(code: str, namespace: Mapping[str, object]) -> bool:
+def _holds(judge: Callable[..., bool], code: str, namespace: Mapping[str, object]) -> bool:
     try:
-        return is_brief([parse_expression(f"({code})")], namespace)
+        return judge([parse_expression(f"({code})")], namespace)
     except SyntaxError:  # A caption need not be code.
         return False
 

@@ -95,6 +95,9 @@ class PoolRouter(Router):
             return None
         return POOL
 
+    def holder(self, step: Step, near: Mapping[NodeName, int], instant: Mapping[NodeName, int]) -> None:
+        """Name no worker, because Dask knows where the inputs are."""
+
     def takes_long(self, chain: Chain) -> None:
         """Let Dask see the steps that wait behind a slow one, without waiting for its end."""
         kind = chain.calls[0].function, frozenset(chain.resources), chain.node

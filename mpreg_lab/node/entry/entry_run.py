@@ -144,6 +144,10 @@ class EntryRun:
         )
         if shares is not None and placer.is_idle:  # Beside another run, steps keep the shares of their nodes.
             self._scheduler.use_shares(shares, placer.home)
+        if submit.workflow.cell is not None:
+            self._scheduler.use_cell(submit.workflow.cell, placer.holder)
+            if shares and placer.is_idle:  # Nodes on threads have no shares, and the same imports.
+                placer.restart_turns()
         if submit.workflow.cell is not None and submit.workflow.cell.jobs:
             self._scheduler.attempts.limit_jobs(submit.workflow.cell.jobs)
         self._rows, self._results = self._scheduler.rows, self._scheduler.results

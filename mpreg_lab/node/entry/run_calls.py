@@ -304,7 +304,7 @@ class RunCalls:
             caching = self._caching(key, step) if step.cache or step.always_run else None
             # An item has the options of the first call, and the reasons of a cached step name its inputs.
             is_alike = caching == first.caching and _seed_of(step) == first.seed and not (needs and caching)
-            is_alike = is_alike and self._loop_of(key) == first.loop and not first.is_part
+            is_alike = is_alike and self._loop_of(key) == first.loop and not (first.is_part or first.is_instant)
             is_alike = is_alike and self._scheduler.shares.get(step.name) == first.share
             is_alike = is_alike and (key in self._with_own_locks) == first.has_own_locks
             is_alike = is_alike and (not self._is_watched or self._watched(step) == first.watched)
@@ -405,6 +405,7 @@ class RunCalls:
             has_own_locks=key in self._with_own_locks,
             awaited=self._only_awaited(key) if key in self._rows.awaited else (),
             earlier_seeds=self.seeds.pass_to(key) if self.seeds.by_step else None,
+            is_instant=self._cell is not None and self._cell.is_instant(step.name),
         )
 
     def _only_awaited(self, key: int) -> tuple[StepName, ...]:

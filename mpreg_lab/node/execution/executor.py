@@ -490,7 +490,7 @@ class Executor:
         self._flush()
         self._idle_ticks = self._idle_ticks + 1 if self.ended == self._ended_before and not advancing else 0
         self._ended_before = self.ended
-        if self._idle_ticks >= _IDLE_TICKS and self._waiting and self._used >= self._slots:
+        if self._idle_ticks >= _IDLE_TICKS and self._waiting and self._is_blocked(jobs, now_s):
             # A step waits behind one that takes a little longer on purpose.
             usual_s = [
                 self._typical_s.get(found[0].function, 0.0) for job in tuple(self._jobs) if (found := job.current)
@@ -501,6 +501,12 @@ class Executor:
                 self._hand_back(lambda job: job.origin in busy)
                 self._flush()
         return 0 < advancing + long_calls == len(jobs)
+
+    def _is_blocked(self, jobs: Iterable[Job], now_s: float) -> bool:
+        """Whether no slot is free, or about to be. The steps behind an instant one are here for their large inputs."""
+        running = [found for job in jobs if (found := job.current)]
+        ends_soon = any(call.is_instant and now_s - began_s < _LONG_CALL_S for call, began_s in running)
+        return self._used >= self._slots and not ends_soon
 
     # --- calls ---
 

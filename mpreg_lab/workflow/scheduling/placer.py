@@ -10,6 +10,8 @@ from mpreg_lab.workflow.model import Step
 
 Home = Callable[[Step, Mapping[NodeName, int]], NodeName | None]
 """Returns the node that a lone step prefers, if any. See `Placer.choose` for the arguments."""
+Holder = Callable[[Step, Mapping[NodeName, int], Mapping[NodeName, int]], NodeName | None]
+"""Like `Home`, for the node with the large inputs of a step, if it has a slot apart from so many instant steps."""
 
 
 class Placer(Protocol):

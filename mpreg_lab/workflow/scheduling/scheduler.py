@@ -37,6 +37,7 @@ import msgspec
 
 from mpreg_lab.errors import MpregError, NodeLostError, StepTimeoutError
 from mpreg_lab.types import POOL, NodeName, StepName
+from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.columns import RepeatedStep, are_all, fill, keys_where, read, write
 from mpreg_lab.workflow.model import SENT_FUNCTION, Step
 from mpreg_lab.workflow.plan import EARLIER_RESULT, Earlier, Plan, Reuse, reusable
@@ -85,7 +86,8 @@ from .events import (
 )
 from .failures import FailureHistory, failure_of, lost_in_progress, never_reached, retry_advice
 from .fallbacks import OUR_FAULT, LeftOutError
-from .placer import BatchPlacer, Home, Placer
+from .instant_steps import InstantSteps
+from .placer import BatchPlacer, Holder, Home, Placer
 from .ready import KEY_MASK, Demand, Queue, ReadySteps
 from .results import Results
 from .retries import is_retried, pauses_loop
@@ -169,6 +171,7 @@ class RunScheduler:
         self.late = 0
         self.shares: Mapping[str, Share] = {}
         self._home: Home = lambda *_: None
+        self._instant: InstantSteps | None = None
         self.permits = permits or RunPermits(Throttles())
         self._reuse = reuse
         self._placer = placer
@@ -229,6 +232,10 @@ class RunScheduler:
         """Take the shares of the processors by the names of the steps, and place the lone steps on their home."""
         self.shares = shares
         self._home = home
+
+    def use_cell(self, cell: CellLines, holder: Holder) -> None:
+        """Let the instant steps of a cell run where their large inputs are."""
+        self._instant = InstantSteps(cell, holder, self.rows, self.results, self.attempts)
 
     def can_repeat(self, key: int) -> bool:
         """Return whether a step that has ended is sent again if its result is lost and needed."""
@@ -868,6 +875,8 @@ class RunScheduler:
                 node = self._placer.pin(step, near, self._failures.nodes.get(key, ()), taken.__contains__)
             elif home is not None and self.attempts.has_any_on(home):
                 node = home  # The steps beside a lone one are brief. If not, the node hands it back.
+            elif self._instant and key not in self._failures.nodes and (found := self._instant.node_for(key, near)):
+                node = found
             else:
                 node = self._placer.choose(step, near, self._failures.nodes.get(key, ()))
         except MpregError as error:
@@ -877,7 +886,9 @@ class RunScheduler:
             return False
         then: tuple[Execute, ...] = ()
         beside: Sequence[int] = ()
-        if queue is not None and (size := self._policy.size(key, node, waiting or len(queue))) > 1:
+        if self._instant and self._instant.goes_first(key):
+            self._instant.sent(key)
+        elif queue is not None and (size := self._policy.size(key, node, waiting or len(queue))) > 1:
             del self._ready_steps.waiting[key]  # Otherwise, it would join its own batch.
             beside = self._policy.take(queue, key, size - 1)
         elif len(self.rows.dependents[key]) == 1 and self.attempts.jobs is None:  # Each follower would take a job.
@@ -1011,6 +1022,10 @@ class RunScheduler:
         status, steps, queues = self._table.status, self._steps, self._ready_steps.queues
         if len(keys) == 1 and not queues and (status[keys[0]] not in _READY or self._place(keys[0], now_s)):
             return
+        if self._instant:
+            first = [key for key in keys if status[key] in _READY and self._instant.goes_first(key)]
+            placed = {key for key in sorted(set(first)) if status[key] in _READY and self._place(key, now_s)}
+            keys = [key for key in keys if key not in placed]
         new_demands = set()
         # Batches are taken from a queue.
         are_many = len(keys) > 1 and self._policy.are_many(keys)

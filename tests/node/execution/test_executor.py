@@ -11,6 +11,7 @@ from itertools import count
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.errors import RemoteError, UnknownFunctionError, UnserialisableResultError
@@ -594,6 +595,24 @@ async def test_calls_that_wait_behind_a_slow_one_are_handed_back_if_one_node_sen
     assert await bench.ended() == [CallHandedBack(second.key, 1, number=0)]
     gate.set()
     assert [outcome.key for outcome in await bench.ended(2)] == [first.key, third.key]
+    bench.executor.stop()
+
+
+@pytest.mark.parametrize(("long_s", "is_handed_back"), [(3600, False), (0, True)])
+async def test_calls_wait_behind_an_instant_one_until_it_takes_long(monkeypatch, long_s, is_handed_back):
+    monkeypatch.setattr("mpreg_lab.node.execution.executor._LONG_CALL_S", long_s)
+    bench, begun, gate = Bench(slots=1), threading.Event(), threading.Event()
+    look = replace(bench.call(lambda: begun.set() or gate.wait(30)), is_instant=True)
+    for call in (look, bench.call(here)):
+        bench.executor.submit(Job(RUN, (call,), {}, pack=False, origin=NodeName("a")))
+    await asyncio.to_thread(begun.wait, 30)
+
+    for _ in range(5):
+        with bench.executor._lock:
+            bench.executor.report_running()
+    gate.set()
+
+    assert (CallHandedBack in map(type, await bench.ended(2))) == is_handed_back
     bench.executor.stop()
 
 
