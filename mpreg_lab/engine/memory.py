@@ -24,6 +24,7 @@ from mpreg_lab.system.machine import private_bytes, return_freed_memory
 from mpreg_lab.system.shared_files import can_share_files
 from mpreg_lab.values import shared_memory
 from mpreg_lab.values.packing.moved_values import NoRoomError
+from mpreg_lab.values.packing.written_buffers import WrittenBuffers
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.values.shared_memory import SHARED_BYTES
 
@@ -114,6 +115,7 @@ class Memory:
         self.owns_process = owns_process
         self._spills = spills and not IN_BROWSER
         self._disk = Disk(folder)
+        self._written = WrittenBuffers()
         self._lock = runtime.Lock()
         self._entries: dict[int, _Entry] = {}
         self._needed: OrderedDict[int, _Entry] = OrderedDict()
@@ -148,6 +150,17 @@ class Memory:
         size_bytes = entry.size_bytes if entry is not None and entry() is payload else payload.memory_bytes
         if size_bytes >= SMALL_BYTES:
             self._add(payload, run, size_bytes, is_idle=True)
+
+    def is_short_of_room(self, size_bytes: int) -> bool:
+        """Whether a new result of this size, if it is kept, makes results move to disk."""
+        return size_bytes >= SHARED_BYTES and self._exceeds(IDLE_BYTES - size_bytes)
+
+    def write_now(self, payload: Payload, run: str) -> bool:
+        """Move a result that has not been added to disk, on this thread. Return whether it has moved."""
+        try:
+            return self._move_to_disk(run, payload)
+        except NoRoomError:  # The thread says so when the result must leave memory.
+            return False
 
     def use(self, payload: Payload, *, stays: bool = False) -> None:
         """Note that a result is about to be copied. If that is worthwhile, move it to where it can be mapped first.
@@ -196,16 +209,18 @@ class Memory:
 
     def _is_bound_for_disk(self, entry: _Entry, share: float) -> bool:
         """Whether a result will be kept, and the results of this process exceed a share of the room for idle ones."""
-        if not entry.is_kept or entry.size_bytes < _MAPPED_BYTES or not self._spills or not can_share_files():
-            return False
-        return self._held_bytes + self._disk.size_bytes > share * IDLE_BYTES
+        return entry.is_kept and entry.size_bytes >= _MAPPED_BYTES and self._exceeds(share * IDLE_BYTES)
+
+    def _exceeds(self, room_bytes: float) -> bool:
+        """Whether the results of this process take more than this room, and can be mapped from disk."""
+        return self._spills and can_share_files() and self._held_bytes + self._disk.size_bytes > room_bytes
 
     def _share(self, entry: _Entry, payload: Payload) -> None:
         with entry.moving:  # Other steps wait, and then need no copy either.
             if self._is_bound_for_disk(entry, _LEAST_IDLE_SHARE) and not payload.is_mapped:
                 entry.is_kept = False  # It is tried only once.
                 with suppress(NoRoomError):  # The thread says so when the result must leave memory.
-                    if self._move_to_disk(entry, payload, only_arrays=True):
+                    if self._move_to_disk(entry.run, payload, only_arrays=True):
                         with self._lock:
                             self._remove(entry)
                         return
@@ -213,11 +228,13 @@ class Memory:
                 payload.share()
                 entry.uses_left = -1
 
-    def _move_to_disk(self, entry: _Entry, payload: Payload, *, only_arrays: bool = False) -> bool:
-        """The caller holds `entry.moving`. See `Payload.move`."""
-        on_load = partial(self.idle, run=entry.run)
-        write = partial(self._disk.write, entry.run)
-        return payload.move(write, on_load, only_arrays=only_arrays, may_be_sent=self.owns_process)
+    def _move_to_disk(self, run: str, payload: Payload, *, only_arrays: bool = False) -> bool:
+        """See `Payload.move`. If the result has an entry, the caller holds its lock `moving`."""
+        on_load = partial(self.idle, run=run)
+        write = partial(self._disk.write, run)
+        return payload.move(
+            write, on_load, only_arrays=only_arrays, may_be_sent=self.owns_process, written=self._written
+        )
 
     def check(self) -> None:
         """Compare the memory of the process with the limit again. Running steps may have allocated more."""
@@ -363,7 +380,7 @@ class Memory:
         payload, began_s = entry(), runtime.monotonic()
         try:
             with entry.moving:
-                has_moved = payload is None or self._move_to_disk(entry, payload)
+                has_moved = payload is None or self._move_to_disk(entry.run, payload)
         except NoRoomError as error:
             where = "" if self._disk.folder is None else f" to {self._disk.folder}"
             self.tell(

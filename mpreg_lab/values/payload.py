@@ -24,6 +24,7 @@ from .packing.code_pickling import _cached, _made_code, _set_class_state, code_p
 from .packing.error_pickling import _load_error, _set_state, add_note, message_of, notes_of, pack_error
 from .packing.moved_values import LocalPickle, MovedValue, NoRoomError, Write
 from .packing.pickling import are_mainly_buffers, pack_by_value, pack_value
+from .packing.written_buffers import WrittenBuffers
 from .pickle_buffers import buffer_of
 from .shared_memory import SHARED_BYTES
 from .unpickling import Packed, load_with, loads
@@ -37,6 +38,7 @@ __all__ = [
     "Sources",
     "add_note",
     "check_serialisable",
+    "has_lazy_copies",
     "is_plain",
     "load_referring",
     "loaded_error",
@@ -258,6 +260,7 @@ class Payload:
         *,
         only_arrays: bool = False,
         may_be_sent: bool = False,
+        written: WrittenBuffers | None = None,
     ) -> bool:
         """Move the value to a file. Return False if it stays, because it cannot be pickled and unpickled.
 
@@ -265,6 +268,7 @@ class Payload:
             on_load: Called when `value()` has loaded the value and keeps it. Moving it again writes nothing.
             only_arrays: Whether it also stays unless most of it is buffers.
             may_be_sent: Whether other processes should be able to map the arrays inside objects of the user's classes.
+            written: See `MovedValue`.
 
         Raises:
             NoRoomError: If there is no room in the file. The payload is unchanged.
@@ -277,17 +281,17 @@ class Payload:
             if only_arrays and packed is not None and not are_mainly_buffers([packed[0]], packed[1]):
                 return False
             if moved is None and packed is not None and hasattr(self, "_is_complete"):
-                moved = MovedValue([packed[0]], packed[1], None, write)
+                moved = MovedValue([packed[0]], packed[1], None, write, written)
             elif moved is None and value is not _NOT_LOADED:
                 pickled = LocalPickle(value)
                 if only_arrays and not are_mainly_buffers(pickled.head, pickled.buffers):
                     return False
-                moved = self._written(pickled, write)
+                moved = self._written(pickled, write, written)
                 if may_be_sent and pickled.kept is not None:
                     moved.head_for_others = self._head_for_others(pickled)
             elif moved is None or moved.region.in_memory:
                 head, buffers = self._read()
-                moved = MovedValue([head], buffers, None if moved is None else moved.kept, write)
+                moved = MovedValue([head], buffers, None if moved is None else moved.kept, write, written)
         except NoRoomError:
             raise
         except (Exception, SystemExit):  # noqa: BLE001 - pickling runs code of the value's class
@@ -299,10 +303,10 @@ class Payload:
         self._packed = None
         return True
 
-    def _written(self, pickled: LocalPickle, write: Write) -> MovedValue:
+    def _written(self, pickled: LocalPickle, write: Write, written: WrittenBuffers | None) -> MovedValue:
         known = getattr(self, "_fingerprint", None)
         head = pickled.head if known is None else [*pickled.head, trailer_of(known)]
-        moved = MovedValue(head, pickled.buffers, pickled.kept, write)
+        moved = MovedValue(head, pickled.buffers, pickled.kept, write, written)
         if not pickled.is_reliable:
             loads(moved.read())
         return moved
@@ -387,11 +391,7 @@ class Payload:
     @property
     def copies_lazily(self) -> bool:
         """Whether the value is a table whose library shares columns between copies."""
-        return module_of(type(self._value)).partition(".")[0] in (
-            "pandas",
-            "polars",
-            "pyarrow",
-        )
+        return has_lazy_copies(type(self._value))
 
     @property
     def memory_bytes(self) -> int:
@@ -460,6 +460,11 @@ def _with_results(
     if isinstance(results, Sources) and results.only_first:
         return [resolve(args[0]), *args[1:]], kwargs
     return [substitute(value, resolve) for value in args], {name: substitute(kwargs[name], resolve) for name in kwargs}
+
+
+def has_lazy_copies(kind: type) -> bool:
+    """Whether a class belongs to a library whose tables share columns with their copies."""
+    return module_of(kind).partition(".")[0] in ("pandas", "polars", "pyarrow")
 
 
 def _is_quick(payload: Payload) -> bool:

@@ -44,6 +44,14 @@ def test_a_second_large_variable_is_only_in_the_whole():
     assert variable_in(pickle_result(variables).packed, "short") is None
 
 
+def test_each_name_for_the_largest_variable_finds_it():
+    rows = list(range(50_000))
+    packed = pickle_variables({"rows": rows, "equal": rows[:], "<value 0>": rows}).packed
+
+    assert loads(variable_in(packed, "<value 0>")) == loads(variable_in(packed, "rows")) == rows
+    assert variable_in(packed, "equal") is None
+
+
 def test_a_variable_that_cannot_be_pickled_leaves_no_pickle():
     assert pickle_variables({"rows": [0] * 1000, "lock": threading.Lock()}) is None
 

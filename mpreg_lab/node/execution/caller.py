@@ -262,7 +262,7 @@ class Caller:
         if self._captures and job.pack and cached is None:
             # A cached step compares all inputs, because another cell can use its findings.
             how.ownership = Ownership() if call.watched else None
-            how.capture = partial(capture, job, call, how.ownership)
+            how.capture = partial(capture, job, call, self.memory, how.ownership)
         return function, call, cached, how, loading_s
 
     def shares(self, call: Call) -> bool:

@@ -2,6 +2,7 @@
 
     returned --+-- many objects ---> PICKLED --+-- idle or shared --> MOVED
                +-- anything else --> OBJECT ---+
+               +-- objects with large arrays, if they are bound for the disk --> MOVED
                +-- in a chain -----> HANDED, and also PICKLED if it must stay readable
 
 PICKLED  Only in a node process. The result is pickled once. These bytes are the version that stays readable, the file
@@ -12,6 +13,7 @@ OBJECT   Small results, arrays, tables of constants, cached results, and all res
 HANDED   The next step of a chain is the only user, so it receives the object itself. That needs certainty that no
          variable or cache of the node has any part of it. In doubt, the step loads the pickle, as a retry does.
 MOVED    The bytes are in a file or in shared memory. `engine/memory.py` decides when, and `Payload` reads all forms.
+         Buffers that an earlier result has on disk are not written again.
 
 A step *owns* an input if its cell has no other use for it (`findings.OWNS`), and the step that made it has found no
 link to another value. No variable could see a change of it, so `StepWatch` does not compare it. Only the node that has
@@ -24,7 +26,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from types import FunctionType
 from typing import Any, NamedTuple
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, ref
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.ownership import Ownership
@@ -41,8 +43,15 @@ from mpreg_lab.values.copies.differences import warn_of_uncopied
 from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.values.packing.blame import CannotTravelError, check_serialisable, is_table
 from mpreg_lab.values.packing.pickling import has_large_arrays
-from mpreg_lab.values.packing.result_pickles import pickle_result, pickle_table, pickle_variables, variable_in
-from mpreg_lab.values.payload import Handed, Payload, Sources
+from mpreg_lab.values.packing.result_pickles import (
+    ResultPickle,
+    is_largest_in,
+    pickle_result,
+    pickle_table,
+    pickle_variables,
+    variable_in,
+)
+from mpreg_lab.values.payload import Handed, Payload, Sources, has_lazy_copies
 from mpreg_lab.workflow.chunks import WithCaught
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref
 from mpreg_lab.workflow.steps.blocks import Missing
@@ -72,6 +81,8 @@ class _Facts(NamedTuple):
 
 
 _facts: WeakKeyDictionary[Payload, _Facts] = WeakKeyDictionary()
+_largest: WeakKeyDictionary[Payload, ref[Payload]] = WeakKeyDictionary()
+"""For the pickled result of a statement, the result that was made of its largest variable."""
 
 
 @dataclass(slots=True)
@@ -106,7 +117,9 @@ class _Variable:
 # --- from the function to the node ---
 
 
-def capture(job: Job, call: Call, ownership: Ownership | None, value: Any, is_held: bool) -> Captured | None:
+def capture(
+    job: Job, call: Call, memory: Memory, ownership: Ownership | None, value: Any, is_held: bool
+) -> Captured | None:
     """Take the result of the current call in a node process, as it is now. None: it is kept as an object.
 
     Args:
@@ -130,12 +143,15 @@ def capture(job: Job, call: Call, ownership: Ownership | None, value: Any, is_he
     has_variables = ownership.has_variables and type(value) is dict
     pickle_value = pickle_table if has_cells else pickle_result
     pickled = (pickle_variables if has_variables else pickle_value)(value, by_value=ownership.is_by_value)
-    if pickled is None or (has_large_arrays(pickled.packed) and not has_cells):
+    if pickled is None:
         return None
-    head, buffers = pickled.packed
-    kept = Payload.packed(head, tuple(map(bytes, buffers))).as_complete()
     facts = _Facts(ownership.is_linked, pickled.code, pickled.is_by_value)
-    del pickled, buffers  # Their views would count as other users of the arrays.
+    kept: Payload | None
+    if has_cells or not has_large_arrays(pickled.packed):
+        kept = Payload.packed(pickled.packed[0], tuple(map(bytes, pickled.packed[1]))).as_complete()
+    elif (kept := _on_disk(job, call, memory, pickled)) is None:
+        return None
+    del pickled  # Its views would count as other users of the arrays.
     captured = Captured(kept, None, kept.size_bytes, runtime.monotonic() - began_s)
     if has_next and not job.calls[job.position + 1].is_part:
         if has_cells and rules.take_apart is not None:
@@ -147,6 +163,18 @@ def capture(job: Job, call: Call, ownership: Ownership | None, value: Any, is_he
         if captured.handed is not None:
             _facts[captured.handed] = facts
     return captured
+
+
+def _on_disk(job: Job, call: Call, memory: Memory, pickled: ResultPickle) -> Payload | None:
+    """Write a result with large arrays that is bound for the disk. That spares its copy, and those of its users."""
+    kept = Payload.packed(*pickled.packed).as_complete()
+    if not _stays_on_node(job, call) or not memory.is_short_of_room(kept.size_bytes):
+        return None
+    if any(map(has_lazy_copies, pickled.kinds)):  # These take less time than the step would wait for the disk.
+        return None
+    if not memory.write_now(kept, job.run):
+        return None
+    return kept if pickled._replace(packed=kept.pack()).can_load() else None
 
 
 def _without_pickle(value: Any) -> Handed | None:
@@ -256,8 +284,11 @@ def _pack(payload: Payload, *, needs_check: bool) -> None:
 
 def count(job: Job, call: Call, result: Payload, memory: Memory) -> None:
     """Count the memory of a result, so that it can move."""
-    stays_on_node = job.pack and call.is_kept and call.loop is None
-    memory.add(result, job.run, is_kept=stays_on_node)
+    memory.add(result, job.run, is_kept=_stays_on_node(job, call))
+
+
+def _stays_on_node(job: Job, call: Call) -> bool:
+    return job.pack and call.is_kept and call.loop is None
 
 
 def weight_of(value: Any) -> int:
@@ -293,6 +324,9 @@ class Inputs(Sources):
 
     lists: frozenset[StepName] = frozenset()
     """The results of which the call has taken an item without their becoming keys."""
+    is_part = False
+    is_instant = False
+    """See `Call` for these two. A result does not move for a call that needs no copy of it, or only a lazy one."""
 
     def __init__(
         self, values: Mapping[StepName, Payload], memory: Memory, previous: StepName | None, *, stay: bool
@@ -310,7 +344,8 @@ class Inputs(Sources):
 
     def __missing__(self, step: StepName) -> Payload:
         value = self[step] = self._values[step]
-        if step != self._previous:
+        needs_copy = not (self.is_part or (self.is_instant and value.copies_lazily))
+        if step != self._previous and needs_copy:
             self._memory.use(value, stays=self._stay)
         return value
 
@@ -342,6 +377,8 @@ def inputs_of(job: Job, call: Call, memory: Memory, ownership: Ownership | None)
         inputs = _InputsOfLine(job.values, memory, previous, stay=not job.pack)
         inputs.call = call
         inputs.ownership = ownership
+    inputs.is_part = call.is_part
+    inputs.is_instant = call.is_instant
     if previous is not None and (handed := _take_handed(job)) is not None:
         inputs[previous] = handed
     if call.is_part and job.pack:
@@ -370,17 +407,30 @@ def _offer_variable(inputs: Inputs, call: Call) -> None:
             whole = inputs.for_item(part.step)
         case _:
             return  # It only waits, or its statement has failed with a fallback.
-    value: Any = variable_in(whole.pack(), name) if whole.has_pickle else None
+    value: Any = _pickled_variable(whole, name) if whole.has_pickle else None
     if value is None:
         variables = whole.value()
         if type(variables) is not dict or name not in variables:
             return
         value = variables[name]
-    elif type(value) is not Missing:
-        value = _Variable(Payload.packed(*value).as_complete())
-        if whole in _facts:
-            _facts[value.payload] = _facts[whole]
     inputs[part.step] = Payload({name: value})
     if type(value) is not Missing:
         unused = [version.step for version in earlier if type(version) is Ref and not version.path]
         inputs.update(dict.fromkeys(unused, Payload(None)))
+
+
+def _pickled_variable(whole: Payload, name: str) -> _Variable | Missing | None:
+    """See `variable_in`. All names for the largest variable get one result."""
+    packed = whole.pack()
+    is_largest = is_largest_in(packed, name)
+    if is_largest and whole in _largest and (known := _largest[whole]()) is not None:
+        return _Variable(known)
+    found = variable_in(packed, name)
+    if found is None or isinstance(found, Missing):
+        return found
+    payload = Payload.packed(*found).as_complete()
+    if whole in _facts:
+        _facts[payload] = _facts[whole]
+    if is_largest:
+        _largest[whole] = ref(payload)
+    return _Variable(payload)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import operator
 import pickle
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from itertools import count
 from types import FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
@@ -24,6 +24,7 @@ from mpreg_lab.values.unpickling import Packed
 
 from .nans import NAN, KeepsNans, with_names
 from .pickling import ValuePickler
+from .written_buffers import Place, WrittenBuffers
 
 Write = Callable[[Sequence[bytes | memoryview]], Region]
 """Writes parts one after the other, and returns their place. Raises OSError if there is no room."""
@@ -85,11 +86,13 @@ class MovedValue:
     Args:
         head: The pickle, in any number of parts.
         kept: None: the pickle refers to nothing in this process, and can be sent to others.
+        written: Knows earlier values on the same disk. The buffers that these have too stay in their regions.
 
     Raises:
         NoRoomError: If there is no room for it.
 
     Attributes:
+        size_bytes: The size of the pickle and its buffers.
         packed_bytes: What `Payload.packed_bytes` was before the value moved.
         on_load: Called with the payload when it holds the value in memory again.
         head_for_others: With `kept`, a pickle for other processes that has the same buffers. None: there is none.
@@ -101,43 +104,45 @@ class MovedValue:
         buffers: Sequence[bytes | memoryview],
         kept: Kept | None,
         write: Write,
+        written: WrittenBuffers | None = None,
     ) -> None:
         self.kept = kept
         self.head_bytes = sum(map(len, head))
+        self.size_bytes = self.head_bytes + sum(map(len, buffers))
         self.packed_bytes = 0
         self.on_load: Callable[[Any], object] | None = None
         self.head_for_others: bytes | None = None
-        self._lengths = list(map(len, buffers))
         self._existing: Packed | None = None
         if _finders and (found := _existing(head, buffers)) is not None:
             self._existing, self.region = found
             return
+        earlier = {} if written is None else written.find(buffers)
         parts = [*head, bytes(-self.head_bytes % _ALIGNMENT)]
-        for buffer in buffers:
-            parts += (buffer, bytes(-len(buffer) % _ALIGNMENT))
+        at = self.head_bytes + len(parts[-1])
+        starts = {}
+        for number, buffer in enumerate(buffers):
+            if number not in earlier:
+                starts[number] = at
+                parts += (buffer, bytes(-len(buffer) % _ALIGNMENT))
+                at += len(buffer) + len(parts[-1])
         try:
             self.region = write(parts)
         except OSError as error:
             raise NoRoomError(error.strerror or str(error)) from None
-
-    @property
-    def size_bytes(self) -> int:
-        """The size of the pickle and its buffers."""
-        return self.head_bytes + sum(self._lengths)
+        self._places = [
+            earlier.get(number) or Place(self.region, starts[number], len(buffer))
+            for number, buffer in enumerate(buffers)
+        ]
+        if written is not None:
+            written.add(buffers, self._places)
 
     def read(self) -> Packed:
         """Return the pickle and its buffers, as views of the file if possible."""
         if self._existing is not None:
             return self._existing
-        content = self.region.read()
-        return content[: self.head_bytes], tuple(self._buffers(content))
-
-    def _buffers(self, content: memoryview) -> Iterator[memoryview]:
-        at = self.head_bytes
-        for length in self._lengths:
-            at += -at % _ALIGNMENT
-            yield content[at : at + length]
-            at += length
+        contents = {region: region.read() for region in {self.region, *[place.region for place in self._places]}}
+        buffers = [place.view_in(contents[place.region]) for place in self._places]
+        return contents[self.region][: self.head_bytes], tuple(buffers)
 
 
 class LocalPickle:

@@ -6,6 +6,7 @@ it. So variables share their objects as before, and the beginning of the pickle 
     largest variable | POP | the dict | STOP | index
 
 Unpickling ends at STOP, so the index is optional. It says where the largest variable ends, and has the small ones.
+A further name for the same object, as the value of `net.eval()` is for `net`, gets the same bytes.
 """
 
 from __future__ import annotations
@@ -30,7 +31,9 @@ from .word_lists import needs_memo
 
 _INDEXED_BYTES = 64_000
 """A variable up to this size is pickled a second time, for the index. That takes about a millisecond."""
-_INDEX = b"variables 1"
+_INDEX = b"variables 2"
+_Index = tuple[list[str], int, int, dict[str, Packed | Missing]]
+"""The names of the largest variable, the length of its pickle, the number of its buffers, and the small variables."""
 _SET_OPCODES = (
     re.compile(re.escape(pickle.EMPTY_SET + pickle.MEMOIZE + pickle.MARK)),
     re.compile(pickle.FROZENSET + pickle.MEMOIZE),
@@ -92,8 +95,9 @@ def pickle_variables(variables: dict[str, Any], *, by_value: bool = False) -> Re
         return pickle_result(variables)
     largest = max(sizes, key=sizes.__getitem__)
     small: dict[str, Packed | Missing] = {name: value for name, value in variables.items() if name not in sizes}
+    names = [name for name, value in variables.items() if value is variables[largest]]
     for name, size_bytes in sizes.items():
-        if name == largest or size_bytes > _INDEXED_BYTES:
+        if name in names or size_bytes > _INDEXED_BYTES:
             continue
         if (found := pickle_result(variables[name])) is None:
             return None
@@ -104,23 +108,35 @@ def pickle_variables(variables: dict[str, Any], *, by_value: bool = False) -> Re
     request = _Request(variables, first=largest)
     if (whole := _pickled(request, by_value=by_value)) is None:
         return None
-    index = pickle.dumps((largest, request.first_bytes, request.first_buffers, small), 5)
+    index = pickle.dumps((names, request.first_bytes, request.first_buffers, small), 5)
     head, buffers = whole.packed
     return whole._replace(packed=(b"".join((head, index, len(index).to_bytes(4), _INDEX)), buffers))
 
 
 def variable_in(packed: Packed, name: str) -> Packed | Missing | None:
     """Return the pickle of one variable of a statement, or why it has no value. None: all of them must be loaded."""
+    if (index := _index_of(packed)) is None:
+        return None
+    of_largest, first_bytes, first_buffers, small = index
+    if name not in of_largest:
+        return small.get(name)
+    return b"".join((memoryview(packed[0])[:first_bytes], pickle.STOP)), packed[1][:first_buffers]
+
+
+def is_largest_in(packed: Packed, name: str) -> bool:
+    """Whether a name is one of those for the largest variable of a statement."""
+    index = _index_of(packed)
+    return index is not None and name in index[0]
+
+
+def _index_of(packed: Packed) -> _Index | None:
     head = memoryview(packed[0])
     end = len(head) - len(_INDEX) - 4
     if end < 0 or head[end + 4 :] != _INDEX:
         return None
     index_bytes = int.from_bytes(head[end : end + 4])
-    index: tuple[str, int, int, dict[str, Packed | Missing]] = load_plain(head[end - index_bytes : end])
-    largest, first_bytes, first_buffers, small = index
-    if name != largest:
-        return small.get(name)
-    return b"".join((head[:first_bytes], pickle.STOP)), packed[1][:first_buffers]
+    index: _Index = load_plain(head[end - index_bytes : end])
+    return index
 
 
 @dataclass
