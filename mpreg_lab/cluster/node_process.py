@@ -14,10 +14,12 @@ import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.usage import measure_process
+from mpreg_lab.engine.output import thread_prints
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings import pools
 from mpreg_lab.engine.settings.assignments import assignments
 from mpreg_lab.engine.settings.process_settings import Follower
+from mpreg_lab.engine.settings.unfinished_imports import is_importing
 from mpreg_lab.engine.step_log import outlet
 from mpreg_lab.engine.subprocesses import capture_subprocesses
 from mpreg_lab.errors import MpregError
@@ -99,6 +101,9 @@ async def _live(orders: int, write: Callable[[bytes], None]) -> None:
     _set_quiet(handle, setup.network_faults)
     handle.node.loading_s = loading_s
     handle.node.calls.executor.caller.process_state = state
+    thread_prints.node = setup.spec.name
+    # The program has shown what an import prints.
+    thread_prints.running = lambda: [] if is_importing() else handle.node.calls.executor.running_outputs()
     threads = StepThreads(state, setup.spec.threads, setup.given_limits, is_home=setup.is_home)
     handle.node.calls.executor.caller.threads = threads
     workers = JoblibWorkers(threads)

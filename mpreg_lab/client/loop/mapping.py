@@ -1,7 +1,8 @@
 """`map`: yields the results of a loop in the order of its items, with what their calls have printed.
 
 As with other executors, all calls are made if the results are never used. Once they are used, the remaining calls are
-cancelled when the iteration ends, for whatever reason. The output of an item appears before its result is yielded.
+cancelled when the iteration ends, for whatever reason. The output of an item appears before its result is yielded,
+and that of a long one while the loop waits for it.
 
 No part of a loop refers back to its `MapLoop`, so dropping the iterator releases the items and results at once.
 Results that have arrived together are yielded from a list: no other code of this package runs for each of them.
@@ -9,6 +10,7 @@ Results that have arrived together are yielded from a list: no other code of thi
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Generator, Iterator
 from typing import Any, Self
 
@@ -17,7 +19,7 @@ from mpreg_lab.cells.sql_writers import may_write_tables
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.blocking import checking_arguments, hide_internal_frames, their_frames
 from mpreg_lab.client.calls.advice import advise
-from mpreg_lab.client.calls.progress import Progress
+from mpreg_lab.client.calls.progress import EVERY_S, MOMENT_S, Progress
 from mpreg_lab.client.calls.submitter import Submitter, with_keys
 from mpreg_lab.client.history import keep_failure
 from mpreg_lab.client.runs.rows import RowRun
@@ -43,6 +45,7 @@ from .cookie_watch import CookieWatch
 from .failures import ItemFailures
 from .fan_out import FanOut
 from .finished import ResultsSoFar
+from .live_output import LiveOutput
 from .loop_runs import LoopRuns, is_own
 from .pending import PendingItems
 from .reading import ItemReader, Iterables
@@ -244,15 +247,14 @@ class MapLoop:
                 run, keys = pending.ranges[0]
                 key = keys.start
                 while key < keys.stop:
-                    if not run.queue.has_ended(key):
-                        self._wait(run, key)
+                    live = None if run.queue.has_ended(key) else self._wait(run, key)
                     if reader.unread is not None:
                         reader.read_next()
                     # With a buffer, each result that is used makes room for one more item.
                     most = min(keys.stop - key, _LOADED_AT_ONCE if reader.unread is None else 1)
                     if printed := run.table.printed:
                         if key in printed:
-                            terminal.write(terminal.without_repeats(warn_again(printed[key], notes), notes))
+                            (self._write if live is None else live.show_rest)(printed[key])
                         most = self._count_before_output(printed, range(key, key + most))
                     self.arrived += reversed(runs.take_range(run, range(key, key + most)))
                     if self._files is not None:
@@ -284,6 +286,10 @@ class MapLoop:
             if pending.ranges:
                 self._owner.call_soon(self.cancel)  # The garbage collector may be the caller.
 
+    def _write(self, printed: str) -> None:
+        notes = self._adder.notes
+        terminal.write(terminal.without_repeats(warn_again(printed, notes), notes))
+
     def _count_before_output(self, printed: dict[int, str], keys: range) -> int:
         """Return how many of these results come before output that must wait for them, as in a plain loop."""
         for key in filter(printed.__contains__, keys[1:]):
@@ -292,21 +298,41 @@ class MapLoop:
         return len(keys)
 
     @hide_internal_frames
-    def _wait(self, run: RowRun, key: int) -> None:
+    def _wait(self, run: RowRun, key: int) -> LiveOutput | None:
+        """Wait for an item. Return what has shown the beginning of its output, or None if nothing has."""
         step = AwaitedStep(self.cancel)
         run.queue.listen(key, step.end)
         limits = self._limits
+        live = LiveOutput(self._write)
+
+        def wait(timeout_s: float | None) -> bool:
+            end_s = math.inf if timeout_s is None else runtime.monotonic() + timeout_s
+            rest_s = MOMENT_S + EVERY_S  # The progress line comes first.
+            while not self.progress.wait(step, step.ended, max(0.0, min(rest_s, end_s - runtime.monotonic()))):
+                if runtime.monotonic() >= end_s:
+                    return False
+                live.show_lines(run.table.printed.get(key, ""), run.table.attempts[key])
+                rest_s = EVERY_S
+            return True
+
         began_s = runtime.monotonic()
-        if self._reader.can_refill() and not self.progress.wait(step, step.ended, limits.pause_s()):
-            began_s = runtime.monotonic()
-            self._reader.end_pause()
-        if not self.progress.wait(step, step.ended, limits.left_s()):
+        try:
+            if self._reader.can_refill() and not wait(limits.pause_s()):
+                began_s = runtime.monotonic()
+                self._reader.end_pause()
+            has_ended = wait(limits.left_s())
+        except KeyboardInterrupt:
+            live.show_rest(run.table.printed.get(key, ""))
+            raise
+        if not has_ended:
             error = TimeoutError(MAP_TIMEOUT)
             if note := running_note([run]):
                 error.add_note(note)
             self.cancel_and_wait()
+            live.show_rest(run.table.printed.get(key, ""))
             raise error
         limits.longest_wait_s = max(limits.longest_wait_s, runtime.monotonic() - began_s)
+        return live if live.has_begun else None
 
     def offer_results(self, error: BaseException, first: list[Any]) -> None:
         """Let `results_so_far` and the debugger use the exception that ends the loop. See `ResultsSoFar.offer`."""

@@ -42,14 +42,14 @@ class AwaitedStep:
     def __init__(self, cancel: Callable[[], object]) -> None:
         self.cancel = cancel
         self.ended = runtime.Event()
-        self._callbacks: list[Callable[[], object]] = []
+        self._wake: Callable[[], object] = lambda: None
+        """That of the latest wait. A long step is waited for in many short ones."""
 
     def end(self, _: int) -> None:
         self.ended.set()
-        for callback in self._callbacks:
-            callback()
+        self._wake()
 
     def on_end(self, callback: Callable[[], object]) -> None:
-        self._callbacks.append(callback)
+        self._wake = callback
         if self.ended.is_set():
             callback()

@@ -370,6 +370,10 @@ class Executor:
         with self._taking:
             return (*self._started_jobs(), *self._waiting)
 
+    def running_outputs(self) -> list[Printed]:
+        """Return the outputs of the calls that are running. Can be called on any thread."""
+        return [job.printed for job in self._started_jobs() if job.since_s is not None]
+
     def _started_jobs(self) -> list[Job]:
         return [*self._jobs, *self._without_slot.all()]
 

@@ -40,6 +40,7 @@ from .options import CellOptions
 if TYPE_CHECKING:
     from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
     from mpreg_lab.parallel_loops.runtime.reading.lazy_items import LazySource
+    from mpreg_lab.parallel_loops.runtime.replaying.early_prints import EarlyPrints
     from mpreg_lab.parallel_loops.runtime.reporting.progress import LoopProgress
     from mpreg_lab.parallel_loops.runtime.running.parallel_run import ParallelRun
 
@@ -256,6 +257,14 @@ class LoopExecution:
             del first
         self._is_complete = True
 
+    def _first_in_notebook(self, items: Iterator[Any]) -> Iterator[Iterable[Any]]:
+        first = list(islice(items, 1))
+        self.logbook.begin_stretch()
+        stopwatch = Stopwatch()
+        yield self.logbook.watched(self.sources.counted(first))
+        self.logbook.end_stretch(len(first), *stopwatch.read())
+        self.planner.done += 1
+
     def _in_parallel(self, items: Iterator[Any]) -> Iterator[Iterator[Iterable[Any]] | None]:
         from mpreg_lab.parallel_loops.runtime.reading.lazy_items import LazySource  # Most loops never need it.
 
@@ -277,8 +286,7 @@ class LoopExecution:
             is_untried = not self.planner.done and prediction is None and not self._options.for_each_item
             if reason is None and source.needs_trial and is_untried:
                 # The second item shows whether reading changes what the loop uses. No iteration may be waiting then.
-                yield iter([self.sources.counted(islice(items, 1))])
-                self.planner.done += 1
+                yield self._first_in_notebook(items)
                 reason = prepared.changed_here(has_run_work=True)
             elif reason is None and is_untried and not self._options.always:
                 first = list(islice(items, 1))
@@ -314,7 +322,7 @@ class LoopExecution:
                     break
                 yield None
         self.end_run(None, begun)
-        yield from self._run_here(prepared, rest, unpacking, begun)
+        yield from self._run_here(prepared, rest, unpacking, begun, parallel_run.early_prints)
         if prediction is None:
             _print_again(parallel_run.reader.last_words)
             if parallel_run.reader.error is not None:
@@ -324,7 +332,12 @@ class LoopExecution:
             self._variables.update(unpacking.after_last)
 
     def _run_here(
-        self, prepared: Prepared, rest: list[tuple[int, dict[str, Any], str]], unpacking: _Unpacking, begun: int
+        self,
+        prepared: Prepared,
+        rest: list[tuple[int, dict[str, Any], str]],
+        unpacking: _Unpacking,
+        begun: int,
+        early_prints: EarlyPrints,
     ) -> Iterator[None]:
         """Run the iterations that have been read but not sent, and the remaining ones of their outer item."""
         unpacking.stop()
@@ -337,7 +350,8 @@ class LoopExecution:
                 begun = position
                 self.logbook.begin(variables)
                 stopwatch = Stopwatch()
-                body(variables)()
+                with early_prints.turn(self.logbook.log.done):
+                    body(variables)()
                 self.logbook.add_time_here(1, *stopwatch.read())
                 self.logbook.end()
                 yield None

@@ -41,6 +41,7 @@ from .places import Places, is_constant, is_same_state, shallow_state
 from .removals import GuardingObserver, NeedsNotebook, under_imported_names
 from .results import BatchResult, Packed, Packer, note_with
 from .rows import Row
+from .running_prints import PrintReporter
 from .seeding import BatchSeeds
 from .trace import Event, Recorder, Trace
 
@@ -352,6 +353,8 @@ class _Running:
                 printed.recorder = self._recorder
                 printed.step_log.is_ahead = not hints.has_timeout
                 stack.callback(setattr, printed, "recorder", None)
+                printed.reporter = PrintReporter(self._recorder, self._traces)
+                stack.callback(setattr, printed, "reporter", None)
             yield
 
     def _watch_inputs(self, all_inputs: list[dict[str, Any]], batch: Batch) -> Callable[[], list[str]]:

@@ -24,6 +24,7 @@ class NoticeKind(StrEnum):
     CHANGED_PROCESS = "changed process"
     NOT_CACHED = "not cached"
     NO_OUTPUT = "no output"
+    THREAD_OUTPUT = "thread output"
     NOT_APPENDED = "not appended"
     NOT_IN_KEY = "not in key"
     MISALIGNED = "misaligned"

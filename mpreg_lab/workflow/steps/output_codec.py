@@ -81,9 +81,31 @@ class Turns(msgspec.Struct, frozen=True):
     last: int
 
 
-Part = Text | Figure | Display | Findings | LogRecords | Turns
-_P = TypeVar("_P", bound=Figure | Display | Findings | LogRecords | Turns)
-_S = TypeVar("_S", Notice, Findings)
+class Print(msgspec.Struct, frozen=True, array_like=True):
+    """One write of an iteration of `%%mpreg_parallel`.
+
+    Attributes:
+        iteration: The position of that in its batch.
+        follows_line: Whether the iteration has passed a line that runs in the notebook.
+        follows_output: Whether the batch has displayed, drawn or logged something before.
+    """
+
+    iteration: int
+    text: str
+    is_error: bool
+    follows_line: bool
+    follows_output: bool
+
+
+class RunningPrints(msgspec.Struct, frozen=True):
+    """What a batch of iterations has printed so far. Only reports of a running step have it, since its result does."""
+
+    prints: tuple[Print, ...]
+
+
+Part = Text | Figure | Display | Findings | LogRecords | Turns | RunningPrints
+_P = TypeVar("_P", bound=Figure | Display | Findings | LogRecords | Turns | RunningPrints)
+_S = TypeVar("_S", Notice, Findings, RunningPrints)
 
 _OPEN, _CLOSE = "\x1b_", "\x1b\\"
 _ERROR = f"{_OPEN}2{_CLOSE}"
@@ -91,12 +113,14 @@ _ERROR = f"{_OPEN}2{_CLOSE}"
 _ERROR_END = f"{_OPEN}1{_CLOSE}"
 _FIGURE, _NOTICE, _DISPLAY = f"{_OPEN}3", f"{_OPEN}4", f"{_OPEN}5"
 _FINDINGS, _LOG, _TURNS = f"{_NOTICE}=", f"{_NOTICE}/", f"{_NOTICE}+"
+_RUNNING = f"{_TURNS}+"
 _MARKS: dict[type, str] = {
     Figure: _FIGURE,
     Display: _DISPLAY,
     Findings: _FINDINGS,
     LogRecords: _LOG,
     Turns: _TURNS,
+    RunningPrints: _RUNNING,
     Notice: _NOTICE,
 }
 
@@ -107,6 +131,7 @@ _NOT_TEXT = re.compile(
     f"|{_DISPLAY}{DISPLAY_KEY}(?P<forms>{_DATA}+){_END}(?P<text>.*?)\n{_DISPLAY}{_END}"
     f"|{_FINDINGS}(?P<findings>{_DATA}*){_END}"
     rf"|{_LOG}(?P<key>[^\W_]*)\+(?P<sender>[^\W_]+)\+(?P<log>{_NUMBER})\+(?P<number>{_NUMBER}){_END}"
+    f"|{re.escape(_RUNNING)}(?P<prints>{_DATA}*){_END}"
     f"|{re.escape(_TURNS)}(?P<loop>{_NUMBER})/(?P<first>{_NUMBER})/(?P<last>{_NUMBER}){_END}",
     re.DOTALL | re.ASCII,
 )
@@ -253,6 +278,8 @@ def _stored(part: Part | Notice) -> str:
             return f"{_DISPLAY}{part.key}{part.data}{_CLOSE}{part.text}\n{_DISPLAY}{_CLOSE}"
         case Findings():
             return f"{_FINDINGS}{_base64(msgspec.json.encode(part))}{_CLOSE}"
+        case RunningPrints():
+            return f"{_RUNNING}{_base64(msgspec.json.encode(part))}{_CLOSE}"
         case LogRecords():
             return f"{_LOG}{part.key}+{part.sender}+{part.log}+{part.number}{_CLOSE}"
         case Turns():
@@ -269,6 +296,8 @@ def _part(found: re.Match[str]) -> Part | None:
             return Display(DISPLAY_KEY, found["forms"], found["text"])
         case "number":
             return LogRecords(found["key"], found["sender"], int(found["log"]), int(found["number"]))
+        case "prints":
+            return _unpacked(found["prints"], RunningPrints)
         case "last":
             return Turns(int(found["loop"]), int(found["first"]), int(found["last"]))
     return _unpacked(found["findings"], Findings)

@@ -195,7 +195,7 @@ class Player:
             case Event.STDOUT:
                 sys.stdout.write(value)
             case Event.STDERR:
-                self._write_error(value)
+                self.write_error(value)
             case Event.LOG:
                 deliver(value)
             case Event.MISSING:
@@ -220,13 +220,18 @@ class Player:
             case Event.SHOW:
                 _pyplot().show()
 
-    def _write_error(self, text: str) -> None:
-        # Python shows a warning once, and so does each node.
-        if _WARNING.match(text):
+    def write_error(self, text: str) -> None:
+        """Write to standard error. Python shows a warning once, and so does each node."""
+        if is_warning(text):
             if text in self._warnings:
                 return
             self._warnings.add(text)
         sys.stderr.write(text)
+
+
+def is_warning(text: str) -> bool:
+    """Whether a write to standard error is a warning."""
+    return _WARNING.match(text) is not None
 
 
 def _names_in(event: int, value: Any) -> Collection[str]:

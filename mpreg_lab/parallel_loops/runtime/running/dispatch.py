@@ -14,6 +14,7 @@ from concurrent.futures import CancelledError
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
+from mpreg_lab.client.calls.progress import MOMENT_S
 from mpreg_lab.client.loop.stream import Stream, StreamedCall
 from mpreg_lab.client.runs.failed_items import DebugNote, ItemNote, ResultsNote
 from mpreg_lab.engine.settings.caller_context import CallerContext
@@ -35,6 +36,7 @@ from mpreg_lab.parallel_loops.worker.work import Batch, Hints
 from mpreg_lab.values.comparing.snapshots import SharedWalks
 from mpreg_lab.values.packing.error_pickling import notes_of
 from mpreg_lab.workflow.loop_log import LoggedBatch
+from mpreg_lab.workflow.steps.output_codec import RunningPrints, substitute
 
 _JUDGED_AFTER_S = 0.15
 """A loop returns to the notebook at the earliest after this time, counted from its first result."""
@@ -75,6 +77,8 @@ class Dispatcher:
         self._logbook = logbook
         self.progress = progress = LoopProgress(logbook.log)
         self.current: LoggedBatch | None = None
+        self._on_wait: Callable[[], object] | None = None
+        self._on_wait_from_s = 0.0
         self._name = name_of_run(prepared.levels[0])
         self.sent: deque[_Sent] = deque()
         self.is_stopped = False
@@ -93,7 +97,12 @@ class Dispatcher:
         self._attributes = nodes.attributes
         self._is_cached = prepared.options.cache
         self._is_one_by_one = bool(prepared.options.for_each_item)
-        how = {"packed": prepared.sent_work, "progress": progress, "context": context, "while_waiting": self.send}
+        how = {
+            "packed": prepared.sent_work,
+            "progress": progress,
+            "context": context,
+            "while_waiting": self._while_waiting,
+        }
         with SharedWalks().in_use():
             self._stream = executor._mapping(
                 Stream, prepared.function, [], nodes.iterations, buffersize=1, name=self._name, **how
@@ -221,14 +230,27 @@ class Dispatcher:
 
     # --- receiving ---
 
-    def receive(self) -> BatchResult:
-        """Wait for the first of the batches. If it has failed, raise its exception, which may have a `BatchNote`."""
+    def _while_waiting(self) -> None:
+        self.send()
+        if self._on_wait is not None and runtime.monotonic() >= self._on_wait_from_s:
+            self._on_wait()
+
+    def receive(self, on_wait: Callable[[], object] | None = None) -> BatchResult:
+        """Wait for the first of the batches. If it has failed, raise its exception, which may have a `BatchNote`.
+
+        Args:
+            on_wait: Is called now and then, if that takes longer than a moment.
+        """
         self.current = logged = self.sent[0].logged
+        self._on_wait = on_wait
+        self._on_wait_from_s = runtime.monotonic() + MOMENT_S
         try:
             result: BatchResult | BaseException = next(self._results)
         except BaseException:
             self.is_stopped = True
             raise
+        finally:
+            self._on_wait = None
         self._receiving_began_s = runtime.thread_time()  # Not earlier: the wait can import the widgets.
         batch = self.sent.popleft().batch
         if isinstance(result, RunCancelledError):  # As by the button Cancel. The notebook must not run the rest.
@@ -243,7 +265,9 @@ class Dispatcher:
             self._stream.take_back()
             self._logbook.take_back(logged)
             self._submit([Batch(batch.inputs, False, batch.mpreg_hints)])
-            return self.receive()
+            return self.receive(on_wait)
+        if printed := logged.table.printed.get(logged.key):  # The traces have the prints that it has reported.
+            logged.table.printed[logged.key] = substitute(printed, RunningPrints)
         self._logbook.received(logged, result)
         return result
 

@@ -45,6 +45,7 @@ from mpreg_lab.parallel_loops.runtime.preparing.nodes import POLL_S, LoopNodes
 from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared, reason_of
 from mpreg_lab.parallel_loops.runtime.reading.prefetch import Iteration, Prefetcher, drawn_in_order
 from mpreg_lab.parallel_loops.runtime.replaying.conflicts import Conflicts
+from mpreg_lab.parallel_loops.runtime.replaying.early_prints import EarlyPrints
 from mpreg_lab.parallel_loops.runtime.replaying.replay import Player
 from mpreg_lab.parallel_loops.runtime.replaying.returned import Returned, iterations_of, reason_for_error
 from mpreg_lab.parallel_loops.runtime.replaying.shared_files import outdated_reads, short, spoiled_input
@@ -120,6 +121,7 @@ class ParallelRun:
         self._conflicts = Conflicts(prepared)
         replay = FunctionType(compile_replay(prepared.division, prepared.origin), self._namespace)
         self._player = Player(replay, prepared.function.__globals__[PLAN].certain, self._leaves_work)
+        self.early_prints = EarlyPrints(prepared.division)
         self.waiting = reader.waiting
         self.dispatcher: Dispatcher | None = None
         self.reason: Reason | None = None
@@ -323,7 +325,7 @@ class ParallelRun:
         if self.dispatcher is None:
             return self._run_here(iteration, actual)
         if not self._returned:
-            self._receive(self.dispatcher)
+            self._receive(self.dispatcher, has_turn=True)
         if self._returned:
             self._examine(self._returned[0], iteration, actual)
         if not self._returned:
@@ -339,12 +341,13 @@ class ParallelRun:
         self._namespace.update(iteration.variables if actual is None else actual)
         began_s = runtime.monotonic()
         try:
-            if self._checks_draws and self._draws_credit_s >= 0:
-                self._draws_credit_s -= _DRAWS_REST_S
-                with self.reader.in_turn(draws_again=False):
-                    self._player.play(iteration, returned.trace, self.reader.draws.compare)
-            else:
-                self._player.play(iteration, returned.trace)
+            with self.early_prints.turn(self._logbook.log.done):
+                if self._checks_draws and self._draws_credit_s >= 0:
+                    self._draws_credit_s -= _DRAWS_REST_S
+                    with self.reader.in_turn(draws_again=False):
+                        self._player.play(iteration, returned.trace, self.reader.draws.compare)
+                else:
+                    self._player.play(iteration, returned.trace)
         except BaseException as error:
             self._add_notes(error)
             is_first_of_node = error is returned.error and not self._replayed
@@ -377,21 +380,33 @@ class ParallelRun:
             self._check_notebook()
         return True
 
-    def _receive(self, dispatcher: Dispatcher) -> None:
-        """Wait for the next batch, and add its iterations to those that have returned."""
+    def _receive(self, dispatcher: Dispatcher, *, has_turn: bool = False) -> None:
+        """Wait for the next batch, and add its iterations to those that have returned.
+
+        Args:
+            has_turn: Whether its first iteration is the next one of the loop, whose prints can be shown meanwhile.
+        """
         first = len(self._returned)
         iterations = list(islice(self.waiting, first, first + len(dispatcher.sent[0].batch.inputs)))
         call = dispatcher.sent[0].call
         logged = dispatcher.sent[0].logged
         error = None
+
+        def show_prints(*, is_last: bool = False) -> None:
+            if has_turn and (report := logged.table.printed.get(logged.key)):
+                self.early_prints.show(report, iterations, logged.numbers.start, self._player, is_last=is_last)
+
         try:
-            result = dispatcher.receive()
+            result = dispatcher.receive(show_prints)
         except KeyboardInterrupt as stop:
+            show_prints(is_last=True)
             self._add_notes(stop)
             raise
         except Exception as raised:  # noqa: BLE001  # It is the user's, and is raised in its turn.
             note = next((note for note in notes_of(raised) if isinstance(note, BatchNote)), None)
             if note is None:
+                if isinstance(raised, _END_THE_LOOP):
+                    show_prints(is_last=True)
                 self._returned += [Returned() for _ in iterations]
                 if not (self._has_failed and isinstance(raised, CancelledError)):
                     self._returned[first].failure = raised
@@ -486,6 +501,7 @@ class ParallelRun:
         try:
             with ExitStack() as stack:
                 stack.enter_context(self.reader.in_turn(draws_again=True))
+                stack.enter_context(self.early_prints.turn(self._logbook.log.done))
                 if self._has_failed:
                     stack.enter_context(observing(ledger))
                 self._course.body(variables)()
