@@ -303,7 +303,7 @@ def _from_html(html: str) -> SavedView | None:
 # --- the text of --plain ------------------------------------------------------------------------------------------
 
 _STATES = {mark: str(status) for status, mark in MARK.items()}
-_HEADLINE = re.compile(r"(.*\d steps?: .*?) in \d.*")
+_HEADLINE = re.compile(r"(.*\d (?:step|statement)s?: .*?) in \d.*")
 _BOX = re.compile(rf"[│ ]*(?P<mark>[{''.join(_STATES)}])[│ ]+(?P<name>\S.*?) {{2,}}(?P<function>\S.*?)(?: {{2,}}(.*))?")
 _TABLE = re.compile(r"\n\n +Step +Node .*", re.DOTALL)
 

@@ -6,7 +6,7 @@ import contextvars
 import threading
 import time
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 from IPython.display import display
@@ -38,6 +38,23 @@ if TYPE_CHECKING:
 
     from mpreg_lab.client.runs.run import Run
 
+
+class GraphHeader(Protocol):
+    """The header of a cell with `--graph`, which shows what its progress line would."""
+
+    @property
+    def is_shown(self) -> bool:
+        """False: its view has failed, so the cell needs the line."""
+
+    def follow(self, progress: Progress) -> None:
+        """Show this progress from now on."""
+
+    def conclude(self, verdict: Verdict, loops: Mapping[str, Progress]) -> None:
+        """Show the gain of these loops."""
+
+
+graph_headers: list[GraphHeader] = []
+"""That of the cell that is executing, if it has a graph. The last one is that of the innermost cell."""
 _current: list[ProgressDisplay] = []
 """The line of the cell that is executing, if it has one. All its waits share it, so that a loop adds no outputs."""
 _NO_STORE = "without a store, the cache ends with the kernel: see store= or MPREG_STORE"
@@ -52,6 +69,9 @@ _said: set[str] = set()
 
 def show_progress(progress: Progress, shell: InteractiveShell) -> None:
     """Show some progress in the line of the current cell, until its calls have ended."""
+    if (header := _graph_header()) is not None:
+        header.follow(progress)
+        return
     if not _current:
         if progress.loop is not None and _would_split_prints():
             return  # `conclude` shows it below them.
@@ -70,6 +90,10 @@ def show_progress(progress: Progress, shell: InteractiveShell) -> None:
     _current[0].follow(progress)
 
 
+def _graph_header() -> GraphHeader | None:
+    return next((header for header in reversed(graph_headers) if header.is_shown), None)
+
+
 def _would_split_prints() -> bool:
     """Whether the cell has printed for a program such as nbclient, which shows nothing until the cell has ended."""
     kept = kept_output.current
@@ -78,7 +102,9 @@ def _would_split_prints() -> bool:
 
 def conclude(verdict: Verdict, loops: Mapping[str, Progress]) -> None:
     """Let the line of the current cell say what that has gained. `loops` has its parallel loops by their titles."""
-    if _current:
+    if (header := _graph_header()) is not None:
+        header.conclude(verdict, loops)
+    elif _current:
         _current[0].conclude(verdict, loops)
         _current[0].show_now()
     else:
@@ -291,9 +317,8 @@ class ProgressDisplay:
         self.view.loop = {"lines": lines, "note": note, "title": log.title, "titles": list(self._loops)}
 
     def _with_hint(self, line: ProgressLine) -> ProgressLine:
-        if _NO_STORE not in _said and _loses_cache(self._progress.run or self._run):
-            _said.add(_NO_STORE)
-            self._hint = f" · {_NO_STORE if self._progress.loop is None else _NO_STORE_IN_MAGIC}"
+        if hint := store_hint(self._progress, self._progress.run or self._run):
+            self._hint = f" · {hint}"
         return msgspec.structs.replace(line, pace=line.pace + self._hint)
 
     def _save(self, line: ProgressLine) -> None:
@@ -339,6 +364,14 @@ class ProgressDisplay:
             for widget in self._guard.widgets:
                 widget.layout.close()
                 widget.close()
+
+
+def store_hint(progress: Progress, run: Run | None) -> str:
+    """Return the hint that the cache of a run ends with the kernel. Empty if it does not, or that has been said."""
+    if _NO_STORE in _said or not _loses_cache(run):
+        return ""
+    _said.add(_NO_STORE)
+    return _NO_STORE if progress.loop is None else _NO_STORE_IN_MAGIC
 
 
 def _loses_cache(run: Run | None) -> bool:

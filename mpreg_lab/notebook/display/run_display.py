@@ -366,11 +366,13 @@ class RunDisplay:
 _MOST_PRELOADED = 50
 """A cell with at most so many steps loads the rows of its tab Results at once. A later cell may stop the cluster."""
 _displayed = WeakSet[RunDisplay]()
+graph_views = WeakSet[Any]()
+"""The live views of `%%mpreg_parallel --graph`. Like the displays of runs, they have `show_alerts`."""
 
 
 def show_alerts() -> None:
     """Update the headers of all views. Warnings can follow the end of a run, and a cell can outdate others."""
-    for live in tuple(_displayed):
+    for live in (*_displayed, *graph_views):
         live.show_alerts()
 
 

@@ -21,17 +21,21 @@ from mpreg_lab import runtime, terminal
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.view_guard import ViewGuard, guard_of
 from mpreg_lab.notebook import settings
-from mpreg_lab.notebook.display.run_display import EVERY_S, CellOutput, in_progress
+from mpreg_lab.notebook.display.progress_display import graph_headers
+from mpreg_lab.notebook.display.run_display import EVERY_S, CellOutput, graph_views, in_progress
 from mpreg_lab.notebook.kernel import current_cell
 from mpreg_lab.notebook.lineage.cell_log import log_of
+from mpreg_lab.notebook.lineage.cell_names import cell_names
 from mpreg_lab.notebook.output import kept_output, outlets
 from mpreg_lab.support.frames import without_collections
 from mpreg_lab.support.timed_output import is_in_nbval
+from mpreg_lab.view.formats.style import listed
 from mpreg_lab.view.summaries.statements import ObservedRecord
 
+from .header import CellHeader
 from .observed_run import CellVariables, ObservedRun
 from .observer import Observer
-from .statements import read_statements
+from .statements import inputs_of, read_statements
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
@@ -65,10 +69,13 @@ class CellGraph:
         self._is_shown = is_shown and settings.current.view != "none"
         self._is_plain = settings.current.view == "plain" or not frontend().has_widgets()
         source = shell.input_transformer_manager.transform_cell(f"pass\n{text}")
-        self._observer = Observer(read_statements(written.body, source, shell.user_ns))
+        statements = read_statements(written.body, source, shell.user_ns)
+        self._inputs = inputs_of(statements)
+        self._observer = Observer(statements)
         self._variables = CellVariables(shell.user_ns)
         self._logged = log_of(shell.user_ns).current
         self._guard = ViewGuard()
+        self._header = CellHeader(self._observer, self._guard)
         self._live: _LiveView | None = None
         self._raw_cell: str | None = None
         """The text by which its end is recognised. None: it has not begun, or is silent."""
@@ -122,13 +129,28 @@ class CellGraph:
         self._cell.on_loop = self._observer.note_loop
         self._undo.callback(setattr, self._cell, "on_loop", None)
         is_captured = hasattr(self._shell.display_pub, "outputs")
-        if self._is_shown and not self._is_plain and not is_captured:
-            self._guard.draw(self._open)
+        if self._is_shown and not self._is_plain:
+            graph_headers.append(self._header)
+            self._undo.callback(graph_headers.remove, self._header)
+            if not is_captured:
+                self._guard.draw(self._open)
+        if self._is_shown and not is_in_nbval():  # It would fail the notebooks of earlier releases.
+            self._guard.draw(self._say_outdated)
 
     def _open(self) -> None:
-        self._live = _LiveView(self._observer.record(), self._variables, self._guard)
+        self._live = _LiveView(self._header, self._variables, self._guard)
         self._undo.callback(self._live.stop)
-        self._live.start(self._observer)
+        self._live.start()
+
+    def _say_outdated(self) -> None:
+        """Name the outdated variables that the cell is about to use, as a workflow cell does."""
+        names = cell_names(self._shell.user_ns)
+        by_cause: dict[str, list[str]] = {}
+        for name, source in names.origins(self._inputs, ()).items():
+            if why := names.lineage.why_outdated(name, source):
+                by_cause.setdefault(why, []).append(repr(name))
+        for why, outdated in by_cause.items():
+            terminal.highlight(f"{listed(outdated, 8)} {'are' if len(outdated) > 1 else 'is'} outdated: {why}")
 
     def _after_cell(self, result: ExecutionResult | None) -> None:
         if self._raw_cell is None:
@@ -147,10 +169,12 @@ class CellGraph:
 
     def _end(self, error: BaseException | None) -> None:
         self._observer.end(error)
-        record = self._observer.record()
+        record = self._header.record()
         self._variables.note_end(record)
         if self._logged is not None:
             self._logged.record = record
+        if self._is_shown:
+            cell_names(self._shell.user_ns).lineage.read_log()  # It tells the record whether it is outdated.
         run = ObservedRun(record, self._variables, self._text)
         run.plain = self._is_plain
         run.is_folded = settings.current.finished == "folded"
@@ -187,31 +211,41 @@ def _call_on_error(result: ExecutionResult, callback: Callable[[], None], undo: 
 class _LiveView:
     """The widget at the top of the cell, and the output below it for saved notebooks."""
 
-    def __init__(self, record: ObservedRecord, variables: CellVariables, guard: ViewGuard) -> None:
+    def __init__(self, header: CellHeader, variables: CellVariables, guard: ViewGuard) -> None:
         from mpreg_lab.notebook.widgets.run_view import RunView  # An error of its libraries is one of the view.
 
-        self._record = record
+        self._header = header
+        self._record = header.record()
         self._guard = guard
+        self._outdated = ""
         self._saved = CellOutput()
         self._stopped = threading.Event()
         self._drawing = threading.Lock()
         self._view = RunView(
-            record,
+            self._record,
+            cancel=header.cancel,
+            stack=lambda row: header.stack(self._record, row),
             fetch=lambda step: variables.result(self._record, step),
             items=variables.page,
             folds_when_done=settings.current.finished == "folded",
         )
+        self._offer_cancel()
         guard.widgets.add(self._view)
-        current_cell.release_with_cell(self._view.close)
+        graph_views.add(self)
+        current_cell.release_with_cell(self._release)
 
-    def start(self, observer: Observer) -> None:
+    def _release(self) -> None:
+        graph_views.discard(self)
+        self._view.close()
+
+    def start(self) -> None:
         """Display the view, and update it until `stop`."""
         if kept_output.current is None:
             self._display()
         else:
             kept_output.current.keep_at_top(lambda: self._guard.draw(self._display))
         here = contextvars.copy_context().run  # The context identifies the cell for the kernel.
-        threading.Thread(target=here, args=(self._follow, observer), name="mpreg-graph", daemon=True).start()
+        threading.Thread(target=here, args=(self._follow,), name="mpreg-graph", daemon=True).start()
 
     def _display(self) -> None:
         bundle, metadata = self._view._repr_mimebundle_()  # type: ignore[misc]  # anywidget has no hints here
@@ -220,24 +254,35 @@ class _LiveView:
         if not is_in_nbval():  # It ignores the update of an output.
             self._saved.show(in_progress("The cell was running"), awaits=self._view)
 
-    def _follow(self, observer: Observer) -> None:
+    def _follow(self) -> None:
         shown: object = None
         is_behind = False
         rest_s = EVERY_S
         while not self._stopped.wait(rest_s):
             began_s = runtime.thread_time()
             with self._drawing:
-                version = observer.version()
+                version = self._header.version()
                 if (is_behind or version != shown) and not self._stopped.is_set():
                     shown = version
-                    is_behind = bool(self._guard.draw(lambda: self._update(observer.record())))
+                    is_behind = bool(self._guard.draw(lambda: self._update(self._header.record())))
             rest_s = max(EVERY_S, _REST * (runtime.thread_time() - began_s))
 
     def _update(self, record: ObservedRecord) -> bool:
         self._record = record
         is_behind = self._view.update(record, record.small_results())
+        self._offer_cancel()
         self._view.show_alerts(record)
         return is_behind
+
+    def _offer_cancel(self) -> None:
+        others = [action for action in self._view.actions if action != "cancel"]
+        self._view.actions = ["cancel", *others] if self._header.can_cancel else others
+
+    def show_alerts(self) -> None:
+        """Update the alerts of the header, because another cell may have outdated this one."""
+        if self._record.outdated != self._outdated:
+            self._outdated = self._record.outdated
+            self._guard.draw(self._view.show_alerts, self._record)
 
     def stop(self) -> None:
         """End the updates, and wait for one that is in progress."""
@@ -248,6 +293,7 @@ class _LiveView:
     def show_end(self, run: ObservedRun) -> None:
         """Show the final state in both outputs."""
         self._guard.draw(self._update, run.record)
+        self._outdated = run.record.outdated
         bundle = run._bundle()
         self._saved.show(bundle)
         self._view.offer_saved(lambda: bundle)

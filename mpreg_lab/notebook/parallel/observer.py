@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import ast
 import asyncio
-import re
-from collections.abc import Sequence
+import builtins
+from collections.abc import Iterator, Sequence
 from concurrent.futures import CancelledError
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
@@ -22,7 +22,8 @@ from mpreg_lab.parallel_loops.analysis.rewriting import ADD, WrittenLoop, functi
 from mpreg_lab.parallel_loops.runtime.reporting.messages import cause_of
 from mpreg_lab.support import remarks
 from mpreg_lab.view.formats.style import line
-from mpreg_lab.view.summaries.iterations import IterationsRecord
+from mpreg_lab.view.summaries.iterations import IterationsRecord, total_of
+from mpreg_lab.view.summaries.progress import Counts, ProgressLine, progress_line
 from mpreg_lab.view.summaries.statements import NOTEBOOK, ObservedLoop, ObservedRecord, Statement
 from mpreg_lab.workflow.loop_log import LoopLog
 from mpreg_lab.workflow.record import RunStatus, StepState, StepStatus, Usage
@@ -31,12 +32,13 @@ from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
 if TYPE_CHECKING:
     from mpreg_lab.parallel_loops.runtime.loop import LoopExecution
+    from mpreg_lab.parallel_loops.runtime.reporting.progress import LoopProgress
 
 SLOW_S = 0.25
-"""The box of a loop that has run in order for so long says why."""
+"""The box of a loop that has run in order for so long says why, and the header counts its iterations."""
 _NO_GAIN = "nodes were not expected to save time"
 _OTHER_FORM = "the magic leaves this form of loop to Python"
-_CALLED = re.compile(r"(\w+)\(")
+_COLLECTS = ("append", "extend", "add")
 
 
 @dataclass
@@ -80,6 +82,8 @@ class Observer:
         self._processor_s = 0.0
         self._earlier_processor_s = 0.0
         self._is_stopped = False
+        self._done = 0
+        """The iterations of the loops that have used nodes, and have ended."""
         self.position = -1
 
     # --- on the thread of the cell ---
@@ -148,6 +152,7 @@ class Observer:
         if execution.has_used_nodes:
             loop.log = execution.logbook.log
             loop.executions += 1
+            self._done += loop.log.done
         if execution.reason is not None or not execution.has_used_nodes:
             loop.in_order_s += runtime.monotonic() - loop.began_s
             loop.why = _reason_of(execution, written) or _NO_GAIN
@@ -160,7 +165,31 @@ class Observer:
         loops = list(self._loops.copy().values())
         if any(_uses_nodes(loop.running) for loop in loops):
             return runtime.monotonic()
-        return self.position, sum(loop.executions for loop in loops), self._why_in_order(self.position, loops)
+        in_order = self.line_in_order()
+        executions = sum(loop.executions for loop in loops)
+        return self.position, executions, self._why_in_order(self.position, loops), in_order and in_order.done
+
+    def progress(self) -> LoopProgress | None:
+        """Return the progress of the running loop that has used nodes. None: there is none."""
+        for loop in reversed(self._loops.copy().values()):
+            if (execution := loop.running) is not None:
+                run = execution.parallel_run
+                dispatcher = None if run is None else run.dispatcher
+                if (progress := execution.progress if dispatcher is None else dispatcher.progress) is not None:
+                    return progress
+        return None
+
+    def line_in_order(self) -> ProgressLine | None:
+        """Return the progress of the outermost loop in the notebook. None: it is brief, or has no count."""
+        for loop in self._loops.copy().values():
+            if (execution := loop.running) is None or (took_s := runtime.monotonic() - loop.began_s) < SLOW_S:
+                continue
+            log = execution.logbook.log
+            total = log.total or execution.sources.total
+            if total or log.done:
+                counts = Counts(log.done, left=max(1, (total or 0) - log.done))
+                return progress_line(log.title, counts, took_s, 0, can_grow=total is None)
+        return None
 
     def record(self) -> ObservedRecord:
         """Return the state of the cell. Later changes do not affect it."""
@@ -171,6 +200,8 @@ class Observer:
                 statements[position] = statement._replace(caption=replace(statement.caption, why_whole=why))
         on_nodes = list(filter(None, map(_observed, loops)))
         record = ObservedRecord(statements, self._states.copy(), on_nodes, self._began_at)
+        left = sum(total_of(loop.log) - loop.log.done for loop in loops if loop.log is not None)
+        record.iterations = self._done, self._done + left
         record.add_notices(as_notices(NoticeKind.CODE, list(self._doubts)))
         if self._status is RunStatus.RUNNING:
             record.now_s = runtime.monotonic() - self._began_s
@@ -234,7 +265,33 @@ def _work_of(written: WrittenLoop, log: LoopLog) -> str:
         match node:
             case ast.Call(ast.Attribute(ast.Name(name)), [ast.Call() | ast.BinOp() as value]) if name == ADD:
                 return ast.unparse(value)
-    work = [each.code.strip() for each in log.lines if "work" in each.parts]
-    calls = [code for code in work if _CALLED.search(code)] or work or ["the loop"]
-    slow = [code for code in calls if any(map(catalog.takes_long, _CALLED.findall(code)))]
-    return (slow or calls)[0] + " …" * (len(calls) > 1)
+    work = {each.number: each.code.strip() for each in log.lines if "work" in each.parts}
+    calls = sorted(call for call in _calls_in(written.node) if call.line in work)
+    numbers = sorted({call.line for call in calls} or work)
+    if len(numbers) <= 1:
+        return work[numbers[0]] if numbers else "the loop"
+    # Only whole iterations are timed, so no single line may stand above their times.
+    names = ", ".join(dict.fromkeys(f"{call.name}()" for call in calls))
+    return f"lines {numbers[0]}\N{EN DASH}{numbers[-1]}{': ' * bool(names)}{names}"
+
+
+class _Call(NamedTuple):
+    """A call in the statement that begins in `line`. Those that are probably slow sort first."""
+
+    is_probably_brief: bool
+    line: int
+    name: str
+
+
+def _calls_in(loop: ast.AST) -> Iterator[_Call]:
+    """Yield the calls in the statements of a loop, except those of built-in functions and those that collect."""
+    for statement in ast.walk(loop):
+        if statement is loop or not isinstance(statement, ast.stmt):
+            continue
+        own = [part for part in ast.iter_child_nodes(statement) if isinstance(part, ast.expr | ast.withitem)]
+        for node in (node for part in own for node in ast.walk(part)):
+            match node:
+                case ast.Call(ast.Name(name)) if not hasattr(builtins, name):
+                    yield _Call(False, statement.lineno, name)
+                case ast.Call(ast.Attribute(_, name)) if name not in _COLLECTS:
+                    yield _Call(not catalog.takes_long(name), statement.lineno, name)

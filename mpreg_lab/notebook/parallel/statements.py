@@ -74,8 +74,15 @@ def read_statements(nodes: Sequence[ast.stmt], source: str, namespace: Mapping[s
         if caption.title and (counts[name] > 1 or name.isidentifier() or name.endswith("]")):
             name = f"{name} ({counts[name]})"  # It must not look like the step of a variable or of an item.
         writes = () if isinstance(node, _Import | _Definition) else own.writes
-        statements.append(Statement(StepName(name), caption, tuple(sorted(needs)), writes, _is_loop(node)))
+        reads = frozenset(own.reads)
+        statements.append(Statement(StepName(name), caption, tuple(sorted(needs)), writes, _is_loop(node), reads))
     return statements
+
+
+def inputs_of(statements: Sequence[Statement]) -> set[str]:
+    """Return the variables that a cell only reads. One that it also writes may come from its own last execution."""
+    written = {name for statement in statements for name in statement.writes}
+    return {name for statement in statements for name in statement.reads} - written
 
 
 def _without_data(namespace: Mapping[str, object]) -> dict[str, object]:

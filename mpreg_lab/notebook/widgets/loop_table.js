@@ -42,6 +42,8 @@ export class LoopTableView {
     this.place = [1, 1];
     this.hasMoved = false;
     this.current.setAttribute("tabindex", "0");
+    const captionY = this.bandTop + table.band_px + table.line_px - 4;
+    this.caption = loopText("mpreg-loop-note", table.variables[0].x, captionY, "");
     this.element = svgElement(
       "g",
       {
@@ -53,6 +55,7 @@ export class LoopTableView {
         onfocusin: (event) => this.noteFocus(event),
       },
       ...this.grid.map((parts) => svgElement("g", { role: "row" }, ...parts)),
+      this.caption,
     );
   }
 
@@ -268,6 +271,7 @@ export class LoopTableView {
     state.band.forEach((cell, i) => {
       this.updateBandCell(i, cell);
     });
+    setText(this.caption, state.caption);
     this.showMarked();
     // The Tab key leads to a failure first.
     const failed = this.hasMoved ? -1 : this.cells.findIndex(({ look }) => look === "failed");
@@ -335,7 +339,8 @@ export class LoopTableView {
     cell.group.setAttribute("aria-label", label);
     setText(cell.title, label);
     setText(cell.text, text);
-    const each_px = (cell.column.width - LEAST_PART_PX * parts.length) / (this.table.items - this.table.rows);
+    const total = parts.reduce((sum, [, count]) => sum + count, 0);
+    const each_px = (cell.column.width - LEAST_PART_PX * parts.length) / total;
     let { x } = cell.column;
     cell.bar.replaceChildren();
     for (const [look, count] of parts) {

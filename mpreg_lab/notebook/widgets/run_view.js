@@ -384,8 +384,8 @@ export class RunView {
 
   updateHeader() {
     const { status, headline, took, partial, progress } = this.state;
-    const total = Object.values(this.state.counts).reduce((sum, count) => sum + count, 0);
-    const counts = { ...this.state.counts };
+    const total = Object.values(this.state.bar).reduce((sum, count) => sum + count, 0);
+    const counts = { ...this.state.bar };
     // The completed part of a running step counts as done.
     const share = Object.values(progress).reduce((sum, step) => sum + (step.share ?? 0), 0);
     counts.done = (counts.done ?? 0) + share;
@@ -405,7 +405,9 @@ export class RunView {
     if (this.reasonsText !== this.detail.reasons) redraw(this.reasons, withCode(this.detail.reasons));
     this.reasonsText = this.detail.reasons;
     this.reasons.hidden = !this.reasonsText;
-    this.cancelButton.classList.toggle("mpreg-invisible", !isRunning || !this.actions.includes("cancel"));
+    const canCancel = this.actions.includes("cancel");
+    this.cancelButton.classList.toggle("mpreg-invisible", !isRunning || !canCancel);
+    if (!canCancel) this.resetCancelButton(); // A parallel cell can catch the cancellation, and begin another loop.
     this.root.classList.toggle("mpreg-repaired", this.runCount > 0 && status === "done");
     PROGRESS.forEach((part, i) => {
       this.progress[i].style.width = percent(counts[part] ?? 0, total);
@@ -458,11 +460,11 @@ export class RunView {
 
   tick() {
     if (document.hidden || this.input.isPressed || !this.root.offsetParent) return;
-    const { at_least, left_s, now_s } = this.state;
+    const { at_least, left_s, now_s, pace } = this.state;
     const now = this.now_s();
     setText(this.clock, formatClock(now + this.state.start_s));
     // Counts down until the next estimate.
-    setText(this.timeLeft, formatTimeLeft(left_s === null ? null : left_s - (now - now_s), at_least));
+    setText(this.timeLeft, pace || formatTimeLeft(left_s === null ? null : left_s - (now - now_s), at_least));
     this.tab.tick?.();
     this.panel.tick();
   }
@@ -682,7 +684,7 @@ export class RunView {
 
   cancel() {
     if (!this.send({ kind: "cancel" })) return;
-    this.expectResponse(() => this.state.status !== "running");
+    this.expectResponse(() => this.state.status !== "running" || !this.actions.includes("cancel"));
     this.cancelButton.disabled = true;
     this.cancelButton.textContent = "Cancelling…";
   }

@@ -254,6 +254,8 @@ class RunView(View):
             return True
         if isinstance(record, ObservedRecord) and record.cell != before.cell:  # A loop has a new table or reason.
             return True
+        if isinstance(record, ObservedRecord) and isinstance(before, ObservedRecord) and record.totals != before.totals:
+            return True  # The label below a table counts the other items.
         names = before.table.names
         has_moved = record.table.names[: len(names)] != names
         return has_moved or (record.status is not before.status and bool(record.table.cache or before.table.cache))

@@ -26,7 +26,7 @@ from mpreg_lab.view.formats.style import (
     wrap,
 )
 from mpreg_lab.view.formats.values import Argument, arguments
-from mpreg_lab.view.summaries.cell_lines import code_of, masked_step, why_it_waits
+from mpreg_lab.view.summaries.cell_lines import code_of, masked_step, unlisted_items, why_it_waits
 from mpreg_lab.view.summaries.long_cells import LongCell, caption_at, is_long_cell, line_number, took_s, whole_code
 from mpreg_lab.view.summaries.loops import LoopSummary, loops_of
 from mpreg_lab.view.summaries.notebook_cells import NotebookRecord
@@ -63,7 +63,7 @@ from .line_boxes import (
 from .listing import TIME_PX, Entry, lane_path, listing, reading_order
 from .loop_rows import TableRows, TableState
 from .loop_svg import TABLE_STYLE, table_parts
-from .loop_tables import ALL_ROWS, MOST_ROWS, LoopTable, TableContent
+from .loop_tables import ALL_ROWS, LoopTable, TableContent
 
 # --- boxes --------------------------------------------------------------------------------------------------------
 
@@ -419,7 +419,8 @@ def _long_cell_scene(
 
     def content_of(box: Fold, *, is_listed: bool) -> _AnyContent:
         if box.loop:
-            return TableContent(record, box.loop, is_unfolded=not folded.get(box.name, True))
+            is_condensed = len(box.loop) > ALL_ROWS and cell.has_similar_items(box.loop)
+            return TableContent(record, box.loop, is_unfolded=not folded.get(box.name, True), is_condensed=is_condensed)
         is_minor = cell.minor.issuperset(box.steps)
         if box.subject is not None or is_minor or (is_listed and len(box.steps) == 1):
             return line_content(record, box.steps, box.subject or "", is_minor=is_minor, is_slow=box.steps in cell.slow)
@@ -459,9 +460,12 @@ def _entry(box: Fold, content: _AnyContent, opened: Sequence[Fold]) -> Entry:
 def _slowest(record: RunRecord, box: Fold, page_px: float) -> SlowestLine:
     if box.loop:
         column = max(box.loop.columns, key=lambda column: took_s(record, column.steps))
-        return slowest_line(record, column.steps, column.code, page_px)
+        # If only some items are steps, the statement has the time of all.
+        rows = box.loop.rests if unlisted_items(record, box.steps[0]) else column.steps
+        return slowest_line(record, column.steps, column.code, page_px, took_s(record, rows))
     caption = caption_at(record, box.steps[0])
-    return slowest_line(record, box.steps, box.name if caption is None else whole_code(caption), page_px)
+    code = box.name if caption is None else whole_code(caption)
+    return slowest_line(record, box.steps, code, page_px, took_s(record, box.steps))
 
 
 def _scene(
@@ -930,6 +934,8 @@ def svg(scene: Drawing, record: RunRecord, *, title: str = "Workflow", states: S
     height = _number(scene.height + _LEGEND_PX * bool(legend) + _MARGIN + top)
     is_long = bool(note) or any(node.is_low or node.is_minor for node in scene.nodes)
     counts = [Counter(states[step] for step in node.steps) for node in scene.nodes]
+    for box in scene.loops:
+        counts[box].update(unlisted_items(record, scene.nodes[box].steps[0]))
     description = f"Dependency graph of {counted(len(states), 'step')}{f': {_states(total)}' if total else ''}"
     has_results = [all(map(_has_result, count)) for count in counts]
     # With `on_error`, a step can succeed although some of its inputs have failed.
@@ -1265,11 +1271,11 @@ def _fold(fold: Fold, nodes: set[int], scene: Scene) -> PictureFold:
 
 
 def _table_folds(scene: Drawing) -> Iterable[PictureFold]:
-    """Yield a fold for each table that can show both some of its items and all. It lists only the first step."""
+    """Yield a fold for each table that can show fewer or more of its items. It lists only the first step."""
     names = {fold.steps[0]: fold.name for fold in scene.folds if fold.loop}
     for node in scene.nodes:
-        if node.table and ALL_ROWS < node.table.items <= MOST_ROWS:
-            yield PictureFold(names[node.steps[0]], "", (node.steps[0],), node.table.rows < node.table.items, None)
+        if node.table and node.table.can_fold:
+            yield PictureFold(names[node.steps[0]], "", (node.steps[0],), not node.table.is_unfolded, None)
 
 
 def _frame(nodes: set[int], scene: Scene) -> tuple[float, float, float, float] | None:

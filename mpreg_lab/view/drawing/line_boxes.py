@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import msgspec
 
 from mpreg_lab.view.formats.style import BOLD, duration, line, text_width
-from mpreg_lab.view.summaries.long_cells import caption_at, took_s, whole_code
+from mpreg_lab.view.summaries.long_cells import caption_at, whole_code
 from mpreg_lab.view.summaries.reasons import reason_on_box
 from mpreg_lab.workflow.cell_lines import PROBABLY_BRIEF
 from mpreg_lab.workflow.record import RunRecord
@@ -126,9 +126,9 @@ class SlowestLine(msgspec.Struct, frozen=True):
     step: int
 
 
-def slowest_line(record: RunRecord, rows: Sequence[int], code: str, page_px: float) -> SlowestLine:
+def slowest_line(record: RunRecord, rows: Sequence[int], code: str, page_px: float, time_s: float) -> SlowestLine:
     """Return the note for the steps of a box."""
     caption = caption_at(record, rows[0])
     place = "" if caption is None else f" in {shorten_code(line(caption.place), page_px / 3, CODE_PX)}"
-    text = f"Slowest: {duration(took_s(record, rows))}{place}: {line(code, 300)}"
+    text = f"Slowest: {duration(time_s)}{place}: {line(code, 300)}"
     return SlowestLine(shorten_code(text, page_px, CODE_PX), rows[0])

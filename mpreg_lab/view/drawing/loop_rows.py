@@ -12,7 +12,7 @@ from statistics import median
 import msgspec
 
 from mpreg_lab.view.formats.style import BOLD, duration, line, shorten_end, text_width
-from mpreg_lab.view.summaries.cell_lines import LinesRecord
+from mpreg_lab.view.summaries.cell_lines import LinesRecord, unlisted_items
 from mpreg_lab.view.summaries.loops import LoopColumn
 from mpreg_lab.view.summaries.outlook import Freshness
 from mpreg_lab.view.summaries.row_texts import warned_rows
@@ -64,6 +64,7 @@ class TableState(msgspec.Struct, frozen=True):
 
     Attributes:
         band: Empty if all items have rows.
+        caption: Which items have rows, such as `Rows: 2 running, 8 slowest`. Empty if all or none have.
         counts: The number of steps of each column, by state.
         longest_s: The longest time in a cell.
         retried, warned: The steps of the cells that have had several attempts, and that have warned.
@@ -71,6 +72,7 @@ class TableState(msgspec.Struct, frozen=True):
 
     rows: list[TableRow]
     band: list[BandCell]
+    caption: str
     counts: list[dict[str, int]]
     longest_s: float
     retried: list[int]
@@ -92,14 +94,20 @@ class TableRows:
         """Return the content of the table, given the state in which each step of the run is drawn."""
         steps, columns = record.table, self._loop.columns
         of_columns = [read(states, column.steps) for column in columns]
-        counts = [Counter(each) for each in of_columns]
+        unlisted = Counter[State](unlisted_items(record, columns[0].steps[0]))
+        counts = [Counter(each) + unlisted for each in of_columns]
         warned = set(warned_rows(steps))
         items: Sequence[int] = range(len(self._loop))
         band = []
-        if self._table.rows < len(items):
+        caption = ""
+        if self._table.rows < self._table.items:
             times_s = [_times_s(steps, column.steps) for column in columns]
             notable = self._notable(of_columns, read(states, self._brief_rows), [*warned, *steps.earlier.copy()])
-            items = _first(chain(notable, _slowest(times_s, self._table.rows), items), self._table.rows)
+            slowest = ((item, "slowest") for item in _slowest(times_s, self._table.rows))
+            chosen = _first(chain(notable, slowest, zip(items, repeat("others"))), self._table.rows)
+            items = list(chosen)
+            has_untimed = any(isinstance(state, StepStatus) and state.succeeded for state in unlisted)
+            caption = self._caption(Counter(chosen.values()), has_untimed=has_untimed)
             for place, own, count, own_s in zip(self._table.columns, of_columns, counts, times_s, strict=True):
                 for item in items:
                     own_s[item] = 0.0
@@ -107,7 +115,7 @@ class TableRows:
                 band.append(_band_cell(others, own_s, place.width - 2 * INSET_PX))
         shown = [[_shown_step(column, item, states) for column in columns] for item in items]
         ran_s = {row: StepRecord(steps, row).ran_s or 0.0 for own in shown for row in own}
-        longest_s = max(_SHADED_FROM_S, *ran_s.values())
+        longest_s = max([_SHADED_FROM_S, *ran_s.values()])
         rows = self._rows(record, states, dict(zip(items, shown, strict=True)), ran_s, longest_s)
         flagged = [
             (cell[0], [column.steps[item], *column.brief.get(item, ())])
@@ -118,6 +126,7 @@ class TableRows:
         return TableState(
             rows,
             band,
+            caption,
             list(map(_by_name, counts)),
             round(longest_s, 6),
             [step for step, own in flagged if any(row in steps.earlier for row in own)],
@@ -126,12 +135,27 @@ class TableRows:
 
     def _notable(
         self, of_columns: Sequence[Sequence[State]], of_brief: Sequence[State], flagged: Collection[int]
-    ) -> Iterator[int]:
+    ) -> Iterator[tuple[int, str]]:
+        """Yield the items that get rows first, each with the reason."""
         every = [*((range(len(own)), own) for own in of_columns), (self._brief_items, of_brief)]
         for state in _NOTABLE:
             found = (compress(items, map(is_, own, repeat(state))) for items, own in every if state in own)
-            yield from sorted(chain.from_iterable(found))
-        yield from sorted(self._item_of[row] for row in flagged if row in self._item_of)
+            yield from zip(sorted(chain.from_iterable(found)), repeat(str(state)))
+        yield from zip(sorted(self._item_of[row] for row in flagged if row in self._item_of), repeat("marked"))
+
+    def _caption(self, reasons: Counter[str], *, has_untimed: bool) -> str:
+        """Return `TableState.caption` in the longest form that fits."""
+        if not reasons:
+            return ""
+        if reasons.keys() == {"others"}:
+            return f"Rows: the first {reasons.total()}"
+        text = ", ".join(f"{count} {reason}" for reason, count in reasons.items())
+        if has_untimed and "slowest" in reasons:
+            text += f" of {len(self._loop):,} timed"
+        last = self._table.columns[-1]
+        room_px = last.x + last.width - self._table.variables[0].x
+        whole = f"Rows: {text}"
+        return whole if text_width(whole, SMALL_PX) <= room_px else shorten_end(text, room_px, SMALL_PX)
 
     def _rows(
         self,
@@ -155,7 +179,7 @@ class TableRows:
                 results.append(next((each for each in texts if text_width(each, SMALL_PX) <= room_px), ""))
             every = [row for column in columns for row in (column.steps[item], *column.brief.get(item, ()))]
             title, names = self._texts_of(item)
-            if len(shown) == len(self._loop):
+            if len(shown) == self._table.items:
                 names = self._without_repeats(item, names)
             rows.append(TableRow(title, names, cells, every, results))
         return rows
@@ -244,22 +268,24 @@ def _times_s(steps: StepTable, rows: Sequence[int]) -> list[float]:
 
 def _slowest(times_s: Sequence[Sequence[float]], count: int) -> list[int]:
     totals_s = list(map(sum, zip(*times_s, strict=True)))
-    return nlargest(count, range(len(totals_s)), key=totals_s.__getitem__)
+    return nlargest(count, compress(range(len(totals_s)), totals_s), key=totals_s.__getitem__)
 
 
-def _first(items: Iterator[int], count: int) -> list[int]:
-    """Return so many different items."""
-    found: dict[int, None] = {}
-    for item in items:
-        found[item] = None
+def _first(items: Iterator[tuple[int, str]], count: int) -> dict[int, str]:
+    """Return so many different items, each with its first reason."""
+    found: dict[int, str] = {}
+    for item, reason in items:
         if len(found) == count:
             break
-    return list(found)
+        found.setdefault(item, reason)
+    return found
 
 
 def _band_cell(counts: Counter[State], times_s: Sequence[float], room_px: float) -> BandCell:
     """Describe the steps without a row: their failures, or else their progress, or else their usual time."""
     total = counts.total()
+    if not total:  # The layout is that of an earlier record.
+        return BandCell("", {})
     ended = sum(count for state, count in counts.items() if not isinstance(state, StepStatus) or state.ended)
     state = next((state for state in (StepStatus.FAILED, Freshness.OUTDATED) if counts[state]), None)
     state = state or counts.most_common(1)[0][0]

@@ -11,6 +11,7 @@ from mpreg_lab.workflow.record import StepStatus
 from .legend import HOLLOW, LOOKS
 from .loop_rows import BandCell, TableCell, TableState
 from .loop_tables import (
+    BAND_PX,
     GAP_PX,
     HEAD_LINE_PX,
     INSET_PX,
@@ -57,6 +58,7 @@ def table_parts(table: LoopTable, state: TableState) -> Iterator[str]:
     yield _text("n", table.variables[0].x, y + _BASELINE_PX + 4, table.more)
     for column, band in zip(table.columns, state.band, strict=False):
         yield from _band(column, y, band)
+    yield _text("n", table.variables[0].x, y + BAND_PX + HEAD_LINE_PX - 4, state.caption)
 
 
 def _cell(column: TableColumn, y: float, cell: TableCell, of_table: TableState) -> Iterator[str]:
@@ -80,7 +82,7 @@ def _cell(column: TableColumn, y: float, cell: TableCell, of_table: TableState) 
 def _band(column: TableColumn, y: float, band: BandCell) -> Iterator[str]:
     yield _text("n", column.x + INSET_PX, y + _BASELINE_PX, band.text)
     # Each state gets some width, so that one failure among thousands can be seen.
-    each_px = (column.width - 3 * len(band.counts)) / sum(band.counts.values())
+    each_px = (column.width - 3 * len(band.counts)) / max(1, sum(band.counts.values()))
     x = column.x
     for state, count in band.counts.items():
         width = 3 + count * each_px

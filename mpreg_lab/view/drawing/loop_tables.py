@@ -14,6 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from mpreg_lab.view.formats.style import BOLD, line, shorten, shorten_end, text_width
+from mpreg_lab.view.summaries.cell_lines import unlisted_items
 from mpreg_lab.view.summaries.loops import LoopColumn, LoopSummary
 from mpreg_lab.view.summaries.reasons import reason_on_box
 from mpreg_lab.view.summaries.stretches import value_counts
@@ -72,8 +73,11 @@ class LoopTable(msgspec.Struct, frozen=True):
 
     Attributes:
         top: Where the first row begins. The headings are above it.
-        rows: The number of rows for items.
+        rows: The number of rows for items. 0: the table is folded.
+        items: The number of all items, also of those that are no steps.
         more: The label of the band below them. Empty: it has none.
+        can_fold: Whether the user can choose between fewer and more rows.
+        is_unfolded: Whether the user has asked for more.
     """
 
     variables: tuple[TableVariable, ...]
@@ -82,6 +86,8 @@ class LoopTable(msgspec.Struct, frozen=True):
     rows: int
     items: int
     more: str
+    can_fold: bool = False
+    is_unfolded: bool = False
     row_px: float = ROW_PX
     band_px: float = BAND_PX
     gap_px: float = GAP_PX
@@ -143,14 +149,21 @@ class TableContent:
 
     Args:
         is_unfolded: Whether the user has asked for all rows.
+        is_condensed: Whether it has no rows otherwise.
     """
 
-    def __init__(self, record: RunRecord, loop: LoopSummary, *, is_unfolded: bool) -> None:
+    def __init__(self, record: RunRecord, loop: LoopSummary, *, is_unfolded: bool, is_condensed: bool = False) -> None:
         self.loop = loop
         self.names = [ValueTexts(values) for values in loop.variables.values()]
         count = len(loop)
-        self.rows = count if count <= ALL_ROWS or (is_unfolded and count <= MOST_ROWS) else FEW_ROWS
-        self._has_band = count > ALL_ROWS
+        self._items = count + unlisted_items(record, loop.columns[0].steps[0]).total()
+        few = count if self._items <= ALL_ROWS else min(count, FEW_ROWS)
+        least = 0 if is_condensed else few
+        most = count if count <= MOST_ROWS else few
+        self.rows = most if is_unfolded else least
+        self._can_fold = least < most
+        self._is_unfolded = is_unfolded
+        self._has_band = self._can_fold or self.rows < self._items
         self._below = [_facts(record, column) for column in loop.columns]
         of_names = [_of_variable(name, names) for name, names in zip(loop.variables, self.names, strict=True)]
         if self._has_band:
@@ -167,7 +180,8 @@ class TableContent:
         floor_px, _, best_px = self._totals()
         width = min(max(width, floor_px), best_px)
         head_px = _head_px(self._columns(0.0, width, 0))
-        return width, head_px + self.rows * ROW_PX + BAND_PX * self._has_band + _BORDER_PX - GAP_PX
+        foot_px = BAND_PX * self._has_band + HEAD_LINE_PX * (0 < self.rows < self._items)
+        return width, head_px + self.rows * ROW_PX + foot_px + _BORDER_PX - GAP_PX
 
     def table(self, box: Box, most_steps: int) -> LoopTable:
         """Return the places in a box of a size that `size` has returned."""
@@ -177,9 +191,10 @@ class TableContent:
             for name, (x, width) in zip(self.loop.variables, places, strict=False)
         )
         columns = self._columns(box.x, box.width, most_steps)
-        others = len(self.loop) - self.rows
-        more = f"{others:,} more" if others else "fewer" * self._has_band
-        return LoopTable(variables, columns, box.y + _head_px(columns), self.rows, len(self.loop), more)
+        others = self._items - self.rows
+        more = f"{others:,} {'more' if self.rows else 'items'}" if others else "fewer" * self._has_band
+        top = box.y + _head_px(columns)
+        return LoopTable(variables, columns, top, self.rows, self._items, more, self._can_fold, self._is_unfolded)
 
     def _totals(self) -> _Widths:
         return _Widths(*(sum(widths) + 2 * _BORDER_PX - GAP_PX for widths in zip(*self._widths, strict=True)))

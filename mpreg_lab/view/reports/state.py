@@ -40,7 +40,7 @@ from mpreg_lab.view.formats.style import clip, counted, duration, line, listed
 from mpreg_lab.view.formats.tracebacks import TracePart, own_frame, trace_parts
 from mpreg_lab.view.formats.values import PICTURES, Argument, Preview, arguments, call_text, is_picture, result_preview
 from mpreg_lab.view.summaries.call_times import Call, CallRange, slowest_calls
-from mpreg_lab.view.summaries.cell_lines import code_of, masked_step, visible_results
+from mpreg_lab.view.summaries.cell_lines import code_of, masked_step, unlisted_items, visible_results
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
 from mpreg_lab.view.summaries.gain import NOTABLE_START_S
 from mpreg_lab.view.summaries.incidents import incidents
@@ -92,6 +92,8 @@ def headline(record: RunRecord, counts: Counter[StepStatus] | None = None) -> st
     Args:
         counts: The number of steps by status, if the caller has counted them.
     """
+    if isinstance(record, ObservedRecord):
+        return record.headline
     name = f"{line(record.name)}, " if record.name else ""
     if record.status is not RunStatus.RUNNING or record.noun != "step":
         return f"{name}{record.summary}"
@@ -116,6 +118,9 @@ def took(record: RunRecord) -> str:
     """Return the time of a run with its start, and the total with the runs that it continues. Empty before its end."""
     if record.duration_s is None:
         return ""
+    if isinstance(record, ObservedRecord):
+        time = duration(record.duration_s) if record.verdict is None else record.verdict.times.removeprefix("in ")
+        return " · ".join(filter(None, (time, record.hint)))
     total_s = record.start_s + record.duration_s
     text = duration(total_s)
     if record.start_s >= NOTABLE_START_S:
@@ -153,6 +158,8 @@ class RunState(msgspec.Struct, frozen=True):
     Attributes:
         left_s: The estimated remaining time in seconds, from `now_s`. None if unknown.
         at_least: Whether the remaining time may be longer. See Estimate.
+        pace: Takes the place of both in a parallel cell: the rate and the time left of its loop. May be empty.
+        bar: The numbers by status that the progress bar shows.
         steps: The rows that have changed since the base. See StepChanges. Of a large run, those that are shown.
         folded: The state of each box of several steps, by the index of the box as a string.
         tallies: The text above each of these boxes, such as `1 done, 39 cached`.
@@ -173,6 +180,8 @@ class RunState(msgspec.Struct, frozen=True):
     """See `partial_line`."""
     left_s: float | None
     at_least: bool
+    pace: str
+    bar: dict[str, int]
     steps: StepColumns
     progress: dict[str, Progress]
     """The progress that running steps have reported, by the index of the step as a string."""
@@ -356,10 +365,13 @@ def state(
     statuses = record.table.status
     counts = value_counts(statuses)
     boxes = {
-        box: counts if len(inside) == len(statuses) else value_counts(statuses, inside)
+        box: counts
+        if len(inside) == len(statuses)
+        else value_counts(statuses, inside) + unlisted_items(record, inside[0])
         for box, inside in (folded or {}).items()
     }
     rest = (estimated or estimate)(record)
+    pace, bar = _loop_progress(record) if isinstance(record, ObservedRecord) else ("", counts)
     return _plain_json(
         RunState(
             status=record.status,
@@ -373,6 +385,8 @@ def state(
             partial=partial_line(record),
             left_s=None if rest is None else round(rest.left_s, 3),
             at_least=rest is not None and rest.at_least,
+            pace=pace,
+            bar={status.value: count for status, count in bar.items()},
             steps=steps or step_columns(record.table),
             progress={str(key): Progress(p.share, line(p.text, 80)) for key, p in record.table.progress.items()},
             folded={str(box): group_status(inside) for box, inside in boxes.items()},
@@ -384,6 +398,18 @@ def state(
             tallies={str(box): box_tally(inside, widths[box]) for box, inside in boxes.items() if widths},
         )
     )
+
+
+def _loop_progress(record: ObservedRecord) -> tuple[str, Counter[StepStatus]]:
+    """Return `RunState.pace` and `RunState.bar`."""
+    progress = record.progress
+    if progress is None:
+        return "", record.statement_counts
+    pace = progress.stuck or progress.pace.partition(" · ")[2]  # The header has its own clock.
+    if progress.total is None:
+        return pace, record.statement_counts
+    left = progress.total - progress.done - progress.failed
+    return pace, Counter({StepStatus.DONE: progress.done, StepStatus.FAILED: progress.failed, StepStatus.WAITING: left})
 
 
 def _warned(record: RunRecord, folded: Mapping[int, Sequence[int]]) -> list[int]:
@@ -630,7 +656,7 @@ def estimate(record: RunRecord) -> Estimate | None:
     that the remaining steps of a function need at its recent pace. The pace includes limits and overhead, and is at
     most the rate that the steps wait for.
     """
-    if record.status is not RunStatus.RUNNING:
+    if record.status is not RunStatus.RUNNING or isinstance(record, ObservedRecord):  # It lacks unsent items.
         return None
     table = record.table
     done: dict[FunctionName, list[Stretch]] = {}

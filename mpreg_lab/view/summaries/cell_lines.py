@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
@@ -30,12 +31,19 @@ class LinesRecord(RunRecord):
 
     item_results: Mapping[str, Mapping[str, Cell]] = {}
     """The results that the tables of loops can show, by the names of the steps. Whoever draws them loads them."""
+    unlisted: Mapping[int, Counter[StepStatus]] = {}
+    """The number of the items of a loop that are no steps, by their status, for the row of its first step."""
     with_helpers: tuple[StepTable, _Lines] | None = None
     """If helpers compute arguments, the table in which all steps have their own times. See `by_calls`."""
 
     def title(self, step: str) -> str:
         code = code_of(self, step)
         return super().title(step) if code == step else code
+
+
+def unlisted_items(record: RunRecord, first_row: int) -> Counter[StepStatus]:
+    """Return `LinesRecord.unlisted` for one loop of any record."""
+    return record.unlisted.get(first_row, Counter()) if isinstance(record, LinesRecord) else Counter()
 
 
 def variable_of(record: RunRecord, name: str) -> str:

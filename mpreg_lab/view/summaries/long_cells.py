@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from statistics import median
 from typing import NamedTuple
 
 from mpreg_lab.libraries import conventions
@@ -16,7 +17,9 @@ from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.columns import read
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord, StepStatus
 
+from .loops import LoopSummary
 from .reasons import saved_s
+from .row_texts import warned_rows
 
 _FEW_STEPS = 12
 """So many boxes in a chain still fit the pane of the graph."""
@@ -27,6 +30,8 @@ _NOTICED_S = 0.05
 _BRIEF_SHARE = 0.05
 _SLOW_SHARE = 0.1
 _MOST_SLOW = 3
+_OUTLIER_FACTOR = 3
+"""An item stands out if it takes this multiple of the usual time, and more than `_BRIEF_SHARE` of its loop."""
 _SPAN = re.compile(r"(\d+)(?:\N{EN DASH}(\d+))?")
 _STRING = re.compile(r""""(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'""")
 _BRACKETS = re.compile(r"\([^()\[\]]*\)|\[[^()\[\]]*\]")
@@ -135,6 +140,21 @@ class LongCell:
         subjects = {rows[0]: self._subject(rows) for rows in boxes}
         self.minor = {row for row, subject in subjects.items() if subject in ("", _DEFINITIONS)}
         self.folds = [lines for lines in self._consecutive(subjects) if len(lines.rows) > 1]
+
+    def has_similar_items(self, loop: LoopSummary) -> bool:
+        """Return whether a loop has ended without an item that has failed, has warned or stands out by its time."""
+        table = self._record.table
+        rows = loop.steps
+        if not self._has_ended or not all(status.succeeded for status in read(table.status, rows)):
+            return False
+        outdated = [row for row, note in table.cache.items() if note.is_outdated]
+        if not {*warned_rows(table), *table.earlier, *outdated}.isdisjoint(rows):
+            return False
+        for column in loop.columns:
+            times_s = [StepRecord(table, row).ran_s or 0.0 for row in column.steps]
+            if max(times_s) > max(_NOTICED_S, _OUTLIER_FACTOR * median(times_s), _BRIEF_SHARE * sum(times_s)):
+                return False
+        return True
 
     def _subject(self, rows: Sequence[int]) -> str | None:
         """Return `BriefLines.subject` for a box. None: it needs a box of its own."""

@@ -5,19 +5,25 @@ Each statement is a step on the node `notebook`. A loop that has used nodes is a
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
 from mpreg_lab.types import FunctionName, NodeName, StepName
+from mpreg_lab.view.formats.style import counted
 from mpreg_lab.workflow.cell_lines import CellLine, CellLines
-from mpreg_lab.workflow.loop_log import Cells
+from mpreg_lab.workflow.loop_log import Cells, LoggedBatch
 from mpreg_lab.workflow.model import Group
-from mpreg_lab.workflow.record import StepState, StepTable
+from mpreg_lab.workflow.record import RunStatus, StepState, StepStatus, StepTable
 
 from .cell_lines import LinesRecord
 from .iterations import IterationsRecord
+
+if TYPE_CHECKING:
+    from .gain import Verdict
+    from .progress import ProgressLine
 
 NOTEBOOK = NodeName("notebook")
 
@@ -30,6 +36,7 @@ class Statement(NamedTuple):
         needs: The positions of the statements whose variables it uses.
         writes: The variables that it may assign or change, except modules, functions and classes.
         is_loop: Whether it is a loop, or has one as its value.
+        reads: The variables that it and its functions use.
     """
 
     name: StepName
@@ -37,6 +44,7 @@ class Statement(NamedTuple):
     needs: tuple[int, ...]
     writes: tuple[str, ...]
     is_loop: bool
+    reads: frozenset[str] = frozenset()
 
     @property
     def code(self) -> str:
@@ -65,6 +73,11 @@ class ObservedRecord(LinesRecord):
     Attributes:
         loops: The iterations of each fan-out.
         writers: For each variable, the row of the last statement that has begun and writes it.
+        batches: The step that runs the iteration in each row, unless the notebook does.
+        progress: That of the loop or the `map` that the cell is running. None: there is none.
+        iterations: How many iterations of the parallel loops that have ended are done, and how many they have.
+        verdict: What the cell has gained from these. None: it does not say.
+        hint: A further remark for the header. May be empty.
     """
 
     def __init__(
@@ -79,6 +92,13 @@ class ObservedRecord(LinesRecord):
         self.loops: dict[str, IterationsRecord] = {}
         self.item_results: dict[str, Cells] = {}
         self.writers: dict[str, int] = {}
+        self.batches: dict[int, LoggedBatch] = {}
+        self.unlisted: dict[int, Counter[StepStatus]] = {}
+        self.progress: ProgressLine | None = None
+        self.iterations = 0, 0
+        self.verdict: Verdict | None = None
+        self.hint = ""
+        self._statements = len(statements)
         for statement, state in zip(statements, states, strict=True):
             row = self.table.append(statement.name, FunctionName(statement.code), statement.needs, ())
             self.table.set(row, state)
@@ -88,6 +108,36 @@ class ObservedRecord(LinesRecord):
         for loop in loops:
             if loop.iterations.logged:
                 self._add_loop(loop, statements[loop.statement], loop.iterations.log.began_at - began_at)
+
+    @property
+    def headline(self) -> str:
+        """What the header says. It counts statements and all iterations, of which only some are steps."""
+        if self.progress is not None:
+            return self.progress.headline
+        counts = self.statement_counts
+        if self.status is RunStatus.RUNNING:
+            return f"{counts[StepStatus.DONE]:,} of {counted(self._statements, 'statement')} done"
+        states = ", ".join(f"{counts[status]:,} {status}" for status in StepStatus if counts[status])
+        text = f"{counted(self._statements, 'statement')}: {states}"
+        done, total = self.iterations
+        if self.verdict is not None:
+            return f"{text} · {self.verdict.counts}"
+        if self.status is not RunStatus.DONE and done < total:
+            return f"{text} · {done:,} of {counted(total, 'iteration')} done"
+        return f"{text} · {counted(done, 'iteration')}" if done else text
+
+    @property
+    def statement_counts(self) -> Counter[StepStatus]:
+        """The number of statements by status."""
+        return Counter(self.table.status[: self._statements])
+
+    @property
+    def totals(self) -> list[int]:
+        """The number of all iterations of each loop, as far as it is known."""
+        return [
+            len(self.members(StepName(name))) + others.total()
+            for name, others in zip(self.loops, self.unlisted.values(), strict=True)
+        ]
 
     def variables_of(self, row: int) -> list[str]:
         """Return the variables that still have the value which a statement has given them."""
@@ -124,16 +174,30 @@ class ObservedRecord(LinesRecord):
         rows = range(len(table), len(table) + count)
         table.extend(steps, [FunctionName(loop.code)] * count, [statement.needs] * count, [()] * count)
         _copy_rows(iterations.table, table, rows.start, offset_s)
+        self.batches |= {row: each.batch for row, (_, each) in zip(rows, iterations.logged, strict=True) if each.batch}
+        self.unlisted[rows.start] = _unlisted(iterations)
         needs = list(table.needs)
         needs[loop.statement] = (*needs[loop.statement], *rows)
         table.needs = needs
         self.add_groups([Group(name, steps, iterations.groups[0].parameters)])
 
         rest = self._lines[statement.name]
-        below = "; ".join(filter(None, (rest.below, _what_table_lacks(loop))))
+        repeats = f"shown: the last of {loop.executions:,} loops" if loop.executions > 1 else ""
+        below = "; ".join(filter(None, (rest.below, repeats)))
         self._lines[statement.name] = replace(rest, below=below, stages=(*rest.stages, (name,)))
         label = statement.writes[0] if statement.writes else loop.code
         self._lines[name] = CellLine(rest.place, label, loop.code, loop.code, is_stage=True)
+
+
+def _unlisted(iterations: IterationsRecord) -> Counter[StepStatus]:
+    """Count the iterations that have no row, because they were not sent yet or the log is full."""
+    log = iterations.log
+    done = log.done
+    others = max(0, iterations.total - len(iterations.logged))
+    ended = min(others, done - sum(number < done for number, _ in iterations.logged))
+    cached = min(ended, max(0, log.cached - iterations.count(StepStatus.CACHED)))
+    rest = StepStatus.WAITING if iterations.status is RunStatus.RUNNING else StepStatus.CANCELLED
+    return +Counter({StepStatus.DONE: ended - cached, StepStatus.CACHED: cached, rest: others - ended})
 
 
 def _copy_rows(source: StepTable, table: StepTable, first: int, offset_s: float) -> None:
@@ -155,13 +219,3 @@ def _copy_rows(source: StepTable, table: StepTable, first: int, offset_s: float)
             )
             for each in attempts
         )
-
-
-def _what_table_lacks(loop: ObservedLoop) -> str:
-    iterations = loop.iterations
-    parts = []
-    if iterations.log.status != "running" and len(iterations.logged) < iterations.total:
-        parts.append(f"{len(iterations.logged):,} of {iterations.total:,} items")
-    if loop.executions > 1:
-        parts.append(f"the last of {loop.executions:,} loops")
-    return f"shown: {' of '.join(parts)}" if parts else ""

@@ -3,6 +3,7 @@
 import builtins
 import gc
 import pickle
+import re
 import sys
 import textwrap
 import time
@@ -12,8 +13,11 @@ import pytest
 from mpreg_lab import Run
 from mpreg_lab.errors import DebugError
 from mpreg_lab.notebook.parallel import observer
+from mpreg_lab.parallel_loops.runtime.reporting import logbook
 from mpreg_lab.view.drawing.charts import critical_rows
+from mpreg_lab.view.drawing.graph import SAVED_PX, page_scene, svg
 from mpreg_lab.view.reports.results_tab import ResultsQuery
+from mpreg_lab.view.reports.state import headline
 from mpreg_lab.view.summaries.loops import loops_of
 
 pytestmark = pytest.mark.slow
@@ -41,6 +45,10 @@ def observed(notebook, cell, flags="", setup=""):
     notebook.begin(setup)
     notebook.run(f"%%mpreg_parallel --graph -o _run {flags}\n{textwrap.dedent(cell).strip()}")
     return notebook.shell.user_ns["_run"]
+
+
+def texts_of(run):
+    return re.findall(r"<text[^>]*>([^<]*)", svg(page_scene(run.record, page_px=SAVED_PX), run.record))
 
 
 def statuses(run):
@@ -111,6 +119,73 @@ def test_a_loop_that_runs_several_times_says_which_execution_its_table_shows(not
 
     assert [len(loop) for loop in loops_of(run.record)] == [3]
     assert "last of 2 loops" in run.record.cell.lines["while k < 4:"].below
+
+
+def test_the_header_counts_statements_and_all_iterations(notebook, monkeypatch):
+    monkeypatch.setattr(logbook, "MOST_ENTRIES", 20)
+
+    done = observed(notebook, "a = [slow(n) for n in range(50)]\nb = [slow(n) for n in range(3)]", "--always")
+    failed = observed(notebook, "a = [1 / slow(n - 3) for n in range(400)]\nb = 1", "--always")
+
+    assert headline(done.record) == "2 statements: 2 done · 53 iterations"
+    assert {"40 more", "10 slowest of 20 timed"} <= {text.removeprefix("Rows: ") for text in texts_of(done)}
+    assert headline(failed.record) == "2 statements: 1 failed, 1 skipped · 3 of 400 iterations done"
+    assert any(text.startswith("39") and text.endswith(" more") for text in texts_of(failed))
+
+
+def test_the_first_item_of_a_generator_is_counted(notebook):
+    setup = "sizes = [1, 2, 3]\ndef folds(items):\n    yield from items\ntable = {'sizes': sizes}"
+    cell = "out = []\nfor size in folds(table['sizes']):\n    out.append(slow(size) + len(table['sizes']))"
+
+    frame = observed(notebook, cell, "--always", setup).frame("out")
+
+    assert list(frame["size"]) == [1, 2, 3]
+    assert frame["node"].iloc[0] == "notebook"
+
+
+def test_rows_have_the_names_that_the_user_has_given(notebook):
+    setup = "models = {'wide': abs, 'deep': round}"
+    expected = {
+        "for name, model in models.items()": ["name"],
+        "for model, title in zip(models.values(), models)": ["title"],
+        "for z in models:\n  for a in (1, 2)": ["z", "a"],
+    }
+    for header, variables in expected.items():
+        run = observed(notebook, f"out = []\n{header}:\n    out.append(slow(1))", "--always", setup)
+
+        (loop,) = loops_of(run.record)
+        assert list(loop.variables) == variables
+        assert set(loop.variables[variables[0]]) == {"wide", "deep"}
+
+
+def test_times_stand_under_all_lines_that_may_have_taken_them(notebook):
+    expected = {
+        "x = np.ones(n)\n    y = slow(\n        len(x))": "lines 3\N{EN DASH}4: slow(), ones()",
+        "x = float(n)\n    print(x)\n    y = slow(x)": "y = slow(x)",
+        "x = n ** 2\n    y = x + 1": "lines 3\N{EN DASH}4",
+    }
+    for body, heading in expected.items():
+        run = observed(notebook, f"for n in range(3):\n    {body}", "--always")
+
+        assert loops_of(run.record)[0].columns[0].code == heading
+
+
+def test_a_long_cell_folds_a_loop_unless_an_item_stands_out(notebook, monkeypatch):
+    monkeypatch.setattr("mpreg_lab.view.summaries.long_cells._NOTICED_S", 0.4)
+    setup = "import time\ndef work(n, long):\n    time.sleep(0.5 * (n == long))"
+    lines = "".join(f"x{n} = {n}\n" for n in range(14))
+
+    def table(cell, chosen=None):
+        record = observed(notebook, cell, "--always", setup).record
+        scene = page_scene(record, dict.fromkeys(record.loops, False) if chosen else None, page_px=900)
+        (found,) = [node.table for node in scene.nodes if node.table]
+        return found.rows, found.more
+
+    assert table(f"{lines}out = [work(n, -1) for n in range(30)]") == (0, "30 items")
+    assert table(f"{lines}out = [work(n, -1) for n in range(30)]", chosen=True) == (30, "fewer")
+    assert table(f"{lines}out = [work(n, 7) for n in range(30)]") == (10, "20 more")
+    assert table(f"{lines}out = [work(n, -1) for n in range(5)]") == (5, "")
+    assert table("out = [work(n, -1) for n in range(30)]") == (10, "20 more")
 
 
 def test_only_a_slow_loop_in_order_says_why(notebook, monkeypatch):

@@ -8,9 +8,12 @@ from __future__ import annotations
 
 import ast
 import linecache
+import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError
+from functools import cached_property
 from itertools import islice
+from numbers import Number
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
@@ -70,6 +73,8 @@ class Logbook:
     def _cells(self, variables: Mapping[str, Any]) -> Cells:
         if self.has_tasks:
             variables = variables_of_task(*variables.values())
+        elif len(variables) > 1:
+            variables = self._in_order_of_user(variables)
         cells: Cells = {}
         for name, value in variables.items():
             if type(value) is int and value.bit_length() < 64:
@@ -77,6 +82,25 @@ class Logbook:
             else:
                 cells |= cells_of(name, value)
         return cells
+
+    def _in_order_of_user(self, variables: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the variables as the loop has them, but `name` before `model`. Views name an item by the first."""
+        places = self._places
+
+        def rank(name: str) -> tuple[float, bool, int]:
+            level, position = places.get(name, (math.inf, 0))
+            return level, not issubclass(type(variables[name]), str | Number | None), position
+
+        return {name: variables[name] for name in sorted(variables, key=rank)}
+
+    @cached_property
+    def _places(self) -> dict[str, tuple[int, int]]:
+        """The level of each variable among the nested loops, and its position in the header of that."""
+        places: dict[str, tuple[int, int]] = {}
+        for level, loop in enumerate(node for node in ast.walk(self._node) if isinstance(node, ast.For)):
+            for position, name in enumerate(_names_in(loop.target)):
+                places.setdefault(name, (level, position))
+        return places
 
     # --- in the notebook ---
 
@@ -213,6 +237,13 @@ class Logbook:
         else:
             log.failure = failure(error)
             log.status = "failed"
+
+
+def _names_in(target: ast.AST) -> Iterator[str]:
+    if isinstance(target, ast.Name):
+        yield target.id
+    for part in ast.iter_child_nodes(target):
+        yield from _names_in(part)
 
 
 def logged_lines(node: ast.For, division: DividedLoop, file: str) -> list[LoggedLine]:
