@@ -16,7 +16,7 @@ from mpreg_lab.client.runs.nbval_hints import HINTS
 
 from .plain_cells import has_own_output
 from .saved_messages import SEED_WARNING, Output, changed, without_late_notes, without_messages
-from .saved_prints import is_same_in_view, prints_progress, with_cut_tables, with_overwritten_lines
+from .saved_prints import is_same_in_view, is_same_table, prints_progress, with_cut_tables, with_overwritten_lines
 from .saved_views import (
     ADDED,
     FIRST_LINE,
@@ -107,7 +107,7 @@ class CellComparison:
         if any(_INTERNAL_NAME.search(output.get("evalue", "")) for output in saved):
             new, saved = _without_error_texts(new), _without_error_texts(saved)
         new = self._with_saved_prints(new, saved, [_hints_of(output) for output, _ in new_views])
-        new = _with_saved_progress(new, saved)
+        new = _with_saved_progress(_with_saved_tables(new, saved), saved)
         # Views come last, because that of a slow run takes the place of its progress line, above other outputs.
         for outputs, views in ((new, new_views), (saved, saved_views)):
             for output, view in views:
@@ -252,6 +252,18 @@ def _without_error_texts(outputs: Sequence[Output]) -> list[Output]:
         else output
         for output in outputs
     ]
+
+
+def _with_saved_tables(new: Sequence[Output], saved: Sequence[Output]) -> list[Output]:
+    """Return the new outputs with the saved forms of the wide tables that they display."""
+    earlier = iter([output["data"] for output in saved if output["output_type"] == "display_data"])
+    outputs = []
+    for output in new:
+        data = next(earlier, {}) if output["output_type"] == "display_data" else {}
+        is_cut = " columns]" in data.get("text/plain", "") + output.get("data", {}).get("text/plain", "")
+        is_same = is_cut and is_same_table(output["data"].get("text/html", ""), data.get("text/html", ""))
+        outputs.append(changed(output, data=data) if is_same else output)
+    return outputs
 
 
 def _with_saved_progress(new: Sequence[Output], saved: Sequence[Output]) -> list[Output]:

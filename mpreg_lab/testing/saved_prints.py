@@ -1,6 +1,7 @@
-"""Recognizes the prints of steps in the forms that 1.2.0 and earlier have saved.
+"""Recognizes the prints and displayed tables of steps in the forms that 1.2.0 and earlier have saved.
 
-Their node processes left out the middle columns of a wide table, and progress lines lost their carriage returns.
+Their node processes left out the middle columns in the text of a wide table, but not in its HTML. Progress lines lost
+their carriage returns.
 """
 
 from __future__ import annotations
@@ -10,6 +11,9 @@ from collections.abc import Collection, Sequence
 
 _CUT_TABLE = re.compile(r"^(?P<rows>(?:(?=.* \.\.\. ).*\n)+)\n(?P<size>\[\d+ rows x \d+ columns\].*)", re.MULTILINE)
 _WRITES_RETURN = re.compile(r"\b(?:print\(|write\(|end ?=)(?:(?!\b[rR]f?[\"']|\$).)*?(?<!\\)\\r")
+_HTML_SIZE = re.compile(r"<p>(\d+) rows \N{MULTIPLICATION SIGN} (\d+) columns</p>")
+_HTML_TABLE = re.compile(rf'<table border="1" class="dataframe">.*?</table>(?:\s*{_HTML_SIZE.pattern})?', re.DOTALL)
+_HTML_CELL = re.compile(r"<t[hd](?: [^>]*)?>(.*?)</t[hd]>", re.DOTALL)
 _MOST_DIGITS = 10
 _REPEATED_LABEL = re.compile(r"(.*?(?:[^\W\d]|[%/]).*?)\1+")
 
@@ -127,3 +131,29 @@ def _is_count(text: str) -> bool:
             if end == len(text) > second:
                 return True
     return text == "01"
+
+
+def is_same_table(new: str, saved: str) -> bool:
+    """Whether the HTML of a displayed table equals a saved one, except for the middle columns that it leaves out."""
+    if not (_HTML_TABLE.search(new) and _HTML_TABLE.search(saved)):
+        return False
+    if _HTML_TABLE.sub("", new).split() != _HTML_TABLE.sub("", saved).split():
+        return False
+    rows, saved_rows = ([_HTML_CELL.findall(row) for row in html.split("</tr>")[:-1]] for html in (new, saved))
+    if len(rows) != len(saved_rows):
+        return False
+    size = _HTML_SIZE.findall(new)
+    # A table that is shown whole has no size below it.
+    saved_size = _HTML_SIZE.findall(saved) or [
+        (str(saved.partition("<tbody>")[2].count("</tr>")), str(saved.rpartition("<tr>")[2].count("<td>")))
+    ]
+    return (new == saved or size == saved_size) and all(map(_lacks_only_middle, rows, saved_rows))
+
+
+def _lacks_only_middle(cells: Sequence[str], saved: Sequence[str]) -> bool:
+    cuts = [(cells[:place], cells[place + 1 :]) for place, cell in enumerate(cells) if cell in ("...", "")]
+    return cells == saved or any(
+        saved[: len(left)] == left and saved[len(saved) - len(right) :] == right
+        for left, right in cuts
+        if len(saved) >= len(cells)
+    )

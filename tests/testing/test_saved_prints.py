@@ -43,6 +43,28 @@ def test_a_wide_table_is_compared_by_its_saved_columns(shape, has_labels, monkey
         assert not passes(printed(other, 20), printed(table, 20))
 
 
+def displayed(table, max_columns):
+    with pd.option_context("display.max_columns", max_columns, "display.width", 80):
+        data = {"text/plain": repr(table), "text/html": table._repr_html_()}
+    return [new_output("display_data", data)]
+
+
+@pytest.mark.parametrize("shape", [(2, 15), (100, 15), (3, 40), (100, 40)])
+def test_a_displayed_wide_table_is_compared_by_the_columns_that_both_show(shape, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    table = pd.DataFrame(np.random.default_rng(0).random(shape)).rename_axis("place")
+    changed = table.copy()
+    changed.iloc[1, 7] += 1
+    others = [changed, table.drop(index=len(table) // 2), table.drop(columns=12), table.add_suffix("x")]
+
+    def matches(new):
+        return CellComparison(lambda new, saved: new == saved)(displayed(new, 20), displayed(table, 0))
+
+    assert displayed(table, 20) != displayed(table, 0)
+    assert matches(table)
+    assert not any(map(matches, others))
+
+
 @pytest.mark.parametrize(
     ("new", "saved", "is_same"),
     [
