@@ -21,7 +21,7 @@ part_weekly() {
   if [[ constraints.txt -nt build/long/installed ]]; then
     .venv/bin/pip install --quiet --upgrade --target "$libraries" --constraint constraints.txt \
       torch==2.13.0 jax pint numba mpmath statsmodels rdkit opencv-python-headless mlflow-skinny plotly rich \
-      uvloop cython setuptools import-ipynb
+      uvloop cython setuptools import-ipynb transformers==5.27.1 sentence-transformers==6.3.0
     touch build/long/installed
   fi
   PYTHONPATH=$libraries .venv/bin/pytest --runweekly -m "weekly or hypothesis" --hypothesis-profile thorough --durations 20

@@ -554,7 +554,7 @@ class AsyncClient:
         try:
             # While the caller waits, it does not modify the arguments, so they are not copied.
             arguments, shared = argument_payloads(
-                plan.workflow.steps,
+                plan.workflow.steps if functions is None else functions.with_packed_models(plan.workflow),
                 None if waits or self._share_values else SubmittedMemo(),
                 partial(_unused_name, plan),
                 self._may_share,
@@ -714,6 +714,9 @@ class LocalFunctions(Protocol):
 
     def kept_argument(self, value: Any) -> Any:
         """Return an argument for a call that waits for others. A function keeps the variables that it has now."""
+
+    def with_packed_models(self, workflow: Workflow) -> Sequence[Step]:
+        """Return the steps to send. A model among the arguments of a cell is packed once for all its executions."""
 
     def name_of_kept(self, function: Callable[..., Any]) -> FunctionName | None:
         """Return the name of a function that `offered` has returned for a waiting call, if the nodes still have it.

@@ -1,9 +1,11 @@
-"""Lets the calls on a node process use the large values of a sent function without loading them each time.
+"""Lets calls use the large values of a sent function, and the inputs of a fan-out, without loading them each time.
 
 Each call has a copy to itself, as if it had loaded one. A later call gets the same copy only if nothing uses it any
 more, and if it is as it was loaded. So it makes no difference to a result whether a copy is used again.
 
-Pickles name `take`, `value_at` and `lend`.
+A copy that is kept also keeps its readings, so that comparing it takes little time: see `kept_readings.py`.
+
+Pickles name `take`, `take_model`, `value_at` and `lend`.
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ from __future__ import annotations
 import sys
 import weakref
 from collections.abc import Callable, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
 from types import CellType
@@ -18,12 +21,17 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.values.comparing.fingerprint import LARGE, Fingerprint, ReadOnce, fingerprint, only_references
+from mpreg_lab.values.comparing.kept_readings import SLOW_S, Keeper, KeptReadings, readings_of
+from mpreg_lab.values.comparing.object_snapshots import ObjectSnapshot
 from mpreg_lab.values.comparing.parts import CODE, Parts, State
 from mpreg_lab.values.comparing.snapshots import Snapshots
+from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.copies.closures import state_of
+from mpreg_lab.values.copies.copying import IMMUTABLE
 from mpreg_lab.values.copies.reducers import restored_generators
 from mpreg_lab.values.stand_in import as_buffers
 from mpreg_lab.values.unpickling import Packed, loads
+from mpreg_lab.workflow.steps.wrappers import owner_of
 
 from .program import program
 
@@ -47,9 +55,16 @@ class Copy:
         self._snapshots: Snapshots[Fingerprint] | None = None
         self._state: State = ()
         self._references: list[int] = []
+        self._readings: list[KeptReadings] = []
 
-    def keep(self) -> None:
-        """Note what the values are like before anything uses them."""
+    def keep(self, *, is_slow: bool) -> None:
+        """Note what the values are like before anything uses them.
+
+        Args:
+            is_slow: Whether reading them takes long.
+        """
+        if is_slow:
+            self._readings = readings_for(self.values)
         self._state = self._read()
         self._references = list(map(sys.getrefcount, self.values))
 
@@ -93,19 +108,58 @@ class _Pool:
     """The copies of one version of some values.
 
     Attributes:
-        load_s: The processor time for loading one.
+        load_s: The processor time that a further copy would take.
+        is_compared: Whether steps read each new copy, to find their changes. That counts in `load_s`.
         misses: How many copies in a row had been modified, or took longer to compare than to load.
     """
 
     used_s: float
     copies: list[Copy] = field(default_factory=list)
     load_s: float = 0.0
+    is_compared: bool = False
     misses: int = 0
+
+    @property
+    def is_used(self) -> bool:
+        return any(copy.users and not copy.is_free for copy in self.copies)
 
 
 _lock = runtime.Lock()
 _pools: dict[bytes, _Pool] = {}
+_brief_readings: dict[KeptReadings, float] = {}
+"""Each with the time at which it was last found in use."""
 _is_expiring = False
+has_taken = ContextVar("mpreg_has_taken", default=False)
+"""Is set when a pickle takes a copy, which needs no further lending."""
+
+
+def readings_for(values: Sequence[Any]) -> list[KeptReadings]:
+    """Keep the readings of some values, and of the objects of methods among them, as long as the result exists."""
+    roots = {id(each): each for value in values for each in (value, owner_of(value)) if can_keep_readings(each)}
+    return [readings_of(root) or KeptReadings(root, ObjectSnapshot, _clock) for root in roots.values()]
+
+
+def can_keep_readings(value: Any) -> bool:
+    """Whether a snapshot can be faster than a reading. The time for an array or a table goes into its data."""
+    return type(value) not in IMMUTABLE and not rules_of(type(value)).is_container
+
+
+def _clock() -> float:
+    return runtime.thread_time()  # The simulator replaces that function.
+
+
+def _keep_briefly(variable: Any) -> KeptReadings | None:
+    if not can_keep_readings(variable):
+        return None
+    kept = KeptReadings(variable, ObjectSnapshot, _clock)
+    with _lock:
+        _brief_readings[kept] = runtime.monotonic()
+    _expire_later()
+    return kept
+
+
+BRIEFLY = Keeper(_clock, _keep_briefly)
+"""Keeps the readings of variables while steps ask for them."""
 
 
 def parts_of_values(values: Sequence[Any], read: Callable[[Any], Fingerprint]) -> Parts:
@@ -123,9 +177,9 @@ def in_global_variables(values: Sequence[Any]) -> dict[int, Any]:
     return {id(each): each for part in variables for each in (part.value, *part.fingerprint.references)}
 
 
-def reduced(token: bytes, packed: Packed) -> tuple[Any, ...]:
-    """Return how to pickle a list of values that is packed, so that unpickling calls `take`."""
-    return take, (token, PYTHON, *as_buffers(packed))
+def reduced(token: bytes, packed: Packed, *, has_model: bool) -> tuple[Any, ...]:
+    """Return how to pickle a list of values that is packed, so that unpickling calls `take` or `take_model`."""
+    return take_model if has_model else take, (token, PYTHON, *as_buffers(packed))
 
 
 def take(token: bytes, python: str, head: Any, *buffers: Any) -> Copy:
@@ -140,6 +194,13 @@ def take(token: bytes, python: str, head: Any, *buffers: Any) -> Copy:
     return _take(token, partial(loads, (head, buffers), list), Copy)
 
 
+def take_model(token: bytes, python: str, head: Any, *buffers: Any) -> Copy:
+    """Like `take`, for values that will probably come again, so that their first copy is kept too."""
+    if not program.is_here:
+        expect(token, is_compared=True)
+    return take(token, python, head, *buffers)
+
+
 def take_bound(token: bytes, packed: Packed) -> Any:
     """Return a copy that no call uses of a function, which this process has packed without its code."""
     copy = _take(token, partial(loads, packed), _BoundCopy)
@@ -147,23 +208,53 @@ def take_bound(token: bytes, packed: Packed) -> Any:
 
 
 def _take(token: bytes, load: Callable[[], list[Any]], kind: type[Copy]) -> Copy:
-    pool = None if program.is_here else _pool_of(token)
+    has_taken.set(True)
+    return take_copy(None if program.is_here else token, lambda: kind(load(), []))
+
+
+def take_copy(token: bytes | None, load: Callable[[], Copy]) -> Copy:
+    """Return an unchanged copy that no call uses, or a new one. That is kept if its token has come before."""
+    pool = None if token is None else _pool_of(token)
     copy = None if pool is None else _unchanged_copy(pool)
     if copy is None:
-        began_s, generators = runtime.thread_time(), list[Any]()
-        collecting = restored_generators.set(generators)
-        try:
-            copy = kind(load(), generators)
-        finally:
-            restored_generators.reset(collecting)
+        copy, load_s = loaded(load)
         if pool is not None:
-            pool.load_s = runtime.thread_time() - began_s
-            copy.keep()
-            with _lock:
-                pool.copies.append(copy)
+            _keep(pool, copy, load_s)
     if (restored := restored_generators.get()) is not None:
         restored += copy.generators
     return copy
+
+
+def loaded(load: Callable[[], Copy]) -> tuple[Copy, float]:
+    """Return a new copy with its generators, and the processor time for it."""
+    began_s, generators = runtime.thread_time(), list[Any]()
+    collecting = restored_generators.set(generators)
+    try:
+        copy = load()
+    finally:
+        restored_generators.reset(collecting)
+    copy.generators = generators
+    return copy, runtime.thread_time() - began_s
+
+
+def expect(token: bytes, *, is_compared: bool) -> None:
+    """Let `take_copy` keep the next copy of some values. See `_Pool` for the argument."""
+    if (pool := _pool_of(token) or _pool_of(token)) is not None:
+        pool.is_compared = is_compared
+
+
+def keep_first(token: bytes, copy: Copy, load_s: float) -> None:
+    """Keep a copy of expected values that nothing has used yet, for later calls of `take_copy`."""
+    if (pool := _pool_of(token)) is not None:
+        _keep(pool, copy, load_s)
+
+
+def _keep(pool: _Pool, copy: Copy, load_s: float) -> None:
+    began_s = runtime.thread_time()
+    copy.keep(is_slow=pool.is_compared or load_s >= SLOW_S)
+    pool.load_s = load_s + (runtime.thread_time() - began_s if pool.is_compared else 0.0)
+    with _lock:
+        pool.copies.append(copy)
 
 
 def value_at(copy: Copy, position: int) -> Any:
@@ -180,16 +271,14 @@ def lend(copy: Copy, function: Any) -> Any:
 
 def _pool_of(token: bytes) -> _Pool | None:
     """Return None if a copy is not worth keeping. Most values that arrive for the first time never come again."""
-    global _is_expiring  # one thread for the process
     with _lock:
         known = _pools.pop(token, None)
         pool = _pools[token] = known or _Pool(0.0)
         pool.used_s = runtime.monotonic()
-        removed = [_pools.pop(oldest) for oldest in [*_pools][:-_MOST_POOLS]]
-        starts, _is_expiring = not _is_expiring, True
+        idle = [other for other, each in _pools.items() if not each.is_used] if len(_pools) > _MOST_POOLS else []
+        removed = [_pools.pop(oldest) for oldest in idle[:-_MOST_POOLS]]
     removed.clear()  # Without the lock, because a value can have a `__del__`.
-    if starts:
-        runtime.Thread(target=_expire, name="mpreg-releases-values", daemon=True).start()
+    _expire_later()
     return known if known is not None and known.misses < _MOST_MISSES else None
 
 
@@ -210,20 +299,59 @@ def _unchanged_copy(pool: _Pool) -> Copy | None:
     return copy if is_unchanged else None
 
 
+def _expire_later() -> None:
+    global _is_expiring  # one thread for the process
+    with _lock:
+        starts, _is_expiring = not _is_expiring, True
+    if starts:
+        runtime.Thread(target=_expire, name="mpreg-releases-values", daemon=True).start()
+
+
 def _expire() -> None:
     """Release the values that no call has used for a while, until there are none."""
-    global _is_expiring  # see `_pool_of`
+    global _is_expiring  # see `_expire_later`
     while True:
         runtime.sleep(KEPT_S / 4)
         with _lock:
-            removed = [_pools.pop(token) for token in [*_pools] if _has_expired(_pools[token])]
-            _is_expiring = goes_on = bool(_pools)
+            removed: list[object] = [_pools.pop(token) for token in [*_pools] if _has_expired(_pools[token])]
+            removed += _expired_readings()
+            _is_expiring = goes_on = bool(_pools or _brief_readings)
         removed.clear()
         if not goes_on:
             return
 
 
+def _expired_readings() -> list[KeptReadings]:
+    """Remove and return those that no step has asked for a while."""
+    now_s = runtime.monotonic()
+    for kept in _brief_readings:
+        if kept.was_used:
+            kept.was_used = False
+            _brief_readings[kept] = now_s
+    expired = [kept for kept, used_s in _brief_readings.items() if now_s - used_s > KEPT_S]
+    for kept in expired:
+        del _brief_readings[kept]
+    return expired
+
+
 def _has_expired(pool: _Pool) -> bool:
-    if any(copy.users and not copy.is_free for copy in pool.copies):
+    if pool.is_used:
         pool.used_s = runtime.monotonic()
     return runtime.monotonic() - pool.used_s > KEPT_S
+
+
+def release_idle_values() -> None:
+    """Release at once what no call uses, because the program may have deleted the originals."""
+    with _lock:
+        removed: list[object] = [*_brief_readings]
+        removed += [_pools.pop(token) for token in [*_pools] if not _pools[token].is_used]
+        _brief_readings.clear()
+    removed.clear()
+
+
+def _release_before_program() -> None:
+    if _pools or _brief_readings:
+        release_idle_values()
+
+
+program.on_resume.append(_release_before_program)

@@ -68,6 +68,11 @@ class FunctionTable:
         self._functions[info.name] = function, is_async(function)
         return info
 
+    def register_as(self, function: Function, info: FunctionInfo) -> None:
+        """Add or replace a sync function whose description is known."""
+        self._infos[info.name] = info
+        self._functions[info.name] = function, False
+
     def remove(self, name: str) -> None:
         """Remove a function, if it is registered."""
         if self._infos.pop(name, None) is not None:

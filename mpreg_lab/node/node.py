@@ -50,6 +50,7 @@ from .execution.caller import INTERNAL
 from .execution.calls import NodeCalls
 from .execution.dispatcher import Dispatcher
 from .execution.loading import load_functions
+from .execution.unloaded_functions import UnloadedFunction
 from .functions import BUILTINS, Function, FunctionTable
 from .mpreg.mpreg_peers import MpregPeers
 from .peers.cluster_peers import ClusterPeers, IsBusy, PeerEvents
@@ -401,11 +402,22 @@ class Node:
         async def registered() -> Done:
             functions, took_s = await load_functions(message, self._functions)
             for name, function in functions.items():
-                self.register(function, name=name, resources=message.resources.get(name, ()))
+                if type(function) is UnloadedFunction:
+                    self._register_unloaded(function)
+                else:
+                    self.register(function, name=name, resources=message.resources.get(name, ()))
             self.loading_s += took_s
             return Done(message.u)
 
         self.background.reply(peer, message.u, registered())
+
+    def _register_unloaded(self, unloaded: UnloadedFunction) -> None:
+        def add_loading(took_s: float) -> None:
+            self.loading_s += took_s
+
+        unloaded.on_load = add_loading
+        self._functions.register_as(unloaded, unloaded.info)
+        self.peers.change(functions=self._functions.infos())
 
     def _on_unregister(self, peer: Peer, message: Unregister) -> None:
         self.unregister(message.name)

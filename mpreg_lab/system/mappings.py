@@ -11,6 +11,11 @@ from typing import Any
 if sys.platform == "win32":
     from .windows import memory as windows
 
+_ENTRY_BYTES = 8
+_PRESENT, _SWAPPED, _OF_FILE = 0x80, 0x40, 0x20
+_OF_UNWRITTEN_PAGES = bytes([flags for flags in range(256) if flags & _OF_FILE or not flags & (_PRESENT | _SWAPPED)])
+"""A write replaces the page of the file by one of the process."""
+
 
 def map_file(descriptor: int, size_bytes: int, offset: int = 0, *, copy_on_write: bool) -> int | None:
     """Map a part of a file, and return its address. None if the system refuses.
@@ -50,3 +55,33 @@ def c_library() -> Any:
     libc.mmap.restype = ctypes.c_void_p
     libc.munmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t)
     return libc
+
+
+def is_unwritten(address: int, size_bytes: int) -> bool:
+    """Whether this process has certainly not written to a part of a copy-on-write mapping. Only Linux tells."""
+    flags = _flags_of_pages(address, size_bytes) if _shows_written_pages() else None
+    return flags is not None and not flags.translate(None, _OF_UNWRITTEN_PAGES)
+
+
+def _flags_of_pages(address: int, size_bytes: int) -> bytes | None:
+    """Return the highest byte of the entry of each page in the page table. None: the system does not show it."""
+    first = address // mmap.PAGESIZE
+    count = (address + size_bytes - 1) // mmap.PAGESIZE - first + 1
+    try:
+        with open("/proc/self/pagemap", "rb", buffering=0) as file:  # noqa: PTH123
+            file.seek(first * _ENTRY_BYTES)
+            entries = file.read(count * _ENTRY_BYTES)
+    except OSError:
+        return None
+    highest = _ENTRY_BYTES - 1 if sys.byteorder == "little" else 0
+    return entries[highest::_ENTRY_BYTES] if len(entries) == count * _ENTRY_BYTES else None
+
+
+@functools.cache
+def _shows_written_pages() -> bool:
+    """A sandbox can offer the file, but fill it with zeros."""
+    if sys.platform != "linux":
+        return False
+    written = ctypes.c_int(1)
+    flags = _flags_of_pages(ctypes.addressof(written), 1)
+    return flags is not None and flags[0] not in _OF_UNWRITTEN_PAGES

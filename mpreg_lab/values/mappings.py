@@ -69,14 +69,30 @@ def place_of(buffer: bytes | memoryview) -> tuple[Region, int] | None:
     """Return the region and the position of a part of what `Region.read` has returned. None for other buffers."""
     if type(buffer) is not memoryview or not len(buffer) or buffer.readonly:
         return None
-    owner: Any = buffer
-    views = memoryview, getattr(sys.modules.get("numpy"), "ndarray", None)
-    while type(owner) in views:
-        owner = owner.obj if type(owner) is memoryview else owner.base
-    found = _mappings.get(id(owner))
+    found = _mapping_of(buffer)
     if found is None or not found.is_original:
         return None
     return found.region, _address(buffer) - found.address
+
+
+def is_private_view(view: Any) -> bool:
+    """Whether an array or a memoryview is a part of a mapping that `writable` has made for one value."""
+    found = _mapping_of(view)
+    return found is not None and not found.is_original
+
+
+def _mapping_of(view: Any) -> _Mapping | None:
+    owner = view
+    views = memoryview, getattr(sys.modules.get("numpy"), "ndarray", None)
+    while type(owner) in views:
+        owner = owner.obj if type(owner) is memoryview else owner.base
+    return _mappings.get(id(owner))
+
+
+def mapped_ranges() -> list[range]:
+    """Return the addresses of all mappings, in order."""
+    found = sorted([(each.address, each.region.size_bytes) for each in _mappings.copy().values()])
+    return [range(address, address + size_bytes) for address, size_bytes in found]
 
 
 def is_same_memory(first: bytes | memoryview, second: bytes | memoryview) -> bool:

@@ -425,6 +425,8 @@ class Sources(dict[StepName, Payload]):
 
     only_first = False
     """Whether only the first argument is a reference. Searching large arguments for others takes long."""
+    copy_whole: Callable[[Payload, StepMemo], Any] | None = None
+    """Makes the copy of a result of which the call takes no item or field, in place of the usual way."""
 
     def for_item(self, step: StepName) -> Payload:
         """Return a result of which the call takes an item or a field."""
@@ -439,6 +441,7 @@ def _with_results(
 ) -> tuple[Any, dict[str, Any]]:
     taken: dict[Ref, Any] = {}
     loaded: dict[StepName, Any] = {}
+    copy_whole = results.copy_whole if isinstance(results, Sources) else None
 
     def resolve(ref: Ref) -> Any:
         if ref not in taken:
@@ -446,6 +449,10 @@ def _with_results(
             if memo is not None and type(payload) is Handed:
                 part = taken[ref] = follow(payload.value(), ref)
                 memo[id(part)] = part
+            elif memo is not None and copy_whole is not None and not ref.path and ref.step not in loaded:
+                taken[ref] = copy_whole(payload, memo)
+                if not payload.is_loaded:
+                    loaded[ref.step] = taken[ref]
             elif memo is None or payload._value is not _NOT_LOADED or (ref.path and not _is_quick(payload)):
                 part = follow(payload.value(), ref)
                 taken[ref] = part if memo is None else copied(part, memo)

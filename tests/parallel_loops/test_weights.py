@@ -1,10 +1,12 @@
 """The estimate of what variables cost, and of the memory that is free for their copies."""
 
 import numpy as np
+import polars as pl
 import pytest
 
 from mpreg_lab.parallel_loops.runtime.planning.weights import Weight
 from mpreg_lab.system.machine import free_memory_bytes
+from mpreg_lab.values import shared_memory
 
 
 def test_many_arrays_count_together_and_one_that_all_records_share_counts_once():
@@ -13,8 +15,20 @@ def test_many_arrays_count_together_and_one_that_all_records_share_counts_once()
     own = Weight({"records": [{"data": np.zeros(1000)} for _ in range(1000)]})
     once = Weight({"records": [{"data": shared} for _ in range(1000)]})
 
-    assert own.array_bytes == pytest.approx(8e6, rel=0.1)
-    assert once.array_bytes == pytest.approx(8e3, rel=0.1)
+    assert own.shared_bytes + own.copied_bytes == pytest.approx(8e6, rel=0.1)
+    assert once.shared_bytes + once.copied_bytes == pytest.approx(8e3, rel=0.1)
+
+
+def test_only_arrays_that_nodes_map_count_as_shared(monkeypatch):
+    variables = {"mapped": np.zeros(1_000_000), "pickled": pl.Series(np.zeros(500_000))}
+
+    monkeypatch.setattr(shared_memory, "available", lambda: True)
+    weight = Weight(variables)
+    monkeypatch.setattr(shared_memory, "available", lambda: False)
+    without_memory = Weight(variables)
+
+    assert (weight.shared_bytes, weight.copied_bytes) == (8e6, 4e6)
+    assert (without_memory.shared_bytes, without_memory.copied_bytes) == (0, 12e6)
 
 
 def test_the_variables_of_functions_count_and_the_search_ends_at_its_limit():
@@ -28,7 +42,7 @@ def test_the_variables_of_functions_count_and_the_search_ends_at_its_limit():
 
 
 def test_a_mapped_file_weighs_nothing(tmp_path):
-    assert Weight({"film": np.memmap(tmp_path / "film", "u1", "w+", shape=10**6)}).array_bytes == 0
+    assert Weight({"film": np.memmap(tmp_path / "film", "u1", "w+", shape=10**6)}).shared_bytes == 0
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from mpreg_lab.client.placement import ANYWHERE, Place, Placements
 from mpreg_lab.cluster.launcher import Handle, Launcher, Location
 from mpreg_lab.errors import FunctionError, MpregError
 from mpreg_lab.node.execution.loading import Restored
-from mpreg_lab.node.functions import BUILTINS, Function, describe
+from mpreg_lab.node.functions import BUILTINS, Function, describe, is_async
 from mpreg_lab.step_context import release_slot
 from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.support.weak_set import WeakSet
@@ -41,7 +41,7 @@ from .library_versions import LibraryVersions
 from .reassigned import Reassigned
 from .sent_functions import Registration, SentFunctions
 from .shared_state import SharedState, Use, has_shared
-from .variables import FUNCTIONS, namesake, shown_warnings, with_current_variables, with_small_variables
+from .variables import FUNCTIONS, large_parts, namesake, shown_warnings, with_current_variables, with_small_variables
 from .versions import FunctionVersions, functions_of_program, parts_to_compare
 
 _BUILTINS: dict[str, Function] = {builtin.__name__: builtin for builtin in BUILTINS}
@@ -139,6 +139,11 @@ class FunctionRegistry:
         """Return a function whose large values are not pickled for each call. If it has none, return it unchanged."""
         return function if self._large is None else self._large.sent(function, copies_small=False)
 
+    def with_packed_models(self, workflow: Workflow) -> Sequence[Step]:
+        if workflow.cell is None or self._large is None or self.is_remote:
+            return workflow.steps
+        return self._large.in_arguments(workflow.steps)
+
     def name_of_kept(self, function: Function) -> FunctionName | None:
         if type(function) not in FUNCTIONS or (kept := self._kept.get(function)) is None:
             return None
@@ -224,6 +229,10 @@ class FunctionRegistry:
             self._deleted.has_garbage = True
         if parts is not None:
             placed = replace(placed, as_sent=with_small_variables(placed.function, parts))
+        packed = None
+        if placed.is_lazy and parts is not None and self._large is not None:
+            packed = self._large.with_packed_models(placed.function, parts)
+        placed = replace(placed, with_packed_models=packed)
         sent = SentFunctions({name: placed})
         for handle in handles:
             if placed.belongs_on(handle.spec):
@@ -302,6 +311,10 @@ class FunctionRegistry:
         names = {step.function for step in steps}
         self._joined.check(names, self._placed)
         walked: dict[FunctionName, Parts] = {}
+        for name, placed in self._lazy_among(names).items():
+            # Before its large variables are compared, which `refresh` would do again.
+            if self._versions.latest(name) is not placed.function or name in _with_timeout(steps):
+                return False
         if self._versions.changed(names, walked) or self._versions.missing(names):
             return False
         if self._shared is None:
@@ -330,6 +343,16 @@ class FunctionRegistry:
             await self._launcher.on_each({handle: handle.load(payload) for handle in awake})
         if len(awake) == len(alive):
             self._versions.note_restored(name, reassigned)
+
+    def _lazy_among(self, names: Iterable[FunctionName]) -> dict[FunctionName, Registration]:
+        return {name: placed for name in names if (placed := self._placed.get(name)) is not None and placed.is_lazy}
+
+    def _can_be_lazy(self, name: FunctionName, function: Function, parts: Parts | None) -> bool:
+        """Whether nodes need not load a function before they call it. One that the user has registered is ready."""
+        if parts is None or self._is_registered(name) or self._launcher.is_remote:
+            return False
+        is_of_notebook = type(function) is FunctionType and function.__module__ == "__main__"
+        return is_of_notebook and not is_async(function) and bool(large_parts(parts))
 
     def latest(self, name: FunctionName) -> Function | None:
         return self._versions.latest(name) or _BUILTINS.get(name) or functions_of_program((name,)).get(name)
@@ -362,9 +385,13 @@ class FunctionRegistry:
         if missing := self._versions.missing(names):
             known_names = {info.name for member in await client.members() for info in member.functions}
             missing = {name: missing[name] for name in missing.keys() - (known_names - self._placed.keys())}
-        objects = {name: self.packed_once(missing.pop(name)) for name in tuple(missing) if _is_object(missing[name])}
+        objects = {name: missing.pop(name) for name in tuple(missing) if _is_object(missing[name])}
+        if self._large is not None:
+            objects = {name: self._large.sent(each, copies_small=False, stays=True) for name, each in objects.items()}
         walked: dict[FunctionName, Parts] = {}
         changed = self._versions.changed(names - missing.keys(), walked)
+        timed = _with_timeout(workflow.steps)  # Their steps must not spend their time limits on loading them.
+        changed = {name: placed.function for name, placed in self._lazy_among(timed & walked.keys()).items()} | changed
         unchanged = {name: parts for name, parts in walked.items() if name not in changed and name in self._placed}
         for name, reassigned in self._reassigned(unchanged).items():
             if self._is_busy(name):
@@ -385,7 +412,8 @@ class FunctionRegistry:
             handles = tuple(self._launcher.handles.values())
             awake = [handle for handle in handles if not handle.paused]
             parts = walked.get(name)
-            await self._send(name, replace(placed, function=function), parts, awake)
+            is_lazy = self._can_be_lazy(name, function, parts) and name not in timed
+            await self._send(name, replace(placed, function=function, is_lazy=is_lazy), parts, awake)
             if len(awake) == len(handles):
                 self._versions.note(name, function, parts)  # Otherwise, it is sent again.
                 if name in missing:
@@ -436,6 +464,10 @@ class FunctionRegistry:
             self._next_location = here
             await self._launcher.on_each({handle: handle.relocate(here) for handle in self._launcher.alive})
             self._location = here
+
+
+def _with_timeout(steps: Sequence[Step]) -> set[FunctionName]:
+    return {step.function for step in steps if step.timeout_s is not None}
 
 
 def _is_object(function: Function) -> bool:

@@ -82,6 +82,9 @@ class GuestFunctions:
         """Return the function, because the nodes may share no memory with this process."""
         return function
 
+    def with_packed_models(self, workflow: Workflow) -> Sequence[Step]:
+        return workflow.steps
+
     def is_current(self, steps: Sequence[Step], *, uses_earlier: bool = False) -> bool:
         return all(self._own(name) is None for name in {step.function for step in steps})
 

@@ -6,10 +6,11 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-from mpreg_lab.values import shared_memory
 from mpreg_lab.values.inspection.libraries import unimportable
-from mpreg_lab.values.packing.moved_values import MovedValue, NoRoomError
+from mpreg_lab.values.mappings import place_of
 from mpreg_lab.values.payload import Packed, Payload
+
+from .shared_buffers import in_shared_memory
 
 
 class PackedOnce:
@@ -26,12 +27,11 @@ class PackedOnce:
     def _pack(self, value: Any) -> None:
         as_code = len(unimportable)
         head, buffers = Payload(value).pack()
-        self._read: Callable[[], Packed]
-        try:
-            self._read = MovedValue([head], buffers, None, shared_memory.written).read
-        except NoRoomError:
-            copied = head, tuple([memoryview(bytearray(buffer)) for buffer in buffers])  # The program can modify them.
-            self._read = lambda: copied
+        head, *shared = in_shared_memory((head, *buffers), 0)
+        # The program can modify those for which there was no room.
+        packed = head, tuple([each if place_of(each) else memoryview(bytearray(each)) for each in shared])
+        # A function hides them from estimates of size, which would move them to shared memory once more.
+        self._read: Callable[[], Packed] = lambda: packed
         self._as_code = as_code
 
     def packed(self) -> Packed:

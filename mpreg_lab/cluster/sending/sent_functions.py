@@ -5,14 +5,17 @@ from __future__ import annotations
 import functools
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from typing import Any
 
 from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import FunctionError
-from mpreg_lab.node.functions import Function
+from mpreg_lab.node.execution.unloaded_functions import UnloadedFunction
+from mpreg_lab.node.functions import Function, describe
 from mpreg_lab.types import FunctionName, Resource
 from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.values.packing.shared_owners import WithSharedOwner
 from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
+from mpreg_lab.values.stand_in import as_buffers
 
 from .shared_buffers import with_shared_buffers
 
@@ -29,9 +32,25 @@ class Registration:
     """A snapshot of the function and its variables as last sent, for nodes that start later. None: use `function`."""
     owner_token: str = ""
     """The methods with the same token share their object on a node. Empty: it is no method."""
+    is_lazy: bool = False
+    """Whether the node processes of this machine load it only when they call it."""
+    with_packed_models: Function | None = None
+    """What they then load in place of `as_sent`, so that they recognize a model which they already have."""
 
     def belongs_on(self, node: NodeSpec) -> bool:
         return self.resources <= node.resources and (self.nodes is None or node.name in self.nodes)
+
+
+class _Unloaded:
+    """Unpickling it gives an `UnloadedFunction`. Raises CannotTravelError if the function cannot be pickled."""
+
+    def __init__(self, name: FunctionName, placed: Registration) -> None:
+        function = placed.as_sent or placed.function
+        self._info = describe(function, name, placed.resources)
+        self._packed = Payload(placed.with_packed_models or function).pack()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return UnloadedFunction, (self._info, *as_buffers(self._packed))
 
 
 class SentFunctions:
@@ -65,10 +84,23 @@ class SentFunctions:
 
     def shared_payloads(self) -> Iterator[Payload]:
         """Like `payloads`, for nodes on this machine, which all map one copy of the arrays."""
-        for payload in self.payloads():
+        for payload in self._lazy or self.payloads():
             if payload not in self._shared:
                 self._shared[payload] = Payload.packed(*with_shared_buffers(payload.pack()))
             yield self._shared[payload]
+
+    @functools.cached_property
+    def _lazy(self) -> list[Payload]:
+        """The packed functions, if a node should load some of them only when it calls them."""
+        lazy = {name: placed for name, placed in self.registrations.items() if placed.is_lazy}
+        if not lazy:
+            return []
+        try:
+            payload = Payload(self.to_pickle | {name: _Unloaded(name, placed) for name, placed in lazy.items()})
+            payload.pack()
+        except CannotTravelError:  # `payloads` names the culprit.
+            return []
+        return [payload]
 
     @functools.cached_property
     def _by_name(self) -> Payload:

@@ -12,6 +12,7 @@ from functools import cached_property, partial
 from types import FunctionType
 from typing import Any
 
+from mpreg_lab.engine.lent_values import BRIEFLY
 from mpreg_lab.engine.output import current_output, current_stopwatch
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.call_settings import CallSettings
@@ -23,11 +24,14 @@ from mpreg_lab.types import ATOMS
 from mpreg_lab.values.comparing.array_views import Memory, may_share_memory
 from mpreg_lab.values.comparing.equal_tables import TableFingerprints
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
+from mpreg_lab.values.comparing.kept_readings import readings_of
+from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.reached_variables import is_variable_name, variables_in
 from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.comparing.sharing import (
     TABLE_NAMES,
+    Places,
     figure_of,
     has_parts_with_state,
     is_entangled,
@@ -126,7 +130,9 @@ class StepWatch:
         if WARNS in self._watched:  # Reading a dict of 100,000 lists around each step of a job takes 0.2 s.
             check = check_within_budget(self._called, known_of(self._called), {name_of(self._called): code})
         else:
-            check = ChangeCheck({name_of(self._called): code}, process=False)
+            # The other items of a fan-out will have the same variables.
+            read = LastingFingerprints(keeper=BRIEFLY) if _is_item() else None
+            check = ChangeCheck({name_of(self._called): code}, process=False, fingerprints=read)
         self._names |= check.names
         if ARGUMENTS in self._watched and NO_LINKS not in self._watched:
             self._variables = variables_in(check.parts)
@@ -243,7 +249,7 @@ class StepWatch:
             arguments = {slot: value for slot, value in arguments.items() if slot not in unseen}
             watched = {slot: value for slot, value in watched.items() if slot not in unseen}
         values |= {f"<{slot}>": value for slot, value in watched.items()}
-        read = TableFingerprints() if is_in_step() and current_step().step.endswith("]") else None
+        read = TableFingerprints() if _is_item() else None
         check = ChangeCheck(values, process=False, fingerprints=read)
         return partial(self._compare, check, arguments, {slot: _items(value) for slot, value in watched.items()})
 
@@ -305,6 +311,10 @@ class StepWatch:
             changes = tuple([(change.name, change.kind) for change in others])
             has_copies = self._has_copies or are_copies
             output.add_notice(Findings(arguments, links, changes, has_copies, not program.is_here, states=states))
+
+
+def _is_item() -> bool:
+    return is_in_step() and current_step().step.endswith("]")
 
 
 def _running_line() -> str:
@@ -397,12 +407,26 @@ def _share_figure(result: Any, argument: Any) -> bool:
     return figure is not None and result is not argument and figure is figure_of(argument)
 
 
+def _places_in(value: Any) -> Places:
+    """Like `places_in`, which searches a model only once."""
+    kept = readings_of(value)
+    if kept is None:
+        return places_in(value)
+
+    def read() -> tuple[bool, Places]:
+        places = places_in(value)
+        return places.pop(id(value), None) is not None, places
+
+    has_value, parts = kept.get(places_in, read, with_arrays=False)
+    return {id(value): (value, ()), **parts} if has_value else parts
+
+
 class _Source:
     """An argument or a variable, in which the parts of results are looked up."""
 
     def __init__(self, slot: Slot, value: Any) -> None:
         self._slot, self._value = slot, value
-        self._places = places_in(value)
+        self._places = _places_in(value)
 
     @cached_property
     def _memory(self) -> Memory:

@@ -42,6 +42,12 @@ def _handler_counts(_: object) -> dict[str, int]:
     return {each.name: len(each.handlers) for each in loggers if isinstance(each, logging.Logger) and each.handlers}
 
 
+def _environment(_: object) -> dict[bytes, bytes]:
+    variables = usual_variables()
+    variables.pop(b"TOKENIZERS_PARALLELISM", None)  # A pipeline of transformers sets it when it is given a list.
+    return variables
+
+
 _HANDLERS = _Probe("the log handlers", "setting", "logging", _handler_counts, ("addHandler", "removeHandler"))
 _FILTERS = _Probe(
     "warnings.filters",
@@ -54,7 +60,7 @@ _PROBES = (
     *(_Probe(name, "generator", name, generator.mark) for name, generator in GLOBAL_GENERATORS.items()),
     _Probe("rcParams", "setting", "matplotlib", lambda _: adapter("matplotlib").style()),
     _Probe("pandas options", "setting", "pandas", lambda _: adapter("pandas_options").all_options()),
-    _Probe("os.environ", "setting", "os", lambda _: usual_variables(), ("environ", "putenv", "load_dotenv")),
+    _Probe("os.environ", "setting", "os", _environment, ("environ", "putenv", "load_dotenv")),
     _Probe("the working directory", "setting", "os", lambda _: os.getcwd()),  # noqa: PTH109  # A Path is slower.
     _Probe("sys.path", "setting", "sys", lambda _: list(sys.path), ("path",)),
     _Probe("the level of logging", "setting", "logging", lambda _: logging.root.level, ("basicConfig", "setLevel")),

@@ -1,7 +1,9 @@
 """The cache keys that earlier releases gave a call. `earlier_keys` yields them if today's key finds nothing.
 
-1.0.0 read the settings in another way. For 0.5.0, all cookies count; for 0.4.0, the unused labels of a group; and for
-0.2.0, lazy attributes. The keys of 0.6.0 for an iteration of `%%mpreg_parallel` differ in three ways:
+For 1.3.0, the traces of use count. 1.0.0 read the settings in another way. For 0.5.0, all cookies count; for 0.4.0, the
+unused labels of a group; and for 0.2.0, lazy attributes.
+
+The keys of 0.6.0 for an iteration of `%%mpreg_parallel` differ in three ways:
 
 - All settings count, and so does the place of a counter in its cell.
 - On a node process, the methods of the notebook's classes had other copies of the notebook's functions than the loop
@@ -26,9 +28,11 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.key_settings import settings_in_earlier_key
 from mpreg_lab.protocol.messages import Caching, Call
 from mpreg_lab.types import RunId, StepName
-from mpreg_lab.values.comparing.fingerprint import fingerprint
+from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint
 from mpreg_lab.values.comparing.http_clients import counting_all_cookies, were_cookies_left_out
+from mpreg_lab.values.comparing.kept_readings import ignoring_kept_readings
 from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.comparing.traces_of_use import WITH_TRACES, counting_traces, were_traces_left_out
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.lazy_attributes import keeping_lazy_attributes, were_left_out
 from mpreg_lab.values.inspection.libraries import is_importable
@@ -40,6 +44,7 @@ from .draws import key_of_draw, number_of_draw
 
 _duplicates = WeakKeyDictionary[FunctionType, FunctionType]()
 """Kept while the loop is loaded, because the variables of a new function would be read again for each iteration."""
+_with_traces = WeakKeyDictionary[Payload, Fingerprint]()
 
 
 class EarlierKey(NamedTuple):
@@ -76,6 +81,10 @@ def earlier_keys(
         is_narrowed: See `ReadArguments`.
     """
     is_unnumbered = key_in_cache == key_of_draw(key.key, inputs.call.step)
+    if not is_unnumbered and (found := _key_with_traces(inputs, key.key)):
+        is_draw = key.key != key_in_cache
+        found = key_of_draw(found, number_of_draw(key.key, key_in_cache)) if is_draw else found
+        yield EarlierKey(found, is_only_stored=True)
     if key.earlier_key and not is_unnumbered:
         yield EarlierKey(key_of_draw(key.earlier_key, number_of_draw(key.key, key_in_cache)), is_only_stored=True)
     if key.key != key_in_cache:
@@ -84,6 +93,33 @@ def earlier_keys(
         yield from _keys_of_iteration(inputs, batch, key)
     elif found := _key_of_call(inputs, key.key, is_narrowed=is_narrowed):
         yield EarlierKey(found)
+
+
+def _key_with_traces(inputs: KeyInputs, today: str) -> str:
+    """Return the key of 1.3.0 for a call that has a pipeline or a tokenizer. Empty: it is today's."""
+    if not were_traces_left_out():
+        return ""
+    with counting_traces(), suppress(NotComparableError):
+        key = _key_by_rules_of("1.3.0", inputs._replace(values=_ReadAgain(inputs.values)))
+        return "" if key == today else key
+    return ""
+
+
+class _ReadAgain(dict[StepName, Payload]):
+    """Inputs with the fingerprints of 1.3.0. Each is read once, for all calls that have it."""
+
+    def __init__(self, values: Mapping[StepName, Payload]) -> None:
+        self._values = values
+
+    def __missing__(self, step: StepName) -> Payload:
+        payload = self._values[step]
+        if payload.fingerprint().libraries.isdisjoint(WITH_TRACES):
+            return payload
+        if payload not in _with_traces:
+            _with_traces[payload] = fingerprint(payload.value() if payload.is_loaded else payload.copy())
+        packed = payload.pack() if payload.has_pickle else None
+        again = Payload.packed(*packed) if packed and not payload.is_loaded else Payload(payload.value(), packed)
+        return again.with_fingerprint(_with_traces[payload])
 
 
 def _key_of_call(inputs: KeyInputs, today: str, *, is_narrowed: bool) -> str:
@@ -110,8 +146,9 @@ def _key_by_rules_of(release: str, inputs: KeyInputs) -> str:
     run = RunId(f"{inputs.run}/{release}")
     is_in_loop = shared and call.loop is not None
     of_loop = shared_arguments_of(run, (call.caching or Caching()).batch) if is_in_loop else None
-    read = read_arguments(call, function, values, shared=shared, of_loop=of_loop)
-    return key_of(run, call, function, values, settings, shared=shared, arguments=read).key
+    with ignoring_kept_readings():
+        read = read_arguments(call, function, values, shared=shared, of_loop=of_loop)
+        return key_of(run, call, function, values, settings, shared=shared, arguments=read).key
 
 
 def _keys_of_iteration(inputs: KeyInputs, batch: LoopBatch, key: CallKey) -> Iterator[EarlierKey]:

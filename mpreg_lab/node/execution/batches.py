@@ -75,6 +75,7 @@ from .caller import Caller
 from .jobs import Job
 from .journal import Journal, tag_of, write_start
 from .look_ahead import LookAhead
+from .unloaded_functions import UnloadedFunction
 
 _NO_ARGUMENTS = Payload(((), {}))
 _BRIEF_COPY_S = 0.0001
@@ -293,7 +294,10 @@ def make_batch(
         put: Stores the outcome of the current call.
     """
     others = calls.others
-    can_be_quick = function is not None and job.unfetched is None and not caller.shares_values
+    if type(function) is UnloadedFunction:
+        function = function.function or function
+    is_loaded = function is not None and type(function) is not UnloadedFunction
+    can_be_quick = is_loaded and job.unfetched is None and not caller.shares_values
     if calls.caching is not None:
         can_be_quick = False
         job.ahead = LookAhead(job.run, job.origin, calls.caching, partial(calls.following, job, caller))

@@ -77,12 +77,14 @@ from mpreg_lab.workflow.steps.text import whole
 
 from . import awaiting
 from .cached_call import CachedCall
+from .item_inputs import ItemInputs
 from .jobs import Job
 from .module_copies import modules
 from .process_state import ProcessState
 from .results import TOO_HEAVY_BYTES, Captured, Inputs, capture, count, inputs_of, keep, keep_captured, weight_of
 from .seed_lineage import SeedLineage
 from .step_threads import StepThreads
+from .unloaded_functions import UnloadedFunction
 
 INLINE_BYTES = 64 * 1024
 """Packed results up to this size are sent with their outcome. Larger ones stay on the node until they are fetched."""
@@ -171,6 +173,9 @@ class Caller:
         try:
             if function is None:
                 raise _missing_function(call)
+            if type(function) is UnloadedFunction:
+                function = function.load()
+                began_s = runtime.monotonic()
             enter_step(job.run, call.step, call.attempt, self.node, printed)
             function, call, cached, how, loading_s = self._prepare(job, call, function, printed)
             began_s += loading_s
@@ -190,6 +195,7 @@ class Caller:
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
             return self.raised(job, call, error, began_s, printed, cached, is_ours=not is_of_function(error))
         finally:
+            job.item_inputs = None
             if cached is not None:
                 cached.end()
             if self.process_state is not None or follower.running or not program.is_here:
@@ -385,10 +391,13 @@ class Caller:
     def _inputs(self, job: Job, call: Call, ownership: Ownership | None) -> Mapping[StepName, Payload]:
         """Return the values that take the place of the references of a call."""
         loop = call.loop
-        notes_uses = ownership is not None or call.is_part or job.may_inherit_seed
+        is_item = loop is None and call.step.endswith("]")
+        notes_uses = ownership is not None or call.is_part or job.may_inherit_seed or is_item
         if loop is None and not self.memory.has_large and job.handed is None and not notes_uses:
             return job.values
         inputs = inputs_of(job, call, self.memory, ownership)
+        if is_item:
+            _lend_copies(job, call, inputs)
         if loop is not None and loop.function is not None:
             inputs.only_first = loop.are_items
             sent = self.sent_function(job, call, loop.function)
@@ -438,6 +447,7 @@ class Caller:
         if call.refers:
             inputs = Inputs(job.values, self.memory, None, stay=not job.pack)
             inputs.update({name: Handed(value) for name, value in given.items()})
+            _lend_copies(job, call, inputs)
         args, kwargs = call.arguments.arguments(inputs, False)
         self._discard_inputs(job, call)
         return args, without_waits(kwargs)
@@ -586,6 +596,11 @@ class Caller:
         if self.threads is not None:
             usage.processors = self.threads.processors_of(call.share)
         return usage
+
+
+def _lend_copies(job: Job, call: Call, inputs: Inputs) -> None:
+    job.item_inputs = ItemInputs(are_compared=bool(call.watched))
+    inputs.copy_whole = job.item_inputs.copy
 
 
 def _watch_changes(job: Job, call: Call, function: Function, args: Sequence[Any]) -> Callable[[Any], None] | None:

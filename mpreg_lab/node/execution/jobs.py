@@ -20,6 +20,7 @@ from mpreg_lab.protocol.messages import (
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
 from mpreg_lab.values.payload import Payload
 
+from .item_inputs import ItemInputs
 from .look_ahead import LookAhead
 
 _SET_LATER: Any = None
@@ -79,6 +80,7 @@ class Job(msgspec.Struct, eq=False):
     unfetched: CallFailed | None = None  # the outcome of the first call whose input could not be fetched
     receiving_s: float = 0.0  # how long it has waited for its inputs, until an outcome has reported that
     handed: Payload | None = None  # the result of the previous call, if the current one gets the object itself
+    item_inputs: ItemInputs | None = None  # while the current call may have inputs that it has borrowed
     task: asyncio.Task[None] | None = None
     meter: Meter | None = None
     ahead: LookAhead | None = None  # while a thread makes the calls of a batch that uses the cache

@@ -23,6 +23,8 @@ from mpreg_lab.protocol.messages import (
 )
 from mpreg_lab.types import FunctionName
 
+from .unloaded_functions import UnloadedFunction
+
 _latest_classes: list[type] = []
 """Keeps the latest versions of classes alive. Otherwise, loading an old result would restore an earlier version."""
 
@@ -82,7 +84,7 @@ async def load_functions(message: Register, table: FunctionTable) -> tuple[dict[
         raise FunctionError(f"a function cannot be loaded on the node: {exc}") from exc
     if isinstance(functions, Restored):
         if (registered := table.get(functions.function)) is not None:
-            await asyncio.to_thread(restore_variables, registered[0], functions.values)
+            await asyncio.to_thread(_restore, registered[0], functions.values)
         return {}, took_s
     if isinstance(functions, list):
         _latest_classes[:] = functions
@@ -90,6 +92,15 @@ async def load_functions(message: Register, table: FunctionTable) -> tuple[dict[
     if not isinstance(functions, dict):
         raise FunctionError(f"only a dict of functions can be registered, not {functions!r:.60}")
     return {function_name(function, name): function for name, function in functions.items()}, took_s
+
+
+def _restore(function: Function, values: dict[str, Any]) -> None:
+    if type(function) is UnloadedFunction:
+        # Its pickle has its own variables unchanged. Those of modules and classes belong to other functions too.
+        if function.function is None and not any("." in name for name in values):
+            return
+        function = function.load()
+    restore_variables(function, values)
 
 
 def _import_in(work: list[Callable[[], None]]) -> None:

@@ -15,7 +15,7 @@ from typing import Any
 from weakref import WeakValueDictionary, getweakrefcount
 
 from mpreg_lab.values.comparing.snapshots import LEAVES
-from mpreg_lab.values.copies.class_rules import Rules, package_of
+from mpreg_lab.values.copies.class_rules import Outline, Rules, package_of
 from mpreg_lab.values.copies.copying import (
     ONE_PLACE,
     Memo,
@@ -67,7 +67,18 @@ def rules_for(kind: type) -> Rules | None:
         is_container=is_own,
         loses_attributes=not has_own_pickling,
         is_reliable=is_own,
+        outline=_outline if kind is numpy.ndarray else None,
+        is_mapped=lambda array: not has_own_pickling and _has_no_objects(array),
     )
+
+
+def _outline(array: Any) -> Outline | None:
+    if array.dtype.kind not in "biufcSU" or not array.flags.forc:
+        return None
+    address = array.ctypes.data
+    memory = range(address, address + array.nbytes)
+    state = memory, array.dtype, array.shape, array.strides, array.flags.writeable
+    return Outline(state, (), memory, lambda: array.ravel("K").view("u1"))
 
 
 @cache

@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
+import ctypes
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import cache, partial
 from typing import Any, NamedTuple
 
 from mpreg_lab.support.private_names import uses_private
-from mpreg_lab.values.copies.class_rules import Rules
+from mpreg_lab.types import SCALARS
+from mpreg_lab.values.copies.class_rules import Outline, Rules
 from mpreg_lab.values.copies.copying import Memo, copy_item, copy_object, share
 from mpreg_lab.values.copies.reducers import CopyWarning
 from mpreg_lab.values.copies.step_warnings import warn_of_step
 from mpreg_lab.values.inspection.libraries import imported
+from mpreg_lab.values.mappings import is_private_view
 from mpreg_lab.workflow.steps.notices import NoticeKind
+
+_MAPPED_BYTES = 64 << 10
+"""A smaller tensor is quick to copy, and then keeps no file open."""
+_ALIGNMENT = 64
+"""That of PyTorch's own memory. With another, its kernels can add numbers in another order."""
 
 
 def rules_for(kind: type) -> Rules | None:
@@ -24,7 +32,10 @@ def rules_for(kind: type) -> Rules | None:
     if issubclass(kind, torch.Generator):
         return Rules(generator_state=lambda generator: generator.get_state().tolist())
     if issubclass(kind, torch.nn.Module):
-        return Rules(modifications=lambda model: [*map(_modifications, (*model.parameters(), *model.buffers()))])
+        return Rules(
+            size=_size_of_model,
+            modifications=lambda model: [*map(_modifications, (*model.parameters(), *model.buffers()))],
+        )
     if not issubclass(kind, torch.Tensor):
         return None
     return Rules(
@@ -33,20 +44,35 @@ def rules_for(kind: type) -> Rules | None:
         contents=_contents,
         size=lambda tensor, _: _size_bytes(tensor) if tensor.layout is torch.strided else None,
         is_flat=_is_bare,
-        has_no_code=_is_bare,
+        has_no_code=_has_no_code,
         is_container=True,
         is_reliable=kind in (torch.Tensor, torch.nn.Parameter),
         modifications=_modifications,
+        outline=_outline,
+        is_mapped=_can_be_mapped,
     )
+
+
+def _size_of_model(model: Any, of_items: Callable[[Collection[Any]], int]) -> int:
+    """Count all weights. They lie deeper than the estimate of an ordinary object looks."""
+    weights = [each for each in (*model.parameters(), *model.buffers()) if not _is_uninitialized(each)]
+    attributes = [vars(module).copy() for module in model.modules()]
+    others = [value for each in attributes for name, value in each.items() if name[0] != "_"]
+    others = [value for value in others if type(value) not in SCALARS]
+    return sum([_size_bytes(each) for each in weights if _is_dense(each) and not each.is_meta]) + of_items(others)
 
 
 @uses_private("torch", "a change of a large tensor in a step can go unnoticed", otherwise=None)
 def _modifications(tensor: Any) -> object:
     """Return how often a tensor and its gradient were modified in place."""
-    if not type(tensor).__name__.startswith("Uninitialized") and not tensor.is_inference():
+    if not _is_uninitialized(tensor) and not tensor.is_inference():
         gradient = _gradient(tensor)
         return tensor._version, None if gradient is None else _modifications(gradient)
     return None
+
+
+def _is_uninitialized(tensor: Any) -> bool:
+    return type(tensor).__name__.startswith("Uninitialized")
 
 
 def _is_ordinary(tensor: Any) -> bool:
@@ -66,6 +92,10 @@ def _size_bytes(tensor: Any) -> int:
 
 def _is_bare(tensor: Any) -> bool:
     return _is_ordinary(tensor) and not vars(tensor)
+
+
+def _has_no_code(tensor: Any) -> bool:
+    return _is_ordinary(tensor) and SCALARS.issuperset(map(type, vars(tensor).copy().values()))
 
 
 def _gradient(tensor: Any) -> Any:
@@ -113,7 +143,15 @@ def _reduce(tensor: Any) -> Any:
     order = list(range(tensor.ndim)) if order is None or tensor.is_contiguous() else order
     items = tensor.detach().permute(order)
     args = type(tensor), _bytes_of(items), tensor.dtype, tuple(items.shape), order, tensor.requires_grad
-    return new_tensor, args, (*state, vars(tensor)), None, None, set_tensor_state
+    make = mapped_tensor if _can_be_mapped(tensor) else new_tensor
+    return make, args, (*state, vars(tensor)), None, None, set_tensor_state
+
+
+def _can_be_mapped(tensor: Any) -> bool:
+    """Whether a copy can do without a storage of its own. Then it cannot grow, which weights never do."""
+    if not _is_ordinary(tensor) or _size_bytes(tensor) < _MAPPED_BYTES:
+        return False
+    return type(tensor) is sys.modules["torch"].nn.Parameter or not tensor.untyped_storage().resizable()
 
 
 def _reduce_other(tensor: Any, state: tuple[Any, bool]) -> Any:
@@ -132,8 +170,23 @@ def new_tensor(kind: type, content: Any, dtype: Any, shape: Any, order: list[int
     with torch.inference_mode(False):
         items = torch.empty(shape, dtype=dtype, device="cpu")
         _bytes_of(items)[:] = content
-        axes = sorted(range(len(order)), key=order.__getitem__)
-        return _as(kind, items if order == sorted(order) else items.permute(axes).detach(), requires_grad)
+        return _as(kind, _in_order(items, order), requires_grad)
+
+
+def mapped_tensor(kind: type, content: Any, dtype: Any, shape: Any, order: list[int], requires_grad: bool) -> Any:
+    """Like `new_tensor`, but use content that is mapped copy-on-write. All processes then share its memory."""
+    torch = sys.modules["torch"]
+    if not is_private_view(content) or not content.flags.writeable or content.ctypes.data % _ALIGNMENT:
+        return new_tensor(kind, content, dtype, shape, order, requires_grad)
+    with torch.inference_mode(False):
+        storage = torch.frombuffer(content, dtype=torch.uint8).untyped_storage()
+        items = torch.empty(0, dtype=dtype, device="cpu").set_(storage, 0, shape)
+        return _as(kind, _in_order(items, order), requires_grad)
+
+
+def _in_order(items: Any, order: list[int]) -> Any:
+    axes = sorted(range(len(order)), key=order.__getitem__)
+    return items if order == sorted(order) else items.permute(axes).detach()
 
 
 def _as(kind: Any, items: Any, requires_grad: bool) -> Any:
@@ -196,6 +249,24 @@ def _contents(tensor: Any) -> tuple[Any, ...] | None:
         parts = items.indices(), items.values()
     described = f"{tensor.dtype} {tensor.layout} {tensor.device} {tuple(tensor.shape)} {tensor.requires_grad}"
     return described, _gradient(tensor), vars(tensor), *parts
+
+
+def _outline(tensor: Any) -> Outline | None:
+    if not _is_ordinary(tensor):
+        return None
+    storage = tensor.untyped_storage()
+    address = storage.data_ptr()
+    memory = range(address, address + storage.nbytes())
+    layout = tensor.dtype, tensor.shape, tensor.stride(), tensor.storage_offset(), tensor.is_conj(), tensor.is_neg()
+    state = type(tensor), memory, layout, tensor.requires_grad
+    hooks = [getattr(tensor, name, None) for name in ("_backward_hooks", "_post_accumulate_grad_hooks")]
+    read = partial(_bytes_of_small, storage) if len(memory) < _MAPPED_BYTES else partial(_bytes_of, tensor)
+    return Outline(state, (_gradient(tensor), vars(tensor), *hooks), memory, read)
+
+
+def _bytes_of_small(storage: Any) -> bytes:
+    """Copying a bias takes a tenth of the time for a view of it."""
+    return ctypes.string_at(storage.data_ptr(), storage.nbytes())
 
 
 # --- settings -----------------------------------------------------------------------------------------------------

@@ -18,6 +18,7 @@ import os
 import pickle
 import sys
 import weakref
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from enum import Enum
@@ -67,9 +68,11 @@ from .hashing import InPieces, digest_of, new_hash
 from .hashing import combined as combined
 from .hashing import pieces_of as pieces_of
 from .http_clients import without_traffic
+from .kept_readings import readings_of
 from .snapshots import CONSTANTS as CONSTANTS
 from .snapshots import CONTAINERS, LEAVES, LONG, Snapshots, addresses_of, shared_walks_for
 from .tables import contents_of_table, is_container_of_library, is_table_of_data
+from .traces_of_use import may_have_traces, without_traces
 
 LARGE = 1 << 20
 """Above this `effort`, a fingerprint takes more than about 50 µs."""
@@ -137,14 +140,22 @@ def fingerprint(value: Any, snapshots: Snapshots[Fingerprint] | None = None, *, 
         name, library = _named(value, type(value))
         digest = _of_name(name, 0 if library else 1)
         return Fingerprint(digest, (), frozenset((library,))) if library else Fingerprint(digest, (value,))
-    return _Reader(reads_data=True, snapshots=snapshots, gives_up=gives_up).read(value)
+    reader = _Reader(reads_data=True, snapshots=snapshots, gives_up=gives_up)
+    if (kept := readings_of(value)) is not None:
+        return kept.get((fingerprint, snapshots is None, gives_up), lambda: reader.read(value))
+    return reader.read(value)
 
 
 def only_references(value: Any) -> Fingerprint:
     """Return a fingerprint whose digest leaves out arrays and plain data. These are not read."""
     if type(value) in (FunctionType, ModuleType):
         return fingerprint(value)
-    return Fingerprint(b"") if type(value) in CONSTANTS else _Reader(reads_data=False).read(value)
+    if type(value) in CONSTANTS:
+        return Fingerprint(b"")
+    reader = _Reader(reads_data=False)
+    if (kept := readings_of(value)) is not None:
+        return kept.get(only_references, lambda: reader.read(value), with_arrays=False)
+    return reader.read(value)
 
 
 def with_generators(value: Any) -> tuple[Fingerprint, list[Any]]:
@@ -152,6 +163,8 @@ def with_generators(value: Any) -> tuple[Fingerprint, list[Any]]:
     if type(value) in CONSTANTS or type(value) in (FunctionType, ModuleType):
         return only_references(value), []
     finder = _GeneratorFinder()
+    if (kept := readings_of(value)) is not None:
+        return kept.get(with_generators, lambda: (finder.read(value), finder.generators), with_arrays=False)
     return finder.read(value), finder.generators
 
 
@@ -233,6 +246,7 @@ class _Reader:
         self._addresses: list[int] = []
         self._has_files = False
         self._size_bytes = self._effort = 0
+        self._empty = b""  # the digest of an empty OrderedDict
 
     def read(self, value: Any) -> Fingerprint:
         try:
@@ -260,10 +274,22 @@ class _Reader:
             digest = plain.digest
             self._size_bytes += plain.size_bytes
             self._effort += plain.effort - plain.size_bytes
+        elif kind is OrderedDict and not value and not any(gc.get_referents(value)):
+            digest = self._of_empty(value)
         else:
             digest = self._of_container(value) if kind in _PLAIN_CONTAINERS else self._of_object(value, kind)
         self._seen[id(value)] = digest, value
         return _joined(b"again", digest) if id(value) in self._inner and _is_mutable(kind) else digest
+
+    def _of_empty(self, value: Any) -> bytes:
+        """Like `_of_object`, for an empty OrderedDict. Each layer of a PyTorch model has a dozen, for its hooks."""
+        if not self._empty:
+            self._empty = self._of_object(value, OrderedDict)
+        else:
+            self._effort += _OBJECT_EFFORT
+            pairs: list[Any] = []  # Its pickle has this list, which counts in the digests of later cycles.
+            self._seen[id(pairs)] = b"", pairs
+        return self._empty
 
     def _of_container(self, value: Any) -> bytes:
         mutable = _mutable_in(value, _PLAIN_DEPTH if self._reads_data else _SKIPPED_DEPTH)
@@ -411,7 +437,8 @@ class _Reader:
         return _joined(b"object", self._of(kind), self._of_items(tuple(contents)))
 
     def _contents_of(self, value: Any, kind: type) -> Iterable[Any]:
-        return _contents(value, kind, with_lazy=not self._reads_data or self._snapshots is not None)
+        with_lazy = not self._reads_data or self._snapshots is not None
+        return _contents(value, kind, with_lazy=with_lazy, with_traces=not self._reads_data)
 
     def _reduced(self, items: list[Any], kind: type) -> list[Any] | None:
         return _reduced_items(items, kind)
@@ -566,7 +593,7 @@ def _reduced_items(items: list[Any], kind: type) -> list[Any] | None:
         return None
     if kind is ForwardRef and any(map(has_scope, items)):
         return None
-    if loses_attributes(kind) or StandIn in kind.__mro__ or _is_live(kind):
+    if loses_attributes(kind) or StandIn in kind.__mro__ or _is_live(kind) or may_have_traces(kind):
         return None
     try:
         reducer = _reducer_of(kind)
@@ -579,12 +606,18 @@ def _reduced_items(items: list[Any], kind: type) -> list[Any] | None:
 
 
 def _contents(
-    value: Any, kind: type, *, with_lazy: bool, state_of: Callable[[Any, Any], Any] | None = None
+    value: Any,
+    kind: type,
+    *,
+    with_lazy: bool,
+    with_traces: bool = False,
+    state_of: Callable[[Any, Any], Any] | None = None,
 ) -> Iterable[Any]:
     """Return the values that determine an object, apart from its type. Raises any exception if it has none.
 
     Args:
         with_lazy: Whether attributes count that were only filled because they were read.
+        with_traces: See `traces_of_use.py`.
         state_of: Receives the object and the state from its pickle, and returns the part of it that counts.
     """
     if (contents := _CONTENTS.get(kind)) is not None:
@@ -629,6 +662,8 @@ def _contents(
         state = {key: item for key, item in state.items() if key != "_stop_words_id"}
     if type(state) is dict and NOT_IN_KEYS in state:
         state = {key: item for key, item in state.items() if key != NOT_IN_KEYS}
+    if type(state) is dict and not with_traces:
+        state = without_traces(kind, state)
     if type(state) is dict and not with_lazy:
         state = without_traffic(kind, without_derived(value, state, _apart_from))
     if state_of is not None:

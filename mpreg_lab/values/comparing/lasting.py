@@ -14,9 +14,9 @@ import functools
 import operator
 import sys
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 from itertools import chain, compress, repeat
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from mpreg_lab.values.copies.class_rules import rules_of
@@ -36,6 +36,7 @@ from .fingerprint import (
 )
 from .hashing import digest_of
 from .http_clients import may_have_traffic, without_traffic
+from .kept_readings import SLOW_S, Keeper, KeptReadings, readings_of
 from .snapshots import addresses_of
 
 _NONE = frozenset[str]()
@@ -48,6 +49,17 @@ PrivateNames = dict[type, frozenset[str]]
 _lazy_names: WeakKeyDictionary[type, frozenset[str]] = WeakKeyDictionary()
 
 
+class _FirstReading(NamedTuple):
+    """A fingerprint, and what `LastingFingerprints` has noted for it. `objects` lacks the value itself."""
+
+    fingerprint: Fingerprint
+    private: dict[int, frozenset[str]]
+    objects: list[Any]
+    has_sets: bool
+    memoized: dict[int, Any]
+    cached_properties: dict[str, dict[int, Any]]
+
+
 class LastingFingerprints:
     """Makes fingerprints that can be compared with the first one that it has made of the same object.
 
@@ -55,6 +67,7 @@ class LastingFingerprints:
         is_strict: Whether all private attributes of the user's own classes count. They may be a cache, or may not.
             Those of a library's models then count too, because some keep all of their fit there.
         private: The result of `private_names` after a reading of an equal copy, which counts as the first reading.
+        keeper: Is offered each value whose first reading was slow.
 
     Attributes:
         has_sets: Whether a value so far had a set. A fingerprint does not have its order.
@@ -62,7 +75,14 @@ class LastingFingerprints:
         cached_properties: The values that were left out of the user's objects, by name and the address of the object.
     """
 
-    def __init__(self, *, is_strict: bool = False, private: PrivateNames | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        is_strict: bool = False,
+        private: PrivateNames | None = None,
+        keeper: Keeper | None = None,
+    ) -> None:
+        self._keeper = keeper
         self._is_strict = is_strict
         self._of_copy = private or {}
         self.has_sets = False
@@ -71,14 +91,66 @@ class LastingFingerprints:
         self._private: dict[int, frozenset[str]] = {}
         """The private attributes that each object had at its first reading."""
         self._objects: list[Any] = []  # They are kept, so that their addresses are not used again.
+        self._roots: dict[int, tuple[Any, _FirstReading | None]] = {}
+        """The values so far, by address. One whose first reading is a kept one is there with that reading."""
 
     def __call__(self, value: Any) -> Fingerprint:
         if type(value) in CONSTANTS:
             return fingerprint(value)
+        # A subclass with other rules has other fingerprints.
+        kept = readings_of(value) if type(self).state_of is LastingFingerprints.state_of else None
+        if id(value) not in self._roots:
+            return self._read_first(value) if kept is None else self._take_first(value, kept)
+        first = self._roots[id(value)][1]
+        if first is not None and kept is not None and kept.is_current(self._key(), first):
+            return first.fingerprint
+        self._adopt(value, first)
         return _LastingReader(self).read(value)
+
+    def _key(self) -> Hashable:
+        return LastingFingerprints, self._is_strict, frozenset(self._of_copy.items())
+
+    def _read_first(self, value: Any) -> Fingerprint:
+        self._roots[id(value)] = None, None
+        if self._keeper is None:
+            return _LastingReader(self).read(value)
+        began_s = self._keeper.clock()
+        found = _LastingReader(self).read(value)
+        took_s = self._keeper.clock() - began_s
+        if took_s >= SLOW_S and (kept := self._keeper.keep(value)) is not None:
+            first = self._as_first(value, found)
+            kept.put(self._key(), first, took_s)
+            self._roots[id(value)] = value, first
+        return found
+
+    def _take_first(self, value: Any, kept: KeptReadings) -> Fingerprint:
+        def read() -> _FirstReading:
+            fresh = LastingFingerprints(is_strict=self._is_strict, private=self._of_copy)
+            return fresh._as_first(value, _LastingReader(fresh).read(value))
+
+        first = kept.get(self._key(), read)
+        self._roots[id(value)] = value, first
+        self.has_sets |= first.has_sets
+        self.memoized.update(first.memoized)
+        for name, values in first.cached_properties.items():
+            self.cached_properties.setdefault(name, {}).update(values)
+        return first.fingerprint
+
+    def _as_first(self, value: Any, found: Fingerprint) -> _FirstReading:
+        objects = [each for each in self._objects if each is not value]
+        lazy = {name: values.copy() for name, values in self.cached_properties.items()}
+        return _FirstReading(found, self._private.copy(), objects, self.has_sets, self.memoized.copy(), lazy)
+
+    def _adopt(self, value: Any, first: _FirstReading | None) -> None:
+        """Let further readings of a value leave out what a kept one has left out."""
+        if first is not None:
+            self._private |= first.private
+            self._objects += [*first.objects, value] if id(value) in first.private else first.objects
 
     def private_names(self) -> PrivateNames | None:
         """Return what the first readings have found. None: it differs among the objects of a class."""
+        for value, first in self._roots.values():
+            self._adopt(value, first)
         objects = list(chain.from_iterable(each if type(each) is list else (each,) for each in self._objects))
         pairs = set(zip(map(type, objects), map(self._private.__getitem__, map(id, objects)), strict=True))
         return dict(pairs) if len(dict(pairs)) == len(pairs) else None

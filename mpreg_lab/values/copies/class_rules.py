@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import functools
 import importlib
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
 from mpreg_lab.values.inspection.libraries import is_importable, is_of_library, module_of
@@ -22,7 +22,7 @@ _T = TypeVar("_T")
 _ADAPTED = frozenset(
     (
         *("matplotlib", "numba", "numpy", "pandas", "pint", "polars", "pyarrow", "rdkit", "scipy", "sklearn"),
-        *("statsmodels", "torch"),
+        *("sentence_transformers", "statsmodels", "torch", "transformers"),
     )
 )
 _NEVER_REDUCED = (type(None), bool, int, float, str, bytes, bytearray, list, tuple, dict, set, frozenset, object, type)
@@ -30,6 +30,28 @@ _NEVER_REDUCED = (type(None), bool, int, float, str, bytes, bytearray, list, tup
 
 def _no(_: Any) -> bool:
     return False
+
+
+class Outline(NamedTuple):
+    """All that can change in an object, in a form that is quick to compare: see `object_snapshots.py`.
+
+    Attributes:
+        state: Plain data.
+        parts: The objects that it refers to.
+        memory: The addresses of its items.
+        read: Returns the bytes of these items.
+    """
+
+    state: object
+    parts: Sequence[Any] = ()
+    memory: range = range(0)
+    read: Callable[[], Any] = bytes
+
+    @classmethod
+    def of_attributes(cls, value: Any, *, without: Collection[str]) -> Outline:
+        """Return the outline of an object that has all its state in its dict."""
+        attributes = {name: part for name, part in vars(value).copy().items() if name not in without}
+        return cls((type(value), *attributes), tuple(attributes.values()))
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +72,9 @@ class Rules:
         loses_attributes: Whether `__reduce_ex__` omits attributes that `reduce` keeps.
         is_reliable: Whether an object can be unpickled if it can be pickled.
         modifications: Returns a small value that changes when an object is modified, without reading its data.
+        outline: Returns the `Outline` of an object. None: only its fingerprint shows a change.
+        as_unused: Receives the attributes of an object, and returns them without the traces of calls, if it has any.
+        is_mapped: Whether the nodes of a machine share the memory of an array, instead of each loading a copy.
         generator_state: Returns the state of a random generator as plain data. None: the class is not one.
         has_mutable_cells: Whether much of a table seems to be objects that a copy must visit, other than sets.
         take_apart: For a table that can have these, returns an object whose `put_together` hands it over.
@@ -69,6 +94,9 @@ class Rules:
     loses_attributes: bool = False
     is_reliable: bool = False
     modifications: Callable[[Any], object] | None = None
+    outline: Callable[[Any], Outline | None] | None = None
+    as_unused: Callable[[dict[str, Any]], dict[str, Any]] | None = None
+    is_mapped: Callable[[Any], bool] = _no
     generator_state: Callable[[Any], object] | None = None
     has_mutable_cells: Callable[[Any], bool] = _no
     take_apart: Callable[[Any], Any] | None = None

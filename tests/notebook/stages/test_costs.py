@@ -1,7 +1,9 @@
 """How often the stages of a loop read and move its values. `docs/internals/data-movement.md` has the same counts."""
 
 import cProfile
+import os
 import pstats
+import shutil
 import sys
 from collections import Counter
 from functools import partial
@@ -17,6 +19,7 @@ from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.comparing.pickles import have_equal_values, pickle_of
 from tests.notebook.parallel.comparing import open_notebook
 from tests.notebook.stages.cells import SETUP, compare, fan_outs, last_run, run_cell
+from tests.thresholds import override
 
 ITEMS, NODES = 12, 2
 REST = "(for n in items: …)"
@@ -74,8 +77,13 @@ def both(n):
 
 @pytest.fixture(scope="module")
 def notebook(tmp_path_factory):
-    with open_notebook(tmp_path_factory.mktemp("costs"), f"%mpreg start {NODES} --processes") as opened:
-        yield opened
+    site = tmp_path_factory.mktemp("site")
+    shutil.copy(override.__file__, site / "sitecustomize.py")
+    # Counting can make these small values slow. `test_models.py` has the counts for such values, which are lent.
+    with override.overridden({"values.comparing.kept_readings.SLOW_S": 1000}), pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(site), prepend=os.pathsep)
+        with open_notebook(tmp_path_factory.mktemp("costs"), f"%mpreg start {NODES} --processes") as opened:
+            yield opened
 
 
 def passes(notebook, body, flags="", setup=""):
@@ -97,7 +105,7 @@ def test_what_the_items_share_is_read_once_for_each_step(notebook, call, flags, 
     found = passes(notebook, f"out[n] = {call}", flags, setup)
 
     assert found["table", "loaded", call] == ITEMS
-    assert found["table", "pickled", call] == 0
+    assert found["table", "pickled", call] <= NODES  # Each node measures once how long that takes.
     assert ITEMS < found["table", "compared", call] <= ITEMS + 2 * NODES
 
 

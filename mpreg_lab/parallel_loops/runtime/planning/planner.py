@@ -258,11 +258,12 @@ class Planner:
         # Twice the limit, so that a growing budget does not repeat the search after each iteration.
         weight = self._weight = Weight(values, 2 * budget_s / PASSES_TO_PREPARE)
         self.meter.variables_pass_s = weight.pass_s * self.meter.underestimate
-        shared_bytes = weight.array_bytes + weight.object_bytes // 2
+        shared_bytes = weight.shared_bytes + weight.copied_bytes + weight.object_bytes // 2
         is_copied = shared_bytes > _SMALL_BYTES and not self._options.runs_here(scope.notebook)
         if is_copied and self._nodes.are_on_this_machine and (free_bytes := free_memory_bytes()) is not None:
             # The check of a copy needs about as much again.
-            self._nodes.most_copies = policy.copies_that_fit(2 * weight.object_bytes, shared_bytes, free_bytes)
+            copy_bytes = 2 * weight.object_bytes + weight.copied_bytes
+            self._nodes.most_copies = policy.copies_that_fit(copy_bytes, shared_bytes, free_bytes)
 
     @property
     def heaviest(self) -> str:

@@ -14,6 +14,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from mpreg_lab.parallel_loops.worker.rows import RowReader
+from mpreg_lab.values import shared_memory
 from mpreg_lab.values.comparing.object_parts import is_of_process
 from mpreg_lab.values.comparing.snapshots import CONTAINERS, LEAVES
 from mpreg_lab.values.copies.class_rules import rules_of
@@ -43,14 +44,16 @@ class Weight:
 
     Attributes:
         pass_s: The time of one pass over them, such as a fingerprint or a pickle.
-        array_bytes: The size of their arrays, which nodes on this machine share.
+        shared_bytes: The size of the arrays and weights that the nodes on this machine map.
         object_bytes: The size of the rest, of which each node has a copy.
+        copied_bytes: The size of the other arrays, of which each node has a copy too.
         heaviest: The variable that costs the most.
     """
 
     def __init__(self, variables: Mapping[str, Any], limit_s: float = math.inf) -> None:
         self.pass_s = 0.0
-        self.array_bytes = 0
+        self.shared_bytes = 0
+        self.copied_bytes = 0
         self.object_bytes = 0
         self.heaviest = ""
         self._limit_s = limit_s
@@ -118,7 +121,9 @@ class Weight:
 
     def _visit_object(self, value: Any, count: float) -> None:
         kind = type(value)
-        is_array = rules_of(kind).size is not None or hasattr(kind, "__dlpack__")
+        rules = rules_of(kind)
+        is_model = rules.modifications is not None and not rules.is_container  # Its size is that of its parts.
+        is_array = (rules.size is not None and not is_model) or hasattr(kind, "__dlpack__")
         is_intricate = is_array or (kind.__dictoffset__ != 0 and is_library(module_of(kind)))
         self.pass_s += count * (_LIBRARY_OBJECT_S if is_intricate else _OBJECT_S)
         self.object_bytes += int(count * kind.__basicsize__)
@@ -129,7 +134,10 @@ class Weight:
             self._add(value.flat, count)
         elif numpy is None or kind is not numpy.memmap or value.mode not in ("r", "r+", "w+"):  # Nodes open its file.
             size_bytes = int(count * estimated_bytes(value))
-            self.array_bytes += size_bytes
+            if shared_memory.available() and rules.is_mapped(value):
+                self.shared_bytes += size_bytes
+            else:
+                self.copied_bytes += size_bytes
             self.pass_s += size_bytes * _BYTE_S
 
     def _parts_of_function(self, function: FunctionType) -> list[Any]:

@@ -1,0 +1,189 @@
+"""Models of PyTorch, transformers and sentence-transformers in workflows. They are tiny, and need no download."""
+
+import copy
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from mpreg_lab.parallel_loops.runtime.planning.weights import Weight
+from mpreg_lab.values.comparing.fingerprint import fingerprint
+from mpreg_lab.values.comparing.object_snapshots import ObjectSnapshot
+from mpreg_lab.values.comparing.traces_of_use import counting_traces
+from mpreg_lab.values.copies.sizes import estimated_bytes
+from mpreg_lab.values.mappings import mapped_ranges
+from mpreg_lab.values.payload import Payload
+from tests.notebook.magics import test_magics
+from tests.notebook.magics.test_magics import run
+from tests.notebook.workflow.test_models import Notebook
+
+pytestmark = pytest.mark.weekly
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="it needs shared memory")
+
+NET = """
+import torch
+METHOD = "add_"
+torch.manual_seed(0)
+net = torch.nn.Sequential(*[torch.nn.Sequential(torch.nn.Linear(512, 512), torch.nn.Tanh()) for _ in range(20)]).eval()
+rows = list(torch.randn(12, 512))
+def predict(row):
+    with torch.no_grad():
+        return net(row)
+def apply(net, row):
+    return net(row).detach()
+def nudge(net, number):
+    if number >= 6:
+        # The cell cannot foresee this change, and it leaves the version of the weight as it is.
+        getattr(net[-1][0].weight.data[0], METHOD)(1)
+    return net(rows[number]).detach()
+"""
+
+
+@pytest.fixture(scope="module")
+def torch():
+    return pytest.importorskip("torch")
+
+
+@pytest.fixture(scope="module", params=[False, True], ids=["threads", "processes"])
+def notebook(request, torch, tmp_path_factory) -> Iterator[Notebook]:
+    with contextmanager(test_magics.shell.__wrapped__)() as shell:
+        run(shell, f"%mpreg start 1 {'--processes' * request.param}\n{NET}\ntorch.seed()")
+        yield Notebook(shell, tmp_path_factory.mktemp("models"))
+
+
+@pytest.mark.parametrize("call", ["net(row).detach()", "net.forward(row)", "predict(row)", "apply(net, row)"])
+def test_a_fan_out_gives_the_numbers_of_plain_python(torch, notebook: Notebook, call: str):
+    cell = f"found = [{call} for row in rows]"
+    for change in ("", "net[3][0].weight.data *= 2"):
+        run(notebook.shell, f"{change}\n{cell}\nexpected = found")
+
+        said = notebook.workflow(cell)
+
+        torch.testing.assert_close(notebook.names["found"], notebook.names["expected"])
+        assert "changed" not in said
+
+
+def test_an_item_that_changes_a_weight_gets_a_warning_and_its_own_copy(torch, notebook: Notebook):
+    names = notebook.names
+    expected = [names["nudge"](copy.deepcopy(names["net"]), number) for number in range(12)]
+
+    said = notebook.workflow("found = [nudge(net, number) for number in range(12)]")
+
+    torch.testing.assert_close(names["found"], expected)
+    assert "has changed a copy of 'net'" in said
+
+
+def test_a_model_and_its_optimizer_still_share_their_weights(torch, notebook: Notebook):
+    train = (
+        "def train(net, optimizer):\n    net(rows[0]).sum().backward()\n    optimizer.step()\n    return net(rows[0])"
+    )
+    run(notebook.shell, f"{train}\nimport copy\nown = copy.deepcopy(net)\nsgd = torch.optim.SGD(own.parameters(), 1)")
+    expected = run(notebook.shell, "train(*copy.deepcopy((own, sgd)))")
+
+    notebook.workflow("found = train(own, sgd)")
+
+    torch.testing.assert_close(notebook.names["found"], expected)
+
+
+@on_linux
+def test_weights_are_mapped_copy_on_write_and_other_tensors_can_still_grow(torch):
+    layer = torch.nn.Linear(512, 512).bfloat16()
+    turned = torch.nn.Parameter(torch.randn(300, 400).T)
+    payload = Payload([layer, turned, torch.randn(300, 400)])
+    assert payload.share()
+
+    (changed, _, plain), (other, other_turned, _) = payload.copy(), payload.copy()
+    changed.weight.data += 1
+
+    for weight in (other.weight, other_turned):
+        assert any(weight.data_ptr() in mapping for mapping in mapped_ranges())
+    assert torch.equal(changed.weight, layer.weight + 1)
+    assert torch.equal(other.weight, layer.weight)
+    assert (torch.equal(other_turned, turned), other_turned.stride()) == (True, turned.stride())
+    assert plain.resize_(200_000).numel() == 200_000
+
+
+@on_linux
+def test_estimates_count_deep_weights_and_know_which_are_shared(torch):
+    model = torch.nn.Linear(1000, 1000)
+    for _ in range(8):
+        model = torch.nn.Sequential(model)
+
+    weight = Weight({"model": model, "table": torch.ones(500, 1000)})
+
+    assert estimated_bytes(model) == pytest.approx(4e6, rel=0.01)
+    assert (weight.shared_bytes, weight.copied_bytes) == pytest.approx((4e6, 2e6), rel=0.01)
+
+
+@pytest.fixture
+def classifier():
+    transformers, tokenizers = pytest.importorskip("transformers"), pytest.importorskip("tokenizers")
+    core = tokenizers.Tokenizer(tokenizers.models.WordLevel({"?": 0, "good": 1, "soup": 2}, unk_token="?"))
+    core.pre_tokenizer = tokenizers.pre_tokenizers.Whitespace()
+    tokenizer = transformers.PreTrainedTokenizerFast(tokenizer_object=core, pad_token="?", model_max_length=4)
+    sizes = transformers.BertConfig(vocab_size=3, hidden_size=8, num_hidden_layers=1, num_attention_heads=1)
+    net = transformers.BertForSequenceClassification(sizes).eval()
+    return transformers.pipeline("text-classification", model=net, tokenizer=tokenizer)
+
+
+def test_using_a_pipeline_or_its_tokenizer_changes_nothing(classifier):
+    with counting_traces():
+        of_earlier_release = fingerprint(classifier).digest
+    snapshot = ObjectSnapshot(classifier)
+
+    classifier("good soup")
+    classifier.tokenizer("good " * 9)
+    classifier.tokenizer(["good", "good soup"], padding=True, truncation=True, max_length=2)
+
+    assert snapshot.matches(classifier)
+    assert fingerprint(classifier).digest == of_earlier_release
+    with counting_traces():
+        assert fingerprint(classifier).digest != of_earlier_release
+
+
+def test_a_workflow_that_gives_a_pipeline_a_list_has_no_warning(classifier, notebook: Notebook, monkeypatch):
+    monkeypatch.setenv("TOKENIZERS_PARALLELISM", "false")  # So that the end of the test removes it.
+    monkeypatch.delenv("TOKENIZERS_PARALLELISM")
+    notebook.names["classifier"] = classifier
+
+    for _ in range(2):  # The first step also imports the library, which may change the environment.
+        assert "changed" not in notebook.workflow("found = classifier(['good', 'soup'], batch_size=2)")
+
+    expected = [mood["score"] for mood in classifier(["good", "soup"], batch_size=2)]
+    assert [mood["score"] for mood in notebook.names["found"]] == pytest.approx(expected)
+
+
+def test_changed_weights_tokens_and_options_are_changes(classifier):
+    tokenizers = pytest.importorskip("tokenizers")
+    changes = """
+classifier.model.classifier.bias.data += 1
+classifier.model.train()
+classifier.tokenizer.add_tokens(["bread"])
+classifier.tokenizer.padding_side = "left"
+classifier.tokenizer.backend_tokenizer.normalizer = tokenizers.normalizers.Lowercase()
+classifier.tokenizer.backend_tokenizer.model = tokenizers.models.WordLevel({"?": 0, "bad": 1, "soup": 2}, "?")
+"""
+    classifier.tokenizer("good", truncation=True)
+    for line in changes.strip().splitlines():
+        snapshot, digest = ObjectSnapshot(classifier), fingerprint(classifier).digest
+
+        exec(line, {"classifier": classifier, "tokenizers": tokenizers})
+
+        assert not snapshot.matches(classifier), line
+        assert fingerprint(classifier).digest != digest, line
+
+
+def test_the_first_encoding_changes_a_model_only_if_it_ends_the_training_mode_of_a_layer(classifier, tmp_path):
+    library = pytest.importorskip("sentence_transformers")
+    classifier.model.bert.save_pretrained(tmp_path)
+    classifier.tokenizer.save_pretrained(tmp_path)
+    model = library.SentenceTransformer(str(tmp_path), device="cpu")
+    snapshot, digest = ObjectSnapshot(model), fingerprint(model).digest
+
+    model.encode(["good soup"])
+    assert (snapshot.matches(model), fingerprint(model).digest) == (True, digest)
+
+    model.train()
+    assert not snapshot.matches(model)
+    assert fingerprint(model).digest != digest
