@@ -6,6 +6,7 @@ VENV ?= .venv
 RUN := $(VENV)/bin/python -m
 READY := $(VENV)/installed
 NODE_READY := node_modules/installed
+MODEL_LIBRARIES := $(CURDIR)/build/bench-models
 BIOME := $(VENV)/bin/node node_modules/@biomejs/biome/bin/biome
 
 # The tests start hundreds of Python processes: each starts faster with compiled modules.
@@ -69,9 +70,17 @@ lite: install
 
 # Measures for about 70 minutes, and writes the figures into the README and the manual. Nothing else should run.
 ONLY ?= cells everyday loops speed socket_calls memory unchanged slow_link load comparison
-bench: $(READY)
+bench: $(READY) $(if $(filter cells,$(ONLY)),$(MODEL_LIBRARIES)/installed)
 	$(if $(filter cells,$(ONLY)),$(RUN) uv pip install --quiet --constraint constraints.txt statsmodels)
-	for part in $(ONLY); do $(RUN) benchmarks.$$part || exit; done
+	for part in $(ONLY); do \
+	  PYTHONPATH=$$(test $$part != cells || echo $(MODEL_LIBRARIES)) $(RUN) benchmarks.$$part || exit; \
+	done
+
+# Two cells load pretrained models from Hugging Face. Their libraries stay out of the environment of the tests.
+$(MODEL_LIBRARIES)/installed: constraints.txt | $(READY)
+	$(RUN) pip install --quiet --upgrade --target $(MODEL_LIBRARIES) --constraint constraints.txt \
+	  torch==2.13.0 transformers==5.27.1 sentence-transformers==6.3.0
+	touch $@
 
 demo: $(READY)
 	$(VENV)/bin/mpreg-lab demo

@@ -63,6 +63,11 @@ _SAMPLES = """
 from sklearn import datasets, ensemble, model_selection, tree
 X, y = datasets.make_regression(N, 30, noise=5, random_state=0)
 """
+_REVIEWS = """
+things = "kettle phone jacket lamp novel tent printer".split()
+verdicts = ["arrived broken", "works wonderfully", "is worth every cent", "stopped after a week", "looks cheap"]
+reviews = [f"The {things[n % 7]} of order {n} {verdicts[n % 5]}, and its box {verdicts[n % 3]}." for n in range(N)]
+"""
 CELLS = {
     "models": Cell(
         "compare {} forests",
@@ -501,6 +506,41 @@ df["words"] = df["text"].str.lower().str.split()
 df["words"] = df["words"].apply(lambda words: [word for word in words if not word.endswith("0")])
 df["distinct"] = df["words"].apply(lambda words: len(set(words)))
 check = df["distinct"].sum()
+""",
+        "",
+        WORKFLOW,
+    ),
+    "embeddings": Cell(
+        "MiniLM embeds {} texts in batches of 32",
+        800,
+        _REVIEWS
+        + """
+import numpy as np
+from sentence_transformers import SentenceTransformer
+model = SentenceTransformer("sentence-transformers/all-MiniLM-L6-v2", device="cpu")
+batches = [reviews[start : start + 32] for start in range(0, N, 32)]
+""",
+        """
+vectors = [model.encode(batch) for batch in batches]
+check = np.abs(np.vstack(vectors)).sum(dtype=float)
+""",
+        "",
+        WORKFLOW,
+    ),
+    "sentiment": Cell(
+        "DistilBERT classifies {} texts one by one",
+        70,
+        _REVIEWS
+        + """
+from transformers import pipeline
+name = "distilbert/distilbert-base-uncased-finetuned-sst-2-english"
+classifier = pipeline("sentiment-analysis", model=name, device="cpu")
+def label(text):
+    return classifier(text)[0]["label"]
+""",
+        """
+labels = [label(text) for text in reviews]
+check = labels.count("POSITIVE")
 """,
         "",
         WORKFLOW,
