@@ -259,7 +259,7 @@ def _with_saved_tables(new: Sequence[Output], saved: Sequence[Output]) -> list[O
     earlier = iter([output["data"] for output in saved if output["output_type"] == "display_data"])
     outputs = []
     for output in new:
-        data = next(earlier, {}) if output["output_type"] == "display_data" else {}
+        data: dict[str, Any] = next(earlier, {}) if output["output_type"] == "display_data" else {}
         is_cut = " columns]" in data.get("text/plain", "") + output.get("data", {}).get("text/plain", "")
         is_same = is_cut and is_same_table(output["data"].get("text/html", ""), data.get("text/html", ""))
         outputs.append(changed(output, data=data) if is_same else output)
