@@ -95,6 +95,7 @@ class Effects:
         writes_file: Whether it writes a file other than through a program or a connection.
         writing: Its own calls that may write a file, a database or to a service, or run a program.
         checks: Whether it shows that it may raise an exception or exit, also in functions.
+        checking: Its own calls that do so.
         own_databases: For each database that it opens, whether each item of its loops has one with that name.
         outside: Its own calls and attributes that use one of these places, or a file.
         settings: The full names of the settings that it changes.
@@ -130,6 +131,7 @@ class Effects:
     writes_file: bool = False
     writing: set[ast.Call] = field(default_factory=set)
     checks: bool = False
+    checking: set[ast.Call] = field(default_factory=set)
     own_databases: dict[str, bool] = field(default_factory=dict)
     outside: set[ast.AST] = field(default_factory=set)
     settings: set[str] = field(default_factory=set)
@@ -349,7 +351,7 @@ class Reader:
                 self.carries = Reason(Cause.FUNCTION_ASSIGNS, node.names[0])
             case ast.Assert() | ast.Raise():
                 self._act(Act.ASSERTS)
-                self._effects.checks |= node not in self._handled
+                self._check(node not in self._handled)
                 self._children(node)
             case _:
                 is_choice = isinstance(node, ast.If | ast.Match)
@@ -549,6 +551,11 @@ class Reader:
         if not self._calls:
             self._effects.own_acts.add(act)
 
+    def _check(self, may_raise: bool) -> None:
+        self._effects.checks |= may_raise
+        if may_raise and self._own_call is not None:
+            self._effects.checking.add(self._own_call)
+
     def _access(self, accesses: Iterable[Access]) -> None:
         for access in [each._replace(is_optional=True) for each in accesses] if self._choices else accesses:
             self._effects.accesses.add(access)
@@ -565,7 +572,7 @@ class Reader:
         effects, self._effects = self._effects, Effects()
         self._own_method(owner, name, args, keywords)
         self._effects, found = effects, self._effects
-        effects.checks |= found.checks
+        self._check(found.checks)
         self._access([*found.accesses, *accesses_of_item(owner, name)])
 
     # --- definitions ---
@@ -842,9 +849,7 @@ class Reader:
         passed = given.union(each for each in wrapped if not each.code)
         returned |= self._call_back(wrapped, [], keywords | {_ANY: passed})
         origin = min((each.origin for each in function if each.origin), default="")
-        self._effects.checks |= (
-            bool(conventions.checks(origin.rpartition(".")[2] or name)) and node not in self._handled
-        )
+        self._check(bool(conventions.checks(origin.rpartition(".")[2] or name)) and node not in self._handled)
         if not (owner or function or name == "display"):
             self._effects.is_opaque = True
             return new()  # Only the cluster knows this function.
@@ -1153,9 +1158,9 @@ class Reader:
             self._change(given, is_hidden=True)
         self._effects.is_opaque = True
         self._access(accesses_of_code(code.compiled))
-        self._effects.checks |= any(each.opname == "RAISE_VARARGS" for each in dis.get_instructions(code.compiled))
+        self._check(any(each.opname == "RAISE_VARARGS" for each in dis.get_instructions(code.compiled)))
         for name in code.compiled.co_names:
-            self._effects.checks |= bool(conventions.checks(name))
+            self._check(bool(conventions.checks(name)))
             self._effects.writes_file |= bool(catalog.writes_file(name))
             for act, matches in ACTS_BY_NAME.items():
                 if matches(name):

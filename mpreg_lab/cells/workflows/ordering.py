@@ -100,12 +100,28 @@ def _follow_checks(flow: Flow) -> None:
     earlier = _Earlier()
     footprint = cache(Footprint)
     for each in flow.steps:
+        each.is_block |= _writes_beside_check(each)
         if checks and _writes(footprint(each)):
             others = [other for other in checks if not _are_peers(footprint(other), footprint(each))]
             _wait_for_checks(each, others, earlier, flow)
         earlier.add(each)
         if each.effects.checks or _is_bare_check(each):
             checks.append(each)
+
+
+def _writes_beside_check(statement: Statement) -> bool:
+    """Whether a line is like `a, b = check(), publish()`. Calls that each check and write are peers."""
+    effects = statement.effects
+    if not (effects.checking and effects.writing and _is_side_by_side(statement)):
+        return False
+    has_check = False
+    for item in statement.node.value.elts:  # type: ignore[attr-defined]  # It assigns a tuple or a list.
+        calls = set(ast.walk(item))
+        writes = not calls.isdisjoint(effects.writing)
+        if writes and has_check:
+            return True
+        has_check |= not writes and not calls.isdisjoint(effects.checking)
+    return False
 
 
 def _writes(user: Footprint) -> bool:

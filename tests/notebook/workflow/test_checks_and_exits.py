@@ -129,6 +129,26 @@ def test_nothing_is_written_below_a_check_that_fails(notebook, check, flags):
     assert "out" not in seen.files
 
 
+@pytest.mark.parametrize("flags", ["", "--assign"])
+@pytest.mark.parametrize("line", ["a, b = checked(old), publish(old)", "a, n, b = [stop(1), load(), insert(old)]"])
+def test_nothing_is_written_beside_a_check_that_fails(notebook, line, flags):
+    notebook.begin(SETUP)
+
+    seen = notebook.run(f"%%mpreg_workflow {flags}\n{line}")
+
+    assert isinstance(seen.error, ValueError | SystemExit)
+    assert "out" not in seen.files
+
+
+@pytest.mark.parametrize(
+    "values", ["publish(old), checked(old)", "total(old), export(old, 'a')", "export(old, 'a'), export(old, 'b')"]
+)
+def test_other_calls_in_one_line_stay_separate_steps(notebook, values):
+    notebook.begin(SETUP)
+
+    assert [step.name for step in workflow_of(notebook, f"a, b = {values}").steps] == ["a", "b"]
+
+
 WRITES = [
     "insert(old)",
     "Path('out').write_text('')",
@@ -304,6 +324,15 @@ def test_an_error_above_an_exit_fails_the_cell(notebook):
     seen = notebook.run("%%mpreg_workflow\nok = checked(old)\nsys.exit(0)")
 
     assert isinstance(seen.error, Exception)
+
+
+def test_an_exit_names_a_variable_whose_result_cannot_be_loaded(notebook):
+    notebook.begin(SETUP + "class Odd:\n    def __reduce__(self):\n        return int, ('x',)")
+
+    seen = notebook.run("%%mpreg_workflow --assign\nrows = Odd()\nstop(later(0))\nrows = load()")
+
+    assert isinstance(seen.error, SystemExit)
+    assert ("rows" in seen.variables) != ("Not assigned: rows" in seen.printed)  # Threads need not load it.
 
 
 def test_an_exit_whose_code_cannot_be_sent_is_a_failure(notebook):
