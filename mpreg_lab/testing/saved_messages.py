@@ -18,6 +18,7 @@ Output = Mapping[str, Any]
 
 _PLACE = r"lines? \d[^\n]*?"
 SEED_WARNING = r"RuntimeWarning: .*(?:because a seed ends with its work|seeds the global generator of polars on each)"
+IN_NOTEBOOK = rf"{_PLACE}, so the (?:cell runs in the notebook up to line \d|notebook runs lines? \d.* itself)"
 _STOPPED = r"The cluster '.*' was stopped(?: and replaced|: no variable holds it any more)\."
 _OF_ASSIGNMENT = (
     r"Not assigned: \w+(?:, \w+)*(?:,? and [\w ]+)?\. .*\b(?:[Ll]ines?|run|step)\b",
@@ -32,7 +33,7 @@ NOTES = (
     r"`for .*` has run .* one after another, because ",
     r"line \d+: the notebook has made the calls inside the arguments",
     r"line \d+: the items .*, so they are one step",
-    rf"{_PLACE}, so the cell runs in the notebook up to line \d",
+    IN_NOTEBOOK,
     rf"{_PLACE}the loop runs in order, (?:because|without) ",
     # A warning about the call of a step. Earlier releases placed it in this package, and so showed it less often.
     rf"(?:{OWN_PLACE}|<workflow>:[^:\n]+): .*\n(?:\S.*\n)*?  ",

@@ -15,7 +15,7 @@ from typing import Any
 from mpreg_lab.client.runs.nbval_hints import HINTS
 
 from .plain_cells import has_own_output
-from .saved_messages import SEED_WARNING, Output, changed, without_late_notes, without_messages
+from .saved_messages import IN_NOTEBOOK, SEED_WARNING, Output, changed, without_late_notes, without_messages
 from .saved_prints import is_same_in_view, is_same_table, prints_progress, with_cut_tables, with_overwritten_lines
 from .saved_views import (
     ADDED,
@@ -96,12 +96,15 @@ class CellComparison:
             has_detached = any("--detach" in source for source in self.sources)
             new, saved = (without_late_notes(each, has_detached=has_detached) for each in (new, saved))
             return self.compare(new, saved, *args, **kwargs)
+        has_lines_in_notebook = any(re.search(IN_NOTEBOOK, output.get("text", "")) for output in (*new, *saved))
         new, saved = without_messages(new, saved, _sanitized)
         new, new_views = self._split(new)
         saved, saved_views = self._split(saved)
+        if has_lines_in_notebook and not (new_views and saved_views):
+            new_views = saved_views = []  # The release decides whether any line is left for a run.
         has_raised = any(output["output_type"] == "error" for output in new)
         for (output, view), (_, earlier) in zip(new_views, saved_views, strict=False):
-            self._reduce(view, earlier, _hints_of(output), has_raised=has_raised)
+            self._reduce(view, earlier, _hints_of(output), has_raised=has_raised, is_divided=has_lines_in_notebook)
             _match_errors(view, earlier)
             _match_tables(view, earlier)
         if any(_INTERNAL_NAME.search(output.get("evalue", "")) for output in saved):
@@ -173,7 +176,9 @@ class CellComparison:
                 return True
         return view is not None and view.headline.startswith("joblib, ")
 
-    def _reduce(self, new: SavedView, saved: SavedView, hints: Mapping[str, Any] | None, *, has_raised: bool) -> None:
+    def _reduce(
+        self, new: SavedView, saved: SavedView, hints: Mapping[str, Any] | None, *, has_raised: bool, is_divided: bool
+    ) -> None:
         """Remove from two views of a run what may differ although the cell computes the same."""
         if _IN_PROGRESS.search(new.headline):  # nbval does not see the update at the end of a detached run.
             vars(saved).update(vars(new))
@@ -182,7 +187,7 @@ class CellComparison:
             new.printed = saved.printed = []  # Which step has this warning depends on where the steps have run.
         if hints is None:  # The run is not that of a cell.
             return
-        is_divided = is_divided_differently(new, saved)
+        is_divided = is_divided or is_divided_differently(new, saved)
         leave_out_stages(new, saved, set(hints["lines"]), self.sources)
         match_errors_of_stages(new, saved, has_raised=has_raised, has_failed=hints.get("has_failed", False))
         # The rows say what the counts do, unless the table is cut.

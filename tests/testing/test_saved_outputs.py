@@ -15,6 +15,7 @@ from mpreg_lab.testing.saved_views import Row, SavedView, is_divided_differently
         ("lines 5, 7 have used the global generator, so they do not follow the seed as in plain Python. Give", True),
         ("line 5: 3 words", False),
         ("line 2 changes a setting, so the cell runs in the notebook up to line 2", True),
+        ("line 2 uses 'engine', which cannot be sent to a node, so the notebook runs lines 2, 6 itself", True),
         ("The cluster 'main' was stopped and replaced. If you had registered functions", True),
         ("The cluster 'main' has 12 points", False),
     ],

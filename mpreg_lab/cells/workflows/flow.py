@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from functools import cached_property, partial
 from inspect import iscoroutinefunction
 from types import FunctionType, MethodType
-from typing import Any
+from typing import Any, NamedTuple
 
 from mpreg_lab.cells.reading.effects import Effects, Reader
 from mpreg_lab.cells.reading.library_calls import Act
@@ -136,6 +136,17 @@ class Statement:
         return any(self.inputs.get(name.id) for name in free_names(part))
 
 
+class Need(NamedTuple):
+    """Why a statement runs in the notebook.
+
+    Attributes:
+        takes_lines_above: Whether it may need the very objects that these have made, and no copies.
+    """
+
+    reason: str
+    takes_lines_above: bool
+
+
 @dataclass
 class Rules:
     """How to read a cell.
@@ -149,6 +160,8 @@ class Rules:
         on_nodes: The positions of definitions that cannot run in the notebook.
         here: How many statements from the top must run in the notebook.
         reason: Why the last of these must.
+        needs: Why statements among these must, by their lines. All passes add to it.
+        refused: The lines that would be among these if no line had options. Their steps cannot be sent.
         stated: The options `after` of the cell.
     """
 
@@ -162,6 +175,8 @@ class Rules:
     reason: str = ""
     stated: Sequence[Stated] = ()
     may_be_cached: bool = True
+    needs: dict[int, Need] = field(default_factory=dict)
+    refused: set[int] = field(default_factory=set)
 
 
 def flow_of(written: Sequence[Written], namespace: Mapping[str, object], rules: Rules) -> Flow:
@@ -231,6 +246,11 @@ class Flow:
             return False
         function = look_up(ast.unparse(call.func), self._namespace)
         return type(function) in (FunctionType, MethodType, partial) and iscoroutinefunction(function)
+
+    def changes(self, statement: Statement, name: str) -> bool:
+        """Whether a statement or its functions may change the value that a variable has in the notebook."""
+        changes = statement.effects.changes | statement.effects.hidden
+        return not changes.isdisjoint(reach(self._existing.value(self._namespace[name])))
 
     def _add(self, statement: Statement) -> None:
         effects = statement.effects
@@ -381,11 +401,11 @@ class Flow:
         if statement.effects.settings and not statement.written.options:
             self._run_here(statement, "changes a setting")
         if is_free and Act.NEEDS_FRONTEND in statement.effects.own_acts:
-            self._run_here(statement, "needs the notebook itself")
+            self._run_here(statement, "needs the notebook itself", is_alone=True)
         if self.rules.assigns and isinstance(statement.node, ast.Assign) and not statement.written.options:
             for name in filter(str.isidentifier, statement.effects.assigns):
                 if has(self._reader.variable(name), Trait.LOCAL) and self._is_for_later_cells(name, statement):
-                    self._run_here(statement, f"makes {name!r}, which a node cannot send back")
+                    self._run_here(statement, f"makes {name!r}, which a node cannot send back", is_alone=True)
         for name, version in statement.inputs.items():
             objects = [each for each in reach(self._before(name)) if each.traits]
             if version is not None and has(objects, Trait.FIGURE):
@@ -394,8 +414,12 @@ class Flow:
             if has(objects, Trait.LOCAL) or may_be_generator:
                 if version is not None:
                     self._join(statement, version.maker)
-                elif is_free or (has(self._before(name), Trait.FIGURE) and Act.PLOTS in statement.effects.acts):
-                    self._run_here(statement, f"uses {name!r}, which cannot be sent to a node")
+                elif (
+                    is_free
+                    or self._is_made_by_need(name)
+                    or (has(self._before(name), Trait.FIGURE) and Act.PLOTS in statement.effects.acts)
+                ):
+                    self._run_here(statement, f"uses {name!r}, which cannot be sent to a node", is_alone=True)
         if Act.PLOTS in statement.effects.acts and Act.OPENS_FIGURE not in statement.effects.acts:
             plots = [each for each in (*self.here, *self.steps) if Act.PLOTS in each.effects.acts]
             if plots and Act.CLOSES_FIGURE not in plots[-1].effects.acts:
@@ -403,6 +427,10 @@ class Flow:
                     self._run_here(statement, f"belongs to line {plots[-1].node.lineno}")
                 elif plots[-1].is_here:
                     self._join(statement, plots[-1])
+
+    def _is_made_by_need(self, name: str) -> bool:
+        """Whether a variable comes from a line that needs the notebook, as in `connection = engine.connect()`."""
+        return name in self.made_here and self.made_here[name].position < self.rules.here
 
     def _check_values(self, statement: Statement) -> None:
         """Run a statement in the notebook if pickle refuses one of its variables, although its class is not known."""
@@ -422,7 +450,9 @@ class Flow:
         for name in sorted(names - self._values.keys()):
             if name in self._namespace and unsendable(self._namespace[name], name in arguments):
                 if self._can_run_here(statement):
-                    self._run_here(statement, f"uses {name!r}, which cannot be sent to a node")
+                    self._run_here(statement, f"uses {name!r}, which cannot be sent to a node", is_alone=True)
+                elif not _calls_method_of(statement, name):  # Nodes on threads can share the object of a method.
+                    self.rules.refused.add(statement.node.lineno)
                 return
 
     def _holder_of_function(self, statement: Statement, unsendable: Callable[[object, bool], bool]) -> str:
@@ -510,7 +540,11 @@ class Flow:
                 return not uses or not any(".close()" in ast.unparse(node) for node in later)
         return uses <= {name, f"print({name})", f"type({name})"}
 
-    def _run_here(self, statement: Statement, reason: str) -> None:
+    def _run_here(self, statement: Statement, reason: str, *, is_alone: bool = False) -> None:
+        """Run a statement and those above it in the notebook. If it is alone, `dividing.py` may find steps there."""
+        line = statement.node.lineno
+        if line not in self.rules.needs or not is_alone:
+            self.rules.needs[line] = Need(f"line {line} {reason}", takes_lines_above=not is_alone)
         if statement.position >= self.rules.here:
             self.rules.here = statement.position + 1
             if not reason.startswith("belongs"):
@@ -777,7 +811,8 @@ class Flow:
                 self._join(statement, maker)
             elif self.rules.assigns:
                 if not all(name in self.made_here and name not in self.latest for name in stale):
-                    self._run_here(statement, f"uses {min(holders)!r}, whose code reads the variable {stale[0]!r}")
+                    reason = f"uses {min(holders)!r}, whose code reads the variable {stale[0]!r}"
+                    self._run_here(statement, reason, is_alone=True)
             else:
                 self.doubts.append(
                     f"line {statement.node.lineno}: the code of {min(holders)!r} reads {stale[0]!r} from the "
@@ -856,6 +891,11 @@ def _only_stores(statement: Statement) -> bool:
         return True
     methods = [getattr(each.func, "attr", "") for each in ast.walk(node) if isinstance(each, ast.Call)]
     return all(map(conventions.changes_container, methods))
+
+
+def _calls_method_of(statement: Statement, name: str) -> bool:
+    calls = [each for each in ast.walk(statement.node) if isinstance(each, ast.Call)]
+    return any(getattr(root_of(call.func), "id", "") == name for call in calls)
 
 
 def _is_data(each: Object) -> bool:

@@ -12,7 +12,7 @@ import difflib
 import operator
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cached_property, partial
 from itertools import chain, islice
 from types import CodeType, MappingProxyType
@@ -26,7 +26,7 @@ from mpreg_lab.errors import InvalidStepError, NotationError
 from mpreg_lab.support.deprecation import moved
 from mpreg_lab.types import ATOMS, FunctionName, StepName
 from mpreg_lab.values.copies.reducers import is_generator_class
-from mpreg_lab.values.packing.blame import CannotTravelError, check_serialisable
+from mpreg_lab.values.packing.blame import is_serialisable
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.model import (
     EACH,
@@ -77,6 +77,9 @@ Prepare = Callable[[Line, Callable[[], dict[str, Any]]], Mapping[str, object]]
 """May change a line just before it is evaluated, and returns further names for its code.
 
 It receives a function that returns the variables of the line, with references in place of results."""
+
+Around = Callable[[ast.stmt], AbstractContextManager[object]]
+"""Returns the context in which the notebook runs a statement that needs it, or a statement above such a one."""
 
 
 class Script(msgspec.Struct, frozen=True):
@@ -139,6 +142,7 @@ class Draft:
         scope: dict[str, Any] | None = None,
         is_dry: bool = False,
         prepare: Prepare | None = None,
+        around: Around = nullcontext,
     ) -> Script:
         """Return the workflow. Evaluates each expression once, in the order of the lines.
 
@@ -151,13 +155,14 @@ class Draft:
             scope: Where imports, definitions and constants run. None: in a copy of the notebook's variables.
             is_dry: Whether to refuse a cell that would do its work in the notebook.
             prepare: For `mpreg_lab.stages`.
+            around: See `Around`.
 
         Raises:
             NotationError: If an expression raises an exception, or its value is invalid.
         """
         defaults = {"retries": retries, "backoff_s": backoff_s} if retries else {}
         evaluation = _Evaluation(self._source, self._cell, evaluate, defaults, prepare)
-        evaluation.run_first(scope, is_dry=is_dry)
+        evaluation.run_first(scope, around, is_dry=is_dry)
         evaluation.add_all(self._order)
         return evaluation.script()
 
@@ -236,6 +241,7 @@ def parse(
     may_be_cached: bool = True,
     is_placed: Callable[[str], bool] | None = None,
     needs_notebook: Callable[[str], bool] | None = None,
+    ignores_options: bool = False,
 ) -> Draft:
     """Parse the text of a cell without evaluating it.
 
@@ -246,6 +252,7 @@ def parse(
         unsendable: See `Rules`. Lines that use such a value run in the notebook.
         stays: Why all statements must run in the notebook. Empty: they need not.
         defers_annotations, has_stages, may_be_cached, is_placed, needs_notebook: See `Source`.
+        ignores_options: Whether to find out what needs the notebook if no line has options. Do not build the result.
         seeded: See `Source`. None: no magic has observed them, so the history in `namespace` is the hint.
 
     Raises:
@@ -259,7 +266,15 @@ def parse(
         seeded = seeded_in(history, namespace)
     source.seeded = seeded or ()
     try:
-        cell = translate(source, namespace, assigns=assigns, earlier=earlier, unsendable=unsendable, stays=stays)
+        cell = translate(
+            source,
+            namespace,
+            assigns=assigns,
+            earlier=earlier,
+            unsendable=unsendable,
+            stays=stays,
+            ignores_options=ignores_options,
+        )
         return Draft(source, cell)
     except SyntaxError as exc:
         raise source.syntax_error(exc) from exc
@@ -365,11 +380,7 @@ def _must_stay(value: object) -> bool:
         return False
     if issubclass(kind, Iterator) or is_generator_class(kind):
         return True
-    try:
-        check_serialisable(value)
-    except CannotTravelError:
-        return True
-    return False
+    return not is_serialisable(value)
 
 
 def _part(text: str, reference: Callable[[], object], function: Callable[..., object], /, *args: Any) -> object:
@@ -432,7 +443,7 @@ class _Evaluation:
         self._names: set[str] = set(lines)
         self._made = {name: _LineSteps(line) for name, line in lines.items()}
 
-    def run_first(self, scope: dict[str, Any] | None, *, is_dry: bool) -> None:
+    def run_first(self, scope: dict[str, Any] | None, around: Around, *, is_dry: bool) -> None:
         """Run the statements that belong in the notebook. See `Draft.build`."""
         flow = self._cell.flow
         if flow is None:
@@ -457,7 +468,8 @@ class _Evaluation:
             self._outcome.started = {name: scope.get(name, Missing()) for name in started}
             self._outcome.started_at = {name: flow.made_here[name].node.lineno for name in started}
         for statement, code in self._cell.first:
-            with self._blaming(statement.node):
+            context = around(statement.node) if statement.position < flow.rules.here else nullcontext()
+            with self._blaming(statement.node), context:
                 exec(code, scope)  # noqa: S102  # statements that the caller wrote
         self._outcome.last = scope.pop(VALUE, self._outcome.last)
         self._values = {name: scope[name] for name in flow.made_here if name in scope}

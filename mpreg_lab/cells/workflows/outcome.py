@@ -42,6 +42,7 @@ class Outcome:
         has_value: Whether the last statement is an expression without a semicolon.
         last: Its value, with references in place of results.
         generators: The states in which steps leave the global random generators.
+        left_on_nodes: The variables that `variables` has found to have values which cannot be sent.
         doubts: The warnings that the evaluation of its arguments has issued.
     """
 
@@ -62,6 +63,7 @@ class Outcome:
     last: Any = None
     generators: Ref | None = None
     doubts: list[str] = field(default_factory=list)
+    left_on_nodes: frozenset[str] = frozenset()
 
     def variables(self, result_of: ResultOf, link: Linker | None = None) -> tuple[dict[str, Any], list[str], list[str]]:
         """Return the final values, the deleted names, and messages about values that have stayed on a node.
@@ -82,6 +84,7 @@ class Outcome:
             if type(value) is not Missing:
                 values[name] = value
             elif value.kind:
+                self.left_on_nodes |= {name}
                 messages.append(
                     f"line {self.names[name]}: {name!r} is not assigned: a {value.kind} cannot be sent from its node"
                 )

@@ -107,6 +107,7 @@ def translate(
     earlier: Collection[str],
     unsendable: Callable[[object, bool], bool] | None = None,
     stays: str = "",
+    ignores_options: bool = False,
 ) -> Cell:
     """Return the lines of a text. See `parse` for the arguments.
 
@@ -117,6 +118,8 @@ def translate(
         SyntaxError: If it is not valid Python.
     """
     written = statements_of(source, namespace)
+    if ignores_options:
+        written = [dataclasses.replace(each, options=[], inner_options={}) for each in written]
     stated = [each.after for each in written if each.after]
     if stated and in_order(written, namespace) is None:
         refuse_circles(source, [each.node for each in written], stated)

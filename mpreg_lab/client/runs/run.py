@@ -761,6 +761,9 @@ class Run(SavedRun):
 
     def _new_rerun(self, from_failed: bool, from_step: str | None, from_outdated: bool, timeout: float | None) -> Rerun:
         """Check the arguments of `rerun`, and prepare it."""
+        others = self.record.other_lines
+        if others and from_step not in others.own.lines and any(from_step in part.lines for part in others.parts):
+            raise WorkflowError(f"{from_step!r} is no step of this run: its cell has run that line. Run the cell again")
         if not self.done:
             raise RunNotFinishedError(
                 "the run is still in progress. Wait for it with run.wait() or cancel it with run.cancel() first",

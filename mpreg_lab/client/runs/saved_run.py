@@ -35,6 +35,7 @@ from mpreg_lab.view.summaries.tables import (
     results_of_steps,
     sweep_frame,
 )
+from mpreg_lab.view.summaries.whole_cell import with_other_lines
 from mpreg_lab.workflow.model import Group, ParameterValue
 from mpreg_lab.workflow.parameters import step_with
 from mpreg_lab.workflow.plan import did_you_mean
@@ -247,7 +248,7 @@ class SavedRun:
             return IterationsRecord(self.record.loop).frame()
         record = with_skipped_calls(self.record)
         if fan_out is None:
-            return sweep_frame(record, results_of_steps(self.record, self.shown_results()))
+            return sweep_frame(with_other_lines(record), results_of_steps(self.record, self.shown_results()))
         if (staged := self._with_stage(fan_out)) is not None:
             return staged.frame(fan_out)
         if (parameters := self._joined_items(fan_out)) is not None:
@@ -481,7 +482,7 @@ class SavedRun:
         """
         from mpreg_lab.view.reports.files import secrets_in, to_json
 
-        record = self._still if self.record.loop is None else self._drawn
+        record = with_other_lines(self._still) if self.record.loop is None else self._drawn
         results = self.shown_results()
         if names := secrets_in(record, results):
             warnings.warn(

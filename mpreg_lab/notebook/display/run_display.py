@@ -192,6 +192,11 @@ class RunDisplay:
             self._alerted = facts
             known["guard"].draw(known["view"].show_alerts, record)
 
+    def redraw(self) -> None:
+        """Show the record of a run that has ended again, because other lines of its cell have run."""
+        self.wait(LAST_LOOK_S)
+        self.guard.draw(lambda: self._show(self.view.update, self._run.record, _final_results(self._run)))
+
     def switch_to(self, run: Run) -> None:
         """Show another run, if the one in the view has ended."""
         if run is not self._run and self.wait(0):
@@ -374,6 +379,17 @@ def show_alerts() -> None:
     """Update the headers of all views. Warnings can follow the end of a run, and a cell can outdate others."""
     for live in (*_displayed, *graph_views):
         live.show_alerts()
+
+
+def displays_of(run: Run | None) -> list[RunDisplay]:
+    """Return the live views of a run that the current cell has displayed."""
+    return [live for live in tuple(_displayed) if run is not None and live.is_in_cell(run)]
+
+
+def redraw(run: Run) -> None:
+    """See `RunDisplay.redraw`."""
+    for live in displays_of(run):
+        live.redraw()
 
 
 def _settle(names: dict[str, Any]) -> None:
@@ -823,6 +839,7 @@ def _take_place_of(first: Run, run: Run, names: dict[str, Any], out: str | None)
     from mpreg_lab.notebook.lineage.cell_names import cell_names
 
     run.plain, run.is_folded, run.cell_has_output = first.plain, first.is_folded, True
+    run.record.other_lines = first.record.other_lines
     with_output.add(run)
     cell_names(names).switch(first, run)
     if out:

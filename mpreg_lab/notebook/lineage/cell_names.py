@@ -60,6 +60,8 @@ class BuiltCell:
         resumes: Whether its magic is waiting, and can run the lines whose values cannot leave their nodes.
         rest: These lines and those that are left, if its run has failed in that way.
         reported: The names that it has called unassigned. A rerun by a button would repeat that under another cell.
+        own_variables: What it assigns instead of the notebook's, if it is a part of a cell without `--assign`.
+        left_out: The lines below its steps that the notebook runs, such as "lines 5, 6". A rerun does not have them.
     """
 
     outcome: Outcome
@@ -72,6 +74,8 @@ class BuiltCell:
     withheld: set[str] = field(default_factory=set)
     resumes: bool = False
     rest: Rest | None = None
+    own_variables: dict[str, Any] | None = None
+    left_out: str = ""
 
     def clearings(self) -> int | None:
         """Return how often its history was cleared. None: it has none, or no longer."""
@@ -141,8 +145,14 @@ class CellNames:
         self.lineage.follow(cell.execution, run, cell.outcome)
         self._add(cell, run)
 
+    def add_values(self, cell: BuiltCell, run: Run | None) -> None:
+        """Note that lines have run in the notebook, given the run of the other lines of their cell."""
+        self.lineage.follow(cell.execution, run, cell.outcome)
+        self._add(cell, None)
+
     def _add(self, cell: BuiltCell, run: Run | None) -> None:
-        ids = {name: id(self._variables.get(name)) for name in cell.outcome.names}
+        variables = self._variables if cell.own_variables is None else cell.own_variables
+        ids = {name: id(variables.get(name)) for name in cell.outcome.names}
         self._running.append(_Source(cell, run, ids, cell.clearings()))
         if run is not None:
             self._cells[run] = cell
@@ -154,6 +164,8 @@ class CellNames:
         """Note that a run has started again. Has no effect unless it is that of a cell."""
         if first in self._cells:
             self._cells[first].rest = None
+            if lines := self._cells[first].left_out:
+                terminal.warn(f"A rerun does not repeat {lines}, which only the notebook can run. Run the cell again")
             self.lineage.follow_rerun(first, rerun, self._cells[first].outcome)
             self._add(self._cells[first], rerun)
 
@@ -200,7 +212,7 @@ class CellNames:
             for notice in source.run._take_notices():
                 terminal.highlight(notice.text)
             if source.cell.assigns or outcome.generators is not None:
-                observed = observed_in(source.run, outcome, self._variables)
+                observed = observed_in(source.run, outcome, source.cell.own_variables or self._variables)
         if observed is not None and outcome.generators is not None:
             for findings in observed.findings.get(outcome.generators.step, ()):
                 note_seeds([name for name, kind in findings.others if kind == "seed"])
@@ -211,6 +223,9 @@ class CellNames:
                     note_seeds([name])
         for name in outcome.names:
             self._unassigned.pop(name, None)
+        if source.cell.own_variables is not None:
+            CellNames(source.cell.own_variables)._assign(source, observed)
+            return
         if source.cell.assigns:
             self._assign(source, observed)
             execution = self._execution_of(source)

@@ -13,11 +13,12 @@ from mpreg_lab.cells.workflows.resuming import Rest, rest_of
 from mpreg_lab.cells.workflows.uses import Use, Uses
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import UnserialisableResultError
+from mpreg_lab.libraries import catalog
 from mpreg_lab.support.remarks import WORTH_ADVICE_S, may_advise
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.inspection.libraries import module_of
-from mpreg_lab.values.packing.blame import CannotTravelError, check_serialisable, is_plain
+from mpreg_lab.values.packing.blame import is_plain, is_serialisable
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.record import StepRecord, StepStatus
 from mpreg_lab.workflow.steps.names import line_of
@@ -30,13 +31,12 @@ _UNSENDABLE = UnserialisableResultError.__name__
 
 def cannot_be_sent(value: object) -> bool:
     """Whether pickle refuses a variable of the notebook. Functions and the objects of this package have other ways."""
-    if module_of(type(value)).startswith("mpreg_lab.") or is_plain(value) or not only_references(value).unknown:
+    module = module_of(type(value))
+    if module.startswith("mpreg_lab.") or is_plain(value):
         return False
-    try:
-        check_serialisable(value)
-    except CannotTravelError:
-        return True
-    return False
+    # A fingerprint passes over locks and caches, and an engine that has not connected yet has nothing else.
+    is_suspect = catalog.of_database(f"{module}.{type(value).__name__}") or only_references(value).unknown
+    return bool(is_suspect) and not is_serialisable(value)
 
 
 def rest_after(run: Run, uses: Uses) -> Rest | None:

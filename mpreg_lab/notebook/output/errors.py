@@ -14,6 +14,7 @@ from mpreg_lab.client.runs.run import Run
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import (
     EmptyWorkflowError,
+    FunctionError,
     MpregError,
     NotationError,
     RoutingError,
@@ -22,6 +23,7 @@ from mpreg_lab.errors import (
     RunFailedError,
     RunTimeoutError,
     UnknownNodeError,
+    UnserialisableArgumentError,
 )
 from mpreg_lab.notebook.earlier_runs import words_for
 from mpreg_lab.notebook.kernel.shell import notebook_shell
@@ -40,6 +42,11 @@ from .step_output import line_of
 
 _RED, _BOLD, _END = "\x1b[31m", "\x1b[1m", "\x1b[0m"
 _SHOWN = 5
+_PER_NODE = """\
+If it is an engine, a client or a connection, let each node create its own, and call connect() in the step's function:
+    @mpreg_lab.per_node  # for sqlite3: per_thread
+    def connect():
+        return ..."""
 
 
 def displayed_as(error: BaseException, lines: Sequence[str]) -> BaseException:
@@ -79,15 +86,15 @@ def error_lines(
     if isinstance(error, EmptyWorkflowError):
         return [_title(error, "the cell has no steps. Write at least one, such as: hello = echo('hi')")]
     if isinstance(error, NotationError):
-        return [_title(error, "the workflow is invalid"), "", *format_error(error).split("\n")]
+        return [_title(error, "the workflow is invalid"), "", *format_error(error).split("\n"), *_per_node(error)]
     if run is not None and run.record.failed:
-        return _failed(run, cell, lines, variable)
+        return [*_failed(run, cell, lines, variable), *_per_node(error)]
     if isinstance(error, KeyboardInterrupt):
         return [_title(error, "the run was cancelled"), *map(plain, notes_of(error)), *_kept(run)]
     if isinstance(error, (RunCancelledError, RunTimeoutError)):
         return [_title(error, plain(str(error))), *map(plain, notes_of(error)), *_kept(run)]
     step = getattr(error, "step", None) if isinstance(error, MpregError) else None
-    return [_title(error, plain(str(error))), *_mark(cell, lines, step or ""), *_elsewhere(error)]
+    return [_title(error, plain(str(error))), *_mark(cell, lines, step or ""), *_elsewhere(error), *_per_node(error)]
 
 
 def earlier_error_lines(rest: Run, run: Run) -> list[str]:
@@ -183,6 +190,12 @@ def _elsewhere(error: BaseException) -> list[str]:
         return []
     running = f"Several clusters are running: {', '.join(names)}"
     return [f"{running}. Select one with -c. The default is the newest. Example: -c {names[0]}"]
+
+
+def _per_node(error: BaseException) -> list[str]:
+    """Show how a step gets a value that cannot be sent. nbval compares the message of an error, and not these lines."""
+    is_refusal = isinstance(error, UnserialisableArgumentError | FunctionError | NotationError)
+    return ["", _PER_NODE] if is_refusal and "cannot be sent to" in str(error) else []
 
 
 def _title(error: BaseException, message: str) -> str:

@@ -380,7 +380,14 @@ class RunView(View):
 
     def _answer(self, what: str, row: int) -> dict[str, Any]:
         step = StepRecord(self._record.table, row)
+        is_other_line = self._whole.other_lines is not None and step.name not in self._whole.steps
         match what:
+            case "released" if is_other_line:
+                return {"is_released": False}
+            case "result" if is_other_line and not step.name.isidentifier():
+                return {"error": "This line has no result of its own. Its variables are in the tab Results."}
+            case "compute" | "stack" | "rerun" | "debug" if is_other_line:
+                return {"error": "This line is no step of the run. To repeat it, run the cell again."}
             case "result" if self._fetch is not None:
                 return {"result": msgspec.to_builtins(self._fetch(step.name))}
             case "released" if self._is_released is not None:
@@ -497,6 +504,8 @@ class RunView(View):
             self.detail = self._sendable(found)
 
     def _step_at(self, row: int) -> Step | None:
+        if self._whole.other_lines is not None and self._record.table.names[row] not in self._whole.steps:
+            return None
         if self._step_of_run is not None:
             return self._step_of_run(self._row_in_run(row))
         workflow = self._workflow()

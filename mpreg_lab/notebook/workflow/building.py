@@ -72,6 +72,8 @@ def build(read: ReadCell) -> BuiltWorkflow:
         script = evaluator.script()
     evaluation_s = runtime.monotonic() - begun_s
 
+    if read.flow is not None and read.flow.rules.here:
+        cell.parts.add_values(script.outcome.values)
     split, workflow = _with_stages(read, script)
     cluster = _choose_cluster(read, workflow, script.outcome)
     built = BuiltWorkflow(read, workflow, cluster, script.outcome, evaluator.items, evaluation_s)
@@ -99,7 +101,7 @@ class _Evaluator:
         read, cell, options = self._read, self._read.cell, self._read.cell.options
         cell.lines = dict(read.draft.names)
         assigns = options.assign and not options.is_dry
-        if assigns:
+        if assigns and not cell.has_own_variables:
             # Functions of the cell get the global variables of the notebook, so what they use must be there too.
             cell.variables.update(read.earlier)
             taken = {name: source for name, source in read.origins.items() if name in read.earlier}
@@ -113,6 +115,7 @@ class _Evaluator:
                 scope=cell.variables if assigns else None,
                 is_dry=options.is_dry,
                 prepare=partial(read.splitter.prepare, keep=options.keep, waits=waits, is_dry=options.is_dry),
+                around=cell.parts.running,
             )
         except NotationError as error:
             if assigns and (skipped := read.draft.results_before(error.line)):

@@ -1,7 +1,7 @@
 """Runs a cell of `%%mpreg_workflow` in six phases: options, read, build, submit, show, assign.
 
 `WorkflowOptions`, `read_cell` and `build` give a workflow and its cluster, and submit nothing. Another magic can use
-them alone.
+them alone. If a line below the steps needs the notebook, `divided_cell.py` takes the parts through these phases.
 """
 
 from __future__ import annotations
@@ -18,24 +18,38 @@ from mpreg_lab.notebook import settings
 from mpreg_lab.notebook.clusters import AnyCluster
 from mpreg_lab.notebook.display.run_display import WorkflowPreview, watch
 from mpreg_lab.notebook.lineage.cell_names import cell_names
+from mpreg_lab.notebook.output import outlets
 from mpreg_lab.notebook.output.cell_stages import LoopFailures
 from mpreg_lab.notebook.run_without_steps import RunWithoutSteps
 from mpreg_lab.workflow.record import RunRecord, RunStatus
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
 from .building import BuiltWorkflow, build, say_what_ran_here, uses_cache
+from .divided_cell import read_or_divide
 from .options import WorkflowOptions, can_use_threads
-from .reading import WorkflowCell, read_cell
+from .reading import ReadCell, WorkflowCell, say_doubts
 from .submitting import Submission, outdated_inputs, record_cell, submit
 
 
 def run_cell(cell: WorkflowCell) -> object:
     """Run a cell whose options have been read, and return its value."""
     with cell.without_traceback():
-        read = read_cell(cell)
-        if read is None:
-            _keep_without_steps(cell, Outcome())
-            return None
+        read = read_or_divide(cell)
+    if read is None:
+        _keep_without_steps(cell, Outcome())
+        return None
+    if isinstance(read, ReadCell):
+        say_doubts(read)
+        return _run_read(read)
+    value = read.run(_run_read)
+    if cell.parts.run is None:
+        _keep_without_steps(cell, read.outcome)
+    return value
+
+
+def _run_read(read: ReadCell) -> object:
+    cell = read.cell
+    with cell.without_traceback():
         built = build(read)
         if cell.options.is_dry:
             return _examine(built)
@@ -45,6 +59,8 @@ def run_cell(cell: WorkflowCell) -> object:
     with ExitStack() as until_shown:
         submission = submit(built, built.cluster, until_shown)
         value = show(submission)
+    # After a failure in a loop, another run can have taken the place of the first.
+    cell.parts.run = submission.noted.execution.cell.run() or submission.run
     _advise_on_speed(submission, built.cluster)
     return assign(submission, value)
 
@@ -69,16 +85,35 @@ def assign(submission: Submission, value: object) -> object:
     `CellNames.update` takes the results as soon as a run ends, because failed runs, detached runs and reruns assign
     too. What is left are the lines from the first whose value could not leave its node.
     """
-    options, noted = submission.built.read.cell.options, submission.noted
+    cell, noted = submission.built.read.cell, submission.noted
+    options, parts = cell.options, cell.parts
     if (rest := noted.rest) is None:
+        parts.unassigned |= noted.outcome.left_on_nodes | noted.reported
         return value
+
+    def run_part(options: WorkflowOptions, text: str, stays: str = "") -> object:
+        part = cell.part(options, text[1:], stays)
+        part.continues = noted
+        return run_cell(part)
+
+    parts.repeat(rest.in_notebook)
+    parts.repeat(rest.on_nodes)
+    parts.add_values({name: cell.variables[name] for name in rest.versions if name in cell.variables})
+    first_run = parts.run
     reason = f"line {rest.line} must run once more, because its value cannot be sent from the node"
-    in_notebook = WorkflowOptions(options.notebook, cluster=options.cluster, assign=True)
-    value = run_cell(WorkflowCell(in_notebook, rest.in_notebook[1:], reason, noted))
+    last = run_part(WorkflowOptions(options.notebook, cluster=options.cluster, assign=True), rest.in_notebook, reason)
     if rest.on_nodes.strip():
-        ending = "" if rest.has_last else "\npass"
-        value = run_cell(WorkflowCell(options, rest.on_nodes[1:] + ending, continues=noted))
-    return value if rest.has_last else noted.outcome.value(submission.run.__getitem__)
+        last = run_part(options, rest.on_nodes + ("" if rest.has_last else "\npass"))
+    if not rest.has_last:
+        last = noted.outcome.value(submission.run.__getitem__)
+    elif parts.run is not first_run:
+        last = None  # That run has shown it.
+    parts.show()
+    if value is None:  # The cell shows no runs.
+        return last
+    if last is not None:
+        outlets.show(last)
+    return parts.run
 
 
 def _advise_on_speed(submission: Submission, cluster: AnyCluster) -> None:
@@ -117,7 +152,7 @@ def _end_without_steps(built: BuiltWorkflow) -> object:
     cell, outcome = built.read.cell, built.outcome
     empty = outcome.end_without_steps()
     cell.variables.update(empty if cell.options.assign else {})
-    cell_names(cell.variables).add(record_cell(built), None)
+    cell_names(cell.variables).add_values(record_cell(built), cell.parts.run)
     cell_names(cell.variables).update()
     _keep_without_steps(cell, outcome)
     return outcome.last if outcome.has_value else None

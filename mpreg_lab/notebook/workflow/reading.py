@@ -12,6 +12,7 @@ from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime, terminal
+from mpreg_lab.cells.workflows.flow import Flow
 from mpreg_lab.cells.workflows.notation import Draft, parse
 from mpreg_lab.cells.workflows.rewriting import import_ahead
 from mpreg_lab.cells.workflows.shared_tables import SharedTable
@@ -36,6 +37,7 @@ from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.steps.attributes import look_up
 
 from .options import WorkflowOptions
+from .parts import CellParts
 
 _FUTURE = re.compile(r"^\s*from __future__ import .*\bannotations\b", re.MULTILINE)
 _CACHE_OPTION = re.compile(r"\bcache\s*\(|\|\s*cache\b")
@@ -47,24 +49,42 @@ class WorkflowCell:
     Args:
         text: The cell without its first line.
         stays: Why its statements must all run in the notebook. Empty: they need not.
-        continues: The cell whose remaining lines it has. None: it is a whole cell.
+
+    Attributes:
+        ignores_options: See `parse`.
+        continues: The cell of which it is a part. None: it is a whole cell.
     """
 
-    def __init__(
-        self, options: WorkflowOptions, text: str, stays: str = "", continues: BuiltCell | None = None
-    ) -> None:
+    def __init__(self, options: WorkflowOptions, text: str, stays: str = "") -> None:
         self.options = options
         self.variables = options.notebook.names
         # Replace the line of the magic by an empty line, so that errors contain the line numbers of the cell.
         self.text = "\n" + text
         self.stays = stays
-        self.continues = continues
+        self.ignores_options = False
+        self.continues: BuiltCell | None = None
         self.began_at = runtime.time()
         self.lines: Mapping[StepName, int] = {}
         """The line of each step that is known so far."""
-        self.doubts = [] if continues is None else continues.doubts
+        self.doubts: list[str] = []
         self.outdated: list[str] = []
-        """For these two, see `BuiltCell`."""
+        self.left_out = ""
+        """For these three, see `BuiltCell`."""
+        self.parts = CellParts(self.text, self.variables)
+
+    @property
+    def has_own_variables(self) -> bool:
+        """Whether it is a part of a cell without `--assign`, which assigns a copy of the notebook's variables."""
+        return self.variables is not self.options.notebook.names
+
+    def part(self, options: WorkflowOptions, text: str, stays: str = "") -> WorkflowCell:
+        """Return some of its lines as a cell, with the same variables."""
+        part = WorkflowCell(options, text, stays)
+        part.variables = self.variables
+        part.doubts = self.doubts
+        part.left_out = self.left_out
+        part.parts = self.parts
+        return part
 
     def watching_placed_calls(self, draft: Draft) -> AbstractContextManager[None]:
         """Warn of the placed functions that the notebook calls in this context."""
@@ -94,9 +114,22 @@ class ReadCell(NamedTuple):
     """Where the names come from that it uses from other cells."""
     used: UsedResults
 
+    @property
+    def flow(self) -> Flow | None:
+        """See `Cell.flow`."""
+        return self.draft.translation()[1].flow
+
 
 def read_cell(cell: WorkflowCell) -> ReadCell | None:
     """Translate a cell, and show the doubts about its text. Return None if it has no statements."""
+    read = read_quietly(cell)
+    if read is not None:
+        say_doubts(read)
+    return read
+
+
+def read_quietly(cell: WorkflowCell) -> ReadCell | None:
+    """Translate a cell. Return None if it has no statements."""
     options, variables = cell.options, cell.variables
     import_ahead(cell.text, variables)
     mentioned = names_of_cell(cell.text, variables)
@@ -105,19 +138,36 @@ def read_cell(cell: WorkflowCell) -> ReadCell | None:
     remote = RemoteNames(lambda: None if needs_values else running_cluster(options.notebook, options.cluster))
     earlier = cell_names(variables).values_for(mentioned, used, remote)
     origins = cell_names(variables).origins(mentioned.read, earlier)
+    if cell.has_own_variables:
+        # A cluster would look for `sales` of `sales.describe()` among the variables of the notebook.
+        of_notebook = options.notebook.names
+        own = [name for name in mentioned.read & variables.keys() if of_notebook.get(name, cell) is not variables[name]]
+        earlier |= {name: variables[name] for name in own}
     # The splitter asks for it during the build, in which a line of the cell can start another cluster.
     cluster = cache(options.running_cluster)
     draft, splitter = remote.parse(partial(_translate, cell, earlier, cluster), earlier)
     if draft.is_empty:
         return None
-    for doubt in splitter.doubts:
-        if isinstance(doubt, SharedTable) and options.jobs == 1:
+    return ReadCell(cell, draft, splitter, cluster(), mentioned, earlier, origins, used)
+
+
+def with_all_lines_here(read: ReadCell, reason: str) -> ReadCell:
+    """Return a cell again, translated as if all its statements needed the notebook."""
+    cell = read.cell.part(read.cell.options, read.cell.text[1:], reason)
+    cell.ignores_options = True
+    draft, splitter = _translate(cell, read.earlier, lambda: read.cluster)
+    return read._replace(draft=draft, splitter=splitter)
+
+
+def say_doubts(read: ReadCell) -> None:
+    """Show the doubts about the text of a cell."""
+    for doubt in read.splitter.doubts:
+        if isinstance(doubt, SharedTable) and read.cell.options.jobs == 1:
             continue
         if not isinstance(doubt, Advice | Note):
             terminal.warn(doubt)
         elif isinstance(doubt, Note) or may_advise():
             terminal.say(doubt)
-    return ReadCell(cell, draft, splitter, cluster(), mentioned, earlier, origins, used)
 
 
 def _translate(
@@ -141,6 +191,7 @@ def _translate(
         earlier=earlier.keys(),
         unsendable=partial(_is_unsendable, cell.options),
         stays=cell.stays,
+        ignores_options=cell.ignores_options,
         defers_annotations=_defers_annotations(cell.variables, cell.text),
         seeded=seeded_generators(namespace),
         has_stages=True,

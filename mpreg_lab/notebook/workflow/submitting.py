@@ -17,7 +17,7 @@ from mpreg_lab.client.runs.run import Run
 from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.program import program
 from mpreg_lab.notebook.clusters import AnyCluster, client_of
-from mpreg_lab.notebook.display.run_display import RunDisplay, WorkflowPreview, shown_if_slow
+from mpreg_lab.notebook.display.run_display import RunDisplay, WorkflowPreview, displays_of, shown_if_slow
 from mpreg_lab.notebook.earlier_runs import item_of, variable_of
 from mpreg_lab.notebook.kernel import current_cell
 from mpreg_lab.notebook.lineage.cell_names import BuiltCell, cell_names
@@ -61,8 +61,10 @@ def submit(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) ->
 
     workflow = _watched(built, cluster, until_shown)
     run = None
+    earlier_views = displays_of(cell.parts.run)
+    notebook = options.notebook._replace(silent=True) if earlier_views else options.notebook
     try:
-        with cell.without_traceback(), shown_if_slow(options.notebook, preview, options.out) as shown:
+        with cell.without_traceback(), shown_if_slow(notebook, preview, options.out) as shown:
             clock = CellClock(cell.began_at)
             run = cluster.submit(workflow, timeout=options.timeout)
             clock.note_submitted(built.read.mentioned.read, cell.variables)
@@ -70,12 +72,13 @@ def submit(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) ->
         mark_outdated(run, outdated)
         run_with_stage = None if built.skipped_stages is None else built.skipped_stages.run_with
         run.note_cell(built.outcome.values, run_with_stage, _builder_without_stages(built))
+        cell.parts.add_run(run, built.outcome, cell.lines)
         cell_names(cell.variables).add(noted, run)
     except KeyboardInterrupt:
         if run is not None:
             run.cancel()
         raise
-    return Submission(built, run, noted, shown, clock)
+    return Submission(built, run, noted, shown or earlier_views, clock)
 
 
 def _watched(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) -> Workflow:
@@ -133,7 +136,10 @@ def record_cell(built: BuiltWorkflow) -> BuiltCell:
     execution = _begin_execution(built) if cell.continues is None else cell.continues.execution
     history = None if built.cluster is None else weakref.ref(built.cluster.runs)
     out_of_order = (read.mentioned.assigned & read.mentioned.read) - read.earlier.keys()
-    return BuiltCell(built.outcome, cell.options.assign, history, out_of_order, execution, cell.doubts, cell.outdated)
+    noted = BuiltCell(built.outcome, cell.options.assign, history, out_of_order, execution, cell.doubts, cell.outdated)
+    noted.own_variables = cell.variables if cell.has_own_variables else None
+    noted.left_out = cell.left_out
+    return noted
 
 
 def _begin_execution(built: BuiltWorkflow) -> Execution:

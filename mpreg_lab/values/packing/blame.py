@@ -12,6 +12,7 @@ from types import FunctionType, MappingProxyType, MethodType
 from typing import Any
 
 from mpreg_lab.errors import MpregError
+from mpreg_lab.libraries import catalog
 from mpreg_lab.values.comparing.parts import variables_of
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.copies.reducers import CarefulPickler
@@ -63,11 +64,16 @@ def check_serialisable(value: Any, name: str = "value") -> None:
     Raises:
         CannotTravelError: If a part of it cannot be pickled. The message names the part and its location.
     """
-    if isinstance(value, BaseException):
-        return
-    # Together, because their class may have to be pickled too.
-    if (items := list(_not_plain(value))) and why_not(items) is not None:
+    if not is_serialisable(value):
         raise blame(value, name)
+
+
+def is_serialisable(value: Any) -> bool:
+    """Like `check_serialisable`, with one attempt. Finding the part that fails takes an attempt for each part."""
+    if isinstance(value, BaseException):
+        return True
+    # Together, because their class may have to be pickled too.
+    return not (items := list(_not_plain(value))) or why_not(items) is None
 
 
 def is_plain(value: Any) -> bool:
@@ -178,7 +184,7 @@ def _culprit(value: Any) -> tuple[Any, tuple[str, ...]]:
         part, steps = found = todo.popleft()
         if is_shell(type(part)):
             return found
-        children = () if _refuses(part) or module_of(type(part)) == "asyncio.locks" else _children(part)
+        children = () if _refuses(part) or _is_named_as_whole(type(part)) else _children(part)
         failing = ((step, child) for step, child in children if id(child) in seen or why_not(child) is not None)
         if not (branches := list(islice(failing, _MOST_BRANCHES))):
             return found
@@ -188,6 +194,12 @@ def _culprit(value: Any) -> tuple[Any, tuple[str, ...]]:
         in_circle = in_circle or (None if new else found)
         todo += [(child, (*steps, step)) for step, child in new]
     return in_circle or found
+
+
+def _is_named_as_whole(kind: type) -> bool:
+    """The parts of an engine mean nothing to the user, and each attempt to pickle one takes a tenth of a second."""
+    module = module_of(kind)
+    return module == "asyncio.locks" or bool(catalog.of_database(f"{module}.{kind.__name__}"))
 
 
 def _is_too_deep(error: BaseException | None) -> bool:

@@ -21,6 +21,7 @@ from mpreg_lab.workflow.warning_places import with_warnings_at
 
 from .iterations import IterationsRecord
 from .skipped_calls import with_skipped_calls
+from .whole_cell import with_other_lines
 
 _MOST_NEEDS = 50
 """A helper with more inputs passes on one of each fan-out. Between two fan-outs, all of them would be too many."""
@@ -72,10 +73,10 @@ def by_lines(record: RunRecord) -> RunRecord:
         iterations = IterationsRecord(record.loop, record.now_s + record.began_at - record.loop.began_at)
         iterations.notices = record.notices
         return iterations
-    cell = record.cell
-    if cell is None or isinstance(record, LinesRecord | IterationsRecord):
+    if record.cell is None or isinstance(record, LinesRecord | IterationsRecord):
         return record
-    still = with_skipped_calls(record).copy()
+    still = with_other_lines(with_skipped_calls(record).copy())
+    cell = still.cell or record.cell
     table = still.table
     _reword(table, cell)
     lines = _lines_of(table, cell)

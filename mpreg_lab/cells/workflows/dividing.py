@@ -1,0 +1,182 @@
+"""Finds the lines of a cell that can be steps although a line below them needs the notebook.
+
+    sales = pd.read_sql(query, engine)    # in the notebook, before the run
+    report = summarize(sales)             # a step
+    report.to_sql("report", engine)       # in the notebook, after the run
+
+A cell has one run, so its steps are one *stretch* of consecutive statements. These are translated as a cell of their
+own when the lines above them have run, because only their values tell which lines need the notebook too.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Collection, Mapping, Sequence
+from functools import cache
+from itertools import groupby, pairwise
+from types import FunctionType, ModuleType
+
+from mpreg_lab.cells.reading.library_calls import Act
+from mpreg_lab.cells.reading.objects import Trait
+from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.values.packing.blame import is_plain, is_serialisable
+
+from .brief_code import is_brief
+from .flow import Flow, Statement
+
+_STAYS_ON_NODE = frozenset((Trait.LOCAL, Trait.ITERATOR, Trait.ADVANCED, Trait.FIGURE, Trait.WIDGET))
+_OF_PROCESS = frozenset((Act.PLOTS, Act.RUNS_ALONE))
+"""The current figure and the clock are those of one process."""
+_Definition = ast.Import | ast.ImportFrom | ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
+
+
+def is_in_order(flow: Flow) -> bool:
+    """Whether no statement of a cell runs before one above it, as it does in `b = f(a)` above `a = g()`."""
+    lines = [each.node.lineno for each in sorted((*flow.here, *flow.steps), key=lambda each: each.position)]
+    return lines == sorted(lines)
+
+
+def has_work(node: ast.stmt) -> bool:
+    """Whether a statement is more than an import, a definition or a constant."""
+    return not isinstance(node, _Definition) and any(True for _ in free_names(node))
+
+
+def may_divide(flow: Flow, namespace: Mapping[str, object], *, is_refused: bool) -> bool:
+    """Whether a cell has lines in the notebook, and its steps below them could run there too.
+
+    Args:
+        is_refused: Whether the cell cannot run otherwise. If it can, these steps must take little time.
+    """
+    rules = flow.rules
+    if not rules.here or rules.stated or not is_in_order(flow):
+        return False
+    if is_refused:
+        return not any(flow.calls_async(each) or flow.calls_registered(each) for each in flow.steps)
+    if any(each.written.options or each.written.inner_options for each in (*flow.here, *flow.steps)):
+        return False
+    return is_brief([each.node for each in flow.steps], namespace)
+
+
+class Division:
+    """Chooses the stretch of a cell for which `may_divide` holds.
+
+    Args:
+        flow: That of the cell.
+        statements: Its statements as they are written, from a flow that has them all in the notebook.
+        with_options: The lines that must be steps.
+
+    Attributes:
+        reasons: Why statements need the notebook, by their lines.
+    """
+
+    def __init__(
+        self, flow: Flow, statements: Sequence[Statement], namespace: Mapping[str, object], with_options: set[int]
+    ) -> None:
+        self._statements = statements
+        self._with_options = with_options
+        self.reasons: dict[int, str] = {}
+        self._in_notebook: set[int] = set()
+        self._slow = {each for each in statements if has_work(each.node) and not is_brief([each.node], namespace)}
+        for above, below in pairwise(statements):
+            if above.node.end_lineno == below.node.lineno:  # The text is divided between its lines.
+                self._in_notebook |= {above.node.lineno, below.node.lineno}
+        self._take_needs(flow)
+
+    def stretch(self, first_line: int = 0) -> Sequence[Statement]:
+        """Return the statements from a line on with the most work between two that need the notebook. May be empty."""
+        left = [each for each in self._statements if each.node.lineno >= first_line]
+        runs = groupby(left, lambda each: each.node.lineno in self._in_notebook)
+        stretches = [list(statements) for needs_notebook, statements in runs if not needs_notebook]
+
+        def work(stretch: Sequence[Statement]) -> tuple[int, int]:
+            return len(self._slow.intersection(stretch)), sum(has_work(each.node) for each in stretch)
+
+        stretches = [each for each in stretches if self._with_options <= {one.node.lineno for one in each}]
+        best = max(reversed(stretches), key=work, default=[])
+        return best if any(work(best)) or self._with_options else []
+
+    def reject(self, stretch: Sequence[Statement]) -> None:
+        """Keep all statements of a stretch in the notebook."""
+        self._in_notebook.update(each.node.lineno for each in stretch)
+
+    def accepts(self, stretch: Sequence[Statement], flow: Flow, values: Mapping[str, object]) -> bool:
+        """Return whether the steps of a stretch do what the notebook would. If not, `stretch` chooses another one.
+
+        Args:
+            flow: That of the stretch as a cell of its own.
+            values: The variables after the lines above it.
+        """
+        if flow.rules.here:
+            known = len(self._in_notebook)
+            self._take_needs(flow)
+            if len(self._in_notebook) == known:
+                self.reject(stretch)
+            return False
+        if (flow.doubts and not self._with_options) or not flow.steps or not is_in_order(flow):
+            self.reject(stretch)
+            return False
+        others = [each for each in self._statements if each not in stretch]
+        shared_acts = _OF_PROCESS & {act for each in others for act in each.effects.acts}
+        attached, used_below = self._attached(stretch[0]), self.used_below(stretch)
+
+        @cache
+        def can_send(name: str) -> bool:
+            # Nodes on threads would share such a value, but a connection may belong to the notebook's thread.
+            return isinstance(values[name], ModuleType) or is_serialisable(values[name])
+
+        kept = set()
+        for step in [each for each in flow.steps if each.node.lineno not in self._with_options]:
+            of_notebook = {name for name in (*step.inputs, *step.late) if not step.inputs.get(name)} & values.keys()
+            leaves_behind = any(
+                not _STAYS_ON_NODE.isdisjoint(each.traits)
+                for name in used_below & step.outputs.keys()
+                for each in step.reached[name]
+            )
+            if (
+                leaves_behind
+                or flow.calls_async(step)
+                or not shared_acts.isdisjoint(step.effects.acts)
+                or any(_has_identity(values[name]) for name in of_notebook & attached)
+                or not all(map(can_send, of_notebook))
+                or _changes_original(step, flow, of_notebook, values)
+            ):
+                kept.add(step.node.lineno)
+        if kept and not kept & {each.node.lineno for each in stretch}:
+            self.reject(stretch)
+        self._in_notebook |= kept
+        return not kept
+
+    def used_below(self, stretch: Sequence[Statement]) -> set[str]:
+        """Return the variables that the lines below a stretch, or their functions, name."""
+        below = self._statements[stretch[-1].position + 1 :]
+        return {name for each in below for name in (*each.effects.reads, *each.late)}
+
+    def _take_needs(self, flow: Flow) -> None:
+        last = flow.here[flow.rules.here - 1].node.lineno
+        self._in_notebook.add(last)
+        for line, need in flow.rules.needs.items():
+            if line <= last:
+                self.reasons.setdefault(line, need.reason)
+                self._in_notebook.update(range(line + 1) if need.takes_lines_above else [line])
+
+    def _attached(self, first: Statement) -> set[str]:
+        """Return the variables that may come from a value which cannot be sent, as the rows of an ORM do."""
+        names: set[str] = set()
+        for each in self._statements[: first.position]:
+            if each.node.lineno in self.reasons or not names.isdisjoint(each.effects.reads):
+                names.update(each.effects.assigns)
+        return names
+
+
+def _has_identity(value: object) -> bool:
+    """Whether a copy of a value may behave differently, because it is neither data nor code."""
+    return not isinstance(value, FunctionType | ModuleType | type) and not is_plain(value)
+
+
+def _changes_original(step: Statement, flow: Flow, names: Collection[str], values: Mapping[str, object]) -> bool:
+    """Whether a step changes a variable of the notebook, and assigning a changed copy would not do."""
+    if step.effects.unmentioned or any(flow.changes(step, name) for name in names if name not in step.changed):
+        return True
+    # A session may refer to the original. Nothing but variables refers to a model that is being fitted.
+    changed = [values[name] for name in names if name in step.changed]
+    return any(_has_identity(value) and not hasattr(type(value), "fit") for value in changed)

@@ -1,0 +1,235 @@
+"""A line that needs the notebook takes only itself there, and one run shows all lines of its cell."""
+
+import os
+
+import pytest
+from IPython.utils.capture import capture_output
+
+from mpreg_lab import Run
+from mpreg_lab.cluster.local import running_clusters
+from mpreg_lab.errors import MagicError, NotationError, WorkflowError
+from mpreg_lab.notebook.output.cell_findings import cannot_be_sent
+from mpreg_lab.view.summaries.cell_lines import by_lines
+from tests.notebook.magics import test_magics
+from tests.notebook.magics.test_magics import run
+
+shell = test_magics.shell
+
+NOTEBOOK = """
+import operator, os, random, sqlite3, threading, time, types
+import numpy as np, pandas as pd
+class Store:
+    def __init__(self):
+        self.db, self.lock, self.saved, self.options = db, threading.Lock(), [], {"mode": "r"}
+    def load(self):
+        return [3, 1, 2]
+    def save(self, value):
+        self.saved.append(value)
+        return len(self.saved)
+db = sqlite3.connect(":memory:")
+store, calls, factor = Store(), [], 1
+def version(_): return db.execute("pragma user_version").fetchone()[0]
+def square(n): return n * n
+def scaled(rows): return [factor * n for n in rows]
+def noted(n):
+    calls.append(n)
+    return n
+def place(_): return os.getpid()
+"""
+
+
+@pytest.fixture
+def notebook(request, shell):
+    run(shell, f"%mpreg start {getattr(request, 'param', '2')}\n{NOTEBOOK}")
+    yield shell
+    run(shell, "db.close()")
+    shell.reset(new_session=False)  # Its namespace stays the main module of later tests.
+
+
+def execute(shell, text, flags="--assign"):
+    with capture_output() as shown:
+        result = shell.run_cell(f"%%mpreg_workflow -o run {flags}\n{text}", store_history=True)
+    result.raise_error()
+    return shown
+
+
+def lines_of(shell):
+    """Return the first line of each box of the graph, in the notebook and on nodes."""
+    record = by_lines(shell.user_ns["run"].record)
+    found = {True: set(), False: set()}
+    for name, step in record.steps.items():
+        found[step.node == "notebook"].add(int(record.cell.of(name).place.split()[1].strip(",").split("–")[0]))  # noqa: RUF001
+    return sorted(found[True]), sorted(found[False])
+
+
+CELLS = [
+    ("rows = store.load()\nsquares = [square(n) for n in rows]\nstore.save(squares)", [3]),
+    ("squares = [square(n) for n in range(3)]\nstore.save(squares)\nprint('saved')", [2]),
+    ("out = []\nfor n in range(3):\n    out.append(square(n))\nstore.save((out, n))", [3]),
+    ("rows = store.load()\nrows.sort()\ntop = square(rows[-1])\nrows.append(top)\nstore.save(rows)", [3, 4, 5]),
+    ("a = sorted([square(2)])\nb = a\nstore.save(a is b)", [2, 3]),
+    ("factor = len(store.load())\nrows = scaled([1, 2])\nstore.save(rows)", [3]),
+    ("def twice(n):\n    return 2 * n\nrows = store.load()\nn = twice(rows[0])\nstore.save(twice(n))", [5]),
+    ("random.seed(len(store.load()))\nx = square(random.random())\nstore.save((x, random.random()))", None),
+    (
+        "(n,) = db.execute('select 4').fetchone()\nm = square(n)\nstore.save(db.execute('select ?', [m]).fetchall())",
+        [3],
+    ),
+    ("x = square(2)\nstore.save(x)\ny = square(x)\nz = square(y)\nstore.save(z)", [4, 5]),
+    ("x = square(2); store.save(x)\ny = square(x)\nstore.save(y)", [3]),
+    # These lines go with the one that needs the notebook.
+    ("x = square(3)\nitems = (n + x for n in range(3))\nstore.save(list(items))", [2]),
+    ("x = square(3)\nys = [noted(n) for n in range(x)]\nstore.save(list(calls))", [2]),
+    ("x = square(3)\ny = version(x)\nstore.save(y)", [2]),
+    ("options = store.options\noptions['mode'] = str(square(2))\nstore.save(dict(store.options))", []),
+    ("lock = operator.attrgetter('lock')(store)\nfree = not lock.locked()\nx = square(2)\nstore.save((free, x))", [4]),
+    ("x = square(2)\nup = np.frompyfunc(abs, 1, 1)\ny = square(up(x))\nstore.save(y)", [2]),
+]
+
+
+@pytest.mark.parametrize("flags", ["--assign", ""])
+@pytest.mark.parametrize(("text", "on_nodes"), CELLS)
+def test_a_cell_does_what_python_does_and_its_other_lines_are_steps(notebook, text, on_nodes, flags):
+    plain = {}
+    with capture_output() as expected:
+        exec(f"{NOTEBOOK}\n{text}\ndb.close()", plain)
+    before = {*notebook.user_ns}
+
+    shown = execute(notebook, text, flags)
+
+    names = notebook.user_ns
+    assert names["store"].saved == plain["store"].saved
+    assert expected.stdout in shown.stdout
+    assert on_nodes is None or lines_of(notebook)[1] == on_nodes
+    assert by_lines(names["run"].record).status == "done"
+    new = {name for name in names.keys() - before - {"run"} if not name.startswith("_")}
+    assert new == (plain.keys() - before - {"__builtins__"} if flags else set())
+
+
+@pytest.mark.parametrize("notebook", ["2 --processes"], indirect=True)
+def test_one_run_has_all_lines_with_their_arrows_times_and_values(notebook):
+    run(notebook, "rows = 'of the notebook'")
+
+    shown = execute(notebook, "rows = store.load()\nn = rows.count(1)\npid = place(n)\nk = store.save(pid)\nk + 1", "")
+
+    ran = notebook.user_ns["run"]
+    steps = by_lines(ran.record).steps
+    assert "so the notebook runs lines 2, 5, 6 itself" in shown.stdout
+    assert "2" in [*shown.stdout.splitlines(), *(each.data["text/plain"] for each in shown.outputs)]
+    assert {name: step.plan.needs for name, step in steps.items() if name != "k"} == {
+        "rows": (),
+        "n": ("rows",),
+        "pid": ("n",),
+        "k + 1": ("k",),
+    }
+    assert "pid" in steps["k"].plan.needs
+    assert 0 <= steps["rows"].started_s <= steps["rows"].ended_s <= steps["pid"].ended_s <= steps["k"].started_s
+    assert (ran["rows"], ran["n"], ran["k"]) == ([3, 1, 2], 1, 1)
+    assert ran["pid"] != os.getpid()
+    assert ran.frame().node.eq("notebook").tolist() == [True, False, False, True, True]
+    assert list(Run.from_json(ran.to_json()).record.steps) == list(steps)
+    assert "store.save(pid)" in ran.to_html()
+    assert run(notebook, "rows") == "of the notebook"
+    with pytest.raises(WorkflowError, match="Run the cell again"):
+        ran.rerun(from_step="k")
+    execute(notebook, "later = square(k + n)", "")
+    assert run(notebook, "run['later']") == 4
+
+
+def test_lines_above_the_steps_are_in_the_graph(notebook):
+    execute(notebook, "import math\nrows = store.load()\nx = square(rows[0]) | retries(1)")
+
+    assert lines_of(notebook) == ([3], [4])
+
+
+@pytest.mark.parametrize("flags", ["--assign", ""])
+@pytest.mark.parametrize("notebook", ["a b=gpu"], indirect=True)
+def test_a_placed_step_can_stand_between_lines_that_need_the_notebook(notebook, flags):
+    text = "rows = pd.read_sql('select 3 as n', db)\nreport = square(rows) @ 'gpu'\nreport.to_sql('report', db)"
+
+    execute(notebook, text, flags)
+
+    assert run(notebook, "run.frame().node.tolist()") == ["notebook", "b", "notebook"]
+    assert run(notebook, "db.execute('select n from report').fetchall()") == [(9,)]
+
+
+def test_options_on_both_sides_of_a_line_that_needs_the_notebook_are_refused_before_anything_runs(notebook):
+    with pytest.raises(NotationError, match="has options"):
+        execute(notebook, "store.save(0)\nx = square(2) | retries(1)\nstore.save(x)\ny = square(x) | retries(1)")
+
+    assert run(notebook, "store.saved") == []
+
+
+def test_a_failed_step_keeps_the_lines_below_it_from_running_and_a_rerun_says_so(notebook):
+    with pytest.raises(TypeError):
+        execute(notebook, "rows = store.load()\nx = square(rows)\nstore.save(x)")
+
+    assert run(notebook, "store.saved, rows") == ([], [3, 1, 2])
+    assert run(notebook, "run.frame().status.tolist()") == ["done", "failed", "skipped"]
+    with capture_output() as shown:
+        notebook.run_cell("def square(n): return 0\n%mpreg rerun run")
+    assert "not repeat line 4" in shown.stdout + str([each.data for each in shown.outputs])
+
+
+def test_an_error_below_the_steps_is_raised_and_drawn(notebook):
+    with pytest.raises(NotationError, match="ZeroDivisionError") as caught:
+        execute(notebook, "x = square(0)\nstore.save(1 / x)\nstore.save(2)")
+
+    assert caught.value.line == 3
+    assert run(notebook, "x, store.saved, run.frame().status.tolist()") == (0, [], ["done", "failed", "skipped"])
+    assert by_lines(notebook.user_ns["run"].record).status == "failed"
+
+
+@pytest.mark.parametrize("notebook", ["1 --processes"], indirect=True)
+def test_the_notebook_does_not_go_on_with_the_old_value_of_a_variable_that_stayed_on_its_node(notebook):
+    run(notebook, "up = abs")
+
+    with pytest.raises(MagicError, match="not run line 4, because 'up'"):
+        execute(notebook, "if square(2):\n    up = vars(threading)['Lock']()\nstore.save(up)")
+
+    assert run(notebook, "store.saved") == []
+
+
+def test_after_a_value_could_not_be_sent_the_last_run_has_all_lines(notebook):
+    text = "a = [square(n) for n in range(3)]\nup = np.frompyfunc(abs, 1, 1)\nc = up(-a[2])\nb = square(c)\nb"
+
+    shown = execute(notebook, text)
+
+    ran = notebook.user_ns["run"]
+    assert lines_of(notebook) == ([3, 4], [2, 5])
+    assert (ran["a"], ran["b"], ran.frame().status.unique().tolist()) == ([0, 1, 4], 16, ["done"])
+    assert "a[2]" in ran.to_dot()
+    assert "square" in ran.to_html()
+    assert shown.stdout.count("Timeline") == 1
+
+
+@pytest.mark.parametrize("flags", ["--detach", "--dry-run"])
+def test_a_cell_that_does_not_wait_for_its_run_is_not_divided(notebook, flags):
+    with capture_output():
+        notebook.run_cell(f"%%mpreg_workflow {flags}\nx = square(2)\nstore.save(x)")
+
+    assert run(notebook, "store.saved") == ([4] if flags == "--detach" else [])
+    assert not running_clusters()[0].runs
+
+
+def test_the_error_of_a_placed_step_that_needs_a_connection_shows_per_node(notebook):
+    with pytest.raises(NotationError) as caught:
+        execute(notebook, "import math\nrows = pd.read_sql('select 1', db) @ 'cpu'")
+
+    assert "@mpreg_lab.per_node" in "\n".join(caught.value._render_traceback_())
+
+
+def test_finding_that_a_value_cannot_be_sent_does_not_search_its_parts():
+    attempts = []
+
+    class Refusing:
+        def __reduce_ex__(self, _):
+            attempts.append(1)
+            raise TypeError
+
+    nested = Refusing()
+    for _ in range(10):
+        nested = [nested]
+
+    assert cannot_be_sent(nested)
+    assert len(attempts) <= 4
