@@ -28,7 +28,7 @@ jobs:
       matrix:
         # Each entry is a job, with these parts of .ci/run.
         parts: >-
-          ${{ fromJSON(format('["workflow demo check light", "gate", "slow", "browser"{0}]',
+          ${{ fromJSON(format('["workflow demo check light", "gate", "slow", "browser", "models"{0}]',
           github.event_name == 'schedule' && ', "crossings", "weekly", "without_dev conda free_threaded", "oldest newest", "windows"' || '')) }}
     steps:
       - uses: actions/checkout@v4

@@ -11,7 +11,7 @@ import pytest
 from tests.support.environments import ROOT
 from tests.support.tiers import CENTRAL, INTEGRATION
 
-EACH_COMMIT = ["workflow", "demo", "check", "light", "gate", "slow", "browser"]
+EACH_COMMIT = ["workflow", "demo", "check", "light", "gate", "slow", "browser", "models"]
 TESTS = """
 import pytest
 def test_plain(): ...
@@ -73,6 +73,15 @@ def test_a_central_file_is_in_the_first_tier_and_does_not_run_twice(arguments, c
     assert re.findall(r"PASSED \S+beside.py::test_(\w+)", done.stdout) == beside.split()
 
 
+@pytest.mark.parametrize(
+    ("arguments", "passed"), [(["--runweekly"], ""), (["tests/models/test_models.py"], "plain slow weekly")]
+)
+def test_the_tests_that_download_models_run_only_by_name(arguments, passed, tmp_path):
+    done = run_pytest(tmp_path, *arguments, further_files=["models/test_models.py"])
+
+    assert re.findall(r"PASSED \S+models.py::test_(\w+)", done.stdout) == passed.split()
+
+
 def test_a_test_of_a_later_tier_names_the_flag(tmp_path):
     done = run_pytest(tmp_path, "-k", "test_cluster")
 
@@ -123,7 +132,7 @@ def run_ci(folder, failing, *arguments):
     readme = "".join(f"<!-- command: {name} -->\n```sh\n{line}\n```\n" for name, line in commands.items())
     (folder / "README.md").write_text(readme)
     tools = ("bin/dpkg", "bin/micromamba", "bin/make", "build/actionlint/bin/actionlint")
-    for name in (*tools, ".venv/bin/pytest", ".venv/bin/python", "build/light/bin/pytest"):
+    for name in (*tools, ".venv/bin/pytest", ".venv/bin/python", ".venv/bin/pip", "build/light/bin/pytest"):
         program = folder / name
         program.parent.mkdir(parents=True, exist_ok=True)
         program.write_text(f'#!/bin/sh\n! echo "{program.name} $*" | grep -qe "{failing}"\n')
@@ -142,7 +151,8 @@ def run_ci(folder, failing, *arguments):
         ("tests.gate", ["gate"]),
         ("--ignore", ["slow"]),
         ("--collect-only", ["light"]),
-        ("pytest", ["light", "slow", "browser"]),
+        ("pytest", ["light", "slow", "browser", "models"]),
+        ("torch==", ["models"]),
     ],
 )
 def test_a_run_goes_on_after_a_failed_part_and_fails_at_the_end(failing, parts, tmp_path):

@@ -5,7 +5,7 @@
     pytest --runweekly    also the tests with the mark `weekly`
 
 A file that is named on the command line runs whole. A named folder of integration tests needs no flag either, except
-for its slow and weekly tests.
+for its slow and weekly tests. No tier has the folder `models`, which needs downloads.
 """
 
 from __future__ import annotations
@@ -75,6 +75,8 @@ def _choose_workers(config: pytest.Config) -> None:
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Do not even import the integration tests, which would take longer than many unit tests."""
     # pytest does not ask about the paths of the command line, or about their parents.
+    if collection_path == config.rootpath / "tests" / "models":
+        return True
     if "slow" not in _marks_left_out(config) or not _is_integration(collection_path, config):
         return None
     if any(collection_path.is_relative_to(path) and _is_in_integration_folder(path, config) for path in _named(config)):
