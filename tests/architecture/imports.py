@@ -201,6 +201,7 @@ SEES_ONLY = {
         "libraries.conventions",  # Patterns of names, which tell the lines that only look at a value.
         "support.remarks",  # How much time advice must save.
         "workflow.record",
+        "workflow.other_lines",
         "workflow.columns",  # These two are the columns of a record, which views of loops read by ranges.
         "workflow.ranges",
         "workflow.loop_log",
