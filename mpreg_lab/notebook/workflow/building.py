@@ -215,7 +215,7 @@ def _choose_cluster(read: ReadCell, workflow: Workflow, outcome: Outcome) -> Any
     if is_done and not options.check and not any(every_step(workflow)):
         return None
     with importing_widgets(options.notebook):
-        cluster = cluster_for(workflow, read.cluster)
+        cluster = cluster_for(workflow, read.cluster, options.jobs)
     for function in sorted(read.draft.undefined and read.draft.undefined & _functions(cluster)):
         options.notebook.say(
             f"{function!r} is a function of the cluster, but statements such as for and if call functions of "

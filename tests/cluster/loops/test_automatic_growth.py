@@ -120,7 +120,7 @@ def run(monkeypatch):
 
 @pytest.mark.slow
 def test_each_entrance_adds_the_nodes_that_it_needs_whatever_the_first_cell_has_asked_for(run):
-    run("%%mpreg_parallel --always --jobs 2\nfound = [threads(n) for n in range(20)]")
+    run("%%mpreg_workflow --assign --jobs 2\nfound = [threads(n) for n in range(20)]")
     assert (len(find_cluster().nodes), run.variables["found"]) == (2, [1] * 20)
 
     run("%%mpreg_workflow --assign\nfound = threads()")
