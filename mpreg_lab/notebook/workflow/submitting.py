@@ -25,7 +25,6 @@ from mpreg_lab.notebook.lineage.changed_inputs import check_cells
 from mpreg_lab.notebook.lineage.executions import Execution, upstream
 from mpreg_lab.notebook.output.cell_stages import without_stages
 from mpreg_lab.stages.review import find_notices
-from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.workflow.cache_notes import CacheNote
@@ -166,8 +165,7 @@ def _begin_execution(built: BuiltWorkflow) -> Execution:
     for used, source in filter(written.__contains__, execution.inputs):
         if (source, source.steps.get(used, used)) not in said and (why := lineage.why_outdated(used, source)):
             by_cause.setdefault(why, []).append(line(written[used, source]))
-    # nbval would fail the notebooks of earlier releases.
-    for why, outdated in () if is_in_nbval() else by_cause.items():
+    for why, outdated in by_cause.items():
         _say_outdated(cell, f"{listed(outdated, 8)} {'are' if len(outdated) > 1 else 'is'} outdated: {why}")
     return execution
 
