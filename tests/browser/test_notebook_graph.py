@@ -82,3 +82,20 @@ def test_the_third_cell_becomes_outdated_and_a_saved_notebook_has_graph_warnings
     lab.cell(8).scroll_into_view_if_needed()
     expect(lab.output(8).locator(chart)).to_be_visible()
     lab.screenshot("parallel-chart-saved", lab.cell(8))
+
+
+def test_a_cell_that_is_inserted_above_outdates_the_users_of_its_name(lab: Lab):
+    cells = ["%load_ext mpreg_lab\n%mpreg start 1\nrows = [1, 9]", "%%mpreg --assign\nsize = len(rows)", "%mpreg graph"]
+    lab.open("inserted.ipynb", notebook_of(cells))
+    assert lab.run_all()
+    graph = lab.output(2).locator(".mpreg-cells")
+    expect(graph.locator(".mpreg-headline")).to_have_text("2 cells: 2 done")
+
+    insert = "cell => void jupyterapp.shell.currentWidget.context.model.sharedModel.insertCell(1, cell)"
+    lab.page.evaluate(insert, {"cell_type": "code", "source": "rows = [row for row in rows if row < 5]"})
+    assert lab.run_cell(1)
+
+    expect(lab.output(3).locator(".mpreg-headline")).to_have_text("3 cells: 2 done, 1 outdated")
+    expect(lab.output(2).locator(".mpreg-header")).to_contain_text("has begun to assign rows")
+    assert lab.run_all()
+    expect(lab.output(3).locator(".mpreg-headline")).to_have_text("3 cells: 3 done")

@@ -77,7 +77,7 @@ class NotebookGraph:
 
             from mpreg_lab.notebook.widgets.notebook_view import NotebookView
 
-        self.view = NotebookView(self._toggle)
+        self.view = NotebookView(self._toggle, self._note_page)
         self._guard.widgets.add(self.view)
         self.box = VBox([self.view])
         self._guard.widgets.add(self.box)
@@ -108,6 +108,10 @@ class NotebookGraph:
         self._pictures = {each: self._pictures.get(each) or graph_html(by_lines(each)) for each in ended}
         text = "Graph of the workflow cells"  # nbval compares it, and later cells would change any count.
         self._saved.show({"text/plain": text, "text/html": notebook_html(record, self._pictures)})
+
+    def _note_page(self, ids: list[str]) -> None:
+        self._lineage.note_page(ids)
+        show_alerts()
 
     def _toggle(self, row: int) -> None:
         with self._lock:

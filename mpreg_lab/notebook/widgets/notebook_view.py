@@ -20,13 +20,15 @@ class NotebookView(RunView):
 
     Args:
         open_cell: Called with the row of the box that was clicked, on the thread that handles widget messages.
+        note_page: Called there with the ids of the notebook's cells, in their order on the page.
     """
 
     opened_cell = traitlets.Int(allow_none=True, default_value=None).tag(sync=True)
     """The row of the cell whose own view is below."""
 
-    def __init__(self, open_cell: Callable[[int], object]) -> None:
+    def __init__(self, open_cell: Callable[[int], object], note_page: Callable[[list[str]], object]) -> None:
         self._open_cell = open_cell
+        self._note_page = note_page
         super().__init__()
         self.actions = ["open"]
 
@@ -42,5 +44,7 @@ class NotebookView(RunView):
             case {"kind": "open", "id": int(number), "step": int(row)}:
                 self._open_cell(row)
                 self.send({"kind": "answer", "id": number})
+            case {"kind": "order", "ids": list(ids)}:
+                self._note_page([each for each in ids if isinstance(each, str)])
             case _:
                 super()._handle(_widget, content, _buffers)

@@ -3,6 +3,7 @@
 // view/drawing/graph.py, `state` and `detail`, see view/reports/state.py), and this draws it. What the user does is sent to Python in
 // custom messages.
 
+import { followCellOrder } from "./cell_order.js";
 import { percent, TimelineTab } from "./chart_tabs.js";
 import { createButton, element, findAgain, redraw, setText, showAlerts, statusMark, withCode } from "./dom.js";
 import { GraphTab, pageWidth } from "./graph_tab.js";
@@ -779,6 +780,7 @@ function initialize({ model }) {
   noteArrival();
   model.on("change:state", noteArrival);
   const stop = keepSavedOutput(model);
+  const stopFollowing = followCellOrder(model);
   // After a reload, the state can be old. A notebook with saved widgets may have no kernel.
   if (decoded(model.get("state") ?? {})?.status === "running") {
     try {
@@ -787,6 +789,7 @@ function initialize({ model }) {
   }
   return () => {
     stop();
+    stopFollowing();
     model.off("change:state", noteArrival);
   };
 }

@@ -386,7 +386,23 @@ def page_scene(
         drawing = fitted([content.needs() for content in contents], edges, page_px)
     else:
         drawing = _placed(contents, edges)
+    if isinstance(record, NotebookRecord) and page_px is not None and not is_readable(drawing, page_px):
+        return _listed_cells(record, every, found, page_px)
     return _scene(record, every, contents, drawing, found, page_px)
+
+
+def _listed_cells(record: NotebookRecord, every: Sequence[Fold], found: list[Fold], page_px: float) -> Drawing:
+    """Draw the cells of a notebook one below the other, which fits any page."""
+    every = [every[at] for at in reading_order(range(len(every)), edges_between(record, every))]
+    edges = _without_bypasses(every, edges_between(record, every))
+    contents = []
+    for box in every:
+        cell = record.cells[box.steps[0]]
+        code = " · ".join(filter(None, (record.titles[box.steps[0]], cell.uses_text)))
+        reason = reason_on_box(record, box.steps)
+        contents.append(LineContent(code, notes=(reason,) if reason else (), is_minor=cell.is_minor))
+    drawing = listing([Entry(content.size) for content in contents], edges, page_px)
+    return _scene(record, every, contents, drawing, found, page_px, is_listed=True)
 
 
 def file_scene(record: RunRecord) -> Drawing:

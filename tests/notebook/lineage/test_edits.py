@@ -5,6 +5,8 @@ import pytest
 from mpreg_lab.notebook.kernel import current_cell
 from mpreg_lab.notebook.lineage import cell_log, lineage
 from mpreg_lab.notebook.lineage.cell_names import cell_names
+from mpreg_lab.view.drawing.graph import page_scene
+from mpreg_lab.view.summaries.notebook_cells import NotebookRecord
 from tests.notebook.lineage import test_lineage
 from tests.notebook.lineage.test_plain_cells import box, run_all
 
@@ -148,3 +150,18 @@ def test_the_graph_says_if_the_log_has_lost_cells(cells):
     run_all(cells, [LOAD, COUNT])
 
     assert "Too many cells" in cells.plain("%mpreg graph")
+
+
+@pytest.mark.parametrize("page_px", [400, 620, 1100])
+def test_the_graph_of_a_long_notebook_is_readable_on_any_page(cells, page_px):
+    chain = [f"value_{n + 1} = [value_{n}, value_{n // 2}, N]" for n in range(14)]
+    run_all(cells, ["N = 1", "value_0 = read(1)", *chain, "%%mpreg\nsize = len(value_14);"])
+    cells.plain("N = 2", "c0")
+    found = cell_names(cells.shell.user_ns).lineage
+    found.read_log()
+    record = NotebookRecord([summary for _, summary in found.cells()], found.todo(), 0.0)
+
+    scene = page_scene(record, page_px=page_px)
+
+    assert scene.width <= page_px
+    assert sum("outdated: N changed" in node.below for node in scene.nodes) == 15
