@@ -133,9 +133,8 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
     expect(panel).to_contain_text(re.compile(r"node-\d"))
     expect(panel).to_contain_text("kept 333 of 344 penguins")
     expect(panel).to_contain_text("CPU time")
-    lab.screenshot("first_step", view)
-    panel.get_by_role("button", name="Show", exact=True).click()
     expect(panel.frame_locator("iframe").locator("table")).to_contain_text("Adelie")
+    lab.screenshot("first_step", view)
 
     # The panel leaves little room, but the texts behind the bars must not be cut off.
     view.get_by_role("tab", name="Latency").click()

@@ -82,9 +82,7 @@ def test_a_run_can_be_inspected_while_its_cell_waits(lab: Lab):
     # The result of this step was not returned, so it is fetched from its node while the cell waits.
     box(view, "rows").click()
     panel = view.locator(".mpreg-panel")
-    expect(panel).to_contain_text("It stays on store until it is asked for.")
     expect(panel).to_contain_text("loading 5 rows")
-    panel.get_by_role("button", name="Show", exact=True).click()
     frame = panel.frame_locator("iframe")
     expect(frame.get_by_role("cell", name="16")).to_be_visible()
     expect(panel.locator("iframe")).to_have_attribute("sandbox", "")

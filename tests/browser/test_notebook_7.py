@@ -16,7 +16,6 @@ def test_a_run_is_shown_inspected_and_cancelled_while_its_cell_is_blocked(notebo
 
     view.get_by_role("button", name="rows").first.click()
     expect(view.locator(".mpreg-panel")).to_contain_text("ingest")
-    view.locator(".mpreg-panel").get_by_role("button", name="Show", exact=True).click()
     expect(view.locator(".mpreg-panel")).to_contain_text("[0, 1, 2, 3, 4]")
     notebook_7.screenshot("seven_blocked", notebook_7.cell(1))
     notebook_7.page.keyboard.press("Escape")

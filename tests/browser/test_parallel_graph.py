@@ -110,7 +110,6 @@ def test_a_line_changes_its_state_and_an_item_of_its_loop_opens(lab: Lab, tmp_pa
     lab.screenshot("parallel-graph-item", lab.cell(1))
     lab.page.keyboard.press("Escape")
     box("cities").click()
-    panel.get_by_role("button", name="Show", exact=True).click()
     expect(panel).to_contain_text("bern")
     lab.page.keyboard.press("Escape")
     for tab, text in {"Results": "555", "Timeline": "notebook", "Latency": "cities = load()"}.items():

@@ -37,7 +37,6 @@ def test_each_result_of_a_loop_can_be_looked_at(lab):
 
     view.get_by_role("tab", name="Steps").click()
     view.get_by_role("tabpanel").get_by_text("read(f) for f=bern.csv").click()
-    panel.get_by_role("button", name="Show", exact=True).click()
     expect(panel).to_contain_text("1,000 rows")
     lab.screenshot("stage_result_kept", view)
 

@@ -5,7 +5,7 @@ from playwright.sync_api import expect
 from tests.browser.lab import Lab, notebook_of
 from tests.browser.test_live_run import box, view_of
 
-SETUP = "%load_ext mpreg_lab\n%mpreg start 1 --processes\ndef load(): return list(range(100_000))"
+SETUP = "%load_ext mpreg_lab\n%mpreg start 1 --processes\ndef load(): return list(range(500_000))"
 
 
 def test_a_result_that_was_not_fetched_is_gone_with_its_cluster(lab: Lab):

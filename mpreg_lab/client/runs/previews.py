@@ -23,6 +23,8 @@ from .stuck import Steps
 _SHOWN = 50
 _SMALL_BYTES = 64 * 1024
 """A larger result is not copied or fetched for a preview."""
+_OPENED_BYTES = 1_000_000
+"""The panel of a step fetches a larger result only on request."""
 NOT_LOADED = "(a large result, which is not loaded for this preview)"
 
 
@@ -83,6 +85,15 @@ def _table(run: ViewedRun, record: RunRecord, members: Sequence[range]) -> Shown
 def is_small(step: StepRecord) -> bool:
     """Return whether the result of a step is loaded for a table."""
     return (step.usage.out_bytes or 0) <= _SMALL_BYTES
+
+
+def is_shown_when_opened(run: ViewedRun, step: StepRecord) -> bool:
+    """Return whether the panel of a step shows its result without a further click."""
+    size_bytes = step.usage.out_bytes
+    if size_bytes is None:  # It has not left a process, so fetching its payload copies nothing.
+        payload = run._arrived.payloads.get(step.name) or run._fetch(step.name)
+        size_bytes = payload.memory_bytes if payload.is_loaded else payload.size_bytes
+    return size_bytes <= _OPENED_BYTES
 
 
 def small_result(run: ViewedRun, step: StepRecord) -> object:

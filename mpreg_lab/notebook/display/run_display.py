@@ -28,7 +28,7 @@ from mpreg_lab.client.calls.open_run import OpenRun
 from mpreg_lab.client.calls.progress import MOMENT_S, is_wanted
 from mpreg_lab.client.runs.intermediates import computed_again, is_released
 from mpreg_lab.client.runs.nbval_hints import with_hints
-from mpreg_lab.client.runs.previews import early_results
+from mpreg_lab.client.runs.previews import early_results, is_shown_when_opened
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.client.runs.saved_run import DRAWING, OtherRun
 from mpreg_lab.client.runs.stuck import RunningStep, step_at
@@ -132,6 +132,7 @@ class RunDisplay:
             workflow=lambda: self._run.workflow,
             cancel=lambda: self._run.cancel(),
             fetch=self._fetch,
+            is_small=lambda step: is_shown_when_opened(self._run, step),
             is_released=lambda step: is_released(self._run, StepName(step)),
             compute=self._compute,
             rerun=self._rerun,

@@ -88,6 +88,7 @@ class RunView(View):
         workflow: Returns the workflow of the run, which provides the arguments of the steps.
         cancel: Called when Cancel is pressed, on the thread that handles widget messages.
         fetch: Fetches and renders the result of a step. Called on a separate thread, like `rerun`.
+        is_small: Returns whether a result is fetched as soon as its step is opened.
         is_released: Returns whether the result of a middle stage was too large to keep.
         compute: Like `fetch`, but computes such a result again.
         rerun: Runs the workflow again from a step on.
@@ -140,6 +141,7 @@ class RunView(View):
         workflow: Callable[[], Workflow | None] = lambda: None,
         cancel: Callable[[], object] | None = None,
         fetch: Callable[[str], object] | None = None,
+        is_small: Callable[[StepRecord], bool] = lambda _: True,
         is_released: Callable[[str], bool] | None = None,
         compute: Callable[[str], object] | None = None,
         rerun: Callable[[str], object] | None = None,
@@ -156,6 +158,7 @@ class RunView(View):
         self._workflow = workflow
         self._step_of_run = step_at
         self._stack = stack
+        self._is_small = is_small
         self._is_released, self._compute = is_released, compute
         self._items = items
         self._refresh = refresh
@@ -390,6 +393,8 @@ class RunView(View):
                 return {"error": "This line is no step of the run. To repeat it, run the cell again."}
             case "result" if self._fetch is not None:
                 return {"result": msgspec.to_builtins(self._fetch(step.name))}
+            case "small_result" if self._fetch is not None:
+                return self._answer("result", row) if self._is_small(step) else {}
             case "released" if self._is_released is not None:
                 return {"is_released": self._is_released(step.name)}
             case "compute" if self._compute is not None:

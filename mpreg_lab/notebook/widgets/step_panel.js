@@ -44,6 +44,8 @@ export class StepPanel {
     this.answers = new Map();
     this.answerCount = 0;
     this.askedAbout = "";
+    /** @type {Set<number>} */
+    this.askedForResults = new Set();
     this.title = element("b", { class: "mpreg-panel-title" });
     this.mark = element("span");
     const names = { "aria-label": "Close", title: "Close (Esc)" };
@@ -142,7 +144,10 @@ export class StepPanel {
     const { cache, changes = "" } = detail;
     if (cache) sections.push({ name: "cache", facts: [cache, changes], create: () => createCache(cache, changes) });
     if (SUCCEEDED.has(state.steps.status[step]) && !detail.lacks_result) {
-      if (detail.may_be_released && !result && actions.includes("compute")) this.askWhetherReleased(step);
+      const mayBeReleased = detail.may_be_released && !result && actions.includes("compute");
+      if (mayBeReleased) this.askWhetherReleased(step);
+      const isKept = !mayBeReleased || this.answerTo("released", step)?.is_released === false;
+      if (isKept && !result && actions.includes("fetch")) this.askForSmallResult(step);
       sections.push({
         name: "result",
         facts: [result, asked("result"), asked("released"), asked("compute"), actions],
@@ -448,7 +453,23 @@ export class StepPanel {
     queueMicrotask(() => this.run.ask("released", step, (answer) => this.keepAnswer("released", step, answer)));
   }
 
+  /**
+   * Asks once for the result of a step. The answer is empty if it is large.
+   *
+   * @param {number} step
+   */
+  askForSmallResult(step) {
+    if (this.askedForResults.has(step) || this.answerTo("result", step) || this.run.isDisconnected) return;
+    this.askedForResults.add(step);
+    /** @param {Answer} answer */
+    const keep = (answer) => {
+      if (answer.result) this.keepAnswer("result", step, answer);
+    };
+    queueMicrotask(() => this.run.request({ kind: "ask", what: "small_result", step }, keep));
+  }
+
   forgetAnswers() {
+    this.askedForResults.clear();
     this.askedAbout = "";
     this.answers.clear();
   }
