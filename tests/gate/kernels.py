@@ -134,6 +134,8 @@ class Kernel:
         self._client = self._manager.client()
         self._client.start_channels()
         self._client.wait_for_ready(LIMIT_S)
+        # Users do not set it, so nodes get a seed of their own.
+        self._must_run("del __import__('os').environ['PYTHONHASHSEED']", silent=True)
         if self.way is Way.PLAIN:
             return
         self._must_run("%load_ext mpreg_lab", silent=False)
@@ -153,7 +155,7 @@ class Kernel:
             "PYTHONPATH": os.pathsep.join(path),
             "IPYTHONDIR": str(self._home / "ipython"),
             "MPREG_LAB_STRICT_VIEWS": "1",
-            # Sets of strings then have the same order in all kernels.
+            # Sets of strings then have the same order in all kernels, and in the records. `_start` removes it.
             "PYTHONHASHSEED": "0",
         }
 
