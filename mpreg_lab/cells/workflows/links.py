@@ -5,24 +5,33 @@ The result of `both = [train, test]` arrives with copies of its tables. The note
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from itertools import islice
 from types import FunctionType
 from typing import Any
 
 from mpreg_lab.cells.reading.objects import is_array, may_change
 from mpreg_lab.values.comparing.array_views import Layout, Memory, view_like
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
-from mpreg_lab.values.comparing.object_parts import part_at, with_part
+from mpreg_lab.values.comparing.object_parts import Step, is_table, part_at, parts_at, with_part, with_parts
 from mpreg_lab.values.comparing.parts import Parts, global_names
 from mpreg_lab.values.comparing.shallow import only_code
-from mpreg_lab.values.comparing.sharing import figure_of, occurrences_in, places_in, shared_parts
+from mpreg_lab.values.comparing.sharing import (
+    UNSEARCHED,
+    all_changing_parts,
+    can_be_in_cells,
+    figure_of,
+    occurrences_in,
+    places_in,
+    shared_parts,
+)
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import function_name
 from mpreg_lab.workflow.steps.blocks import UNPACKS, with_globals
 from mpreg_lab.workflow.steps.containers import find
-from mpreg_lab.workflow.steps.findings import Link, Path, Slot
+from mpreg_lab.workflow.steps.findings import SOMEWHERE, Link, Path, Slot
 
 from .observed import EARLIER, Observed, Place
 from .uses import Holder, lines_of_step, subject_for
@@ -56,9 +65,11 @@ class Links:
         self._linked: set[str] = set()
         """The results that share an unchanged object with another value."""
         for step, link, place in (found for links in self._links.values() for found in links):
+            sources = [] if link.is_view else observed.sources(step, link.slot, link.in_argument)
             if not link.is_view and not self._has_changed(step, link):
-                sources = observed.sources(step, link.slot, link.in_argument)
                 self._linked.update(each.holder[1] for each in (place, *sources))
+            elif any(each.holder[1] in self._linked for each in sources):  # It is the next version of such a result.
+                self._linked.add(place.holder[1])
         self._unpacked = {
             step.args[1].step
             for step in observed.steps.values()
@@ -93,6 +104,18 @@ class Links:
         self._replaced[id(copy)] = copy, original
         return with_part(value, path, original)
 
+    def _with_equal_originals(
+        self, value: Any, path: Path, steps: Sequence[Step], originals: Sequence[Any]
+    ) -> tuple[Any, list[int]]:
+        """Replace the copies among the parts of one container. Also return the positions of those that differ."""
+        container = part_at(value, path)
+        copies = parts_at(container, steps)
+        apart = [position for position, copy in enumerate(copies) if copy is not originals[position]]
+        equal = _positions_of_copies(copies, originals, apart)
+        self._replaced.update({id(copies[at]): (copies[at], originals[at]) for at in equal})
+        container = with_parts(container, [steps[at] for at in equal], [originals[at] for at in equal])
+        return with_part(value, path, container), sorted({*apart} - {*equal})
+
     def _replace_everywhere(self) -> None:
         """Replace the same copies in their other places. The variables of a block share them."""
         if not self._replaced:
@@ -103,9 +126,11 @@ class Links:
             self._with_originals(earlier)
 
     def _with_originals(self, value: Any) -> Any:
-        for copy, path in list(shared_parts(value, self._replaced)):
-            if path is not None:
-                value = with_part(value, path, self._replaced[id(copy)][1])
+        if id(value) in self._replaced:
+            return self._replaced[id(value)][1]
+        for path, (steps, copies) in _by_container(shared_parts(value, self._replaced, with_cells=True)).items():
+            originals = [self._replaced[id(copy)][1] for copy in copies]
+            value = with_part(value, path, with_parts(part_at(value, path), steps, originals))
         return value
 
     def _repaired(self, holder: str) -> Any:
@@ -134,6 +159,9 @@ class Links:
                 self._name(step, link, holder)
                 continue
             try:
+                if link.more:
+                    value = self._with_many(value, step, link, place)
+                    continue
                 original = self._original(step, link.slot, link.in_argument)
                 copy = part_at(value, place.path)
                 if _is_copy_of(copy, original):
@@ -148,6 +176,19 @@ class Links:
             self._others[holder] = value
         elif value is not before:
             self._values.update({name: value for name, held in self._values.items() if held is before})
+        return value
+
+    def _with_many(self, value: Any, step: str, link: Link, place: Place) -> Any:
+        """Replace all copies of a link between two containers."""
+        assert place.path
+        assert link.in_argument
+        own, other = place.path[-1], link.in_argument[-1]
+        steps = [own, *((own[0], key) for key, _ in link.more)]
+        container = self._original(step, link.slot, link.in_argument[:-1])
+        originals = parts_at(container, [other, *((other[0], key) for _, key in link.more)])
+        value, different = self._with_equal_originals(value, place.path[:-1], steps, originals)
+        if different and not self._has_changed(step, link):
+            self._name(step, link, place.holder[1])
         return value
 
     def _with_view(self, value: Any, step: str, link: Link, place: Place) -> Any:
@@ -207,15 +248,15 @@ class Links:
         given = self._observed.argument(step, link.slot)
         if type(given) is not Ref or given.step not in self._linked:
             return value
-        parts = [inner for _, inner in places_in(part_at(value, path)).values() if inner]
-        old = self._original(step, link.slot, ()) if parts else None
+        containers = _by_container(places_in(part_at(value, path)).values())
+        old = self._original(step, link.slot, ()) if containers else None
         replaced: set[Path] = set()
-        for inner in parts:  # The outer ones come first.
-            if not any(inner[:length] in replaced for length in range(1, len(inner))):
-                with suppress(LookupError, TypeError):  # The part is new.
-                    if _is_copy_of(part_at(value, (*path, *inner)), original := part_at(old, inner)):
-                        value = self._with_original(value, (*path, *inner), original)
-                        replaced.add(inner)
+        for inner, (steps, _) in containers.items():  # The outer ones come first.
+            if not any(inner[: length + 1] in replaced for length in range(len(inner))):
+                known, originals = _existing_parts(old, inner, steps)
+                value, different = self._with_equal_originals(value, (*path, *inner), known, originals)
+                kept = {*known} - {known[position] for position in different}
+                replaced.update((*inner, each) for each in kept)  # type: ignore[arg-type]  # They are from paths.
         return value
 
     def _has_changed(self, step: str, link: Link) -> bool:
@@ -262,6 +303,39 @@ class Links:
             other = self._final.get(name) if kind == "step" else None if name in self._values else name
             if other is not None and holder in self._final and other != self._final[holder]:
                 yield self._final[holder], other
+            elif link.in_result is not None and link.in_result[-1:] == SOMEWHERE:
+                yield from self._linked_variables(holder)
+
+    def _linked_variables(self, start: str) -> list[tuple[str, str]]:
+        """Return the first variables that links connect with a result, if there are two. The others can be gone."""
+        observed = self._observed
+        neighbours: dict[Holder, list[Holder]] = {}
+        for step, link in observed.links():
+            result = observed.result_at(step, link.in_result).holder
+            for source in () if link.is_view else observed.sources(step, link.slot, link.in_argument):
+                neighbours.setdefault(result, []).append(source.holder)
+                neighbours.setdefault(source.holder, []).append(result)
+        holders = [("step", start)]
+        for holder in holders:
+            holders += [each for each in dict.fromkeys(neighbours.get(holder, ())) if each not in holders]
+        names = [self._final[name] for kind, name in holders if kind == "step" and name in self._final]
+        for name in [name for kind, name in holders if kind == "variable" and name in observed.variables]:
+            names += self._sharing_with(observed.variables[name]) if name in self._values else [name]
+        names = list(dict.fromkeys(names))
+        return [(names[0], names[1])] if len(names) > 1 else []
+
+    def _sharing_with(self, value: Any, deleted: Collection[str] = ()) -> list[str]:
+        """Return the first of the notebook's remaining variables that shares an object with a value of any size."""
+        parts = all_changing_parts(value)
+        sharing = (name for name, other in self._others_of_notebook(deleted) if parts & all_changing_parts(other))
+        return list(islice(sharing, 1))
+
+    def _others_of_notebook(self, deleted: Collection[str]) -> Iterator[tuple[str, Any]]:
+        """Yield the variables of the user that the cell leaves as they are."""
+        for name, value in list(self._observed.variables.items()):
+            is_gone = name in self._values or name in deleted
+            if not is_gone and not name.startswith("_") and name not in ("In", "Out"):
+                yield name, value
 
     def _follow_change(self, step: str, name: str, deleted: Collection[str]) -> None:
         """Handle the other variables that share objects with one which a changed copy is about to replace."""
@@ -269,18 +343,43 @@ class Links:
         changes = [changed for found in self._observed.findings[step] for changed in found.arguments]
         dropped = {("item", key) for changed in changes if changed.slot == name for key in changed.dropped}
         places = {at: place for at, place in places_in(old).items() if not place[1] or place[1][0] not in dropped}
-        for other, value in list(self._observed.variables.items()):
-            is_gone = other in self._values or other in deleted
-            if is_gone or other.startswith("_") or other in ("In", "Out") or self._values[name] is old:
-                continue
-            for part, _ in shared_parts(value, places):
-                if not self._keep_part(name, part, places[id(part)][1]):
-                    self._messages[name, other] = (
-                        f"{subject_for(self._observed.statements_of(step))} has changed a copy of {name!r}, and the "
-                        f"copy replaces the original. In Python, {other!r} shares objects with the original, and "
-                        "would change too. Run the line in a plain cell, or use %%mpreg_parallel"
-                    )
-                    break
+        if self._values[name] is old:
+            return
+        is_inside = any(changed.is_inside or changed.may_be_inside for changed in changes if changed.slot == name)
+        apart = []
+        for other, value in self._others_of_notebook(deleted):
+            found = shared_parts(value, places, with_cells=can_be_in_cells(places))
+            if not self._keep_parts(name, [places[id(part)] for part, _ in found], is_inside=is_inside):
+                apart.append(other)
+        if not apart and is_inside and id(UNSEARCHED) in places:
+            apart = self._sharing_with(old, deleted)
+        for other in apart:
+            self._messages[name, other] = (
+                f"{subject_for(self._observed.statements_of(step))} has changed a copy of {name!r}, and the "
+                f"copy replaces the original. In Python, {other!r} shares objects with the original, and "
+                "would change too. Run the line in a plain cell, or use %%mpreg_parallel"
+            )
+
+    def _keep_parts(self, name: str, places: list[tuple[Any, Path | None]], *, is_inside: bool) -> bool:
+        """Like `_keep_part`, for many. `is_inside` says whether the step has changed any part."""
+        if is_inside and any(path is None for _, path in places):
+            return False
+        single = [(part, path) for part, path in places if not path]
+        for path, (steps, parts) in _by_container(places).items():
+            if is_table(part_at(self._observed.variables[name], path)):
+                if not self._keep_cells(name, path, steps, parts) and is_inside:
+                    return False
+            else:
+                single += [(part, (*path, step)) for step, part in zip(steps, parts, strict=True)]  # type: ignore[misc]  # They are from paths.
+        return all(self._keep_part(name, part, path) for part, path in single)
+
+    def _keep_cells(self, name: str, path: Path, steps: list[Step], cells: list[Any]) -> bool:
+        """Put the old cells of a table into its new version. Return False if any has changed or moved."""
+        try:
+            self._values[name], different = self._with_equal_originals(self._values[name], path, steps, cells)
+        except (LookupError, TypeError, AttributeError):  # It has fewer rows or columns.
+            return False
+        return not different
 
     def _keep_part(self, name: str, part: Any, path: Path | None) -> bool:
         """Put an old part into the new value of a variable. Return False if its copy there has changed."""
@@ -307,6 +406,36 @@ class Links:
             return False
         # An array that others hold cannot be resized.
         return not is_array(old) or getattr(old, "size", 0) == getattr(new, "size", 0)
+
+
+def _by_container(places: Iterable[tuple[Any, Path | None]]) -> dict[Path, tuple[list[Step], list[Any]]]:
+    """Return the last steps and the objects of some places, by the path of their container."""
+    found: dict[Path, tuple[list[Step], list[Any]]] = {}
+    for part, path in places:
+        if path:
+            steps, parts = found.setdefault(path[:-1], ([], []))
+            steps.append(path[-1])
+            parts.append(part)
+    return found
+
+
+def _existing_parts(value: Any, path: Path, steps: Sequence[Step]) -> tuple[list[Step], list[Any]]:
+    """Return those of some steps that a container in a value has, and its parts there."""
+    try:
+        return list(steps), parts_at(part_at(value, path), steps)
+    except (LookupError, TypeError, AttributeError):
+        if len(steps) == 1:
+            return [], []
+    first = _existing_parts(value, path, steps[: len(steps) // 2])
+    second = _existing_parts(value, path, steps[len(steps) // 2 :])
+    return first[0] + second[0], first[1] + second[1]
+
+
+def _positions_of_copies(copies: Sequence[Any], originals: Sequence[Any], positions: list[int]) -> list[int]:
+    """Return those of some positions at which two lists are equal. Reading all at once is many times faster."""
+    if _is_copy_of([copies[at] for at in positions], [originals[at] for at in positions]):
+        return positions
+    return [at for at in positions if _is_copy_of(copies[at], originals[at])]
 
 
 def _is_copy_of(copy: Any, original: Any) -> bool:

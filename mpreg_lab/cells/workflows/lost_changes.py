@@ -9,10 +9,11 @@ from msgspec.structs import replace
 
 from mpreg_lab.cells.reading.kinds import is_client
 from mpreg_lab.cells.reading.library_calls import Act
+from mpreg_lab.values.comparing.object_parts import ITERATORS
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.steps.blocks import UNLESS_SEEDED
-from mpreg_lab.workflow.steps.findings import ChangedArgument, Findings
+from mpreg_lab.workflow.steps.findings import SOMEWHERE, ChangedArgument, Findings, Link
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 
@@ -115,9 +116,12 @@ class LostChanges:
         is_shared = self._is_shared(step, changed.slot)
         if is_shared and changed.is_generator:
             return  # The node has warned that all items draw the same numbers.
+        given = observed.argument(step, changed.slot)
+        if type(given) in ITERATORS and id(given) not in self._uses.addresses:
+            return  # The line has made it, as in `list(reversed(rows))`. Reading it changes no variable.
         sources = observed.sources(step, changed.slot)
         yield from self._of_entangled(statements, sources)
-        for holder in self._affected(sources, step, statements[-1].line, is_inside=changed.is_inside):
+        for holder in self._affected(sources, step, statements[-1].line, changed):
             name = observed.name_of(holder)
             if not name or name in foreseen:
                 continue
@@ -161,13 +165,13 @@ class LostChanges:
         arguments = (self._observed.argument(other, slot) for other in others)
         return any(other is given or (type(other) is type(given) is Ref and other == given) for other in arguments)
 
-    def _affected(self, sources: list[Place], step: str, line: int, *, is_inside: bool) -> list[Holder]:
+    def _affected(self, sources: list[Place], step: str, line: int, change: ChangedArgument) -> list[Holder]:
         """Return the values that have a changed object in plain Python, because earlier steps have linked them."""
         if self._sharings is None:
             self._sharings = self._find_sharings()
         found = dict.fromkeys(source.holder for source in sources)
-        todo = [(source, is_inside) for source in sources]
-        for changed, has_changed_parts in todo:
+        todo = [(source, change.is_inside, change.may_be_inside) for source in sources]
+        for changed, has_changed_parts, may_have_changed_parts in todo:
             for sharing in self._sharings.get(changed.holder, ()):
                 # The result of the step itself has the change.
                 if sharing.step == step or sharing.line > line or sharing.other.holder in found:
@@ -175,10 +179,15 @@ class LostChanges:
                 # A list can grow without a change of the objects that it shares.
                 if _starts_with(changed.path, sharing.own.path):
                     found[sharing.other.holder] = None
-                    todo.append((sharing.other, has_changed_parts and changed.path == sharing.own.path))
-                elif has_changed_parts and (sharing.own.path is None or _starts_with(sharing.own.path, changed.path)):
+                    is_same = changed.path == sharing.own.path
+                    todo.append((sharing.other, has_changed_parts and is_same, may_have_changed_parts and is_same))
+                elif sharing.own.path is None or changed.path is None:
+                    if has_changed_parts or may_have_changed_parts:
+                        found[sharing.other.holder] = None
+                        todo.append((sharing.other, True, False))
+                elif has_changed_parts and _starts_with(sharing.own.path, changed.path):
                     found[sharing.other.holder] = None
-                    todo.append((sharing.other, False))
+                    todo.append((sharing.other, True, False))
         return list(found)
 
     def _find_sharings(self) -> dict[Holder, list[_Sharing]]:
@@ -187,11 +196,11 @@ class LostChanges:
         for step, link in observed.links():
             if not (statements := observed.statements_of(step)):
                 continue
-            result = observed.result_at(step, link.in_result)
-            for source in observed.sources(step, link.slot, link.in_argument):
-                if observed.name_of(result.holder) not in statements[0].foreseen or source.path != ():
-                    found.setdefault(result.holder, []).append(_Sharing(result, source, step, statements[0].line))
-                    found.setdefault(source.holder, []).append(_Sharing(source, result, step, statements[0].line))
+            result = _all_places(observed.result_at(step, link.in_result), link)
+            for place in observed.sources(step, link.slot, link.in_argument):
+                source = _all_places(place, link)
+                found.setdefault(result.holder, []).append(_Sharing(result, source, step, statements[0].line))
+                found.setdefault(source.holder, []).append(_Sharing(source, result, step, statements[0].line))
         return found
 
     def _viewer(self, holder: Holder, statements: list[Use]) -> str:
@@ -307,8 +316,19 @@ class LostChanges:
         return ""
 
 
+def _all_places(first: Place, link: Link) -> Place:
+    """Return what stands for the places of all objects of a link."""
+    if first.path and first.path[-1:] == SOMEWHERE:
+        return first._replace(path=None)
+    if first.path and (link.more or first.path[-1][0] == "cell"):  # Rows move between the versions of a table.
+        return first._replace(path=(*first.path[:-1], *SOMEWHERE))
+    return first
+
+
 def _starts_with(path: object, start: object) -> bool:
     """Whether a place is another one, or lies in it. Nothing is known of a path that is None, except its holder."""
     if start == ():
         return True
-    return isinstance(path, tuple) and isinstance(start, tuple) and path[: len(start)] == start
+    if not isinstance(path, tuple) or not isinstance(start, tuple) or len(path) < len(start):
+        return False
+    return all(first == second or SOMEWHERE[0] in (first, second) for first, second in zip(path, start, strict=False))

@@ -26,17 +26,20 @@ from mpreg_lab.values.comparing.equal_tables import TableFingerprints
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
 from mpreg_lab.values.comparing.kept_readings import readings_of
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
+from mpreg_lab.values.comparing.object_parts import ITERATORS, is_table, sources_of
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.reached_variables import is_variable_name, variables_in
 from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.comparing.sharing import (
-    TABLE_NAMES,
+    UNSEARCHED,
     Places,
+    Search,
+    can_be_in_cells,
     figure_of,
+    has_changing_cells,
     has_parts_with_state,
     is_entangled,
     kinds_without_parts,
-    occurrences_in,
     places_in,
 )
 from mpreg_lab.values.copies.class_rules import adapter, package_of
@@ -66,12 +69,11 @@ from .changed_copies import with_earlier_changes
 from .changed_variables import check_within_budget
 from .guards import Copies, Guards
 from .known_functions import known_of
+from .many_links import MOST_LINKS, joined_links, unsearched_links
 from .ownership import Ownership
 from .seed_watch import SeedWatch
 
 _OWN_KEYWORDS = (ALIASES, GENERATORS, STAGES, UNLESS_SEEDED, WHOLE)
-_MOST_LINKS = 1000
-"""Beyond so many in one argument, a step only reports that there are links."""
 
 
 class StepWatch:
@@ -276,7 +278,8 @@ class StepWatch:
             changes = check.changes()
             self._names |= check.names
         names = {change.name for change in changes}
-        changed = [_described(slot, value, items[slot]) for slot, value in arguments.items() if f"<{slot}>" in names]
+        slots = [slot for slot in arguments if f"<{slot}>" in names]
+        changed = [] if check is None else [_described(slot, arguments[slot], items[slot], check) for slot in slots]
         links: list[Link] = []
         can_share = bool(arguments or self._variables) and type(result) not in kinds_without_parts()
         if can_share and NO_LINKS not in self._watched:
@@ -284,12 +287,16 @@ class StepWatch:
                 # Most results are new, and then are no views, and have no objects of variables.
                 is_new = not is_held and owns_parts(result)
                 searched = {} if is_new and not has_parts_with_state(result) else arguments
+                # An iterator drops its sources at its end.
+                searched = searched | {slot: items[slot] for slot in items if type(searched.get(slot)) in ITERATORS}
                 sources = [_Source(*argument) for argument in searched.items()] + ([] if is_new else self._sources)
-                links = [link for source in sources for link in source.links(result, with_views=not is_new)]
+                has_variables = self._ownership.has_variables and type(result) is dict
+                for source in sources:
+                    links += source.links(result, with_views=not is_new, has_variables=has_variables)
                 unchanged = [slot for slot in arguments if f"<{slot}>" not in names]
                 links += [Link(slot, (), None) for slot in unchanged if _share_figure(result, arguments[slot])]
         if links:
-            self._ownership.is_linked = not _is_next_version_of_table(result, links, changed)
+            self._ownership.is_linked = not _is_next_version_of_table(result, links, changed, items)
         others = [change for change in changes if not change.name.startswith("<")]
         are_copies = check is not None and bool(others) and _has_copied_variables(check, names)
         self._report(tuple(changed), tuple(links), others, are_copies=are_copies)
@@ -364,17 +371,39 @@ def _code_in(value: Any) -> tuple[Any, ...]:
     return tuple(found)
 
 
-def _items(value: Any) -> list[Any] | None:
-    """Return the objects in a list, tuple or dict. None for other values."""
+def _items(value: Any) -> Any:
+    """Return what keeps the present parts of a list, tuple, dict, iterator or table with objects. Otherwise, None."""
     if type(value) is dict:
         return [*value, *value.values()]
-    return list(value) if type(value) in (list, tuple) else None
+    if type(value) in (list, tuple):
+        return list(value)
+    if type(value) in ITERATORS:
+        return sources_of(value)
+    return value.copy(deep=False) if has_changing_cells(value) else None
 
 
-def _described(slot: Slot, value: Any, items_before: list[Any] | None) -> ChangedArgument:
-    is_inside = items_before is not None and _has_same_items(value, items_before)
+def _described(slot: Slot, value: Any, before: Any, check: ChangeCheck) -> ChangedArgument:
+    """Describe a changed argument. `before` is the result of `_items`."""
+    is_inside = before is not None and type(value) not in ITERATORS and _has_changed_part(slot, value, before, check)
+    may_be_inside = before is None and not is_table(value) and has_parts_with_state(value)
     is_replaced = package_of(type(value)) == "sklearn" and adapter("sklearn").starts_anew(value)
-    return ChangedArgument(slot, is_inside, is_replaced, is_generator_class(type(value)), _dropped(value, items_before))
+    is_generator = is_generator_class(type(value))
+    return ChangedArgument(slot, is_inside, is_replaced, is_generator, _dropped(value, before), may_be_inside)
+
+
+def _has_changed_part(slot: Slot, value: Any, before: Any, check: ChangeCheck) -> bool:
+    """Whether one of the objects that a container had has changed, and not only the container."""
+    if not is_table(value):
+        if _has_same_items(value, before):
+            return True
+        if kinds_without_parts().issuperset(map(type, before)):
+            return False
+        size = len(before) // 2
+        before = dict(zip(before[:size], before[size:], strict=True)) if type(value) is dict else type(value)(before)
+    try:
+        return not check.was_noted(f"<{slot}>", before)
+    except Exception:  # noqa: BLE001  # It runs code of the values' classes. Unknown counts as changed.
+        return True
 
 
 def _has_same_items(value: Any, items_before: list[Any]) -> bool:
@@ -389,17 +418,18 @@ def _dropped(value: Any, items_before: list[Any] | None) -> tuple[int | str, ...
     kept = set(map(id, value.values()))
     pairs = zip(items_before[:size], items_before[size:], strict=True)
     keys = [key for key, item in pairs if id(item) not in kept and type(item) not in CONSTANTS]
-    return tuple([key for key in keys if type(key) is int or (type(key) is str and key.isprintable())][:_MOST_LINKS])
+    return tuple([key for key in keys if type(key) is int or (type(key) is str and key.isprintable())][:MOST_LINKS])
 
 
-def _is_next_version_of_table(result: Any, links: list[Link], changed: list[ChangedArgument]) -> bool:
+def _is_next_version_of_table(
+    result: Any, links: list[Link], changed: list[ChangedArgument], items: Mapping[Slot, Any]
+) -> bool:
     """Whether a result is only linked because it is the changed table, as after `df["a"] = 1`.
 
-    The cell deals with that change, and the search for links does not enter tables. So further changes add nothing.
+    The cell deals with that change, and its cells had nothing to share. So further changes add nothing.
     """
-    if type(result).__name__ not in TABLE_NAMES or package_of(type(result)) != "pandas":
-        return False
-    return set(links) <= {Link(argument.slot, (), ()) for argument in changed}
+    without_cells = {Link(argument.slot, (), ()) for argument in changed if items[argument.slot] is None}
+    return is_table(result) and set(links) <= without_cells
 
 
 def _share_figure(result: Any, argument: Any) -> bool:
@@ -432,11 +462,16 @@ class _Source:
     def _memory(self) -> Memory:
         return Memory(part for part, _ in self._places.values())
 
-    def links(self, result: Any, *, with_views: bool) -> list[Link]:
+    def links(self, result: Any, *, with_views: bool, has_variables: bool) -> list[Link]:
         """Return the objects and the memory that a result shares with it."""
+        if not self._places:
+            return []
         found = []
-        for part, path in occurrences_in(result, self._places) if self._places else ():
+        shared = set()
+        search = Search(result, self._places, with_cells=can_be_in_cells(self._places))
+        for part, path in search:
             if id(part) in self._places:
+                shared.add(id(part))
                 is_whole = part is result and not is_variable_name(self._slot)
                 is_tied = is_whole and is_entangled(result, self._value)
                 found.append(Link(self._slot, path, self._places[id(part)][1], is_entangled=is_tied))
@@ -448,10 +483,12 @@ class _Source:
             ):
                 whole, layout = around
                 found.append(Link(self._slot, path, self._places[id(whole)][1], is_view=True, layout=layout))
-            if len(found) > _MOST_LINKS:
-                first = found[0].in_result
-                return [Link(self._slot, None if first is None else first[:-1], None)]
-        return found
+        unknown = []
+        if with_views and (search.is_cut or id(UNSEARCHED) in self._places):  # Otherwise, the result is new.
+            unknown = unsearched_links(self._slot, self._value, result, shared, has_variables=has_variables)
+        if unknown and len(found) > MOST_LINKS:
+            found = [link for link in found if len(link.in_result or ()) <= has_variables]
+        return joined_links(found, has_variables=has_variables) + unknown
 
 
 def _has_copied_variables(check: ChangeCheck, changed: Collection[str]) -> bool:

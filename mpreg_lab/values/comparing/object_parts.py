@@ -9,11 +9,12 @@ from __future__ import annotations
 import functools
 import gc
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from types import MemberDescriptorType
 from typing import Any
 
+from mpreg_lab.values.copies.class_rules import adapter, package_of
 from mpreg_lab.values.copies.reducers import slots_of
 from mpreg_lab.values.inspection.frontend import is_of_frontend
 from mpreg_lab.values.inspection.libraries import is_library, module_of
@@ -25,13 +26,20 @@ Step = tuple[str, Any]
 """How to get from an object to a part of it, with an argument.
 
 "item" has a position or a key, and "attribute" a name, which can be that of a slot. "cell" has a position in an array
-of objects. "key" and "value" have the position of an entry with an unusual key. "member", of a set, cannot be followed.
+of objects, or in the columns of objects of a table. "key" and "value" have the position of an entry with an unusual
+key. "member", of a set, cannot be followed. A view of a dict has its values as cells, and an iterator its
+sources as items.
 """
 Path = tuple[Step, ...]
 
 _OF_THE_PROCESS = frozenset(
     ("logging", "IPython", "ipykernel", "mpreg_lab", "matplotlib", "numba", "tqdm", "threading", "weakref")
 )
+TABLE_NAMES = ("DataFrame", "Series")
+VIEWS = frozenset((type({}.values()), type({}.items())))
+_OF_CONTAINERS = (iter([]), iter(()), reversed([]), iter({}.values()), iter({}.items()))
+ITERATORS = frozenset((*map(type, _OF_CONTAINERS), reversed, zip, enumerate, map, filter))
+"""The iterators whose pickles show what they read."""
 _BASIC = frozenset((list, tuple, dict, set, frozenset, deque))
 
 
@@ -84,6 +92,26 @@ def has_cells(value: Any) -> bool:
     return type(value).__name__ == "ndarray" and value.dtype.kind == "O"
 
 
+def is_table(value: Any) -> bool:
+    """Whether a value is a DataFrame or a Series of pandas."""
+    return type(value).__name__ in TABLE_NAMES and package_of(type(value)) == "pandas"
+
+
+def columns_with_objects(table: Any) -> list[Any]:
+    """Return the arrays of Python objects in a table."""
+    return list(adapter("pandas").columns_of_objects(table))
+
+
+def values_in_view(view: Any) -> list[Any]:
+    """Return the values of the dict behind one of `VIEWS`."""
+    return list(view) if type(view) is type({}.values()) else [value for _, value in view]
+
+
+def sources_of(iterator: Any) -> tuple[Any, ...]:
+    """Return what one of `ITERATORS` reads, with the sources of inner iterators. It drops them at its end."""
+    return tuple([sources_of(each) if type(each) in ITERATORS else each for each in iterator.__reduce__()[1]])
+
+
 def _items_of(value: Any, most: int | None, skipped: frozenset[type]) -> list[tuple[Step, Any]]:
     kind = type(value)
     if issubclass(kind, dict):
@@ -128,12 +156,16 @@ def part_at(value: Any, path: Path, resolve: Callable[[Any], Any] = lambda part:
 
 def _part(value: Any, step: Step) -> Any:
     how, argument = step
+    if type(value) in ITERATORS:
+        return value.__reduce__()[1][argument]
+    if type(value) in VIEWS:
+        return values_in_view(value)[argument]
     if how == "item":
         return dict.__getitem__(value, argument) if isinstance(value, dict) else value[argument]
     if how == "attribute":
         return named_parts(value)[argument]
     if how == "cell":
-        return value.flat[argument]
+        return parts_at(value, [step])[0] if is_table(value) else value.flat[argument]
     return next(islice(value if how == "key" else value.values(), argument, None))
 
 
@@ -148,6 +180,13 @@ def with_part(value: Any, path: Path, part: Any) -> Any:
         return value
     if how == "attribute":
         set_attribute(value, key, new)
+    elif is_table(value) or type(value) in VIEWS:
+        return with_parts(value, path[:1], [new])
+    elif type(value) in ITERATORS:
+        make, sources, *states = value.__reduce__()
+        value = make(*with_part(sources, path[:1], new))
+        for state in states:
+            value.__setstate__(state)
     elif how == "cell":
         value[_index_of(key, value.shape)] = new
     elif isinstance(value, tuple):
@@ -156,6 +195,41 @@ def with_part(value: Any, path: Path, part: Any) -> Any:
         return tuple.__new__(type(value), items)
     else:
         value[key] = new
+    return value
+
+
+def parts_at(value: Any, steps: Sequence[Step]) -> list[Any]:
+    """Return many direct parts of a value. Finding the columns of a table for each would take long."""
+    if type(value) in VIEWS:
+        return list(map(values_in_view(value).__getitem__, (position for _, position in steps)))
+    if not is_table(value) or any(how != "cell" for how, _ in steps):
+        return [_part(value, step) for step in steps]
+    columns, rows = columns_with_objects(value), len(value)
+    if not rows:
+        raise IndexError("the table is empty")
+    return [columns[position // rows][position % rows] for _, position in steps]
+
+
+def with_parts(value: Any, steps: Sequence[Step], parts: Sequence[Any]) -> Any:
+    """Like `with_part`, for many direct parts."""
+    if not steps:
+        return value
+    if type(value) in VIEWS:
+        values = with_parts(values_in_view(value), [("item", position) for _, position in steps], parts)
+        if type(value) is type({}.values()):
+            return dict(enumerate(values)).values()
+        return dict(zip([key for key, _ in value], values, strict=True)).items()
+    if isinstance(value, tuple) and all(how == "item" for how, _ in steps):
+        return tuple.__new__(type(value), with_parts(list(value), steps, parts))
+    if not is_table(value) or any(how != "cell" for how, _ in steps):
+        for step, part in zip(steps, parts, strict=True):
+            value = with_part(value, (step,), part)
+        return value
+    columns, rows = [column.view() for column in columns_with_objects(value)], len(value)
+    for (_, position), part in zip(steps, parts, strict=True):
+        column = columns[position // rows]
+        column.flags.writeable = True  # An assignment through pandas would take a list apart.
+        column[position % rows] = part
     return value
 
 

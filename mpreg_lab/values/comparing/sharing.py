@@ -2,31 +2,45 @@
 
 from __future__ import annotations
 
+import gc
 import operator
 from collections import deque
 from collections.abc import Collection, Iterator
 from contextlib import nullcontext
 from enum import Enum
-from itertools import chain
+from itertools import chain, compress, islice
 from types import FunctionType, ModuleType
 from typing import Any
 
 from mpreg_lab.support.frames import without_collections
-from mpreg_lab.values.copies.class_rules import adapter, package_of, rules_of
+from mpreg_lab.values.copies.class_rules import adapter, rules_of
 from mpreg_lab.values.inspection.libraries import imported, module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.findings import Path
 
-from .object_parts import Step, has_cells, named_parts, parts_of
+from .object_parts import (
+    ITERATORS,
+    TABLE_NAMES,
+    VIEWS,
+    Step,
+    columns_with_objects,
+    has_cells,
+    is_of_process,
+    is_table,
+    named_parts,
+    parts_of,
+    values_in_view,
+)
 from .snapshots import CONTAINERS, LEAVES, LONG, addresses_of
 
 _MOST_OBJECTS = 50_000
 """A search ends after so many objects. It goes level by level, so it has seen the outer ones by then."""
-TABLE_NAMES = ("DataFrame", "Series")
 _NOT_DATA = (type, FunctionType, ModuleType, Enum)
 
 Places = dict[int, tuple[Any, Path | None]]
 """Objects by their addresses, each with its path. None: the way leads through a set or an unusual key."""
+UNSEARCHED: Any = object()
+"""Among places, it stands for the parts for which the search had no room."""
 
 
 def kinds_without_parts() -> frozenset[type]:
@@ -35,12 +49,74 @@ def kinds_without_parts() -> frozenset[type]:
 
 
 def places_in(value: Any) -> Places:
-    """Return a value and its parts, as far as code can change them. Tables have no parts here."""
+    """Return a value and its parts, as far as code can change them."""
+    if is_table(value) and (cells := _flat_cells(value)) is not None:
+        return {id(value): (value, ())} | {id(cell): (cell, (step,)) for step, cell in reversed(cells)}
     is_long = type(value) in CONTAINERS and len(value) >= LONG
     if is_long and type(value) is list and _are_constant_rows(value[:_MOST_OBJECTS]):
-        return {id(value): (value, ())}
+        return {id(value): (value, ())} | (_REST if len(value) > _MOST_OBJECTS else {})
+    search = Search(value, with_cells=True)
     with without_collections() if is_long else nullcontext():  # They would find nothing, and take most of the time.
-        return {id(part): (part, path) for part, path in occurrences_in(value, ()) if _can_change(part)}
+        places = {id(part): (part, path) for part, path in search if _can_change(part)}
+    return places | _REST if search.is_cut else places
+
+
+_REST: Places = {id(UNSEARCHED): (UNSEARCHED, None)}
+
+
+def _flat_cells(table: Any) -> list[tuple[Step, Any]] | None:
+    """Return `_changing_cells` if these are containers of numbers and texts, so that no search must enter them."""
+    found = _changing_cells(table, _MOST_OBJECTS)
+    cells = [cell for _, cell in found]
+    is_flat = CONTAINERS.issuperset(map(type, cells)) and LEAVES.issuperset(map(type, gc.get_referents(*cells)))
+    return found if is_flat and len(found) < _MOST_OBJECTS else None
+
+
+def _changing_cells(table: Any, most: int | None) -> list[tuple[Step, Any]]:
+    """Return the first cells of a table whose objects have a state. Copies and selections of the table share them."""
+    found: list[tuple[Step, Any]] = []
+    for number, column in enumerate(columns_with_objects(table)):
+        if kinds := set(filter(_has_state, set(map(type, column)))):
+            cells = compress(enumerate(column, number * len(column)), map(kinds.__contains__, map(type, column)))
+            found += [(("cell", position), cell) for position, cell in islice(cells, most)]
+    return found[:most]
+
+
+def has_changing_cells(value: Any) -> bool:
+    """Whether a value is a table with objects that have a state, such as lists."""
+    return is_table(value) and bool(_changing_cells(value, 1))
+
+
+def can_be_in_cells(places: Places) -> bool:
+    """Whether it is worth searching tables for some objects. Tables and arrays of numbers are rarely in a cell."""
+    return any(not is_table(part) and type(part).__name__ != "ndarray" for part, _ in places.values())
+
+
+def all_changing_parts(value: Any, closed: Collection[int] = ()) -> set[int]:
+    """Return the addresses of all objects with a state in a value, however large it is.
+
+    Args:
+        closed: The addresses of the objects to leave out, with their parts.
+    """
+    found: set[int] = set()
+    level = [value]
+    with without_collections():
+        while level:
+            kinds = set(map(type, level))
+            changing = set(filter(_has_state, kinds))
+            entered = changing | {kind for kind in kinds if issubclass(kind, (tuple, frozenset, *VIEWS, *ITERATORS))}
+            level = list(compress(level, map(entered.__contains__, map(type, level))))
+            if changing:  # Only these can form a cycle.
+                new = dict(zip(addresses_of(tuple(level)), level, strict=True))
+                for address in (new.keys() & found) | (new.keys() & closed):
+                    del new[address]
+                level = list(new.values())
+                found.update(compress(new, map(changing.__contains__, map(type, level))))
+            plain = compress(level, map(CONTAINERS.__contains__, map(type, level)))
+            others = [] if entered <= CONTAINERS else [each for each in level if type(each) not in CONTAINERS]
+            level = gc.get_referents(*plain)
+            level += [part for each in others for _, part in _searched_parts(each, with_cells=True, most=None)]
+    return found
 
 
 def _are_constant_rows(items: list[Any]) -> bool:
@@ -52,10 +128,12 @@ def has_parts_with_state(value: Any) -> bool:
     """Return whether `places_in` would find more than the value itself."""
     if type(value) is list and kinds_without_parts().issuperset(map(type, value)):
         return False
-    return any(part is not value and _can_change(part) for part, _ in occurrences_in(value))
+    return any(part is not value and _can_change(part) for part, _ in Search(value, with_cells=True))
 
 
-def shared_parts(value: Any, addresses: Collection[int]) -> Iterator[tuple[Any, Path | None]]:
+def shared_parts(
+    value: Any, addresses: Collection[int], *, with_cells: bool = False
+) -> Iterator[tuple[Any, Path | None]]:
     """Yield each occurrence of one of some objects in a value, with its path, unless it is inside another one."""
     if (
         _is_list_of_data(value)
@@ -63,7 +141,7 @@ def shared_parts(value: Any, addresses: Collection[int]) -> Iterator[tuple[Any, 
         and not any(map(addresses.__contains__, addresses_of(tuple(value))))
     ):
         return iter(())
-    return ((part, path) for part, path in occurrences_in(value, addresses) if id(part) in addresses)
+    return ((part, path) for part, path in Search(value, addresses, with_cells=with_cells) if id(part) in addresses)
 
 
 def _is_list_of_data(value: Any) -> bool:
@@ -84,11 +162,10 @@ def is_entangled(part: Any, whole: Any) -> bool:
 
 def cells_of(table: Any) -> list[Any] | None:
     """Return the objects in a table, which its copies and its columns share with it. None for other values."""
-    if type(table).__name__ not in TABLE_NAMES or package_of(type(table)) != "pandas":
+    if not is_table(table):
         return None
-    return [
-        cell for column in adapter("pandas").columns_of_objects(table) for cell in column if type(cell) not in LEAVES
-    ]
+    columns = [column for column in columns_with_objects(table) if not LEAVES.issuperset(map(type, column))]
+    return [cell for column in columns for cell in column if type(cell) not in LEAVES]
 
 
 def attached_to(table: Any) -> dict[str, Any]:
@@ -105,30 +182,59 @@ def figure_of(value: Any) -> Any:
 
 
 def occurrences_in(value: Any, closed: Collection[int] = ()) -> Iterator[tuple[Any, Path | None]]:
-    """Yield the occurrences of objects in a value, without the parts of those with some addresses."""
-    todo: deque[tuple[Any, Path | None]] = deque([(value, ())])
-    seen: set[int] = set()
-    room = _MOST_OBJECTS
-    while todo:
-        current, path = todo.popleft()
-        yield current, path
-        if room <= 0 or (address := id(current)) in closed or address in seen:
-            continue
-        seen.add(address)
-        for step, part in _searched_parts(current):
-            todo.append((part, (*path, step) if path is not None and _can_be_reported(step) else None))
-            room -= 1
-            if room <= 0:
-                break
+    """Yield the occurrences of objects in a value, without those in tables. See `Search`."""
+    return iter(Search(value, closed, with_cells=False))
 
 
-def _searched_parts(value: Any) -> list[tuple[Any, Any]]:
+class Search:
+    """Yields the occurrences of objects in a value, each with its path.
+
+    Args:
+        closed: The addresses of the objects that it does not enter.
+        with_cells: Whether it enters tables.
+
+    Attributes:
+        is_cut: Whether it has had no room for some parts.
+    """
+
+    def __init__(self, value: Any, closed: Collection[int] = (), *, with_cells: bool) -> None:
+        self._value = value
+        self._closed = closed
+        self._with_cells = with_cells
+        self.is_cut = False
+
+    def __iter__(self) -> Iterator[tuple[Any, Path | None]]:
+        todo: deque[tuple[Any, Path | None]] = deque([(self._value, ())])
+        seen: dict[int, Any] = {}  # Some parts are made for the search, and must keep their addresses.
+        room = _MOST_OBJECTS
+        while todo:
+            current, path = todo.popleft()
+            yield current, path
+            if room <= 0 or (address := id(current)) in self._closed or address in seen:
+                continue
+            seen[address] = current
+            for step, part in _searched_parts(current, with_cells=self._with_cells, most=_MOST_OBJECTS):
+                todo.append((part, (*path, step) if path is not None and _can_be_reported(step) else None))
+                room -= 1
+                if room <= 0:
+                    self.is_cut = True
+                    break
+
+
+def _searched_parts(value: Any, *, with_cells: bool, most: int | None) -> list[tuple[Any, Any]]:
     kind = type(value)
-    is_too_long = kind is list and len(value) > _MOST_OBJECTS
-    if is_too_long and kinds_without_parts().isdisjoint(map(type, value[:_MOST_OBJECTS])):
-        return parts_of(value, most=_MOST_OBJECTS)  # The search has no room for the others.
+    is_too_long = kind is list and most is not None and len(value) > most
+    if is_too_long and kinds_without_parts().isdisjoint(map(type, value[:most])):
+        return parts_of(value, most=most)  # The search has no room for the others.
     if kind in CONTAINERS or has_cells(value):
         return parts_of(value, skipped=kinds_without_parts())
+    if kind in ITERATORS:
+        return parts_of(value.__reduce__()[1], skipped=kinds_without_parts())
+    if kind in VIEWS:
+        values = parts_of(values_in_view(value), skipped=kinds_without_parts())
+        return [(("cell", position), part) for (_, position), part in values]
+    if with_cells and is_table(value):
+        return _changing_cells(value, most)
     if kind in LEAVES or issubclass(kind, _NOT_DATA) or rules_of(kind).is_container:
         return []
     return parts_of(value, with_attributes=not _is_drawing(kind))
@@ -153,6 +259,14 @@ def _can_change(value: Any) -> bool:
     if kind in LEAVES or issubclass(kind, _NOT_DATA) or module_of(kind) == "builtins":
         return False
     return _has_identity(kind) or rules_of(kind).modifications is not None or bool(named_parts(value))
+
+
+def _has_state(kind: type) -> bool:
+    """Like `_can_change`, as far as the class of an object tells."""
+    if kind.__hash__ is None:
+        return True
+    is_data = not issubclass(kind, _NOT_DATA) and module_of(kind) != "builtins" and not is_of_process(kind)
+    return is_data and _has_identity(kind)
 
 
 def _has_identity(kind: Any) -> bool:

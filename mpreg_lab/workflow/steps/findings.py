@@ -35,16 +35,19 @@ OWNER = "<self>"
 """The object whose method a step calls."""
 Path = tuple[tuple[Literal["item", "attribute", "cell"], int | str], ...]
 """The way from a value to one of its parts."""
+SOMEWHERE: Path = (("cell", -1),)
+"""The end of a path that stands for unknown places in a value."""
 
 
 class ChangedArgument(msgspec.Struct, frozen=True, array_like=True):
     """An argument that a step has changed.
 
     Attributes:
-        is_inside: Whether it is a container that still has the same objects, so that one of these has changed.
+        is_inside: Whether it is a container or a table, and one of the objects that it had has changed.
         is_replaced: Whether the next call would overwrite the change, as with the fit of most models.
         is_generator: Whether it is a random generator.
         dropped: The keys under which a dict no longer has its earlier objects.
+        may_be_inside: Whether it is another kind of value with parts, of which any can have changed.
     """
 
     slot: Slot
@@ -52,6 +55,7 @@ class ChangedArgument(msgspec.Struct, frozen=True, array_like=True):
     is_replaced: bool = False
     is_generator: bool = False
     dropped: tuple[int | str, ...] = ()
+    may_be_inside: bool = False
 
 
 class Link(msgspec.Struct, frozen=True, array_like=True):
@@ -62,6 +66,7 @@ class Link(msgspec.Struct, frozen=True, array_like=True):
         is_view: Whether the result is another array that shares memory with the argument.
         layout: The `Layout` of that view. None: the notebook cannot make it.
         is_entangled: Whether the result is a part of the argument that shares objects with its other parts.
+        more: The further objects that the same two containers share, each with its last key in both paths.
     """
 
     slot: Slot
@@ -70,6 +75,7 @@ class Link(msgspec.Struct, frozen=True, array_like=True):
     is_view: bool = False
     is_entangled: bool = False
     layout: tuple[tuple[int, ...], int, tuple[int, ...], bool, int | None] | None = None
+    more: tuple[tuple[int | str, int | str], ...] = ()
 
 
 class StampedFile(msgspec.Struct, frozen=True, array_like=True):

@@ -245,11 +245,11 @@ def test_a_link_that_cannot_be_repaired_is_named(notebook):
 
 
 @pytest.mark.parametrize(("count", "is_repaired"), [(1000, True), (1001, False)])
-def test_very_many_links_are_named_instead(notebook, count, is_repaired):
-    run(notebook, f"rows = [[k] for k in range({2 * count})]")
+def test_links_in_very_many_containers_are_named_instead(notebook, count, is_repaired):
+    run(notebook, f"rows = [[k] for k in range({count})]\ndef wrap_all(rows): return list(map(wrap, rows))")
 
-    assert bool(said(notebook, "e = evens(rows)")) != is_repaired
-    assert run(notebook, "e[-1] is rows[-2]") == is_repaired
+    assert bool(said(notebook, "e = wrap_all(rows)")) != is_repaired
+    assert run(notebook, "e[-1].item is rows[-1]") == is_repaired
 
 
 def test_the_search_for_links_ends_after_the_outer_objects(monkeypatch):
@@ -257,7 +257,7 @@ def test_the_search_for_links_ends_after_the_outer_objects(monkeypatch):
 
     assert len(sharing.places_in(value)) == 5
     monkeypatch.setattr(sharing, "_MOST_OBJECTS", 2)
-    assert set(sharing.places_in(value)) == set(map(id, (value, *value)))
+    assert set(sharing.places_in(value)) == set(map(id, (value, *value, sharing.UNSEARCHED)))
 
 
 def test_a_changed_variable_keeps_the_parts_that_it_shares_or_names_their_other_holder(notebook):
